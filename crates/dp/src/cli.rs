@@ -79,7 +79,7 @@ pub struct Run {
     /// Its mesh [default: default]
     #[arg(long, env = "KUMA_DATAPLANE_MESH")]
     pub mesh: Option<String>,
-    /// Kind of proxy; an Ikada control plane serves only dataplane yet
+    /// Kind of proxy: ingress and egress take a ZoneIngress or ZoneEgress as --dataplane-file, and a zone token
     #[arg(long, env = "KUMA_DATAPLANE_PROXY_TYPE", default_value = "dataplane", value_parser = proxy_kinds())]
     pub proxy_type: ProxyKind,
     /// File with the Dataplane in YAML or JSON, - for standard input
