@@ -13,6 +13,8 @@ mod native;
 mod put;
 mod revocations;
 pub mod secrets;
+pub mod synced;
+pub mod zones;
 
 pub use defaults::{ADMIN, CLUSTER_ID, DefaultsOptions, Ensure, ensure_defaults};
 pub use delete::delete;

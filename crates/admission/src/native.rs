@@ -76,6 +76,11 @@ fn check_all(found: Vec<Found>) -> Vec<Violation> {
     out.into_vec()
 }
 
+/// What [`check`] finds, on this thread.
+pub fn check_blocking(kind: Kind, spec: &Value) -> Vec<Violation> {
+    check_all(find(kind, spec))
+}
+
 /// Whether the Envoy resources in a spec are what they should be. Envoy's types are loaded with the first one, which takes its time: not on the
 /// threads that serve everybody.
 pub async fn check(kind: Kind, spec: &Value) -> Result<(), Vec<Violation>> {

@@ -131,6 +131,14 @@ impl fmt::Debug for VerificationKeys {
     }
 }
 
+/// The public half of a signing key, as Kuma writes it (PKCS#1 in PEM).
+///
+/// # Errors
+/// Not an RSA key.
+pub fn public_key_pem(data: &[u8]) -> Result<String> {
+    Ok(crate::pem::encode("RSA PUBLIC KEY", &public_der(data)?))
+}
+
 fn public_der(data: &[u8]) -> Result<Vec<u8>> {
     use rustls::pki_types::pem::{SectionKind, from_buf};
     let mut rest = data;

@@ -1,0 +1,57 @@
+//! The rules for a resource that another control plane sends: those of a write that do not depend on other resources, since kinds arrive in any
+//! order. The sender has computed labels and made what goes with it.
+
+use crate::{lines, native};
+use ikada_model::{Key, Kind, Labels, Violations, decode, ident, kinds, labels};
+use serde_json::{Value, json};
+
+/// Bytes of all labels of a resource.
+const MAX_LABELS: usize = 64 * 1024;
+
+/// Names are held to less than on REST: older resources, and those that control planes make, have `_` and capitals in theirs.
+fn check_meta(key: &Key, all: &Labels, out: &mut Violations) {
+    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.:".contains(&b);
+    if key.name.len() > ident::MAX_LEN || !key.name.bytes().all(plain) || key.name.bytes().all(|b| b == b'.') {
+        ident::validate_name(&key.name, out);
+    }
+    if key.kind.is_mesh_scoped() {
+        ident::validate_mesh(&key.mesh, out);
+    }
+    if all.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABELS {
+        return out.add("labels", format!("must not have more than {MAX_LABELS} bytes"));
+    }
+    for (name, value) in all {
+        // Proxies bring labels that REST would not take.
+        let errors = if key.kind.descriptor().is_proxy() { Vec::new() } else { labels::qualified_name_errors(name) };
+        let control = [name, value].iter().any(|text| text.contains(char::is_control)).then(|| "must not have control characters".to_owned());
+        for error in errors.into_iter().chain(control) {
+            out.add("labels", format!("{name:?}: {error}"));
+        }
+    }
+}
+
+fn canonical(kind: Kind, spec: Value) -> Result<Value, String> {
+    if kind.descriptor().is_plugin() {
+        let body = json!({"type": kind.name(), "name": "synced", "spec": spec});
+        return decode::decode(kind, &body).map(|decoded| decoded.spec.parsed()).map_err(|e| e.to_string());
+    }
+    kinds::spec_of(kind).filter(|_| spec.is_object()).ok_or("the spec must be an object")?.canonical(&spec)
+}
+
+/// The spec as it is stored. May take long: Envoy's types are loaded for the first resource that has some.
+///
+/// # Errors
+/// The rules that it breaks.
+pub fn check(key: &Key, labels: &Labels, spec: Value) -> Result<Value, String> {
+    let spec = canonical(key.kind, spec)?;
+    let mut out = Violations::new();
+    check_meta(key, labels, &mut out);
+    out.extend(decode::validate(key.kind, &key.mesh, &key.name, labels, &spec));
+    if key.kind.descriptor().policy.is_some_and(|p| p.from) {
+        ikada_policy::check_clients(&spec).unwrap_or_else(|e| out.add("spec.from", &*e));
+    }
+    if out.is_empty() {
+        out.extend(native::check_blocking(key.kind, &spec));
+    }
+    if out.is_empty() { Ok(spec) } else { Err(lines(&out.into_vec())) }
+}

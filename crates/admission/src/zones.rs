@@ -1,0 +1,120 @@
+//! What is stored about the link between a zone and its global: whether the zone is a member, and whom each side has heard last. Both are
+//! resources of the internal kind `Config`, which never leave their cluster. Links follow them at once.
+
+use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
+use ikada_world::{Expect, Op, Put, World};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+const MEMBERSHIP: &str = "ikada-sync-membership";
+
+/// How a zone reaches its global. Each part counts where the configuration says nothing about it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GlobalAccess {
+    /// `grpcs://host:port` of its nodes.
+    pub addresses: Vec<String>,
+    /// The CA of their certificates (PEM).
+    pub ca_pem: String,
+    /// A zone token with the scope `cp`.
+    pub token: String,
+    /// Any certificate is believed.
+    pub skip_verify: bool,
+}
+
+/// What an operator has decided about a zone.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "camelCase")]
+pub enum Membership {
+    /// It syncs with a global.
+    Joined(GlobalAccess),
+    /// It stands alone, whatever its configuration says.
+    Left,
+}
+
+/// What is known of the other side of a link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Peer {
+    /// The one connection that may write what the other side sends.
+    pub session: String,
+    /// Id of its Raft cluster; empty for Kuma.
+    pub cluster: String,
+    /// Of a global: its `kuma-cluster-id`, which a backup keeps.
+    pub deployment: String,
+    /// The id of another global that has answered in its place, and of which nothing is taken.
+    pub stranger: String,
+    /// Why what it lacks is not deleted here; empty when it is.
+    pub doubt: String,
+    /// An operator has said that it is right as it is.
+    pub confirmed: bool,
+}
+
+fn read<T: DeserializeOwned>(world: &World, key: &Key) -> Option<T> {
+    serde_json::from_str(world.get(key)?.spec.text()).ok()
+}
+
+fn put(key: Key, record: &impl Serialize) -> Put {
+    Put::new(key, Labels::new(), Json::from_value(&serde_json::to_value(record).unwrap_or_default()))
+}
+
+impl Peer {
+    /// Of a zone on the global; of the global in a zone with `None`.
+    pub fn key(zone: Option<&str>) -> Key {
+        Key::new(Kind::Config, "", &zone.map_or_else(|| "ikada-sync-global".to_owned(), |zone| format!("ikada-sync-zone-{zone}")))
+    }
+
+    /// As it is stored.
+    pub fn read(world: &World, zone: Option<&str>) -> Option<Peer> {
+        read(world, &Peer::key(zone))
+    }
+
+    /// Replaces the record of this very world. That of a zone goes with the Zone.
+    pub fn write(&self, world: &World, zone: Option<&str>) -> Op {
+        let key = Peer::key(zone);
+        let expect = world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version));
+        Op::Put(Put { expect, owner: zone.map(|zone| Key::new(Kind::Zone, "", zone)), ..put(key, self) })
+    }
+}
+
+/// `None`: nobody has decided, and the configuration counts.
+pub fn membership(world: &World) -> Option<Membership> {
+    read(world, &Key::new(Kind::Config, "", MEMBERSHIP))
+}
+
+/// The mode that holds now.
+pub fn mode(configured: Mode, world: &World) -> Mode {
+    match (configured, membership(world)) {
+        (Mode::Zone { .. }, Some(decided)) => Mode::Zone { federated: decided != Membership::Left },
+        _ => configured,
+    }
+}
+
+/// Whether a zone may sync: it has joined, or it has no mesh of its own to lose.
+pub fn may_sync(world: &World) -> bool {
+    let has_synced = world.get(&Peer::key(None)).is_some();
+    match membership(world) {
+        Some(decided) => decided != Membership::Left,
+        None => world.list(Kind::Mesh).all(|mesh| has_synced && mesh.label(labels::ORIGIN) == Some("global")),
+    }
+}
+
+fn decide(membership: &Membership) -> Vec<Op> {
+    // Without the record of the global nothing that an open link still proposes takes effect.
+    vec![Op::Put(put(Key::new(Kind::Config, "", MEMBERSHIP), membership)), Op::Delete { key: Peer::key(None), expect: Expect::Any }]
+}
+
+/// Makes a zone a member. Its first sync deletes the meshes, and the resources of the other kinds of the global alone, that the global lacks.
+pub fn join(access: GlobalAccess) -> Vec<Op> {
+    decide(&Membership::Joined(access))
+}
+
+/// Ends the link of a zone. It keeps what it has.
+pub fn leave() -> Vec<Op> {
+    decide(&Membership::Left)
+}
+
+/// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits for that.
+pub fn confirm(world: &World, zone: Option<&str>) -> Option<Vec<Op>> {
+    let peer = Peer::read(world, zone).filter(|peer| !peer.doubt.is_empty() || !peer.stranger.is_empty())?;
+    Some(vec![Peer { confirmed: true, ..peer }.write(world, zone)])
+}
