@@ -85,6 +85,11 @@ bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; wri
 	cargo build --release --locked -p ikada-cp -p ikada-bench
 	@target/release/bench-xds $(ARGS)
 
+.PHONY: bench-policies
+bench-policies: ## Measure matching of policies and generation; writes target/bench/policies.json. Options in ARGS, e.g. ARGS="--only matching".
+	cargo build --release --locked -p ikada-cp -p ikada-bench
+	@target/release/bench-policies $(ARGS)
+
 .PHONY: lint
 lint: setup ## Formatters and linters must have nothing to say.
 	cargo fmt --all --check

@@ -26,7 +26,7 @@ pub use memo::{
 pub use policies::{POLICIES, Policy, proxy_patch::apply_modifications};
 pub use sidecar::{
     context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls},
-    generate::{Generation, generate, generate_base, generate_shared, generate_traced},
+    generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared},
     view::{config_view, json_patch_diff},
 };
 pub use wire::{encode, json};

@@ -1,11 +1,22 @@
 //! Policies of one kind by what their top-level reference asks for, so that matching a proxy looks at few of them.
 
-use crate::{select::Proxy, spec::PolicySpec};
-use ikada_model::{Resource, TargetRefKind, labels::TAG_SERVICE};
+use crate::{
+    select::Proxy,
+    select::Selection,
+    spec::{PolicySpec, is_shadow, role},
+};
+use ikada_model::{
+    Resource, TargetRefKind,
+    labels::{self, TAG_SERVICE},
+};
+use ikada_world::World;
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
 };
+
+/// A policy is compared with so many classes of its condition; one that finds none begins its own.
+const COMPARED: usize = 16;
 
 /// What one part of a proxy must be like; the strongest single condition of a reference.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -22,7 +33,9 @@ enum Condition {
 #[derive(Debug, Default)]
 pub struct PolicyIndex {
     policies: Vec<Arc<Resource>>,
-    /// Those that may select any proxy, or that nothing is known of.
+    /// Policies that select alike, by their places in the list.
+    classes: Vec<Vec<usize>>,
+    /// Classes that may select any proxy, or that nothing is known of.
     wide: Vec<usize>,
     by: HashMap<Condition, Vec<usize>>,
 }
@@ -34,9 +47,16 @@ impl PolicyIndex {
         for policy in policies {
             let at = index.policies.len();
             index.policies.push(policy.clone());
-            match policy.view::<PolicySpec>().and_then(condition) {
-                Some(c) => index.by.entry(c).or_default().push(at),
-                None => index.wide.push(at),
+            let near = match policy.view::<PolicySpec>().and_then(condition) {
+                Some(c) => index.by.entry(c).or_default(),
+                None => &mut index.wide,
+            };
+            match near.iter().rev().take(COMPARED).find(|class| select_alike(&index.policies[index.classes[**class][0]], policy)) {
+                Some(class) => index.classes[*class].push(at),
+                None => {
+                    near.push(index.classes.len());
+                    index.classes.push(vec![at]);
+                }
             }
         }
         index
@@ -47,6 +67,18 @@ impl PolicyIndex {
     }
     /// Those that may select the proxy, in the order of the list. The others do not, and warn of nothing.
     pub fn candidates(&self, proxy: &Proxy<'_>) -> Vec<&Arc<Resource>> {
+        let all: BTreeSet<usize> = self.candidate_classes(proxy).into_iter().flat_map(|class| &self.classes[class]).copied().collect();
+        all.into_iter().map(|i| &self.policies[i]).collect()
+    }
+    /// What is selected of the proxy, by class. It costs as much as there are different references, however many policies have them.
+    pub fn selections(&self, world: &World, proxy: &Proxy<'_>) -> Vec<(usize, Selection)> {
+        let of_class = |class: usize| {
+            let policy = &self.policies[*self.classes[class].first()?];
+            Some((class, proxy.select(world, policy, policy.view()?).ok().filter(|s| !s.is_empty())?))
+        };
+        self.candidate_classes(proxy).into_iter().filter_map(of_class).collect()
+    }
+    fn candidate_classes(&self, proxy: &Proxy<'_>) -> BTreeSet<usize> {
         let mut all: BTreeSet<usize> = self.wide.iter().copied().collect();
         if !self.by.is_empty() {
             let mut add = |c: Condition| all.extend(self.by.get(&c).into_iter().flatten());
@@ -58,8 +90,15 @@ impl PolicyIndex {
             }
             add(Condition::Name(proxy.resource.display_name().to_owned()));
         }
-        all.into_iter().filter_map(|i| self.policies.get(i)).collect()
+        all
     }
+}
+
+/// Whatever the proxy, both select the same of it.
+fn select_alike(a: &Resource, b: &Resource) -> bool {
+    a.view::<PolicySpec>().map(|s| &s.target_ref) == b.view::<PolicySpec>().map(|s| &s.target_ref)
+        && (role(a), is_shadow(a), a.namespace()) == (role(b), is_shadow(b), b.namespace())
+        && [labels::ORIGIN, labels::ZONE].iter().all(|label| a.label(label) == b.label(label))
 }
 
 fn condition(spec: &PolicySpec) -> Option<Condition> {

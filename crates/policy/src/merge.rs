@@ -40,7 +40,10 @@ fn patch(target: &mut Value, patch_with: &Value) {
                     t.insert(k.clone(), v.clone());
                 }
             },
-            _ => patch(t.entry(k.clone()).or_insert(Value::Null), v),
+            _ => match t.get_mut(k) {
+                Some(have) => patch(have, v),
+                None => patch(t.entry(k.clone()).or_insert(Value::Null), v),
+            },
         }
     }
 }

@@ -102,6 +102,8 @@ pub(crate) struct Trace {
     pub(crate) reads: Box<[Read]>,
     /// Of the reads.
     pub(crate) print: u64,
+    /// A change of a Dataplane may change some input.
+    of_dataplanes: bool,
 }
 
 impl Trace {
@@ -132,7 +134,8 @@ impl<'a> Tracked<'a> {
         inputs.sort_unstable();
         inputs.dedup();
         let reads: Box<[Read]> = self.reads().all().into_iter().collect();
-        Arc::new(Trace { tick: tick.into(), inputs: inputs.into(), print: print(&reads), reads })
+        let of_dataplanes = inputs.iter().any(Input::is_of_dataplanes);
+        Arc::new(Trace { tick: tick.into(), of_dataplanes, inputs: inputs.into(), print: print(&reads), reads })
     }
     fn reads(&self) -> Reads {
         Reads::new(self.reader.take(), self.others.take())
@@ -144,7 +147,7 @@ impl<'a> Tracked<'a> {
     /// What depends on Dataplanes, of what was remembered. `None`: something else does too.
     pub(crate) fn on_dataplanes(&self) -> Option<Vec<Arc<Trace>>> {
         let depends = |inputs: &[Input]| inputs.iter().any(Input::is_of_dataplanes);
-        (!depends(&self.inputs.borrow())).then(|| self.others.borrow().iter().filter(|t| depends(&t.inputs)).cloned().collect())
+        (!depends(&self.inputs.borrow())).then(|| self.others.borrow().iter().filter(|t| t.of_dataplanes).cloned().collect())
     }
     /// Notes what was read by other means.
     pub(crate) fn note(&self, input: Input) {

@@ -12,13 +12,13 @@ mod slots;
 
 use crate::sidecar::context::Settings;
 use clock::Clock;
-use foldhash::fast::RandomState;
+use foldhash::fast::{FixedState, RandomState};
 use ikada_world::World;
 use inputs::Trace;
 use std::{
     any::{Any, TypeId},
-    hash::Hash,
-    sync::{Arc, PoisonError, RwLock},
+    hash::{BuildHasher, Hash},
+    sync::{Arc, OnceLock, PoisonError, RwLock},
 };
 
 pub(crate) use slots::{ByPtr, Interned, Slots};
@@ -50,8 +50,15 @@ pub(crate) const FEW: usize = 4096;
 #[derive(Default)]
 pub struct Memo {
     clock: RwLock<Clock>,
-    /// One table for each type of keys, by the type of the table.
-    tables: RwLock<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
+    /// One table for each type of keys, by the hash of its type. They are found without a lock.
+    tables: [Table; 32],
+}
+
+/// The place of a table, and of the next one with the same hash.
+#[derive(Default)]
+struct Table {
+    table: OnceLock<Box<dyn Any + Send + Sync>>,
+    next: OnceLock<Box<Table>>,
 }
 
 impl Memo {
@@ -77,17 +84,16 @@ impl Memo {
     pub(crate) fn intern<K: Remembered>(&self, key: K, make: impl FnOnce() -> K::Value) -> K::Value {
         self.table(|| Interned::<K, K::Value>::new(K::LIMIT)).get_or(key, make)
     }
-    fn slots<K: Remembered>(&self) -> Arc<Slots<K, K::Value>> {
+    fn slots<K: Remembered>(&self) -> &Slots<K, K::Value> {
         self.table(|| Slots::new(K::LIMIT))
     }
-    fn table<T: Send + Sync + 'static>(&self, new: impl Fn() -> T) -> Arc<T> {
-        let id = TypeId::of::<T>();
-        let known = self.tables.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned();
-        let table = known.unwrap_or_else(|| {
-            let mut all = self.tables.write().unwrap_or_else(PoisonError::into_inner);
-            all.entry(id).or_insert_with(|| Arc::new(new())).clone()
-        });
-        // Always of this type; a table that nobody else has would still give right results.
-        table.downcast().unwrap_or_else(|_| Arc::new(new()))
+    fn table<T: Send + Sync + 'static>(&self, new: impl Fn() -> T) -> &T {
+        let mut place = &self.tables[FixedState::default().hash_one(TypeId::of::<T>()) as usize % self.tables.len()];
+        loop {
+            match place.table.get_or_init(|| Box::new(new())).downcast_ref() {
+                Some(table) => return table,
+                None => place = place.next.get_or_init(Box::default),
+            }
+        }
     }
 }

@@ -36,12 +36,17 @@ struct Generations<K, V> {
 }
 
 impl<K: Hash + Eq, V> Generations<K, V> {
-    fn get(&mut self, key: &K) -> Option<&mut V> {
-        if !self.young.contains_key(key) {
-            let (key, (value, weight)) = self.old.remove_entry(key)?;
-            self.insert(key, value, weight);
+    fn get<R>(&mut self, key: &K, read: impl FnOnce(&V) -> R) -> Option<R> {
+        if let Some((value, _)) = self.young.get(key) {
+            return Some(read(value));
         }
-        self.young.get_mut(key).map(|(v, _)| v)
+        if self.old.is_empty() {
+            return None;
+        }
+        let (key, (value, weight)) = self.old.remove_entry(key)?;
+        let found = read(&value);
+        self.insert(key, value, weight);
+        Some(found)
     }
     fn insert(&mut self, key: K, value: V, weight: usize) {
         if self.weight > self.limit {
@@ -69,13 +74,13 @@ impl<K: Hash + Eq, V: Clone> Interned<K, V> {
     }
     /// The one with this key, made if there is none. Two threads may both make it; one of the two stays.
     pub(crate) fn get_or(&self, key: K, make: impl FnOnce() -> V) -> V {
-        if let Some(known) = lock(&self.0).get(&key) {
-            return known.clone();
+        if let Some(known) = lock(&self.0).get(&key, V::clone) {
+            return known;
         }
         let made = make();
         let mut all = lock(&self.0);
-        if let Some(known) = all.get(&key) {
-            return known.clone();
+        if let Some(known) = all.get(&key, V::clone) {
+            return known;
         }
         all.insert(key, made.clone(), 1);
         made
@@ -98,16 +103,15 @@ impl<K: Hash + Eq, V: Clone> Slots<K, V> {
 
     /// What is known under the key and is right at this tick, with what it was made from.
     pub(crate) fn get(&self, clock: &RwLock<Clock>, tick: u64, key: &K) -> Option<(V, Arc<Trace>)> {
-        let mut all = lock(&self.0);
-        let slot = all.get(key)?;
-        let right = slot.trace.is_right(tick, |inputs| clock.read().unwrap_or_else(PoisonError::into_inner).last_change(inputs));
-        right.then(|| (slot.value.clone(), slot.trace.clone()))
+        let (value, trace) = lock(&self.0).get(key, |slot| (slot.value.clone(), slot.trace.clone()))?;
+        let right = trace.is_right(tick, |inputs| clock.read().unwrap_or_else(PoisonError::into_inner).last_change(inputs));
+        right.then_some((value, trace))
     }
 
     /// Puts what was made, unless something later is there.
     pub(crate) fn put(&self, key: K, value: V, trace: Arc<Trace>, weight: usize) {
         let mut all = lock(&self.0);
-        if all.get(&key).is_none_or(|slot| slot.trace.tick() <= trace.tick()) {
+        if all.get(&key, |slot| slot.trace.tick()).is_none_or(|tick| tick <= trace.tick()) {
             all.insert(key, Slot { value, trace }, weight);
         }
     }

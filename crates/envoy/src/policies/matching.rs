@@ -7,12 +7,12 @@ use crate::{
 };
 use ikada_model::{Kind, Resource, TargetRefKind, labels};
 use ikada_policy::{
-    Build, Built, ClientRules, InboundRule, MatchOptions, Matched, Outgoing, PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, match_with,
-    spec::is_shadow,
+    Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing, PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules,
+    TypedMatch, match_with, spec::is_shadow,
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-/// What policies say about a proxy.
+/// What policies say about a proxy, without warnings.
 pub(crate) fn matched(mesh_view: &MeshView<'_>, dataplane: &Resource, options: &MatchOptions) -> Matched {
     let mut matched = Matched::default();
     let world = mesh_view.world.unrecorded();
@@ -20,14 +20,85 @@ pub(crate) fn matched(mesh_view: &MeshView<'_>, dataplane: &Resource, options: &
     // A policy may select proxies by way of a route.
     mesh_view.world.note(Input::All(Kind::MeshHTTPRoute, dataplane.key.mesh.clone()));
     let Some(proxy) = Proxy::new(world, dataplane) else { return matched };
-    let source = Source { mesh_view, options };
-    for kind in POLICIES.iter().map(|p| p.kind) {
-        let index = index(mesh_view, kind);
-        if !index.is_empty() {
-            matched.insert(kind, match_with(world, &proxy, index.candidates(&proxy), options, &source));
-        }
+    for (kind, index) in indices(mesh_view).iter() {
+        matched.insert(*kind, of_kind(mesh_view, &proxy, *kind, index, options));
     }
     matched
+}
+
+/// Proxies of which the same policies select the same have the same rules, under other addresses.
+#[derive(PartialEq, Eq, Hash)]
+struct SelectedKey {
+    mesh: String,
+    kind: Kind,
+    include_shadow: bool,
+    /// Classes of the [`PolicyIndex`], each with the places of its inbounds among all that are selected.
+    classes: Vec<(usize, Vec<usize>)>,
+}
+
+impl Remembered for SelectedKey {
+    type Value = Arc<TypedMatch>;
+    const LIMIT: usize = 64 * FEW;
+    fn weight(matched: &Arc<TypedMatch>) -> usize {
+        64 + matched.policies.len()
+    }
+}
+
+fn of_kind(mesh_view: &MeshView<'_>, proxy: &Proxy<'_>, kind: Kind, index: &PolicyIndex, options: &MatchOptions) -> TypedMatch {
+    let world = mesh_view.world.unrecorded();
+    let make = |mesh_view: &MeshView<'_>| match_with(world, proxy, index.candidates(proxy), options, &Source { mesh_view, options });
+    if proxy.gateway.is_some() {
+        return make(mesh_view);
+    }
+    let selections = index.selections(world, proxy);
+    if selections.is_empty() {
+        return TypedMatch::default();
+    }
+    let mut inbounds: Vec<&InboundKey> = selections.iter().flat_map(|(_, s)| &s.inbounds).collect();
+    inbounds.sort_unstable();
+    inbounds.dedup();
+    let place = |key: &InboundKey| inbounds.partition_point(|other| *other < key);
+    let classes = selections.iter().map(|(class, s)| (*class, s.inbounds.iter().map(place).collect())).collect();
+    let key = SelectedKey { mesh: mesh_view.mesh_name.to_owned(), kind, include_shadow: options.include_shadow, classes };
+    let shared = mesh_view.remembered(key, |mesh_view| {
+        mesh_view.world.note(Input::All(kind, mesh_view.mesh_name.into()));
+        // An inbound is remembered with its place for a port.
+        Ok(Arc::new(renamed(&make(mesh_view), |key| InboundKey { address: String::new(), port: place(key) as u32 })))
+    });
+    renamed(&shared.unwrap_or_default(), |key| inbounds[key.port as usize].clone())
+}
+
+/// The same rules for other inbounds.
+fn renamed(matched: &TypedMatch, name: impl Fn(&InboundKey) -> InboundKey) -> TypedMatch {
+    fn keys<T>(rules: &BTreeMap<InboundKey, Arc<T>>, name: impl Fn(&InboundKey) -> InboundKey) -> BTreeMap<InboundKey, Arc<T>> {
+        rules.iter().map(|(key, rules)| (name(key), rules.clone())).collect()
+    }
+    TypedMatch {
+        policies: matched.policies.clone(),
+        to: matched.to.clone(),
+        from: keys(&matched.from, &name),
+        inbound: keys(&matched.inbound, &name),
+        single: matched.single.clone(),
+        gateway: Default::default(),
+        warnings: Vec::new(),
+    }
+}
+
+/// The kinds of which a mesh has policies.
+#[derive(PartialEq, Eq, Hash)]
+struct IndicesKey(String);
+
+impl Remembered for IndicesKey {
+    type Value = Arc<[(Kind, Arc<PolicyIndex>)]>;
+    const LIMIT: usize = FEW;
+}
+
+fn indices(mesh_view: &MeshView<'_>) -> Arc<[(Kind, Arc<PolicyIndex>)]> {
+    let made = mesh_view.remembered(IndicesKey(mesh_view.mesh_name.to_owned()), |mesh_view| {
+        let present = POLICIES.iter().filter(|p| mesh_view.world.list_in(p.kind, mesh_view.mesh_name).next().is_some());
+        Ok(present.map(|p| (p.kind, index(mesh_view, p.kind))).collect())
+    });
+    made.unwrap_or_default()
 }
 
 /// A list of matched policies, in order.

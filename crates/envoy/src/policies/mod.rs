@@ -20,6 +20,7 @@ pub(crate) mod proxy_patch;
 mod rate_limit;
 mod reporter;
 mod retry;
+mod routed;
 pub(crate) mod tcp_route;
 mod timeout;
 pub(crate) mod tls;
@@ -57,6 +58,8 @@ pub struct Policy {
     reports: bool,
     /// What `to` items do.
     outbound: OnOutbounds,
+    /// Fields of a conf that no listener depends on, of a kind that edits both.
+    cluster_fields: &'static [&'static str],
     /// Whether a conf has destinations told who the client is: what is made for them is not the same for all proxies.
     names_client: Option<fn(&Value) -> bool>,
 }
@@ -91,6 +94,7 @@ const fn policy(kind: Kind) -> Policy {
         adds: None,
         reports: false,
         outbound: OnOutbounds::Nothing,
+        cluster_fields: &[],
         names_client: None,
     }
 }
@@ -112,7 +116,7 @@ pub const POLICIES: &[Policy] = &[
     Policy { own: Some(trace::own), adds: Some(trace::clusters), reports: true, outbound: trace::OUTBOUND, ..policy(Kind::MeshTrace) },
     Policy { marks_requests: true, own: Some(fault_injection::own), ..policy(Kind::MeshFaultInjection) },
     Policy { own: Some(rate_limit::own), ..policy(Kind::MeshRateLimit) },
-    Policy { own: Some(timeout::own), outbound: timeout::OUTBOUND, ..policy(Kind::MeshTimeout) },
+    Policy { own: Some(timeout::own), outbound: timeout::OUTBOUND, cluster_fields: &["connectionTimeout"], ..policy(Kind::MeshTimeout) },
     Policy { guards: true, needs_mtls: true, own: Some(traffic_permission::own), ..policy(Kind::MeshTrafficPermission) },
     Policy { outbound: health_check::OUTBOUND, names_client: Some(health_check::names_client), ..policy(Kind::MeshHealthCheck) },
     Policy { own: Some(circuit_breaker::own), outbound: circuit_breaker::OUTBOUND, ..policy(Kind::MeshCircuitBreaker) },
@@ -154,6 +158,14 @@ impl Policy {
     /// Its `to` items say where traffic goes.
     pub(crate) fn routes(&self) -> bool {
         matches!(self.outbound, OnOutbounds::Routes)
+    }
+    /// The listeners of outbounds depend on it.
+    fn shapes_chains(&self) -> bool {
+        matches!(self.outbound, OnOutbounds::Routes | OnOutbounds::Edits { chain: Some(_), .. })
+    }
+    /// The clusters of destinations depend on it.
+    fn shapes_clusters(&self) -> bool {
+        matches!(self.outbound, OnOutbounds::Edits { cluster: Some(_), .. })
     }
     /// How its conf for a destination is found, where it edits one.
     pub(crate) fn lookup(&self) -> Option<Lookup> {

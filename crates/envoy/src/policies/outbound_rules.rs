@@ -2,8 +2,8 @@
 
 use crate::{
     destination::{Destination, MeshView, SidecarView, spread::Spread},
-    memo::{ByPtr, Interned, MANY, Remembered},
-    policies::{POLICIES, Policy, Reporter, conf, http_route::service_of, tls},
+    memo::{ByPtr, Interned, MANY, Memo, Remembered},
+    policies::{POLICIES, Policy, Reporter, conf, http_route::service_of, routed::RouteRules, tls},
     wire::tls::Limits,
 };
 use ikada_model::{Kind, Kri, kinds::mesh_load_balancing_strategy};
@@ -48,10 +48,6 @@ impl Lists {
     pub(crate) fn at(&self, kind: usize) -> &ToRules {
         &self.0[kind]
     }
-    /// Of a kind; `None` for those without a row.
-    pub(crate) fn of_kind(&self, kind: Kind) -> Option<&ToRules> {
-        POLICIES.iter().zip(&self.0).find(|(policy, _)| policy.kind == kind).map(|(_, rules)| &**rules)
-    }
 }
 
 /// The very same rules.
@@ -72,11 +68,25 @@ impl Hash for Lists {
 pub(crate) struct Effective {
     /// By kind, as in [`POLICIES`]: those that edit what was made for it.
     pub(crate) confs: [Option<Arc<Value>>; POLICIES.len()],
-    /// Where routes speak about the destination everything may count: they lead elsewhere, and have confs of their own.
-    pub(crate) routes: Option<Arc<Lists>>,
+    /// Where routes speak about the destination: they have confs of their own.
+    pub(crate) routes: Option<Arc<RouteRules>>,
+}
+
+/// What is said about one destination, by what depends on it: a policy that edits the one leaves the other as it is.
+#[derive(Clone)]
+pub(crate) struct Parts {
+    pub(crate) chain: Arc<Effective>,
+    pub(crate) cluster: Arc<Effective>,
 }
 
 impl Effective {
+    fn parts(&self, memo: &Memo) -> Parts {
+        let of_chain = |i: usize| Some(without(self.confs[i].as_ref().filter(|_| POLICIES[i].shapes_chains())?, POLICIES[i].cluster_fields));
+        let chain = Effective { confs: array::from_fn(of_chain), routes: self.routes.clone() };
+        let cluster = Effective { confs: array::from_fn(|i| self.confs[i].clone().filter(|_| POLICIES[i].shapes_clusters())), routes: None };
+        let [chain, cluster] = [chain, cluster].map(|part| memo.intern(part.clone(), || Arc::new(part)));
+        Parts { chain, cluster }
+    }
     /// What is made for the destination itself tells it who the client is.
     fn names_client(&self) -> bool {
         POLICIES.iter().zip(&self.confs).any(|(policy, conf)| conf.as_ref().is_some_and(|conf| policy.names_client(conf)))
@@ -117,9 +127,13 @@ impl OutboundPolicies {
         let logs = POLICIES.iter().zip(&effective.confs).any(|(policy, conf)| policy.reports() && conf.is_some());
         (logs || reporter.traces() || effective.routes.is_some()).then(|| reporter.clone())
     }
-    /// What is said about a destination.
+    /// What is said about the cluster of a destination.
     pub(crate) fn effective(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Arc<Effective> {
-        self.rules.effective(mesh_view, destination)
+        self.parts(mesh_view, destination).cluster
+    }
+    /// What is said about a destination.
+    pub(crate) fn parts(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Parts {
+        self.rules.of.get_or(ByPtr(destination.clone()), || self.rules.look_up(destination, mesh_view.mesh_name).parts(mesh_view.memo))
     }
     /// How the proxy groups the endpoints of a destination; `None` where no policy says anything about it.
     pub(crate) fn spread(&self, sidecar: &SidecarView<'_>, destination: &Arc<Destination>) -> Option<Spread> {
@@ -134,10 +148,6 @@ impl OutboundPolicies {
     /// For whom the cluster of a destination is made: nobody in particular where it is the same for all.
     pub(crate) fn client_of_cluster(&self, effective: &Effective) -> Arc<str> {
         if effective.names_client() { self.client.clone() } else { Arc::default() }
-    }
-    /// The same of all that an outbound leads to.
-    pub(crate) fn client_of_outbound(&self, effective: &Effective) -> Arc<str> {
-        if effective.routes.is_some() { self.client.clone() } else { self.client_of_cluster(effective) }
     }
 }
 
@@ -155,7 +165,14 @@ impl Remembered for Effective {
 /// Rules by destination.
 pub(crate) struct OutboundRules {
     lists: Arc<Lists>,
-    of: Interned<ByPtr<Destination>, Arc<Effective>>,
+    of: Interned<ByPtr<Destination>, Parts>,
+}
+
+fn without(conf: &Arc<Value>, fields: &[&str]) -> Arc<Value> {
+    match conf.as_object().filter(|all| fields.iter().any(|field| all.contains_key(*field))) {
+        Some(all) => Arc::new(all.iter().filter(|(field, _)| !fields.contains(&field.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect()),
+        None => conf.clone(),
+    }
 }
 
 fn conf_of(rule: &ResourceRule) -> Arc<Value> {
@@ -166,13 +183,6 @@ impl OutboundRules {
     /// Nothing is looked up yet.
     fn new(lists: Arc<Lists>) -> Self {
         OutboundRules { lists, of: Interned::new(DESTINATIONS) }
-    }
-
-    fn effective(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Arc<Effective> {
-        self.of.get_or(ByPtr(destination.clone()), || {
-            let effective = self.look_up(destination, mesh_view.mesh_name);
-            mesh_view.memo.intern(effective.clone(), || Arc::new(effective))
-        })
     }
 
     fn look_up(&self, destination: &Destination, mesh: &str) -> Effective {
@@ -190,7 +200,11 @@ impl OutboundRules {
                 let (rules, lookup) = (self.lists.at(i), POLICIES[i].lookup()?);
                 destination.section_kri.as_ref().map_or_else(|| of_service(rules), |kri| of_resource(rules, lookup, kri))
             }),
-            routes: POLICIES.iter().zip(&self.lists.0).any(|(policy, rules)| policy.routes() && routed(rules)).then(|| self.lists.clone()),
+            routes: POLICIES
+                .iter()
+                .zip(&self.lists.0)
+                .any(|(policy, rules)| policy.routes() && routed(rules))
+                .then(|| Arc::new(RouteRules::new(&self.lists.0, destination, mesh))),
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use ikada_model::{Dataplane, Kind, Mesh, Resource, mesh::MeshServicesMode};
-use ikada_policy::MatchOptions;
+use ikada_policy::{MatchOptions, Matched};
 use std::sync::Arc;
 
 /// Everything that one proxy gets, ordered by type (as [`crate::type_urls::ALL`]) and name.
@@ -35,6 +35,13 @@ pub fn generate(context: &ProxyContext<'_>) -> Result<Vec<Generated>, GenerateEr
 /// [`generate`] for one of many proxies, see [`Memo`]. The result is the same.
 pub fn generate_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Vec<Generated>, GenerateError> {
     generate_traced(context, memo).resources
+}
+
+/// The first step of [`generate_shared`] alone: what policies say about the proxy.
+pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, GenerateError> {
+    let place = Place::of(context)?;
+    let options = MatchOptions { include_shadow: context.include_shadow, ..Default::default() };
+    Ok(matching::matched(&sidecar(context, memo, &place)?.mesh_view, context.dataplane, &options))
 }
 
 /// What came out of a generation, and what the next one of the same proxy can make use of.
@@ -154,6 +161,10 @@ fn base(sidecar: &SidecarView<'_>) -> Result<Base, GenerateError> {
     let (mut set, mut dynamic) = (ResourceSet::default(), DynamicConfig::default());
     let transparent = Transparent::of(sidecar)?;
     let outbounds = match transparent {
+        // Virtual addresses are the machine's own, and nothing is redirected to get there.
+        _ if sidecar.context.metadata.has_feature("feature-bind-outbounds") => {
+            virtual_outbounds(sidecar).0.into_iter().map(|outbound| Outbound { bind: true, ..outbound }).collect()
+        }
         None => outbound::explicit(sidecar)?,
         Some(t) => {
             let (outbounds, domains) = virtual_outbounds(sidecar);
@@ -169,15 +180,11 @@ fn base(sidecar: &SidecarView<'_>) -> Result<Base, GenerateError> {
 /// Refuses what would come out silently wrong.
 fn supported(sidecar: &SidecarView<'_>) -> Result<(), GenerateError> {
     let networking = &sidecar.dataplane.networking;
-    let meta = sidecar.context.metadata;
     if sidecar.dataplane.is_builtin_gateway() {
         return Err(sidecar.unsupported("a builtin gateway"));
     }
     if !networking.listeners.is_empty() {
         return Err(sidecar.unsupported("a zone proxy listener"));
-    }
-    if meta.has_feature("feature-bind-outbounds") {
-        return Err(sidecar.unsupported("feature-bind-outbounds"));
     }
     Ok(())
 }

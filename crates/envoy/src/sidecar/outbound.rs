@@ -10,19 +10,19 @@ use crate::{
     },
     sidecar::context::{GenerateError, Generated, type_urls},
     wire::{
+        encode::{encode, joined},
         naming::SENDER,
         proto::ads,
-        resources::{ClusterItem, HttpVersion, ProxyPart, ResourceSet, encoded},
+        resources::{ClusterItem, HttpVersion, ProxyPart, ResourceSet, encoded, of_bytes},
         tls::{self, Limits, Membership},
     },
 };
 use envoy_types::pb::envoy::config::{
     cluster::v3::cluster::{DiscoveryType, EdsClusterConfig},
     core::v3::{HeaderValue, HeaderValueOption},
-    listener::v3::{FilterChain, Listener},
+    listener::v3::Listener,
 };
 use ikada_model::{dataplane::Tags, labels::TAG_SERVICE};
-use prost::Message;
 use std::sync::Arc;
 
 /// One outbound.
@@ -75,7 +75,7 @@ pub(crate) fn explicit(sidecar: &SidecarView<'_>) -> Result<Vec<Outbound>, Gener
 /// What an outbound comes to, ready to be sent; the same for all proxies that have it.
 pub(crate) struct EncodedOutbound {
     listener: Option<Generated>,
-    clusters: Vec<EncodedCluster>,
+    leads_to: Arc<[Arc<Destination>]>,
 }
 
 /// A cluster that an outbound leads to.
@@ -99,9 +99,9 @@ pub(crate) struct EncodedOutboundKey {
 
 /// What becomes of the traffic of an outbound, whatever address it has.
 pub(crate) struct TrafficPath {
-    /// Of its listener; none when there is none.
-    chains: Vec<FilterChain>,
-    clusters: Vec<EncodedCluster>,
+    /// A listener of nothing but its chains, encoded; `None` when it has no listener.
+    chains: Option<Vec<u8>>,
+    leads_to: Arc<[Arc<Destination>]>,
 }
 
 /// Everything but inputs that a [`TrafficPath`] is made from.
@@ -110,9 +110,7 @@ pub(crate) struct TrafficPathKey {
     destination: ByPtr<Destination>,
     rules: ByPtr<Effective>,
     /// See [`OutboundPolicies`].
-    client: Arc<str>,
     sender: Arc<str>,
-    tls: Arc<Limits>,
     reporter: Option<Arc<Reporter>>,
     unified: bool,
     membership: Arc<Membership>,
@@ -139,7 +137,7 @@ impl Remembered for EncodedOutboundKey {
     type Value = Arc<EncodedOutbound>;
     const LIMIT: usize = 128 << 20;
     fn weight(outbound: &Arc<EncodedOutbound>) -> usize {
-        512 + outbound.listener.as_ref().map_or(0, |l| l.bytes.len()) + 64 * outbound.clusters.len()
+        512 + outbound.listener.as_ref().map_or(0, |l| l.bytes.len()) + 64 * outbound.leads_to.len()
     }
 }
 
@@ -147,7 +145,7 @@ impl Remembered for TrafficPathKey {
     type Value = Arc<TrafficPath>;
     const LIMIT: usize = 16 << 20;
     fn weight(path: &Arc<TrafficPath>) -> usize {
-        512 + path.chains.iter().map(Message::encoded_len).sum::<usize>() + 64 * path.clusters.len()
+        512 + path.chains.as_ref().map_or(0, Vec::len) + 64 * path.leads_to.len()
     }
 }
 
@@ -176,7 +174,8 @@ pub(crate) fn add(
     assigned: &mut Vec<Made>,
 ) -> Result<(), GenerateError> {
     let ready = ready(sidecar, said, outbound).map_err(|r| sidecar.refused(r))?;
-    for c in &ready.clusters {
+    for destination in ready.leads_to.iter() {
+        let c = cluster(sidecar, said, destination).map_err(|r| sidecar.refused(r))?;
         if !set.add_ready_cluster(&c.cluster) {
             continue;
         }
@@ -193,34 +192,31 @@ pub(crate) fn add(
 }
 
 fn ready(mesh_view: &MeshView<'_>, said: &OutboundPolicies, outbound: &Outbound) -> Result<Arc<EncodedOutbound>, Refusal> {
-    let effective = said.effective(mesh_view, &outbound.destination);
+    let effective = said.parts(mesh_view, &outbound.destination).chain;
     let way = TrafficPathKey {
         destination: ByPtr(outbound.destination.clone()),
         rules: ByPtr(effective.clone()),
-        client: said.client_of_outbound(&effective),
         sender: said.sender.clone(),
-        tls: said.tls.clone(),
         reporter: said.reporter(&effective),
         unified: mesh_view.naming.unified,
         membership: mesh_view.membership.clone(),
         ipv6: mesh_view.ipv6,
     };
-    let key = EncodedOutboundKey {
-        way: way.clone(),
-        address: outbound.address.clone(),
-        port: outbound.port,
-        bind: outbound.bind,
-        tags: outbound.tags.clone(),
-    };
-    mesh_view.remembered(key, |mesh_view| {
-        // The same destination has another port on most proxies.
-        let way = mesh_view.remembered(way, |mesh_view| make_way(mesh_view, said, &effective, outbound))?;
-        let listener = (!way.chains.is_empty()).then(|| {
-            let listener = Listener { filter_chains: way.chains.clone(), ..http_route::listener(mesh_view, outbound) };
-            encoded(type_urls::LISTENER, &listener.name, &listener)
-        });
-        Ok(Arc::new(EncodedOutbound { listener, clusters: way.clusters.clone() }))
-    })
+    let key = EncodedOutboundKey { way, address: outbound.address.clone(), port: outbound.port, bind: outbound.bind, tags: outbound.tags.clone() };
+    if let Some((known, trace)) = mesh_view.memo.get(mesh_view.tick, &key) {
+        mesh_view.world.note_all(trace);
+        return Ok(known);
+    }
+    // The same destination has another port on most proxies. The rest of a listener reads nothing of the world.
+    let (way, trace) = mesh_view.traced(key.way.clone(), |mesh_view| make_way(mesh_view, said, &effective, outbound))?;
+    let listener = way.chains.as_ref().map(|chains| {
+        let listener = http_route::listener(mesh_view, outbound);
+        of_bytes(type_urls::LISTENER, &listener.name, joined(&encode(&listener), chains))
+    });
+    let made = Arc::new(EncodedOutbound { listener, leads_to: way.leads_to.clone() });
+    mesh_view.memo.put(key, made.clone(), trace.clone());
+    mesh_view.world.note_all(trace);
+    Ok(made)
 }
 
 fn make_way(mesh_view: &MeshView<'_>, said: &OutboundPolicies, effective: &Effective, outbound: &Outbound) -> Result<Arc<TrafficPath>, Refusal> {
@@ -237,10 +233,9 @@ fn make_way(mesh_view: &MeshView<'_>, said: &OutboundPolicies, effective: &Effec
             let header = HeaderValueOption { header: Some(header), ..Default::default() };
             chain.hcms_mut().for_each(|hcm| hcm.routes.request_headers_to_add.push(header.clone()));
         }
-        chain.finish()
+        encode(&Listener { filter_chains: vec![chain.finish()], ..Default::default() })
     });
-    let clusters = needed.iter().map(|d| cluster(mesh_view, said, d)).collect::<Result<_, _>>()?;
-    Ok(Arc::new(TrafficPath { chains: chains.into_iter().collect(), clusters }))
+    Ok(Arc::new(TrafficPath { chains, leads_to: needed.into() }))
 }
 
 fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<Destination>) -> Result<EncodedCluster, Refusal> {

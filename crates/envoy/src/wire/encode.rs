@@ -3,7 +3,7 @@
 //! prost writes fields in the order of their numbers, but map fields (`filter_metadata`, `Struct.fields`, `policies`, …) in the order of a
 //! randomly seeded `HashMap`. So every encoded message is walked once with a table of its type, and the entries of map fields are put into
 //! the order of their encoded bytes. Messages that reach no map are not walked. `Any` is opaque here: [`pack`] makes its value canonical
-//! when it is built. The walk is linear in the size of the message and allocates only for messages with maps.
+//! when it is built. The walk is linear in the size of the message and allocates only for maps of several entries.
 //!
 //! A version is the first 64 bits of SHA-256 over these bytes, thus the same on every node.
 
@@ -86,74 +86,80 @@ fn varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
 /// Deepest nesting that is walked; Envoy's own limit is 100.
 const MAX_DEPTH: usize = 100;
 
-/// Appends the canonical form of `bytes` to `out`. `None` when they are not a message of the type.
-fn walk(shape: &Shape, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Option<()> {
+/// Reads the field at `*at`: its number, and where its content begins if it has a length.
+fn field(bytes: &[u8], at: &mut usize) -> Option<(u32, Option<usize>)> {
+    let tag = varint(bytes, at)?;
+    let len = match tag & 7 {
+        0 => varint(bytes, at).map(|_| 0)?,
+        1 => 8,
+        2 => usize::try_from(varint(bytes, at)?).ok()?,
+        5 => 4,
+        _ => return None,
+    };
+    let content = (tag & 7 == 2).then_some(*at);
+    *at = at.checked_add(len).filter(|end| *end <= bytes.len())?;
+    Some((u32::try_from(tag >> 3).ok()?, content))
+}
+
+/// Orders the maps of a message where they are: no length changes. `None` when the bytes are no message.
+fn walk(all: &[Shape], shape: &Shape, bytes: &mut [u8], depth: usize) -> Option<()> {
     if !shape.reaches_map || depth > MAX_DEPTH {
-        out.extend_from_slice(bytes);
         return Some(());
     }
-    let all = &shapes().shapes;
-    let mut at = 0;
-    // Entries of the map field that is being read; they are adjacent in prost's output.
-    let mut entries: (u32, Vec<Vec<u8>>) = (0, Vec::new());
-    let flush = |entries: &mut (u32, Vec<Vec<u8>>), out: &mut Vec<u8>| {
-        entries.1.sort_unstable();
-        for e in entries.1.drain(..) {
-            prost::encoding::encode_varint(u64::from(entries.0) << 3 | 2, out);
-            prost::encoding::encode_varint(e.len() as u64, out);
-            out.extend_from_slice(&e);
-        }
-    };
+    // Of the map that is being read; its entries are adjacent in prost's output.
+    let (mut at, mut map, mut first, mut entries) = (0, 0, 0, 0);
     while at < bytes.len() {
         let start = at;
-        let tag = varint(bytes, &mut at)?;
-        let number = u32::try_from(tag >> 3).ok()?;
-        match tag & 7 {
-            0 => {
-                varint(bytes, &mut at)?;
-            }
-            1 => at = at.checked_add(8)?,
-            5 => at = at.checked_add(4)?,
-            2 => {
-                let len = usize::try_from(varint(bytes, &mut at)?).ok()?;
-                let end = at.checked_add(len)?;
-                let body = bytes.get(at..end)?;
-                at = end;
-                if let Some((child, is_map)) = shape.fields.get(&number) {
-                    if entries.0 != number {
-                        flush(&mut entries, out);
-                        entries.0 = number;
-                    }
-                    let mut inner = Vec::with_capacity(body.len());
-                    walk(all.get(*child)?, body, &mut inner, depth + 1)?;
-                    if *is_map {
-                        entries.1.push(inner);
-                    } else {
-                        prost::encoding::encode_varint(tag, out);
-                        prost::encoding::encode_varint(inner.len() as u64, out);
-                        out.append(&mut inner);
-                    }
-                    continue;
-                }
-            }
-            _ => return None,
+        let (number, content) = field(bytes, &mut at)?;
+        if number != map {
+            order(&mut bytes[first..start], entries)?;
+            (map, first, entries) = (number, start, 0);
         }
-        flush(&mut entries, out);
-        out.extend_from_slice(bytes.get(start..at)?);
+        if let Some((content, (child, is_map))) = content.zip(shape.fields.get(&number)) {
+            walk(all, all.get(*child)?, &mut bytes[content..at], depth + 1)?;
+            entries += usize::from(*is_map);
+        }
     }
-    flush(&mut entries, out);
+    order(&mut bytes[first..], entries)
+}
+
+/// Orders so many entries of a map by their content.
+fn order(bytes: &mut [u8], count: usize) -> Option<()> {
+    if count < 2 {
+        return Some(());
+    }
+    let (copy, mut at, mut entries) = (bytes.to_vec(), 0, Vec::with_capacity(count));
+    while at < copy.len() {
+        let start = at;
+        let content = field(&copy, &mut at)?.1?;
+        entries.push((&copy[content..at], &copy[start..at]));
+    }
+    entries.sort_unstable();
+    at = 0;
+    for (_, entry) in entries {
+        bytes[at..at + entry.len()].copy_from_slice(entry);
+        at += entry.len();
+    }
     Some(())
 }
 
-/// The canonical form of an encoded message of the type with this full name. Bytes that are not such a message come back as they are.
-pub fn canonical(full_name: &str, bytes: Vec<u8>) -> Vec<u8> {
+/// The canonical form of an encoded message of the type with this full name. What cannot be read of it stays as it is.
+pub fn canonical(full_name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
     let all = shapes();
-    let Some(shape) = all.by_name.get(full_name).and_then(|i| all.shapes.get(*i)).filter(|s| s.reaches_map) else { return bytes };
-    let mut out = Vec::with_capacity(bytes.len());
-    match walk(shape, &bytes, &mut out, 0) {
-        Some(()) => out,
-        None => bytes,
+    if let Some(shape) = all.by_name.get(full_name).and_then(|i| all.shapes.get(*i)) {
+        walk(&all.shapes, shape, &mut bytes, 0);
     }
+    bytes
+}
+
+/// One message of two, in the order of numbers. `part` has a single field, which may be repeated and which `rest` has not.
+pub(crate) fn joined(rest: &[u8], part: &[u8]) -> Vec<u8> {
+    let own = field(part, &mut 0).map_or(0, |(number, _)| number);
+    let (mut at, mut split) = (0, 0);
+    while field(rest, &mut at).is_some_and(|(number, _)| number < own) {
+        split = at;
+    }
+    [&rest[..split], part, &rest[split..]].concat()
 }
 
 /// Canonical bytes of a message.
@@ -163,7 +169,8 @@ pub fn encode<M: Message + Name>(message: &M) -> Vec<u8> {
 
 /// A message as `Any` with the type URL `type.googleapis.com/…` and a canonical value.
 pub fn pack<M: Message + Name>(message: &M) -> Any {
-    Any { type_url: format!("type.googleapis.com/{}", M::full_name()), value: encode(message) }
+    let name = M::full_name();
+    Any { type_url: ["type.googleapis.com/", &name].concat(), value: canonical(&name, message.encode_to_vec()) }
 }
 
 /// The message inside an `Any`, if it is of this type and can be read.
@@ -211,6 +218,14 @@ mod tests {
         assert_ne!(a.encode_to_vec(), b.encode_to_vec());
         assert_eq!(encode(&a), encode(&b));
         assert_eq!(Metadata::decode(encode(&a).as_slice()).unwrap(), a);
+    }
+
+    #[test]
+    fn parts_come_to_the_bytes_of_the_whole() {
+        use envoy_types::pb::envoy::config::listener::v3::{FilterChain, Listener};
+        let part = Listener { filter_chains: vec![FilterChain { name: "c".into(), ..Default::default() }; 2], ..Default::default() };
+        let rest = Listener { name: "l".into(), stat_prefix: "s".into(), ..Default::default() };
+        assert_eq!(joined(&encode(&rest), &encode(&part)), encode(&Listener { filter_chains: part.filter_chains, ..rest }));
     }
 
     #[test]

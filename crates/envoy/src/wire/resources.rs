@@ -333,7 +333,11 @@ fn merge(a: impl Iterator<Item = Generated>, b: impl Iterator<Item = Generated>,
 
 /// A resource, encoded.
 pub(crate) fn encoded<M: Message + Name>(type_url: &'static str, name: &str, message: &M) -> Generated {
-    let bytes = canonical(&M::full_name(), message.encode_to_vec());
+    of_bytes(type_url, name, canonical(&M::full_name(), message.encode_to_vec()))
+}
+
+/// A resource with these canonical bytes.
+pub(crate) fn of_bytes(type_url: &'static str, name: &str, bytes: Vec<u8>) -> Generated {
     Generated { name: name.into(), type_url, version: version(&bytes), bytes: bytes.into() }
 }
 

@@ -1,11 +1,12 @@
 //! The mesh that is measured.
 
+use anyhow::{Error, Result};
 use ikada_model::{Timestamp, labels, rest};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
 
-/// Any error.
-pub type Error = Box<dyn std::error::Error>;
+/// Services that a sidecar reaches.
+pub const REACH: usize = 20;
 
 /// A world, and what is to be written next.
 pub struct Builder {
@@ -17,7 +18,7 @@ pub struct Builder {
 
 impl Builder {
     /// With mTLS and the policies that a new mesh gets.
-    pub fn mesh() -> Result<Self, Error> {
+    pub fn mesh() -> Result<Self> {
         let mut b = Builder { world: World::empty(), index: 0, ops: Vec::new() };
         b.put(json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"},
             "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}}))?;
@@ -53,8 +54,8 @@ impl Builder {
     }
 
     /// Puts a resource.
-    pub fn put(&mut self, body: Value) -> Result<(), Error> {
-        let mut r = rest::from_value_verbatim(&body)?;
+    pub fn put(&mut self, body: Value) -> Result<()> {
+        let mut r = rest::from_value_verbatim(&body).map_err(Error::msg)?;
         let mut all = r.labels.clone();
         if !r.mesh().is_empty() {
             labels::compute(labels::Mode::Zone { federated: false }, "default", r.kind(), r.mesh(), r.spec.value(), &mut all);
@@ -66,12 +67,12 @@ impl Builder {
     }
 
     /// Puts a policy.
-    pub fn policy(&mut self, kind: &str, name: &str, spec: Value) -> Result<(), Error> {
+    pub fn policy(&mut self, kind: &str, name: &str, spec: Value) -> Result<()> {
         self.put(json!({"type": kind, "mesh": "default", "name": name, "spec": spec}))
     }
 
     /// Puts a MeshService with a virtual address.
-    pub fn service(&mut self, s: usize) -> Result<(), Error> {
+    pub fn service(&mut self, s: usize) -> Result<()> {
         let name = format!("s{s}");
         self.put(json!({"type": "MeshService", "mesh": "default", "name": name,
             "spec": {"selector": {"dataplaneTags": {"kuma.io/service": name}}, "identities": [{"type": "ServiceTag", "value": name}],
@@ -80,8 +81,8 @@ impl Builder {
     }
 
     /// Puts a dataplane with one inbound and these parts of `networking`.
-    pub fn dataplane(&mut self, s: usize, i: usize, more: Value) -> Result<String, Error> {
-        let name = dataplane_name(s, i);
+    pub fn dataplane(&mut self, s: usize, i: usize, more: Value) -> Result<String> {
+        let name = format!("s{s}-{i}");
         let tags = json!({"kuma.io/service": format!("s{s}"), "kuma.io/zone": "default", "kuma.io/protocol": "http"});
         let mut networking = json!({"address": format!("10.{}.{}.{}", s / 250, s % 250, i % 250),
             "inbound": [{"port": 80, "servicePort": 8080, "protocol": "http", "tags": tags}]});
@@ -94,28 +95,23 @@ impl Builder {
     }
 
     /// Applies what was put, as one entry.
-    pub fn commit(&mut self) -> Result<(), Error> {
+    pub fn commit(&mut self) -> Result<()> {
         self.index += 1;
         let mut id = [0; 16];
         id[..8].copy_from_slice(&self.index.to_be_bytes());
         let meta = EntryMeta { index: self.index, time: Timestamp::from_millis(self.index) };
         let (world, _, outcome) = self.world.apply(meta, &Command { id, ops: std::mem::take(&mut self.ops) });
-        outcome.map_err(|e| e.to_string())?;
+        outcome.map_err(|e| Error::msg(e.to_string()))?;
         self.world = world;
         Ok(())
     }
 }
 
-/// Name of an instance.
-pub fn dataplane_name(s: usize, i: usize) -> String {
-    format!("s{s}-{i}")
-}
-
-/// Outbounds of a service's instances, to the services that follow it. A service has the same port everywhere.
-pub fn outbounds(services: usize, s: usize, reach: usize) -> Value {
+/// Outbounds of a service's instances, to the services that follow it. A service has another port on each of its clients.
+pub fn outbounds(services: usize, s: usize) -> Value {
     let to = |o: usize| {
         let target = (s + o) % services;
-        json!({"port": 20_000 + target % 40_000, "backendRef": {"kind": "MeshService", "name": format!("s{target}"), "port": 80}})
+        json!({"port": 20_000 + o, "backendRef": {"kind": "MeshService", "name": format!("s{target}"), "port": 80}})
     };
-    json!({ "outbound": (0..reach.min(services)).map(to).collect::<Vec<_>>() })
+    json!({ "outbound": (0..REACH).map(to).collect::<Vec<_>>() })
 }

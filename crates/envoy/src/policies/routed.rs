@@ -1,0 +1,80 @@
+//! The rules that the routes of one destination are made from, and no others: a policy about another destination leaves them as they are.
+
+use crate::{
+    destination::Destination,
+    memo::ByPtr,
+    policies::{POLICIES, http_route::service_of},
+};
+use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
+use ikada_policy::{SubsetRule, SubsetTag, ToRules, rules::mesh_kri};
+use serde_json::Value;
+use std::{
+    array,
+    hash::{Hash, Hasher},
+    sync::Arc,
+};
+
+/// What policies say about a destination and its routes.
+pub(crate) struct RouteRules {
+    /// By kind, as in [`POLICIES`].
+    rules: [ToRules; POLICIES.len()],
+    /// The same in a form that can be compared.
+    content: Vec<(usize, Content)>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+enum Content {
+    Resource(Kri, Vec<Arc<Value>>, Vec<(ByPtr<Resource>, usize)>),
+    Subset(Vec<SubsetTag>, Arc<Value>, Vec<ByPtr<Resource>>),
+}
+
+impl RouteRules {
+    /// Those among all rules of a proxy that speak about the destination.
+    pub(crate) fn new(all: &[Arc<ToRules>; POLICIES.len()], destination: &Destination, mesh: &str) -> Self {
+        let mut about = Vec::new();
+        if let Some(kri) = &destination.kri {
+            about.extend([kri.clone(), kri.without_section(), mesh_kri(mesh)].into_iter().chain(destination.section_kri.clone()));
+            let routes = POLICIES.iter().zip(all).filter(|(policy, _)| policy.routes()).filter_map(|(_, rules)| rules.compute(kri));
+            about.extend(routes.flat_map(|rule| &rule.origins).map(|origin| Kri::of(&origin.policy)));
+        }
+        let service = service_of(destination);
+        let may_hold = |rule: &&SubsetRule| service.is_some_and(|s| rule.subset.iter().all(|t| t.key != TAG_SERVICE || (t.value == s) != t.not));
+        let rules: [ToRules; POLICIES.len()] = array::from_fn(|i| {
+            if !POLICIES[i].shapes_chains() {
+                return ToRules::default();
+            }
+            let resource = about.iter().filter_map(|kri| all[i].resource.get(kri).map(|rule| (kri.clone(), rule.clone()))).collect();
+            ToRules { subset: all[i].subset.iter().filter(may_hold).cloned().collect(), resource }
+        });
+        let content = rules.iter().enumerate().flat_map(|(kind, rules)| content(rules).map(move |c| (kind, c))).collect();
+        RouteRules { rules, content }
+    }
+    /// Of the kind with this index.
+    pub(crate) fn at(&self, kind: usize) -> &ToRules {
+        &self.rules[kind]
+    }
+    /// Of a kind; `None` for those without a row.
+    pub(crate) fn of_kind(&self, kind: Kind) -> Option<&ToRules> {
+        POLICIES.iter().zip(&self.rules).find(|(policy, _)| policy.kind == kind).map(|(_, rules)| rules)
+    }
+}
+
+fn content(rules: &ToRules) -> impl Iterator<Item = Content> {
+    let of_resources = rules.resource.iter().map(|(kri, rule)| {
+        Content::Resource(kri.clone(), rule.conf.clone(), rule.origins.iter().map(|o| (ByPtr(o.policy.clone()), o.index)).collect())
+    });
+    let of_subset = |rule: &SubsetRule| Content::Subset(rule.subset.clone(), rule.conf.clone(), rule.origins.iter().cloned().map(ByPtr).collect());
+    of_resources.chain(rules.subset.iter().map(of_subset))
+}
+
+impl PartialEq for RouteRules {
+    fn eq(&self, other: &Self) -> bool {
+        self.content == other.content
+    }
+}
+impl Eq for RouteRules {}
+impl Hash for RouteRules {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.content.hash(state);
+    }
+}
