@@ -194,6 +194,7 @@ impl ControlPlane {
             ("KUMA_API_SERVER_HTTPS_ENABLED".into(), "false".into()),
             ("KUMA_DP_SERVER_PORT".into(), dp_port.to_string()),
             ("KUMA_DIAGNOSTICS_SERVER_PORT".into(), diagnostics_port.to_string()),
+            ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT".into(), "0".into()),
             ("IKADA_RAFT_LISTEN".into(), format!("127.0.0.1:{peer_port}")),
             ("IKADA_DATA_DIR".into(), dir.join("data").display().to_string()),
         ];

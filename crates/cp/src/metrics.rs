@@ -1,5 +1,6 @@
 //! Metrics of the control plane, under Kuma's names where Kuma has them (reference: data-plane contract §4.7).
 
+mod kds;
 mod plain;
 mod raft;
 mod stage;
@@ -79,6 +80,8 @@ pub struct Metrics {
     meshes: Mutex<BTreeSet<String>>,
     /// Replication.
     pub raft: RaftMetrics,
+    /// Sync between zones.
+    pub kds: kds::KdsMetrics,
 }
 
 /// Labels of a family that are kept; what comes then shares the label [`OTHER`].
@@ -156,6 +159,7 @@ impl Metrics {
             leader: Gauge::default(),
             meshes: Mutex::default(),
             raft: RaftMetrics::default(),
+            kds: kds::KdsMetrics::new(&mut registry),
             registry: Registry::default(),
         };
         registry.register("cp_info", "1, with labels that say which program this is", m.info.clone());

@@ -3,6 +3,7 @@
 mod defaults;
 mod outside;
 mod tasks;
+mod zones;
 
 use crate::{
     RunArgs, bundle,
@@ -64,9 +65,12 @@ pub fn is_removed(error: &anyhow::Error) -> bool {
 /// Runs a control plane until SIGTERM, SIGINT or a fatal fault of the store.
 pub async fn run(args: &RunArgs) -> Result<()> {
     let env = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-    let (config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
+    let (mut config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
     for warning in warnings {
         tracing::warn!("{warning}");
+    }
+    if args.api_only {
+        config.multizone.server = None;
     }
     if config.core_dumps {
         debug::dumps::allow(true);
@@ -206,7 +210,7 @@ impl Node {
         // Proxies have their own share: clients of the API cannot take it from them, nor they from an operator.
         let budget = outside.connections;
         let places = Places::new(budget / 4, c.api.connections_per_address, "apiServer.connectionsPerAddress");
-        let options = |name, tls, head, grace| listen::Options { name, tls, head, places: places.clone(), grace };
+        let options = |name, tls, head, grace| listen::Options { name, tls, is_grpc: false, head, places: places.clone(), grace };
         if let Some(issuer) = outside.certificates.issuer(c, self.store.clone(), &self.hostname)? {
             self.tracker.spawn(tasks.named("certificate of the servers", issuer.run(self.store.ready(), self.stop.clone())));
         }
@@ -285,6 +289,7 @@ impl Node {
         let insights_stop = CancellationToken::new();
         let insights = tokio::spawn(tasks.named("insights", proxies.clone().run_insights(insights_stop.clone())));
         if !args.api_only {
+            self.run_sync(listeners.kds, outside, diagnostics, &instance_id, None)?;
             self.run_announcement(tasks, instance_id);
             self.run_leader_tasks(tasks, &proxies);
         }
@@ -368,8 +373,8 @@ impl Node {
             user_token_issuer: c.api.user_token_issuer,
             user_token_secrets: c.api.token_keys.secrets,
             user_token_public_keys: c.api.token_keys.fixed.iter().map(|k| (k.kid.clone(), k.pem.clone())).collect(),
-            dataplane_token_issuer: c.dp.as_ref().is_some_and(|d| d.dp_token_issuer),
-            zone_token_issuer: c.dp.as_ref().is_some_and(|d| d.zone_token_issuer),
+            dataplane_token_issuer: c.dp.as_ref().map_or(c.multizone.dp_token_issuer, |d| d.dp_token_issuer),
+            zone_token_issuer: c.dp.as_ref().map_or(c.multizone.zone_token_issuer, |d| d.zone_token_issuer),
             disable_origin_label_validation: c.disable_origin_label_validation,
             unsafe_delete: c.unsafe_delete,
             access: Arc::new(c.access.clone()),

@@ -88,6 +88,14 @@ fn nearest(key: &str) -> &'static str {
 /// Variables that former versions had for a setting which Kuma calls otherwise.
 const FORMER: &[(&str, &str)] = &[("API_SERVER_HTTPS_CLIENT_CERTS_CA_FILE", "apiServer.https.tlsCaFile")];
 
+/// Kong Mesh's names for the tokens of zones: its variable, and its key below `kmesh`, as ours would be written.
+fn from_kong_mesh(name: String) -> String {
+    if name.starts_with("KMESH_MULTIZONE_") {
+        return name.replace("ZONE_KDS_AUTH_CP_TOKEN", "ZONE_KDS_AUTH_TOKEN").replace("CP_TOKEN", "ZONE_TOKEN");
+    }
+    name.replace("zone.kds.auth.cpToken", "zone.kds.auth.token").replace("kds.auth.cpToken", "kds.auth.zoneToken")
+}
+
 impl Values {
     /// Sets what a flag of the command line says: it wins over file and environment. `text` is in the form of a variable.
     pub fn set(&mut self, key: &str, text: &str, flag: &str) -> Result<()> {
@@ -115,8 +123,12 @@ impl Values {
                 _ => bail!("{}: the configuration must be a YAML mapping", path.display()),
             }
         }
-        let env: BTreeMap<String, String> = env.into_iter().filter(|(k, _)| k.starts_with("IKADA_") || k.starts_with("KUMA_")).collect();
-        for prefix in ["KUMA_", "IKADA_"] {
+        let env: BTreeMap<String, String> = env
+            .into_iter()
+            .filter(|(k, _)| ["IKADA_", "KUMA_", "KMESH_MULTIZONE_"].iter().any(|p| k.starts_with(p)))
+            .map(|(k, v)| (from_kong_mesh(k), v))
+            .collect();
+        for prefix in ["KMESH_", "KUMA_", "IKADA_"] {
             let former = FORMER.iter().filter_map(|(env, key)| Some((*env, SETTINGS.iter().find(|s| s.key == *key)?)));
             for (env_name, setting) in former.chain(SETTINGS.iter().filter(|s| !s.env.is_empty()).map(|s| (s.env, s))) {
                 let name = format!("{prefix}{env_name}");
@@ -143,7 +155,11 @@ impl Values {
 
     fn take_file(&mut self, prefix: &str, map: &Map<String, Value>, origin: &str) -> Result<()> {
         for (name, value) in map {
-            let key = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
+            let key = if prefix.is_empty() { name.clone() } else { from_kong_mesh(format!("{prefix}.{name}")) };
+            if let ("kmesh", Value::Object(m)) = (key.as_str(), value) {
+                self.take_file("", m, origin)?;
+                continue;
+            }
             if let Some(rest) = key.strip_prefix("store.postgres") {
                 if let Value::Object(m) = value {
                     for k in m.keys() {
@@ -295,6 +311,9 @@ fn as_meant(setting: &Setting, value: &Value) -> Value {
     let text = match value {
         Value::String(text) => text,
         Value::Bool(b) if setting.kind == ValueKind::Text => return Value::String(b.to_string()),
+        Value::Array(all) if setting.key == "multizone.zone.globalAddress" && all.iter().all(Value::is_string) => {
+            return all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into();
+        }
         _ => return value.clone(),
     };
     match (setting.kind, text.trim().to_ascii_lowercase().as_str()) {
@@ -372,7 +391,7 @@ mod tests {
     #[test]
     fn an_empty_variable_counts_as_none() {
         let f = file("apiServer:\n  http: {port: 7000}\n");
-        for prefix in ["KUMA_", "IKADA_"] {
+        for prefix in ["KMESH_", "KUMA_", "IKADA_"] {
             let mut all: Vec<_> = SETTINGS.iter().filter(|s| !s.env.is_empty() && s.kind != ValueKind::List).collect();
             all.retain(|s| s.env != "API_SERVER_HTTP_PORT");
             let empty = all.iter().map(|s| (format!("{prefix}{}", s.env), String::new()));

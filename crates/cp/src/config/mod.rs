@@ -2,6 +2,7 @@
 
 mod encryption;
 mod load;
+mod multizone;
 mod networks;
 mod replication;
 mod servers;
@@ -9,6 +10,7 @@ mod settings;
 mod tls;
 mod tokens;
 
+pub use multizone::{KdsServer, Multizone};
 pub use networks::DebugEndpoints;
 #[cfg(test)]
 pub use networks::Network;
@@ -139,6 +141,8 @@ pub struct Config {
     pub mode: Mode,
     /// Name of the zone.
     pub zone: String,
+    /// Sync with zones, or with the global.
+    pub multizone: Multizone,
     /// Directory of the generated TLS pair; `None` = in the data directory.
     pub work_dir: Option<PathBuf>,
     /// Certificate for every server without its own.
@@ -292,18 +296,6 @@ impl Config {
             "global" => Mode::Global,
             other => bail!("mode{}: {other:?} is not supported, use \"zone\" or \"global\"", v.origin("mode")),
         };
-        if federated {
-            v.warnings.push(format!(
-                "multizone.zone.globalAddress{}: this version does not connect to a global control plane; nothing is synchronized with it",
-                v.origin("multizone.zone.globalAddress")
-            ));
-        }
-        if mode == Mode::Global {
-            v.warnings.push(format!(
-                "mode{}: zones cannot connect to a global control plane of this version; it serves its REST API alone",
-                v.origin("mode")
-            ));
-        }
         match v.text("store.type").as_str() {
             "memory" | "raft" => {}
             "postgres" => v.warnings.push(format!(
@@ -354,6 +346,7 @@ impl Config {
             raft: replication::replication(&v)?,
             mode,
             zone,
+            multizone: Multizone::read(&mut v, mode)?,
             work_dir: v.optional("general.workDir").map(PathBuf::from),
             tls: tls_files(&v, "general.tlsCertFile", "general.tlsKeyFile")?,
             tls_names: tls_names(&v)?,
@@ -395,7 +388,7 @@ impl Config {
     pub fn effective(&self) -> serde_json::Value {
         let mut all = self.settings.clone();
         let mut set = |key: &str, value: serde_json::Value| load::insert(&mut all, key, value);
-        for (key, value) in self.raft.effective() {
+        for (key, value) in self.raft.effective().into_iter().chain(self.multizone.masked()) {
             set(key, value);
         }
         set("bootstrapServer.params.xdsPort", self.bootstrap.xds_port.into());

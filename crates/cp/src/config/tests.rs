@@ -23,8 +23,8 @@ fn what_this_version_does_not_do_is_said() {
     let warnings = |pairs: &[(&str, &str)]| Config::load(None, env(pairs), &Flags::default()).unwrap().1;
     assert!(warnings(&[("KUMA_STORE_TYPE", "memory")]).is_empty());
     for (name, value, said) in [
-        ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", "grpcs://global:5685", "does not connect to a global control plane"),
-        ("KUMA_MODE", "global", "zones cannot connect"),
+        ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", "global:5685", "must be like grpcs://"),
+        ("KUMA_MODE", "global", "zones need no token"),
         ("KUMA_STORE_TYPE", "postgres", "the state is kept in raft.dataDir"),
     ] {
         let found = warnings(&[(name, value)]);

@@ -103,6 +103,8 @@ pub struct Options {
     pub name: &'static str,
     /// TLS; ALPN decides between HTTP/1.1 and HTTP/2. Without TLS only HTTP/1.1 is spoken.
     pub tls: Option<Arc<ServerConfig>>,
+    /// Only HTTP/2 is spoken, also without TLS.
+    pub is_grpc: bool,
     /// How long a client may take for the whole head of a request. With HTTP/2 that is for its first one, and never less than for the handshake.
     pub head: Duration,
     /// Connections at a time, of the listeners that share it. Further ones wait in the kernel's queue.
@@ -188,16 +190,22 @@ async fn connection<F, Fut>(
         })
     };
     let Some(tls) = &options.tls else {
+        if options.is_grpc {
+            return unless_silent(Box::pin(http2(TokioIo::new(stream), service(false, true), stop)), options, &place).await;
+        }
         let io = TokioIo::new(Heads::new(stream, place.clone(), options.head));
         return Box::pin(http1(io, service(false, false), stop)).await;
     };
     let Some(stream) = Box::pin(handshake(stream, address, options.name, tls.clone(), handshakes)).await else { return };
-    if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+    if !options.is_grpc && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         let io = TokioIo::new(Heads::new(stream, place.clone(), options.head));
         return Box::pin(http1(io, service(true, false), stop)).await;
     }
-    let mut serve: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(http2(TokioIo::new(stream), service(true, true), stop));
-    // Who says nothing after the handshake would hold a place for ever: HTTP/2 has no limit of its own before its preface.
+    unless_silent(Box::pin(http2(TokioIo::new(stream), service(true, true), stop)), options, &place).await;
+}
+
+/// Who says nothing after the handshake would hold a place for ever: HTTP/2 has no limit of its own before its preface.
+async fn unless_silent(mut serve: Pin<Box<dyn Future<Output = ()> + Send>>, options: &Options, place: &Place) {
     if timeout(options.head.max(HANDSHAKE), &mut serve).await.is_err() && place.stage() == Stage::Request {
         serve.await;
     }

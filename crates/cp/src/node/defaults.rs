@@ -3,7 +3,7 @@
 use super::Node;
 use crate::proxies::now;
 use anyhow::{Context, Result, anyhow};
-use ikada_admission::{DefaultsOptions, ensure_defaults};
+use ikada_admission::{DefaultsOptions, Settings, ensure_defaults, zones};
 use ikada_world::{Command, ProposeError, Reason, Replicator};
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl Node {
     fn defaults_options(&self) -> DefaultsOptions {
         let c = &self.config;
         DefaultsOptions {
-            settings: self.api_options("").admission(),
+            settings: Settings { mode: zones::mode(c.mode, &self.store.world()), ..self.api_options("").admission() },
             skip_tenant_resources: c.skip_tenant_resources,
             skip_mesh_creation: c.skip_mesh_creation,
             skip_hostname_generators: c.skip_hostname_generators,

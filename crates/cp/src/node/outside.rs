@@ -25,6 +25,7 @@ pub(super) struct Listeners {
     pub https: Option<TcpListener>,
     pub socket: Option<Socket>,
     pub dp: Option<TcpListener>,
+    pub kds: Option<TcpListener>,
     pub diagnostics: Option<TcpListener>,
 }
 
@@ -37,6 +38,7 @@ impl Listeners {
             https: one(c.api.https, "REST API over TLS", "KUMA_API_SERVER_HTTPS_PORT")?,
             socket: c.api.socket.as_deref().map(socket::bind).transpose()?,
             dp: one(c.dp.as_ref().map(|d| d.address), "DP server", "KUMA_DP_SERVER_PORT")?,
+            kds: one(c.multizone.server.as_ref().map(|s| s.address), "sync of zones", "KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT")?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,
         })
     }
@@ -93,6 +95,7 @@ impl Certificates {
         let without = [
             c.api.https.is_some() && c.api.tls.is_none(),
             c.dp.as_ref().is_some_and(|dp| dp.tls.is_none()),
+            c.multizone.server.as_ref().is_some_and(|s| s.tls_rules.is_some() && s.tls.is_none()),
             c.diagnostics_tls.as_ref().is_some_and(|d| d.files.is_none()),
         ];
         if self.general.is_some() || !without.contains(&true) {
@@ -115,7 +118,7 @@ impl Outside {
         let server = tls.zip(identity.as_ref()).map(|(t, identity)| identity.server(&t.rules)).transpose()?;
         // Few, and of their own: a probe must get through when clients of the API have taken all of theirs.
         let places = Places::new((self.connections / 16).clamp(8, 256), None, "no setting: probes need few");
-        let options = listen::Options { name: "diagnostics", tls: server, head: Duration::from_secs(1), places, grace: API_GRACE };
+        let options = listen::Options { name: "diagnostics", tls: server, is_grpc: false, head: Duration::from_secs(1), places, grace: API_GRACE };
         let own = diagnostics.clone();
         let handler = move |request: Request<Incoming>| diagnostics.clone().handle(request);
         let served = listen::serve(listener, options, handler, self.stop.clone());

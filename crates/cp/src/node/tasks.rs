@@ -37,7 +37,7 @@ impl Node {
             Mode::Zone { .. } => self.run_zone_tasks(tasks, proxies),
             // Dataplanes and insights there belong to the zones, which look after them.
             Mode::Global => {
-                let left = self.store.world().list(Kind::Dataplane).count();
+                let left = self.store.world().list(Kind::Dataplane).filter(|r| r.owner.as_ref().is_none_or(|o| o.kind != Kind::Zone)).count();
                 if left > 0 {
                     tracing::warn!(
                         "{left} Dataplanes are stored here, of the time when this was a zone: a global control plane does not clean them up. To delete \

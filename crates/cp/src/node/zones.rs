@@ -1,0 +1,94 @@
+//! The part of a node in the sync between zones and their global (`crates/kds`).
+
+use super::{
+    KUMA_VERSION, Node,
+    outside::{Outside, shown},
+};
+use crate::{
+    cluster::Instances,
+    config::KdsServer,
+    diagnostics::Diagnostics,
+    listen::{self, Peer, Places},
+};
+use anyhow::Result;
+use http::Request;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use ikada_kds::{AdminStreams, Global, Introduction, Options, ZoneTokens};
+use ikada_model::Mode;
+use serde_json::json;
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use tokio::net::TcpListener;
+
+/// How long a zone may take for its first request, and its streams to end at shutdown.
+const HEAD: Duration = Duration::from_secs(10);
+const GRACE: Duration = Duration::from_secs(2);
+/// The zones of a node that the leader has not heard for so long count as offline.
+const NODE_PATIENCE: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// A global takes zones; a zone links to its global whenever it has one. Not before the node has caught up.
+    pub(super) fn run_sync(
+        &self,
+        listener: Option<TcpListener>,
+        outside: &Outside,
+        diagnostics: &Diagnostics,
+        instance_id: &str,
+        admin: Option<Arc<dyn AdminStreams>>,
+    ) -> Result<()> {
+        let (c, metrics) = (&self.config, diagnostics.metrics.clone());
+        let is_global = c.mode == Mode::Global;
+        let options = Options {
+            store: self.store.clone(),
+            cluster: self.store.cluster_id().to_string(),
+            introduction: self.introduction(instance_id),
+            max_message: c.multizone.max_message,
+            patience: c.multizone.patience,
+            skip_prefixes: c.multizone.skip_prefixes.clone(),
+            flush_interval: c.multizone.flush_interval,
+            subscription_limit: c.multizone.subscription_limit,
+            observer: Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)),
+            admin,
+        };
+        if !is_global {
+            let link = ikada_kds::run_zone(options, c.zone.clone(), c.multizone.dialing.clone(), self.stop.clone());
+            self.tracker.spawn(diagnostics.debug.tasks.named("link to the global", link));
+        } else if let Some((listener, server)) = listener.zip(c.multizone.server.as_ref()) {
+            self.take_zones(listener, server, options, outside, diagnostics)?;
+        }
+        Ok(())
+    }
+
+    fn introduction(&self, instance_id: &str) -> Introduction {
+        let mut config = self.config.effective();
+        // Kuma reads it, and knows no other durable store.
+        config["store"]["type"] = "postgres".into();
+        Introduction {
+            instance: instance_id.to_owned(),
+            version: json!({"version": KUMA_VERSION, "gitTag": "unknown", "gitCommit": "unknown", "buildDate": "unknown"}),
+            config: if self.config.mode == Mode::Global { String::new() } else { config.to_string() },
+        }
+    }
+
+    fn take_zones(&self, listener: TcpListener, server: &KdsServer, options: Options, outside: &Outside, diagnostics: &Diagnostics) -> Result<()> {
+        let tasks = &diagnostics.debug.tasks;
+        let public_keys = server.token_keys.fixed.iter().map(|key| (key.kid.clone(), key.pem.clone())).collect();
+        let tokens = ZoneTokens { required: server.requires_token, use_secrets: server.token_keys.secrets, public_keys };
+        let (global, instances) = (Global::new(options, tokens, self.stop.clone()), Instances(self.store.clone()));
+        self.tracker.spawn(tasks.named("sync of zones", global.clone().run(move |world| instances.living(world, NODE_PATIENCE))));
+
+        let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;
+        let tls = identity.as_ref().zip(server.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
+        let places = Places::new(outside.connections / 2, None, "no setting: a zone needs one");
+        let handler = move |request: Request<Incoming>| {
+            let address = request.extensions().get::<Peer>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
+            let response = global.clone().handle(request.map(tonic::body::Body::new), address);
+            async { response.await.map(|body| body.map_err(Into::into).boxed_unsync()) }
+        };
+        let options = listen::Options { name: "kds", tls, is_grpc: true, head: HEAD, places, grace: GRACE };
+        let served = listen::serve(listener, options, handler, self.stop.clone());
+        self.tracker.spawn(tasks.named("listener kds", shown(identity, self.stop.clone(), served)));
+        tracing::info!(address = %server.address, tls = server.tls_rules.is_some(), tokens = server.requires_token, "taking zones");
+        Ok(())
+    }
+}

@@ -1,0 +1,174 @@
+//! Takes batches, and answers each when it is stored.
+
+use super::buckets;
+use crate::{
+    guard::{self, Source},
+    intake::{Intake, Sent, parse_json},
+    item::fingerprint_of,
+    machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
+    proto::ikada::{Ack, Batch, FromReceiver, FromSender, Hello, Inventory, Offer, Resource, from_receiver::Said, from_sender},
+};
+use bytes::Bytes;
+use ikada_admission::zones::Peer;
+use ikada_model::{Key, Kind};
+use ikada_world::World;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+
+enum State {
+    Greets,
+    AwaitsOffer,
+    /// Another global has answered: its id.
+    Refuses(String),
+    Answers(Inventory),
+    /// Within a batch, or before the first.
+    Collects,
+    Applies,
+    Idle,
+}
+
+pub(crate) struct BatchReceiver {
+    intake: Intake,
+    state: State,
+    /// Until the first batch is here: who sends, and the keys of the inventory.
+    start: Option<(Source, BTreeMap<u64, Key>)>,
+    told: Report,
+}
+
+fn send(said: Said) -> Step {
+    Step::Send(FromReceiver { said: Some(said) }.encode_to_vec().into())
+}
+
+impl BatchReceiver {
+    pub fn new(end: End) -> Self {
+        BatchReceiver { intake: Intake::new(end), state: State::Greets, start: None, told: Report::default() }
+    }
+
+    fn hello(&self, world: &World) -> Hello {
+        let End { direction, introduction, .. } = &self.intake.end;
+        Hello {
+            kinds: direction.kinds().map(|kind| kind.name().to_owned()).collect(),
+            position: guard::position(world, &Peer::key(self.intake.sender())),
+            instance: introduction.instance.clone(),
+            version: introduction.version["version"].as_str().unwrap_or_default().to_owned(),
+            config: introduction.config.clone(),
+        }
+    }
+
+    fn on_offer(&mut self, offer: &Offer, world: &World) -> Result<State, LinkError> {
+        let count = offer.sums.len();
+        if !(1..=buckets::MAX_BUCKETS).contains(&count) {
+            return Err(LinkError(format!("an offer has {count} buckets")));
+        }
+        let deployment = if self.intake.sender().is_none() { shortened(&offer.deployment) } else { String::new() };
+        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged };
+        if Peer::read(world, self.intake.sender()).is_some_and(|known| source.is_stranger(&known)) {
+            return Ok(State::Refuses(source.deployment));
+        }
+        let End { direction, zone, .. } = &self.intake.end;
+        let kinds: BTreeSet<Kind> = offer.kinds.iter().filter_map(|name| direction.kind(name)).collect();
+        let copies = kinds.into_iter().flat_map(|kind| direction.copies(zone, world, kind));
+        // One without its owner counts as another, so that it comes again.
+        let own: Vec<(u64, &Key)> = copies.map(|r| (fingerprint_of(r, *direction) ^ u64::from(self.intake.lacks_owner(r)), &r.key)).collect();
+        let sums = buckets::sums(own.iter().map(|(fingerprint, _)| *fingerprint), count);
+        let differing: BTreeSet<u32> = (0..).zip(sums.iter().zip(&offer.sums)).filter(|(_, (a, b))| a != b).map(|(bucket, _)| bucket).collect();
+        let listed = own.iter().filter(|(fingerprint, _)| differing.contains(&buckets::bucket_of(*fingerprint, count)));
+        let keys: BTreeMap<u64, Key> = listed.map(|(fingerprint, key)| (*fingerprint, (*key).clone())).collect();
+        let inventory = Inventory { buckets: differing.into_iter().collect(), fingerprints: keys.keys().copied().collect() };
+        self.intake.lacks([], own.len());
+        self.start = Some((source, keys));
+        Ok(State::Answers(inventory))
+    }
+
+    fn key(&self, r: &Resource) -> Result<Key, LinkError> {
+        let kind = self.intake.end.direction.kind(&r.kind).ok_or_else(|| LinkError(format!("{:?} was not asked for", shortened(&r.kind))))?;
+        Ok(Key::new(kind, &r.mesh, &r.name))
+    }
+
+    fn on_batch(&mut self, batch: Batch) -> Result<State, LinkError> {
+        if let Some((_, keys)) = &mut self.start {
+            self.intake.lacks(batch.unknown.iter().filter_map(|fingerprint| keys.remove(fingerprint)), 0);
+        }
+        for removed in &batch.removed {
+            self.intake.remove(self.key(removed)?)?;
+        }
+        for bytes in batch.resources {
+            let r = Resource::decode(bytes)?;
+            let key = self.key(&r)?;
+            let sent = parse_json(r.spec.as_bytes()).and_then(|spec| Ok(Sent { spec, status: parse_json(r.status.as_bytes())?, labels: r.labels }));
+            self.intake.put(key, sent)?;
+        }
+        if batch.more {
+            return Ok(State::Collects);
+        }
+        if let Some((source, _)) = self.start.take() {
+            self.intake.complete(source);
+        }
+        self.intake.reach(batch.position.unwrap_or_default());
+        Ok(State::Applies)
+    }
+
+    fn ack(&mut self, applied: bool) -> Step {
+        self.told = self.intake.report();
+        let refused_kinds = self.intake.take_refusals().keys().map(|kind| kind.name().to_owned()).collect();
+        send(Said::Ack(Ack { applied, refused_kinds, refused: self.told.refused.clone(), held: self.told.held.clone() }))
+    }
+}
+
+/// Notes who has answered, so that an operator can confirm just that one, and ends the stream.
+fn refuse(world: &World, stranger: &str) -> Result<Step, LinkError> {
+    match Peer::read(world, None).filter(|known| known.stranger != stranger) {
+        Some(known) => Ok(Step::Propose(vec![Peer { stranger: stranger.to_owned(), confirmed: false, ..known }.write(world, None)])),
+        None => Err(LinkError(format!(
+            "this is another global than before (kuma-cluster-id {stranger}), and nothing is taken from it. Restore the global from a backup; or \
+             give it this zone's meshes with `ikadactl zone leave` and `ikadactl zone join`; or replace them by its own with `ikadactl zone confirm`"
+        ))),
+    }
+}
+
+impl Receiver for BatchReceiver {
+    fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError> {
+        self.state = match (FromSender::decode(message)?.said, &self.state) {
+            // Of a later version.
+            (None, _) => return Ok(()),
+            (Some(from_sender::Said::Offer(offer)), State::AwaitsOffer) => self.on_offer(&offer, world)?,
+            (Some(from_sender::Said::Batch(batch)), State::Collects | State::Idle) => self.on_batch(batch)?,
+            _ => return Err("a message came out of its turn".into()),
+        };
+        Ok(())
+    }
+
+    fn step(&mut self, world: &World) -> Result<Step, LinkError> {
+        if matches!(self.state, State::Greets | State::Applies | State::Idle)
+            && let Some(ops) = self.intake.plan(world)?
+        {
+            return Ok(Step::Propose(ops));
+        }
+        let (next, step) = match &mut self.state {
+            State::Greets => (State::AwaitsOffer, send(Said::Hello(self.hello(world)))),
+            State::Refuses(stranger) => return refuse(world, stranger),
+            State::Answers(inventory) => (State::Collects, send(Said::Inventory(std::mem::take(inventory)))),
+            State::Applies => (State::Idle, self.ack(true)),
+            State::Idle if self.intake.report() != self.told => (State::Idle, self.ack(false)),
+            _ => return Ok(Step::Idle),
+        };
+        self.state = next;
+        Ok(step)
+    }
+
+    fn committed(&mut self) {
+        self.intake.committed();
+    }
+
+    fn is_complete(&self) -> bool {
+        self.intake.is_complete()
+    }
+
+    fn report(&self) -> Report {
+        self.intake.report()
+    }
+
+    fn events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.intake.events)
+    }
+}

@@ -1,0 +1,198 @@
+//! Sends batches, one at a time: what changes while one is on its way goes into the next.
+
+use super::buckets;
+use crate::{
+    catalog::Snapshot,
+    export::{Entry, FEATURES},
+    guard,
+    item::key_size,
+    machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
+    proto::ikada::{Ack, Batch, FromReceiver, FromSender, Held, Hello, Inventory, Offer, Resource, from_receiver, from_sender},
+    rules::{self, Direction},
+};
+use bytes::Bytes;
+use ikada_model::{Json, Key, Kind};
+use ikada_world::World;
+use prost::Message;
+use serde_json::json;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+/// A piece of a batch ends after so many bytes: on a slow line too, something arrives every few seconds.
+const PIECE: usize = 256 * 1024;
+
+enum State {
+    AwaitsHello,
+    Offers(Offer),
+    /// With the number of buckets.
+    AwaitsInventory(usize),
+    /// The kinds and the number of resources in the batch, and a name for them.
+    AwaitsAck(Vec<Kind>, usize, String),
+    Idle,
+}
+
+pub(crate) struct BatchSender {
+    end: End,
+    state: State,
+    kinds: BTreeSet<Kind>,
+    peer: Option<Introduction>,
+    /// What the receiver has once it has answered.
+    sent: Snapshot,
+    latest: Snapshot,
+    batches: u64,
+    pieces: VecDeque<Batch>,
+    report: Report,
+    events: Vec<Event>,
+}
+
+fn named(key: &Key) -> Resource {
+    Resource { kind: key.kind.name().to_owned(), mesh: key.mesh.to_string(), name: key.name.to_string(), ..Resource::default() }
+}
+
+fn encoded(entry: &Entry) -> Bytes {
+    let item = &entry.item;
+    let encode = || {
+        let (spec, status) = (item.spec.text().to_owned(), item.status.as_ref().map_or("", Json::text).to_owned());
+        Resource { labels: item.labels.clone(), spec, status, ..named(&item.key) }.encode_to_vec().into()
+    };
+    entry.for_ikada.get_or_init(encode).clone()
+}
+
+fn message(said: from_sender::Said) -> Bytes {
+    FromSender { said: Some(said) }.encode_to_vec().into()
+}
+
+impl BatchSender {
+    pub fn new(end: End) -> Self {
+        BatchSender {
+            end,
+            state: State::AwaitsHello,
+            kinds: BTreeSet::new(),
+            peer: None,
+            sent: Snapshot::default(),
+            latest: Snapshot::default(),
+            batches: 0,
+            pieces: VecDeque::new(),
+            report: Report::default(),
+            events: Vec::new(),
+        }
+    }
+
+    fn gets(&self, entry: &Entry) -> bool {
+        self.kinds.contains(&entry.item.key.kind) && entry.audience.includes(&self.end.zone, &FEATURES)
+    }
+
+    fn offered(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.sent.entries.values().filter(|entry| self.gets(entry))
+    }
+
+    fn on_hello(&mut self, hello: Hello, world: &World) {
+        self.kinds = hello.kinds.iter().filter_map(|name| self.end.direction.kind(name)).collect();
+        self.peer = Some(Introduction { instance: hello.instance, version: json!({"version": hello.version}), config: hello.config });
+        self.state = State::Offers(Offer {
+            kinds: self.kinds.iter().map(|kind| kind.name().to_owned()).collect(),
+            cluster: self.end.cluster.clone(),
+            deployment: if self.end.direction == Direction::ToZone { rules::deployment(world) } else { String::new() },
+            diverged: hello.position.is_some_and(|position| guard::has_diverged(world, position)),
+            sums: Vec::new(),
+        });
+    }
+
+    fn on_inventory(&mut self, inventory: Inventory, count: usize) {
+        let differing: BTreeSet<u32> = inventory.buckets.into_iter().take(count).collect();
+        let mut theirs: BTreeSet<u64> = inventory.fingerprints.into_iter().collect();
+        let lacking = self.offered().filter(|e| differing.contains(&buckets::bucket_of(e.fingerprint, count)) && !theirs.remove(&e.fingerprint));
+        let changes: Vec<_> = lacking.map(|entry| (entry.item.key.clone(), Some(entry.clone()))).collect();
+        self.begin(&changes, theirs.into_iter().collect());
+    }
+
+    fn on_ack(&mut self, ack: Ack) {
+        let texts = |all: &[String]| all.iter().take(EXAMPLES).map(|text| shortened(text)).collect();
+        let held = ack.held.map(|held| Held { count: held.count, reason: shortened(&held.reason), examples: texts(&held.examples) });
+        self.report = Report { refused: texts(&ack.refused), held };
+        if let (true, State::AwaitsAck(kinds, ..)) = (ack.applied && self.pieces.is_empty(), &self.state) {
+            self.events.extend(kinds.iter().map(|kind| Event::Answered(*kind, !ack.refused_kinds.iter().any(|name| name == kind.name()))));
+            self.state = State::Idle;
+        }
+    }
+
+    fn begin(&mut self, changes: &[(Key, Option<Arc<Entry>>)], unknown: Vec<u64>) {
+        let (mut piece, mut size) = (Batch { unknown, ..Batch::default() }, 0);
+        let mut by_kind: BTreeMap<Kind, usize> = BTreeMap::new();
+        for (key, entry) in changes {
+            if size >= PIECE.min(self.end.max_message / 2) {
+                self.pieces.push_back(Batch { more: true, ..std::mem::take(&mut piece) });
+                size = 0;
+            }
+            let resource = entry.as_deref().map(encoded);
+            let bytes = resource.as_ref().map_or_else(|| key_size(key), Bytes::len);
+            match resource {
+                Some(resource) => piece.resources.push(resource),
+                None => piece.removed.push(named(key)),
+            }
+            size += bytes;
+            *by_kind.entry(key.kind).or_default() += bytes;
+        }
+        self.pieces.push_back(Batch { position: Some(self.sent.position), ..piece });
+        self.events.extend(by_kind.iter().map(|(kind, bytes)| Event::Sent(*kind, *bytes)));
+        self.batches += 1;
+        let what = contents(changes.first().map(|(key, _)| key), changes.len(), "the first batch");
+        self.state = State::AwaitsAck(by_kind.into_keys().collect(), changes.len(), what);
+    }
+}
+
+impl Sender for BatchSender {
+    fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError> {
+        match (FromReceiver::decode(message)?.said, &self.state) {
+            // Of a later version.
+            (None, _) => {}
+            (Some(from_receiver::Said::Hello(hello)), State::AwaitsHello) => self.on_hello(hello, world),
+            (Some(from_receiver::Said::Inventory(inventory)), State::AwaitsInventory(count)) => self.on_inventory(inventory, *count),
+            (Some(from_receiver::Said::Ack(ack)), _) => self.on_ack(ack),
+            _ => return Err("a message came out of its turn".into()),
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes> {
+        self.latest = snapshot.clone();
+        match &mut self.state {
+            State::Offers(offer) => {
+                let offer = std::mem::take(offer);
+                self.sent = snapshot.clone();
+                let count = buckets::count_for(self.offered().count());
+                self.state = State::AwaitsInventory(count);
+                let sums = buckets::sums(self.offered().map(|entry| entry.fingerprint), count);
+                return Some(message(from_sender::Said::Offer(Offer { sums, ..offer })));
+            }
+            State::Idle => {
+                let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
+                self.sent = snapshot.clone();
+                if !changes.is_empty() {
+                    self.begin(&changes, Vec::new());
+                }
+            }
+            _ => {}
+        }
+        self.pieces.pop_front().map(|piece| message(from_sender::Said::Batch(piece)))
+    }
+
+    fn peer(&self) -> Option<&Introduction> {
+        self.peer.as_ref()
+    }
+
+    fn progress(&self) -> Progress {
+        let (behind, what) = match &self.state {
+            State::AwaitsAck(_, count, what) => (count + self.latest.changes_since(&self.sent, |entry| self.gets(entry)).len(), Some(what.clone())),
+            State::Idle => (0, None),
+            _ => (0, Some("the comparison of both sides".to_owned())),
+        };
+        Progress { behind, waiting: what.map(|what| (self.batches, what)), report: self.report.clone() }
+    }
+
+    fn events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
+    }
+}

@@ -1,0 +1,118 @@
+//! All that a cluster has for the other side, kept once for all links. Following a world costs what has changed in it.
+
+use crate::{
+    export::{Entry, Exporter, is_disabled},
+    proto::ikada::Position,
+    rules::{Direction, has_flags},
+};
+use ikada_model::{Key, Kind, kind::kds};
+use ikada_world::World;
+use imbl::{OrdMap, ordmap::DiffItem};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+/// The catalog of one world. Cloning is O(1).
+#[derive(Clone, Default)]
+pub struct Snapshot {
+    pub(crate) position: Position,
+    pub(crate) entries: OrdMap<Key, Arc<Entry>>,
+}
+
+impl Snapshot {
+    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Entry>> {
+        self.entries.range(Key::new(kind, "", "")..).take_while(move |(key, _)| key.kind == kind).map(|(_, entry)| entry)
+    }
+
+    /// What is different for a receiver that `gets` some of the entries; `None` for what it has to remove.
+    pub(crate) fn changes_since(&self, before: &Snapshot, gets: impl Fn(&Entry) -> bool) -> Vec<(Key, Option<Arc<Entry>>)> {
+        let sides = before.entries.diff(&self.entries).map(|difference| match difference {
+            DiffItem::Add(key, new) => (key, None, Some(new)),
+            DiffItem::Update { old, new } => (new.0, Some(old.1), Some(new.1)),
+            DiffItem::Remove(key, old) => (key, Some(old), None),
+        });
+        let seen = sides.map(|(key, old, new)| (key, old.is_some_and(|e| gets(e)), new.filter(|e| gets(e))));
+        seen.filter(|(_, had, new)| *had || new.is_some()).map(|(key, _, new)| (key.clone(), new.cloned())).collect()
+    }
+}
+
+/// Follows the worlds of a node.
+pub struct Catalog {
+    exporter: Exporter,
+    world: World,
+    /// The key on the other side, by the key here.
+    names: HashMap<Key, Key>,
+    /// The other way round. Resources with one display name get one name there.
+    sources: HashMap<Key, Vec<(Key, Arc<Entry>)>>,
+    snapshot: Snapshot,
+}
+
+impl Catalog {
+    /// Of a global ([`Direction::ToZone`]), or of the zone with this name. Labels with one of the prefixes are not sent.
+    pub fn new(direction: Direction, zone: &str, skip_prefixes: Vec<String>) -> Catalog {
+        let exporter = Exporter { direction, zone: zone.to_owned(), skip_prefixes };
+        Catalog { exporter, world: World::empty(), names: HashMap::new(), sources: HashMap::new(), snapshot: Snapshot::default() }
+    }
+
+    /// Of the last world.
+    pub fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
+    }
+
+    /// Goes on to a later world. True: there is something to send.
+    pub fn advance(&mut self, world: &World) -> bool {
+        let changes = world.changes_since(&self.world);
+        let position = &mut self.snapshot.position;
+        let (mut touched, mut switched) = (BTreeSet::new(), false);
+        position.index = world.index();
+        for change in changes.policy.iter().chain(&changes.status) {
+            position.newest = position.newest.max(change.after.as_ref().map_or(0, |r| r.modification_time.0));
+            let Some(key) = change.key() else { continue };
+            if key.kind == Kind::Zone {
+                switched |= change.before.as_deref().is_some_and(is_disabled) != change.after.as_deref().is_some_and(is_disabled);
+            } else if self.exporter.direction.carries(key.kind) {
+                touched.insert(key);
+            }
+        }
+        if switched {
+            touched.extend(Kind::all().filter(|kind| has_flags(*kind, kds::SYNCED_ACROSS_ZONES)).flat_map(|kind| world.list(kind)).map(|r| &r.key));
+        }
+        let renewed: Vec<Key> = touched.into_iter().flat_map(|key| self.renew(world, key)).flatten().collect();
+        self.world = world.clone();
+        renewed.iter().filter(|name| self.publish(name)).count() > 0
+    }
+
+    /// Looks at one resource again. Gives the names that it had and has on the other side.
+    fn renew(&mut self, world: &World, key: &Key) -> [Option<Key>; 2] {
+        let old = self.names.remove(key);
+        if let Some(sources) = old.as_ref().and_then(|name| self.sources.get_mut(name)) {
+            sources.retain(|(source, _)| source != key);
+        }
+        let new = world.get(key).and_then(|r| self.exporter.entry(world, r)).map(|entry| {
+            let name = entry.item.key.clone();
+            let entry = self.snapshot.entries.get(&name).filter(|known| ***known == entry).cloned().unwrap_or_else(|| Arc::new(entry));
+            self.names.insert(key.clone(), name.clone());
+            self.sources.entry(name.clone()).or_insert_with(|| Vec::with_capacity(1)).push((key.clone(), entry));
+            name
+        });
+        [old, new]
+    }
+
+    /// Decides what is sent under a name, alike on every node. No zone takes the place of the global's own. True: something else than before.
+    fn publish(&mut self, name: &Key) -> bool {
+        let sources = self.sources.get(name).map(Vec::as_slice).unwrap_or_default();
+        let Some((source, entry)) = sources.iter().min_by_key(|(source, entry)| (entry.audience.is_from_a_zone(), source != name, source)) else {
+            self.sources.remove(name);
+            return self.snapshot.entries.remove(name).is_some();
+        };
+        if let Some((other, _)) = sources.iter().find(|(other, _)| other != source) {
+            tracing::warn!("{other} is not synced: it has the label kuma.io/display-name of {source}");
+        }
+        let is_new = self.snapshot.entries.get(name) != Some(entry);
+        if is_new {
+            self.snapshot.entries.insert(name.clone(), entry.clone());
+        }
+        is_new
+    }
+}

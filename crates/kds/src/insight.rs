@@ -1,0 +1,200 @@
+//! ZoneInsight: Kuma's subscriptions and streams (reference: multi-zone contract, §3), and under `sync` what Kuma does not tell.
+
+use crate::{
+    intake::create_zone,
+    machine::{Event, Introduction, Report, shortened},
+    proto::ikada::Held,
+    rules::Direction,
+};
+use ikada_model::{Json, Key, Kind, Labels, Timestamp};
+use ikada_world::{Expect, Op, Put, World};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+/// Bytes of the configuration of a zone that is kept.
+const MAX_CONFIG: usize = 64 * 1024;
+
+/// Responses of each kind: sent, acknowledged, rejected.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Counts(BTreeMap<Kind, [u64; 3]>);
+
+impl Counts {
+    pub fn add(&mut self, event: Event) {
+        match event {
+            Event::Sent(kind, _) => self.0.entry(kind).or_default()[0] += 1,
+            Event::Answered(kind, true) => self.0.entry(kind).or_default()[1] += 1,
+            Event::Answered(kind, false) => self.0.entry(kind).or_default()[2] += 1,
+            _ => {}
+        }
+    }
+
+    fn status(&self, now: Timestamp) -> Value {
+        let shown = |counts: [u64; 3]| {
+            let named = ["responsesSent", "responsesAcknowledged", "responsesRejected"].into_iter().zip(counts);
+            named.filter(|(_, n)| *n > 0).map(|(name, n)| (name, n.to_string())).collect::<Value>()
+        };
+        let total = [0, 1, 2].map(|i| self.0.values().map(|counts| counts[i]).sum());
+        let stat: Value = self.0.iter().map(|(kind, counts)| (kind.name(), shown(*counts))).collect();
+        json!({"lastUpdateTime": now, "total": shown(total), "stat": stat})
+    }
+}
+
+/// The same major version and at most two minor ones apart; what cannot be read counts as compatible.
+fn is_compatible(a: &Value, b: &Value) -> bool {
+    let numbers = |version: &Value| {
+        let mut parts = version["version"].as_str().filter(|text| !text.contains("preview"))?.split('.').map(str::parse::<u32>);
+        parts.next()?.ok().zip(parts.next()?.ok())
+    };
+    numbers(a).zip(numbers(b)).is_none_or(|(a, b)| a.0 == b.0 && a.1.abs_diff(b.1) <= 2)
+}
+
+/// A subscription as the sender of a stream notes it.
+pub fn subscription(id: &str, direction: Direction, own: &Introduction, peer: &Introduction, now: Timestamp) -> Value {
+    let (global, zone) = if direction == Direction::ToZone { (own, peer) } else { (peer, own) };
+    let told = ["version", "gitTag", "gitCommit", "buildDate"].into_iter();
+    let mut version: Value = told.filter_map(|name| Some((name, shortened(peer.version[name].as_str()?)))).collect();
+    if is_compatible(&own.version, &peer.version) {
+        version["kumaCpGlobalCompatible"] = true.into();
+    }
+    let mut all = json!({
+        "id": id, "globalInstanceId": shortened(&global.instance), "zoneInstanceId": shortened(&zone.instance),
+        "connectTime": now, "version": {"kumaCp": version}, "status": {"total": {}},
+    });
+    if (1..=MAX_CONFIG).contains(&peer.config.len()) {
+        all["config"] = peer.config.as_str().into();
+    }
+    all
+}
+
+fn is_open(subscription: &Value) -> bool {
+    !subscription["connectTime"].is_null() && subscription["disconnectTime"].is_null()
+}
+
+/// The subscription of a zone that is connected.
+pub(crate) fn open_subscription<'a>(world: &'a World, zone: &str) -> Option<&'a Value> {
+    world.find(Kind::ZoneInsight, "", zone)?.spec.value()["subscriptions"].as_array()?.iter().rfind(|s| is_open(s))
+}
+
+/// The insight of one zone, to be changed.
+pub struct Insight {
+    key: Key,
+    fields: Map<String, Value>,
+    subscriptions: Vec<Value>,
+}
+
+impl Insight {
+    /// As it is stored, or an empty one.
+    pub fn read(world: &World, zone: &str) -> Insight {
+        let key = Key::new(Kind::ZoneInsight, "", zone);
+        let mut fields: Map<String, Value> = world.get(&key).and_then(|r| serde_json::from_str(r.spec.text()).ok()).unwrap_or_default();
+        let mut subscriptions: Vec<Value> = fields.remove("subscriptions").and_then(|all| serde_json::from_value(all).ok()).unwrap_or_default();
+        subscriptions.retain(Value::is_object);
+        Insight { key, fields, subscriptions }
+    }
+
+    /// Operations that store it, in the world that it was read from; none when it is as it was. With `appears` the Zone is made too.
+    pub fn write(mut self, world: &World, appears: bool) -> Vec<Op> {
+        if !self.subscriptions.is_empty() {
+            self.fields.insert("subscriptions".to_owned(), self.subscriptions.into());
+        }
+        self.fields.retain(|_, part| part.as_object().is_none_or(|part| !part.is_empty()));
+        let (spec, stored) = (Json::from_value(&self.fields.into()), world.get(&self.key));
+        let zone = create_zone(world, &self.key.name).filter(|_| appears);
+        if zone.is_none() && stored.map_or(spec.is_empty(), |r| r.spec == spec) {
+            return Vec::new();
+        }
+        let owner = Some(Key::new(Kind::Zone, "", &self.key.name)).filter(|owner| appears || world.get(owner).is_some());
+        let expect = stored.map_or(Expect::Absent, |r| Expect::Version(r.version));
+        zone.into_iter().chain([Op::Put(Put { owner, expect, ..Put::new(self.key, Labels::new(), spec) })]).collect()
+    }
+
+    /// What is empty is left out.
+    fn set(&mut self, part: &str, name: &str, value: Value) {
+        let Some(part) = self.fields.entry(part).or_insert_with(|| json!({})).as_object_mut() else { return };
+        if value.is_null() || value == 0 || value == "" || value.as_array().is_some_and(Vec::is_empty) {
+            part.remove(name);
+        } else {
+            part.insert(name.to_owned(), value);
+        }
+    }
+
+    /// Sets a field of `sync`.
+    pub(crate) fn note(&mut self, name: &str, value: impl Into<Value>) {
+        self.set("sync", name, value.into());
+    }
+
+    /// `by`: "" for this side's, `ByPeer` for the other's.
+    pub(crate) fn note_report(&mut self, report: &Report, by: &str) {
+        let shown = |held: &Held| json!({"count": held.count, "reason": held.reason, "examples": held.examples});
+        self.note(&format!("refused{by}"), report.refused.clone());
+        self.note(&format!("held{by}"), report.held.as_ref().map(shown));
+    }
+
+    /// The zone has called the health check.
+    pub fn checked(&mut self, now: Timestamp) {
+        self.set("healthCheck", "time", json!(now));
+    }
+
+    /// This process of the global holds a stream now.
+    pub(crate) fn stream(&mut self, name: &str, is_admin: bool, instance: &str, now: Timestamp) {
+        self.set("kdsStreams", name, json!({"globalInstanceId": instance, "connectTime": now}));
+        if is_admin {
+            self.set("envoyAdminStreams", &format!("{name}GlobalInstanceId"), instance.into());
+        }
+    }
+
+    /// Whether a cluster (Kuma: "") may have this name: nobody else is connected under it. The error is noted.
+    pub(crate) fn admit(&mut self, cluster: &str, address: &str) -> Result<(), String> {
+        let holder = self.fields.get("sync").and_then(|sync| sync["cluster"].as_str()).unwrap_or_default();
+        let Some(open) = self.subscriptions.iter().rfind(|s| is_open(s)).filter(|_| holder != cluster) else { return Ok(()) };
+        let shown = |cluster: &str| if cluster.is_empty() { "a Kuma".to_owned() } else { format!("cluster {cluster}") };
+        let text = format!(
+            "two clusters have the name {:?}: {} (instance {}) is connected, {} at {address} is refused; give one of them another multizone.zone.name",
+            self.key.name,
+            shown(holder),
+            open["zoneInstanceId"].as_str().unwrap_or_default(),
+            shown(cluster)
+        );
+        self.note("namesake", text.as_str());
+        Err(text)
+    }
+
+    /// Kuma names no cluster. Two of them show by taking turns: each comes back while the other is still connected.
+    pub(crate) fn rivalry(&self, instance: &str) -> Option<String> {
+        let [before, last] = self.subscriptions.last_chunk()?;
+        let other = last["zoneInstanceId"].as_str().filter(|other| *other != instance)?;
+        (is_open(last) && before["zoneInstanceId"] == instance && before["disconnectTime"] == last["connectTime"]).then(|| {
+            format!("two control planes take turns under the name {:?}: {instance} and {other}; give one another multizone.zone.name", self.key.name)
+        })
+    }
+
+    /// Adds a subscription in place of the open ones, and keeps the last `limit`. Those that have ended keep their totals alone.
+    pub fn subscribe(&mut self, subscription: Value, limit: usize) {
+        for earlier in self.subscriptions.iter_mut().filter_map(Value::as_object_mut) {
+            earlier.entry("disconnectTime").or_insert_with(|| subscription["connectTime"].clone());
+            earlier.remove("config");
+            if let Some(status) = earlier.get_mut("status").and_then(Value::as_object_mut) {
+                status.remove("stat");
+            }
+        }
+        self.subscriptions.push(subscription);
+        self.subscriptions.drain(..self.subscriptions.len().saturating_sub(limit.max(1)));
+    }
+
+    fn open(&mut self, id: &str) -> Option<&mut Value> {
+        self.subscriptions.iter_mut().find(|s| s["id"] == id && is_open(s))
+    }
+
+    /// False: the subscription has ended.
+    pub(crate) fn count(&mut self, id: &str, counts: &Counts, now: Timestamp) -> bool {
+        self.open(id).map(|subscription| subscription["status"] = counts.status(now)).is_some()
+    }
+
+    /// Ends a subscription, unless it has ended.
+    pub(crate) fn close(&mut self, id: &str, why: &str, now: Timestamp) {
+        if let Some(subscription) = self.open(id) {
+            subscription["disconnectTime"] = json!(now);
+            self.note("error", shortened(why));
+        }
+    }
+}

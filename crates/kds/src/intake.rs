@@ -1,0 +1,379 @@
+//! From what the other side sends to commands, whatever the protocol: judged, attributed, bounded, and as few writes as there are differences.
+//!
+//! A stream first writes its session into the record of the peer, and each of its commands requires that record. So what an earlier stream, on
+//! whichever node, still proposes has no effect.
+
+use crate::{
+    guard::{self, Source},
+    item::{Item, key_size, size_of},
+    machine::{EXAMPLES, End, Event, LinkError, Report, shortened},
+    proto::ikada::{Held, Position},
+    rules::{Direction, attribute, hashed_name, may_cross},
+};
+use ikada_admission::{
+    synced,
+    zones::{self, Membership, Peer},
+};
+use ikada_model::{Json, Key, Kind, Labels, Resource, ident, labels};
+use ikada_world::{Expect, Op, Put, Reason, Rejection, World};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bytes of a command, and so of one resource: below the limit of the store. What is more is applied in several.
+pub(crate) const MAX_COMMAND: usize = 1900 * 1024;
+/// Bytes of all that one peer has here, and of all that waits to be applied.
+const MAX_STORED: usize = 256 * 1024 * 1024;
+/// Refusals that are remembered.
+const MAX_REFUSALS: usize = 1000;
+
+/// A resource as it came.
+pub(crate) struct Sent {
+    pub labels: Labels,
+    pub spec: Value,
+    pub status: Value,
+}
+
+/// Where a change is too large for one command, a mesh comes after its keys and policies, and deletions come last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    Secrets,
+    Others,
+    Meshes,
+    Deletions,
+}
+
+fn turn(kind: Kind) -> Turn {
+    match kind {
+        Kind::Secret | Kind::GlobalSecret => Turn::Secrets,
+        Kind::Mesh => Turn::Meshes,
+        _ => Turn::Others,
+    }
+}
+
+/// What holds once the last proposal has taken effect.
+#[derive(Default)]
+struct Proposed {
+    queued: usize,
+    stored: usize,
+}
+
+pub(crate) struct Intake {
+    pub end: End,
+    is_claimed: bool,
+    /// `None`: to be deleted.
+    queue: BTreeMap<(Turn, Key), Option<Item>>,
+    queued_bytes: usize,
+    stored_bytes: Option<usize>,
+    proposed: Proposed,
+    /// Written with the next command.
+    position: Option<Position>,
+    source: Option<Source>,
+    /// Here, and not among what the peer had at the start.
+    lacking: BTreeSet<Key>,
+    had: usize,
+    is_complete: bool,
+    doubt: String,
+    /// Their names are taken here: they are stored when that ends.
+    blocked: BTreeMap<Key, Item>,
+    refused: BTreeMap<Key, String>,
+    /// Since the last answer.
+    newly_refused: BTreeMap<Kind, Vec<String>>,
+    pub events: Vec<Event>,
+}
+
+impl Intake {
+    pub fn new(end: End) -> Intake {
+        Intake {
+            end,
+            is_claimed: false,
+            queue: BTreeMap::new(),
+            queued_bytes: 0,
+            stored_bytes: None,
+            proposed: Proposed::default(),
+            position: None,
+            source: None,
+            lacking: BTreeSet::new(),
+            had: 0,
+            is_complete: false,
+            doubt: String::new(),
+            blocked: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            newly_refused: BTreeMap::new(),
+            events: Vec::new(),
+        }
+    }
+
+    /// The zone that sends; `None` when the global does.
+    pub fn sender(&self) -> Option<&str> {
+        (self.end.direction == Direction::ToGlobal).then_some(self.end.zone.as_str())
+    }
+
+    fn owner(&self) -> Option<Key> {
+        self.sender().map(|zone| Key::new(Kind::Zone, "", zone))
+    }
+
+    fn owns(&self, r: &Resource) -> bool {
+        self.end.direction.owns(&self.end.zone, r)
+    }
+
+    /// Of `had` copies here, the peer does not have these, unless it sends them from now on.
+    pub fn lacks(&mut self, keys: impl IntoIterator<Item = Key>, had: usize) {
+        self.lacking.extend(keys);
+        self.had += had;
+    }
+
+    /// All that the peer had at the start has come: the next command decides about what it lacks.
+    pub fn complete(&mut self, source: Source) {
+        self.source = Some(source);
+        self.is_complete = true;
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// What has come leads to this state of the peer.
+    pub fn reach(&mut self, position: Position) {
+        self.position = Some(position);
+    }
+
+    fn forget(&mut self, key: &Key) {
+        self.lacking.remove(key);
+        self.blocked.remove(key);
+        self.refused.remove(key);
+    }
+
+    fn enqueue(&mut self, place: (Turn, Key), item: Option<Item>) -> Result<(), LinkError> {
+        self.queued_bytes += item.as_ref().map_or_else(|| key_size(&place.1), Item::size);
+        if self.queued_bytes > MAX_STORED {
+            return Err(LinkError(format!("the other side sends more than {MAX_STORED} bytes at once")));
+        }
+        self.queue.insert(place, item);
+        Ok(())
+    }
+
+    pub fn remove(&mut self, key: Key) -> Result<(), LinkError> {
+        self.forget(&key);
+        self.enqueue((Turn::Deletions, key), None)
+    }
+
+    /// A resource, or why it cannot be read. One that is refused stays as it is here.
+    pub fn put(&mut self, key: Key, sent: Result<Sent, String>) -> Result<(), LinkError> {
+        self.forget(&key);
+        self.queue.remove(&(Turn::Deletions, key.clone()));
+        match sent.and_then(|sent| self.judge(&key, sent)) {
+            Ok(item) => return self.enqueue((turn(key.kind), key), Some(item)),
+            Err(why) => self.refuse(&key, &format!("{key}: {why}")),
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self, key: &Key, Sent { mut labels, spec, status }: Sent) -> Result<Item, String> {
+        if !may_cross(key) {
+            return Err("each control plane has its own".to_owned());
+        }
+        labels.insert(labels::ORIGIN.to_owned(), self.end.direction.origin().to_owned());
+        let mut spec = synced::check(key, &labels, spec)?;
+        if let Some(zone) = self.sender() {
+            let named_other = labels.insert(labels::ZONE.to_owned(), zone.to_owned()).is_some_and(|named| named != zone);
+            if attribute(key.kind, &mut spec, zone) || named_other {
+                self.events.push(Event::Reattributed(key.kind));
+            }
+        }
+        let status =
+            self.end.direction.carries_status(key.kind).then(|| if status.is_object() { Json::from_value(&status) } else { Json::default() });
+        let item = Item { key: key.clone(), labels, spec: Json::from_value(&spec), status };
+        match item.size() {
+            size if size > MAX_COMMAND => Err(format!("has {size} bytes, the limit is {MAX_COMMAND}")),
+            _ => Ok(item),
+        }
+    }
+
+    fn refuse(&mut self, key: &Key, text: &str) {
+        let text = shortened(text);
+        if self.refused.len() < MAX_REFUSALS && key.name.len().max(key.mesh.len()) <= ident::MAX_LEN {
+            self.refused.insert(key.clone(), text.clone());
+        }
+        let of_kind = self.newly_refused.entry(key.kind).or_default();
+        if of_kind.len() < EXAMPLES && !of_kind.contains(&text) {
+            of_kind.push(text);
+        }
+    }
+
+    /// What was refused since the last call.
+    pub fn take_refusals(&mut self) -> BTreeMap<Kind, Vec<String>> {
+        self.events.extend(self.newly_refused.keys().map(|kind| Event::Refused(*kind)));
+        std::mem::take(&mut self.newly_refused)
+    }
+
+    pub fn report(&self) -> Report {
+        let held = (self.is_complete && !self.lacking.is_empty()).then(|| Held {
+            count: self.lacking.len() as u64,
+            reason: self.doubt.clone(),
+            examples: self.lacking.iter().take(EXAMPLES).map(Key::to_string).collect(),
+        });
+        Report { refused: self.refused.values().take(EXAMPLES).cloned().collect(), held }
+    }
+
+    fn may_replace(&self, stored: &Resource, item: &Item) -> bool {
+        let is_rightful = |key: &Key, labels| *key.name == hashed_name(key, labels);
+        self.owns(stored)
+            || match (self.end.direction, stored.kind()) {
+                (Direction::ToZone, Kind::Config) => true,
+                // The zone has given it to the global when it joined.
+                (Direction::ToZone, _) => stored.spec == item.spec,
+                // No zone keeps another one out by taking its names first.
+                (Direction::ToGlobal, _) => {
+                    stored.label(labels::ORIGIN) == Some("zone") && is_rightful(&item.key, &item.labels) && !is_rightful(&stored.key, &stored.labels)
+                }
+            }
+    }
+
+    fn claim(&self, world: &World) -> Vec<Op> {
+        let known = Peer::read(world, self.sender()).unwrap_or_default();
+        let claim = Peer { session: self.end.session.clone(), ..known }.write(world, self.sender());
+        self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim]).collect()
+    }
+
+    /// The record as it has to be now. Lets deletions go that need not wait.
+    fn review(&mut self, world: &World, known: &Peer) -> Peer {
+        let mut next = known.clone();
+        if let Some(source) = &self.source {
+            let is_first = guard::position(world, &Peer::key(self.sender())).is_none();
+            if let Some(doubt) = source.doubt(known, &self.lacking, self.had).filter(|_| !is_first) {
+                (next.doubt, next.confirmed) = (doubt, false);
+            }
+            (next.cluster, next.deployment, next.stranger) = (source.cluster.clone(), source.deployment.clone(), String::new());
+        }
+        if self.is_complete && (next.confirmed || next.doubt.is_empty() || self.lacking.is_empty()) {
+            self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Turn::Deletions, key), None)));
+            (next.doubt, next.confirmed) = (String::new(), false);
+        }
+        self.doubt.clone_from(&next.doubt);
+        next
+    }
+
+    fn unblock(&mut self, world: &World) {
+        let is_free = |item: &&Item| world.get(&item.key).is_none_or(|stored| self.may_replace(stored, item));
+        for item in self.blocked.values().filter(is_free).cloned().collect::<Vec<_>>() {
+            self.forget(&item.key);
+            self.queue.insert((turn(item.key.kind), item.key.clone()), Some(item));
+        }
+    }
+
+    fn write(&mut self, world: &World, item: &Item) -> Option<Op> {
+        let (key, stored) = (&item.key, world.get(&item.key));
+        if stored.is_some_and(|r| !self.may_replace(r, item)) {
+            self.refuse(key, &Rejection { key: key.clone(), reason: Reason::AlreadyExists }.to_string());
+            if self.blocked.len() < EXAMPLES {
+                self.blocked.insert(key.clone(), item.clone());
+            }
+            return None;
+        }
+        if stored.is_some_and(|r| item.is_stored_as(r) && !self.lacks_owner(r)) {
+            return None;
+        }
+        let total = (self.proposed.stored + item.size()).saturating_sub(stored.map_or(0, |r| size_of(r, self.end.direction)));
+        if total > MAX_STORED.max(self.proposed.stored) {
+            self.refuse(key, &format!("{key}: all resources of one control plane may have {MAX_STORED} bytes"));
+            return None;
+        }
+        self.proposed.stored = total;
+        // Not the version: the zone writes the status of the same resource meanwhile.
+        let expect = if stored.is_some() { Expect::Exists } else { Expect::Absent };
+        Some(Op::Put(Put {
+            status: item.status.clone(),
+            owner: self.owner(),
+            expect,
+            ..Put::new(key.clone(), item.labels.clone(), item.spec.clone())
+        }))
+    }
+
+    /// A copy that was loaded from a bundle would not go with its Zone.
+    pub fn lacks_owner(&self, r: &Resource) -> bool {
+        self.sender().is_some() && r.owner.as_ref().is_none_or(|owner| owner.kind != Kind::Zone)
+    }
+
+    fn delete(&mut self, world: &World, key: &Key) -> Option<Op> {
+        let stored = world.get(key).filter(|r| self.owns(r))?;
+        self.proposed.stored = self.proposed.stored.saturating_sub(size_of(stored, self.end.direction));
+        Some(Op::Delete { key: key.clone(), expect: Expect::Any })
+    }
+
+    /// As much of the queue as one command takes.
+    fn changes(&mut self, world: &World) -> Vec<Op> {
+        let End { direction, zone, .. } = &self.end;
+        let count = || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction)).sum();
+        self.proposed = Proposed { queued: 0, stored: *self.stored_bytes.get_or_insert_with(count) };
+        let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
+        for ((_, key), item) in &queue {
+            let size = item.as_ref().map_or_else(|| key_size(key), Item::size);
+            if !ops.is_empty() && bytes + size > MAX_COMMAND {
+                break;
+            }
+            self.proposed.queued += 1;
+            let op = match item {
+                Some(item) => self.write(world, item),
+                None => self.delete(world, key),
+            };
+            bytes += op.as_ref().map_or(0, |_| size);
+            ops.extend(op);
+        }
+        self.queue = queue;
+        ops
+    }
+
+    /// The next command; `None` when all that has come is stored.
+    pub fn plan(&mut self, world: &World) -> Result<Option<Vec<Op>>, LinkError> {
+        if self.sender().is_none() && zones::membership(world) == Some(Membership::Left) {
+            return Err("this zone has left its global".into());
+        }
+        if !self.is_claimed {
+            return Ok(Some(self.claim(world)));
+        }
+        let record = Peer::key(self.sender());
+        let (known, stored) = Peer::read(world, self.sender()).zip(world.get(&record)).ok_or("the zone was deleted, or has joined anew")?;
+        if known.session != self.end.session {
+            return Err("a newer connection of this zone has taken over".into());
+        }
+        let next = self.review(world, &known);
+        self.unblock(world);
+        let changes = self.changes(world);
+        if changes.is_empty() && next == known && self.source.is_none() {
+            self.committed();
+            return Ok(None);
+        }
+        let fence = if next == known {
+            Op::Require { key: record.clone(), expect: Expect::Version(stored.version) }
+        } else {
+            next.write(world, self.sender())
+        };
+        Ok(Some([fence].into_iter().chain(self.position.map(|at| guard::write_position(record, at))).chain(changes).collect()))
+    }
+
+    pub fn committed(&mut self) {
+        if !std::mem::replace(&mut self.is_claimed, true) {
+            return;
+        }
+        for _ in 0..std::mem::take(&mut self.proposed.queued) {
+            self.queue.pop_first();
+        }
+        (self.stored_bytes, self.queued_bytes) = (Some(self.proposed.stored), 0);
+        (self.position, self.source) = (None, None);
+    }
+}
+
+/// A zone appears when it connects.
+pub(crate) fn create_zone(world: &World, zone: &str) -> Option<Op> {
+    let put = Put::new(Key::new(Kind::Zone, "", zone), Labels::new(), Json::from_value(&json!({"enabled": true})));
+    world.get(&put.key).is_none().then_some(Op::Put(Put { expect: Expect::Absent, ..put }))
+}
+
+/// Reads JSON of the other side; nothing is `null`.
+pub(crate) fn parse_json(text: &[u8]) -> Result<Value, String> {
+    match text.len() {
+        0 => Ok(Value::Null),
+        size if size > MAX_COMMAND => Err(format!("has {size} bytes, the limit is {MAX_COMMAND}")),
+        _ => serde_json::from_slice(text).map_err(|e| format!("is no JSON: {e}")),
+    }
+}

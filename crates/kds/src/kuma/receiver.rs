@@ -1,0 +1,128 @@
+//! Subscribes to all kinds, and answers each response when it is stored. What the first responses lack is judged once all of them are here.
+
+use super::codec;
+use crate::{
+    export::FEATURES,
+    guard::Source,
+    intake::Intake,
+    machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
+    proto::{ikada::Position, kuma::Response},
+    rules,
+};
+use bytes::Bytes;
+use ikada_model::{Key, Kind};
+use ikada_world::World;
+use prost::Message;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// Bytes of a nonce, which is sent back.
+const MAX_NONCE: usize = 256;
+
+pub(crate) struct DeltaReceiver {
+    intake: Intake,
+    /// The last one is asked for first: so a mesh comes after what is in it.
+    unasked: Vec<Kind>,
+    unanswered: BTreeSet<Kind>,
+    is_patient: bool,
+    /// A first response has come that is not judged yet.
+    has_news: bool,
+    /// Kind and nonce of the response that is being stored.
+    owed: Option<(Kind, String)>,
+}
+
+impl DeltaReceiver {
+    pub fn new(end: End) -> Self {
+        let (unasked, unanswered) = (end.direction.kinds().collect(), end.direction.kinds().collect());
+        DeltaReceiver { intake: Intake::new(end), unasked, unanswered, is_patient: true, has_news: false, owed: None }
+    }
+
+    fn subscription(&self, kind: Kind) -> Value {
+        let End { zone, introduction: own, .. } = &self.intake.end;
+        let metadata = json!({"version": {"kumaCp": own.version}, "config": own.config, "control-plane-id": own.instance, "features": FEATURES});
+        json!({"node": {"id": zone, "metadata": metadata}, "typeUrl": kind.name(), "resourceNamesSubscribe": ["*"]})
+    }
+
+    fn answer(&mut self, kind: Kind, nonce: &str) -> Value {
+        let mut request = json!({"node": {"id": self.intake.end.zone}, "typeUrl": kind.name(), "responseNonce": nonce});
+        if let Some(refusals) = self.intake.take_refusals().remove(&kind) {
+            let blame = if refusals.iter().any(|text| text.starts_with("resource already exists")) { "user error\n" } else { "" };
+            request["resourceNamesSubscribe"] = json!(["*"]);
+            request["errorDetail"] = json!({"message": format!("{blame}{}", refusals.join("\n"))});
+        }
+        request
+    }
+
+    fn judge(&mut self, world: &World) {
+        let deployment = if self.intake.sender().is_none() { rules::deployment(world) } else { String::new() };
+        self.intake.complete(Source { deployment, ..Source::default() });
+        self.intake.reach(Position::default());
+        self.has_news = false;
+    }
+}
+
+impl Receiver for DeltaReceiver {
+    fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError> {
+        let response = Response::decode(message)?;
+        let direction = self.intake.end.direction;
+        let kind = direction.kind(&response.type_url).ok_or_else(|| LinkError(format!("{:?} was not asked for", shortened(&response.type_url))))?;
+        if response.nonce.len() > MAX_NONCE {
+            return Err(LinkError(format!("a nonce has more than {MAX_NONCE} bytes")));
+        }
+        if self.unanswered.remove(&kind) {
+            let copies: Vec<Key> = direction.copies(&self.intake.end.zone, world, kind).map(|r| r.key.clone()).collect();
+            let had = copies.len();
+            self.intake.lacks(copies, had);
+            self.has_news = true;
+            if self.intake.is_complete() {
+                self.judge(world);
+            }
+        }
+        for name in &response.removed_resources {
+            if let Some(key) = codec::keys_of(kind, name).min_by_key(|key| world.get(key).is_none()) {
+                self.intake.remove(key)?;
+            }
+        }
+        for bytes in response.resources {
+            let (key, sent) = codec::decode_resource(kind, bytes)?;
+            self.intake.put(key, sent)?;
+        }
+        self.owed = Some((kind, response.nonce));
+        Ok(())
+    }
+
+    fn step(&mut self, world: &World) -> Result<Step, LinkError> {
+        if let Some(ops) = self.intake.plan(world)? {
+            return Ok(Step::Propose(ops));
+        }
+        if self.has_news && (self.unanswered.is_empty() || !self.is_patient) {
+            self.judge(world);
+            return self.step(world);
+        }
+        let request = match self.owed.take() {
+            Some((kind, nonce)) => Some(self.answer(kind, &nonce)),
+            None => self.unasked.pop().map(|kind| self.subscription(kind)),
+        };
+        request.map_or(Ok(Step::Idle), |request| codec::encode_request(&request).map(Step::Send))
+    }
+
+    fn committed(&mut self) {
+        self.intake.committed();
+    }
+
+    fn stop_waiting(&mut self) {
+        self.is_patient = false;
+    }
+
+    fn is_complete(&self) -> bool {
+        self.intake.is_complete()
+    }
+
+    fn report(&self) -> Report {
+        self.intake.report()
+    }
+
+    fn events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.intake.events)
+    }
+}

@@ -1,0 +1,189 @@
+//! Answers subscriptions: first with all of a kind, then with what changes, one response of a kind at a time.
+
+use super::codec;
+use crate::{
+    catalog::Snapshot,
+    export::{Entry, FEATURES, HASH_SUFFIX},
+    machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
+    proto::kuma::{ControlPlane, Response},
+    rules::Direction,
+};
+use bytes::Bytes;
+use ikada_model::{Key, Kind};
+use ikada_world::World;
+use prost::Message;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bytes of a response besides its resources, and of the frame around each.
+const ENVELOPE: usize = 256;
+const FRAME: usize = 6;
+
+#[derive(Default)]
+struct Subscription {
+    /// The first response has gone.
+    is_begun: bool,
+    /// Why it cannot go.
+    obstacle: Option<String>,
+    changed: BTreeSet<Key>,
+    /// The nonce of the response on its way, and what is in it.
+    awaited: Option<(u64, Vec<Key>)>,
+}
+
+pub(crate) struct DeltaSender {
+    end: End,
+    peer: Option<Introduction>,
+    features: Vec<&'static str>,
+    subscriptions: BTreeMap<Kind, Subscription>,
+    seen: Snapshot,
+    nonce: u64,
+    /// Until that resource is sent again.
+    refused: BTreeMap<Key, String>,
+    events: Vec<Event>,
+}
+
+fn encoded(entry: &Entry) -> Result<Bytes, String> {
+    entry.for_kuma.get_or_init(|| codec::encode_resource(&entry.item)).clone()
+}
+
+impl DeltaSender {
+    pub fn new(end: End) -> Self {
+        let (subscriptions, refused) = Default::default();
+        DeltaSender { end, peer: None, features: Vec::new(), subscriptions, seen: Snapshot::default(), nonce: 0, refused, events: Vec::new() }
+    }
+
+    fn gets(&self, entry: &Entry) -> bool {
+        entry.audience.includes(&self.end.zone, &self.features)
+    }
+
+    fn introduce(&mut self, metadata: &Value) -> Result<(), LinkError> {
+        let text = |name: &str| metadata[name].as_str().unwrap_or_default().to_owned();
+        self.features = FEATURES.into_iter().filter(|f| metadata["features"].as_array().is_some_and(|all| all.iter().any(|v| v == f))).collect();
+        if self.end.direction == Direction::ToZone && !self.features.contains(&HASH_SUFFIX) {
+            return Err("the zone lacks the feature hash-suffix: it needs Kuma 2.6 or later".into());
+        }
+        self.peer = Some(Introduction { instance: text("control-plane-id"), version: metadata["version"]["kumaCp"].clone(), config: text("config") });
+        Ok(())
+    }
+
+    fn note_refusal(&mut self, key: &Key, why: &str) {
+        if self.refused.len() < EXAMPLES {
+            self.refused.insert(key.clone(), shortened(why));
+        }
+    }
+
+    /// It has to be whole: the receiver deletes what is not in it.
+    fn first(&self, kind: Kind) -> Result<(Response, Vec<Key>), String> {
+        let entries = || self.seen.of_kind(kind).filter(|entry| self.gets(entry));
+        let resources = entries().map(|entry| encoded(entry)).collect::<Result<Vec<_>, _>>()?;
+        let (size, limit) = (ENVELOPE + resources.iter().map(|r| r.len() + FRAME).sum::<usize>(), self.end.max_message);
+        if size > limit {
+            return Err(format!(
+                "{kind} is not synced: Kuma needs all in one message, of {size} bytes; raise kds.maxMsgSize ({limit}) on both sides"
+            ));
+        }
+        Ok((Response { resources, ..Response::default() }, entries().map(|entry| entry.item.key.clone()).collect()))
+    }
+
+    /// As many of the changes as fit.
+    fn later(&mut self, changed: &mut BTreeSet<Key>) -> (Response, Vec<Key>) {
+        let (mut response, mut keys, mut size) = (Response::default(), Vec::new(), ENVELOPE);
+        while let Some(key) = changed.pop_first() {
+            self.refused.remove(&key);
+            let resource = self.seen.entries.get(&key).filter(|entry| self.gets(entry)).map(|entry| encoded(entry));
+            let bytes = FRAME + resource.iter().flatten().next().map_or_else(|| codec::wire_name(&key).len(), Bytes::len);
+            if size + bytes > self.end.max_message {
+                if !keys.is_empty() {
+                    changed.insert(key);
+                    break;
+                }
+                self.note_refusal(&key, &format!("{key} cannot be sent: it has {bytes} bytes, more than kds.maxMsgSize"));
+                continue;
+            }
+            match resource {
+                Some(Ok(resource)) => response.resources.push(resource),
+                Some(Err(why)) => self.note_refusal(&key, &why),
+                None => response.removed_resources.push(codec::wire_name(&key)),
+            }
+            size += bytes;
+            keys.push(key);
+        }
+        (response, keys)
+    }
+
+    fn respond(&mut self, kind: Kind, subscription: &mut Subscription) -> Option<Bytes> {
+        let (response, keys) = if subscription.is_begun {
+            self.later(&mut subscription.changed)
+        } else {
+            subscription.changed.clear();
+            self.first(kind).map_err(|why| subscription.obstacle = Some(why)).ok()?
+        };
+        self.nonce += 1;
+        (subscription.is_begun, subscription.obstacle, subscription.awaited) = (true, None, Some((self.nonce, keys)));
+        let identifier = if self.end.direction == Direction::ToZone { "global".to_owned() } else { self.end.zone.clone() };
+        let (type_url, nonce) = (kind.name().to_owned(), self.nonce.to_string());
+        let bytes = Response { type_url, nonce, control_plane: Some(ControlPlane { identifier }), ..response }.encode_to_vec();
+        self.events.push(Event::Sent(kind, bytes.len()));
+        Some(bytes.into())
+    }
+}
+
+impl Sender for DeltaSender {
+    fn receive(&mut self, message: Bytes, _: &World) -> Result<(), LinkError> {
+        let request = codec::decode_request(&message)?;
+        if self.peer.is_none() {
+            self.introduce(&request["node"]["metadata"])?;
+        }
+        // A kind of another version gets no answer: an empty one would delete.
+        let Some(kind) = request["typeUrl"].as_str().and_then(|name| self.end.direction.kind(name)) else { return Ok(()) };
+        let awaited = &mut self.subscriptions.entry(kind).or_default().awaited;
+        let answered = request["responseNonce"].as_str().and_then(|nonce| nonce.parse().ok());
+        let Some((_, keys)) = awaited.take_if(|(nonce, _)| Some(*nonce) == answered) else { return Ok(()) };
+        let error = request.get("errorDetail").map(|error| shortened(error["message"].as_str().unwrap_or_default()));
+        self.events.push(Event::Answered(kind, error.is_none()));
+        if let Some(error) = error
+            && let Some(key) = keys.iter().find(|key| error.contains(&format!("\"{}\"", key.name))).or(keys.first())
+        {
+            self.note_refusal(key, &format!("{kind}: {error}"));
+        }
+        Ok(())
+    }
+
+    fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes> {
+        for (key, _) in snapshot.changes_since(&self.seen, |entry| self.gets(entry)) {
+            if let Some(subscription) = self.subscriptions.get_mut(&key.kind) {
+                subscription.changed.insert(key);
+            }
+        }
+        self.seen = snapshot.clone();
+        loop {
+            let is_due = |s: &Subscription| s.awaited.is_none() && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()));
+            // A mesh goes after the CA and the permissions that were written with it.
+            let kind = self.subscriptions.iter().filter(|(_, s)| is_due(s)).map(|(kind, _)| *kind).min_by_key(|kind| *kind == Kind::Mesh)?;
+            let mut subscription = self.subscriptions.remove(&kind)?;
+            let response = self.respond(kind, &mut subscription);
+            self.subscriptions.insert(kind, subscription);
+            if response.is_some() {
+                return response;
+            }
+        }
+    }
+
+    fn peer(&self) -> Option<&Introduction> {
+        self.peer.as_ref()
+    }
+
+    fn progress(&self) -> Progress {
+        let all = || self.subscriptions.values();
+        let oldest = self.subscriptions.iter().filter_map(|(kind, s)| Some((kind, s.awaited.as_ref()?))).min_by_key(|(_, (nonce, _))| *nonce);
+        Progress {
+            behind: all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum(),
+            waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
+            report: Report { refused: all().filter_map(|s| s.obstacle.as_ref()).chain(self.refused.values()).cloned().collect(), held: None },
+        }
+    }
+
+    fn events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
+    }
+}

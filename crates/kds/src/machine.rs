@@ -1,0 +1,167 @@
+//! The two ends of a stream, as whoever drives them sees them.
+
+use crate::{catalog::Snapshot, proto::ikada::Held, rules::Direction};
+use bytes::Bytes;
+use ikada_model::{Key, Kind};
+use ikada_world::{Op, World};
+use serde_json::Value;
+use std::time::Duration;
+
+/// Refusals, and deletions that are held back, that are named.
+pub(crate) const EXAMPLES: usize = 20;
+/// Characters that are kept of a text of the other side.
+const TEXT: usize = 600;
+
+/// A text of the other side, fit to be stored and shown.
+pub(crate) fn shortened(text: &str) -> String {
+    text.chars().take(TEXT).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Why a stream ends. The zone then makes a new link.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LinkError(pub String);
+
+impl From<prost::DecodeError> for LinkError {
+    fn from(e: prost::DecodeError) -> Self {
+        LinkError(format!("a message cannot be read: {e}"))
+    }
+}
+
+impl From<&str> for LinkError {
+    fn from(text: &str) -> Self {
+        LinkError(text.to_owned())
+    }
+}
+
+/// What a receiver tells of its process.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Introduction {
+    /// Id of the process.
+    pub instance: String,
+    /// `version`, `gitTag`, `gitCommit`, `buildDate`.
+    pub version: Value,
+    /// Of a zone: its configuration as JSON.
+    pub config: String,
+}
+
+/// This end of a stream.
+#[derive(Clone, Debug)]
+pub struct End {
+    /// Which way resources go.
+    pub direction: Direction,
+    /// The zone, on both ends.
+    pub zone: String,
+    /// Id of this Raft cluster.
+    pub cluster: String,
+    /// Different for every stream.
+    pub session: String,
+    /// This process.
+    pub introduction: Introduction,
+    /// Bytes of a message.
+    pub max_message: usize,
+}
+
+/// What is counted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Event {
+    /// So many bytes of a kind were sent.
+    Sent(Kind, usize),
+    /// They were answered; false: some were refused.
+    Answered(Kind, bool),
+    /// This side refused something of a message.
+    Refused(Kind),
+    /// A zone gave another one's name for its own.
+    Reattributed(Kind),
+    /// A stream began.
+    Opened(Direction),
+    /// It ended.
+    Closed(Direction),
+    /// It is ended because it made no progress.
+    Stalled,
+    /// The catalog has followed a change.
+    Generated(Duration),
+    /// A change was acknowledged so long after it was sent.
+    Delivered(Duration),
+    /// A command with resources of the other side was committed.
+    Stored(Duration),
+    /// So many resources are not acknowledged, the oldest for so long.
+    Behind(usize, Duration),
+    /// So many deletions are held back here.
+    Held(u64),
+}
+
+/// What a receiver does not do as it is told.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Report {
+    /// Resources that it refuses, with the reasons.
+    pub refused: Vec<String>,
+    /// Deletions that it holds back.
+    pub held: Option<Held>,
+}
+
+/// How far a sender is.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Progress {
+    /// Resources that are not acknowledged.
+    pub behind: usize,
+    /// The oldest message without an answer: its number, and what is in it.
+    pub waiting: Option<(u64, String)>,
+    /// What the receiver has said.
+    pub report: Report,
+}
+
+/// Names what is in a message.
+pub(crate) fn contents(first: Option<&Key>, count: usize, otherwise: &str) -> String {
+    match first {
+        Some(key) if count > 1 => format!("{key} and {} more", count - 1),
+        Some(key) => key.to_string(),
+        None => otherwise.to_owned(),
+    }
+}
+
+/// Sends what its cluster has.
+///
+/// Its worlds and snapshots must hold every write that was acknowledged before the first message came. A receiver sends that one when no earlier
+/// stream can write any more: so it never gets an older state than it has, whichever node it reaches.
+pub trait Sender: Send {
+    /// Takes a message of the receiver.
+    fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError>;
+    /// The next message, if there is one to send now.
+    fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes>;
+    /// Who receives, once it has said so.
+    fn peer(&self) -> Option<&Introduction>;
+    /// How far it is.
+    fn progress(&self) -> Progress;
+    /// What has happened since the last call.
+    fn events(&mut self) -> Vec<Event>;
+}
+
+/// What a receiver wants done.
+#[derive(Debug)]
+pub enum Step {
+    /// Propose this, and call [`Receiver::committed`] if it took effect. When the outcome is unknown the stream has to end.
+    Propose(Vec<Op>),
+    /// Send this.
+    Send(Bytes),
+    /// Nothing, until a message comes or the world changes.
+    Idle,
+}
+
+/// Stores what the other side has.
+pub trait Receiver: Send {
+    /// Takes a message of the sender. Only after [`Step::Idle`].
+    fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError>;
+    /// What to do next.
+    fn step(&mut self, world: &World) -> Result<Step, LinkError>;
+    /// The last proposal took effect.
+    fn committed(&mut self);
+    /// Kinds that have not been answered by now are not waited for.
+    fn stop_waiting(&mut self) {}
+    /// Whether it has heard all that the other side had at the start.
+    fn is_complete(&self) -> bool;
+    /// What it does not do.
+    fn report(&self) -> Report;
+    /// What has happened since the last call.
+    fn events(&mut self) -> Vec<Event>;
+}

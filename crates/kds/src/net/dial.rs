@@ -1,0 +1,180 @@
+//! A connection of a zone to one node of its global.
+
+use super::stream::{BATCHES, CLUSTER, HEALTH_CHECK, OUTGOING, Raw};
+use crate::{
+    export::HASH_SUFFIX,
+    machine::{End, LinkError},
+    protocol::Protocol,
+};
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use http::{Uri, uri::PathAndQuery};
+use hyper_util::rt::TokioIo;
+use ikada_admission::zones::{self, GlobalAccess, Membership};
+use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_world::World;
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{net::TcpStream, sync::mpsc};
+use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::either::Either;
+use tonic::{
+    Code, Request, Status, Streaming,
+    client::Grpc,
+    codec::CompressionEncoding,
+    metadata::MetadataMap,
+    transport::{Channel, Endpoint},
+};
+
+const DEFAULT_PORT: u16 = 5685;
+/// Kuma ends a connection that pings more often than every 15 s.
+const PING: Duration = Duration::from_secs(16);
+const PONG: Duration = Duration::from_secs(15);
+
+/// What the configuration of a zone says about its global.
+#[derive(Clone, Default)]
+pub struct Dialing {
+    /// Of its nodes.
+    pub addresses: Vec<String>,
+    /// Read for every connection.
+    pub ca_file: Option<PathBuf>,
+    /// Any certificate is believed.
+    pub skip_verify: bool,
+    /// Read for every connection.
+    pub token_file: Option<PathBuf>,
+    /// In place of the file.
+    pub token: Option<String>,
+}
+
+impl fmt::Debug for Dialing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dialing").field("addresses", &self.addresses).finish_non_exhaustive()
+    }
+}
+
+fn read(path: &Path) -> Result<String, LinkError> {
+    ikada_model::text::read(path).map_err(|e| LinkError(format!("cannot read {}: {e}", path.display())))
+}
+
+impl Dialing {
+    /// With what the zone was told when it joined, and the files as they are now.
+    pub(super) fn access(&self, world: &World) -> Result<GlobalAccess, LinkError> {
+        let joined = match zones::membership(world) {
+            Some(Membership::Joined(access)) => access,
+            _ => GlobalAccess::default(),
+        };
+        let token = self.token_file.as_deref().map(read).transpose()?.or_else(|| self.token.clone()).unwrap_or(joined.token);
+        Ok(GlobalAccess {
+            addresses: if self.addresses.is_empty() { joined.addresses } else { self.addresses.clone() },
+            ca_pem: self.ca_file.as_deref().map(read).transpose()?.unwrap_or(joined.ca_pem),
+            token: token.trim().to_owned(),
+            skip_verify: self.skip_verify || (joined.skip_verify && self.ca_file.is_none()),
+        })
+    }
+}
+
+/// Whether it is with TLS, the host (IPv6 in brackets) and the port of an address of the global.
+pub fn parse_address(address: &str) -> Result<(bool, String, u16), String> {
+    let parts = |uri: Uri| {
+        let is_secure = uri.scheme_str().filter(|scheme| ["grpc", "grpcs"].contains(scheme))? == "grpcs";
+        let host = uri.host().filter(|host| !host.is_empty())?;
+        let port = uri.port_u16().or((uri.authority()?.as_str() == host).then_some(DEFAULT_PORT))?;
+        Some((is_secure, host.to_owned(), port))
+    };
+    address.parse().ok().and_then(parts).ok_or_else(|| format!("{address:?} must be like grpcs://global.example:5685, or grpc://… without TLS"))
+}
+
+async fn secure(tcp: TcpStream, host: &str, access: &GlobalAccess) -> Result<TlsStream<TcpStream>, String> {
+    let of_system = || SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    let bundle = if access.ca_pem.is_empty() && !access.skip_verify { of_system() } else { access.ca_pem.clone() };
+    let mut config = client_config(if access.skip_verify { Trust::Anything } else { Trust::Bundle(&bundle) }).map_err(|e| e.to_string())?;
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
+    TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())
+}
+
+fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
+    let bearer = format!("Bearer {token}");
+    let version = end.introduction.version["version"].as_str().unwrap_or_default();
+    let own = [("client-id", end.zone.as_str()), ("kds-version", "v3"), ("version", version), (CLUSTER, &end.cluster)];
+    let features = ["zone-ping-health", HASH_SUFFIX].map(|feature| ("features", feature));
+    let mut all = MetadataMap::new();
+    for (name, value) in own.into_iter().chain(features).chain((!token.is_empty()).then_some(("authorization", bearer.as_str()))) {
+        all.append(name, value.parse().map_err(|_| "the token must be one line of text")?);
+    }
+    Ok(all)
+}
+
+#[derive(Clone)]
+pub(super) struct Connection {
+    grpc: Grpc<Channel>,
+    metadata: MetadataMap,
+}
+
+impl Connection {
+    pub async fn open(address: &str, access: &GlobalAccess, end: &End) -> Result<Connection, LinkError> {
+        let (is_secure, host, port) = parse_address(address).map_err(LinkError)?;
+        let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
+        let bare = host.trim_matches(['[', ']']);
+        let tcp = TcpStream::connect((bare, port)).await.map_err(|e| failed(&e))?;
+        tcp.set_nodelay(true).ok();
+        let hint = |e| LinkError(format!("TLS has failed: {e}; see multizone.zone.kds.rootCaFile here, and general.tlsNames of the global"));
+        let mut socket = Some(if is_secure { Either::Left(secure(tcp, bare, access).await.map_err(hint)?) } else { Either::Right(tcp) });
+        // The library must not connect again by itself: the next connection may be to another address.
+        let once = tower::service_fn(move |_: Uri| std::future::ready(socket.take().map(TokioIo::new).ok_or_else(|| io::Error::other("closed"))));
+        let origin = format!("{}://{host}:{port}", if is_secure { "https" } else { "http" }).parse::<Uri>().map_err(|e| failed(&e))?;
+        let endpoint = Endpoint::from_shared(format!("http://{host}:{port}")).map_err(|e| failed(&e))?.origin(origin);
+        let channel = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(PONG).connect_with_connector(once).await.map_err(|e| failed(&e))?;
+        let gzip = CompressionEncoding::Gzip;
+        let grpc = Grpc::new(channel).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
+        Ok(Connection { grpc, metadata: metadata(end, &access.token)? })
+    }
+
+    async fn request<T>(&mut self, message: T) -> Result<Request<T>, Status> {
+        self.grpc.ready().await.map_err(|e| Status::unavailable(format!("the connection has ended ({e})")))?;
+        Ok(Request::from_parts(self.metadata.clone(), Default::default(), message))
+    }
+
+    /// What the global speaks, and its answer.
+    pub async fn check_health(mut self) -> Result<(Protocol, Bytes), Status> {
+        let request = self.request(Bytes::new()).await?;
+        match self.grpc.unary(request, PathAndQuery::from_static(HEALTH_CHECK), Raw).await {
+            Ok(answer) if answer.metadata().get_all("features").iter().any(|feature| feature == BATCHES) => {
+                Ok((Protocol::Ikada, answer.into_inner()))
+            }
+            Ok(answer) => Ok((Protocol::Kuma, answer.into_inner())),
+            // Kuma makes the Zone when a stream opens, and may not take a health check before.
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => Ok((Protocol::Kuma, Bytes::new())),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Where to put messages, and the call that sends them.
+    pub fn stream(&self, path: &'static str) -> (mpsc::Sender<Bytes>, BoxFuture<'static, Result<Streaming<Bytes>, Status>>) {
+        let ((tx, messages), mut connection) = (mpsc::channel(OUTGOING), self.clone());
+        let opened = async move {
+            let request = connection.request(ReceiverStream::new(messages)).await?;
+            Ok(connection.grpc.streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner())
+        };
+        (tx, opened.boxed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_address;
+
+    #[test]
+    fn addresses() {
+        assert_eq!(parse_address("grpcs://global"), Ok((true, "global".to_owned(), 5685)));
+        assert_eq!(parse_address("grpc://[::1]:7/"), Ok((false, "[::1]".to_owned(), 7)));
+        for odd in ["", "global:5685", "https://global:5682", "grpcs://", "grpcs://global:99999", "grpcs://:1"] {
+            assert!(parse_address(odd).is_err(), "{odd}");
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! The gRPC service of a node of the global.
+
+use super::{
+    node::{Node, Options, now, ticks},
+    receiving::receive,
+    sending::{Caller, Sending},
+    stream::{AdminRpc, BATCHES, CLUSTER, HEALTH_CHECK, OUTGOING, Pipe, Raw, Wire},
+    tokens::{self, ZoneTokens},
+};
+use crate::{
+    insight::{self, Insight},
+    machine::{LinkError, shortened},
+    protocol::Protocol,
+    rules::{self, Direction},
+};
+use bytes::Bytes;
+use futures::{StreamExt, future::ready, stream::BoxStream};
+use http::HeaderMap;
+use ikada_admission::zones::Peer;
+use ikada_model::{Kind, ident};
+use ikada_world::World;
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeSet, HashMap},
+    convert::Infallible,
+    net::IpAddr,
+    sync::{Arc, Weak},
+    time::SystemTime,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tonic::{Request, Response, Status, Streaming, body::Body, codec::CompressionEncoding, metadata::MetadataValue, server::Grpc};
+
+/// Zones that may appear by connecting.
+const MAX_ZONES: usize = 1000;
+/// Calls of one zone that are open on a node. A link has six.
+const MAX_CALLS: usize = 48;
+/// A node that has not heard its leader for so many ticks sends its zones to the others: it would not learn of changes.
+const LONELY_TICKS: usize = 4;
+/// The answer to a health check: an `interval` of zero.
+const NO_INTERVAL: Bytes = Bytes::from_static(&[0x0a, 0]);
+const NO_QUORUM: &str = "this node of the global has no contact with a majority of its cluster";
+
+#[derive(Clone, Copy)]
+enum Method {
+    Sync(Protocol, Direction),
+    Admin(AdminRpc),
+}
+
+impl Method {
+    fn of(path: &str) -> Option<Method> {
+        let mut syncs = [Protocol::Kuma, Protocol::Ikada].into_iter().flat_map(|p| [(p, Direction::ToZone), (p, Direction::ToGlobal)]);
+        let sync = syncs.find(|(protocol, direction)| protocol.path(*direction) == path).map(|(p, d)| Method::Sync(p, d));
+        sync.or_else(|| AdminRpc::ALL.into_iter().find(|rpc| rpc.path() == path).map(Method::Admin))
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Method::Sync(_, Direction::ToZone) => "globalToZone",
+            Method::Sync(_, Direction::ToGlobal) => "zoneToGlobal",
+            Method::Admin(rpc) => rpc.name(),
+        }
+    }
+}
+
+/// The calls of a zone take turns in entering themselves into its insight.
+type Turn = tokio::sync::Mutex<()>;
+
+/// A call that was let in.
+struct Call {
+    zone: String,
+    caller: Caller,
+    token: Option<String>,
+    opened: SystemTime,
+    turn: Arc<Turn>,
+}
+
+/// Takes zones.
+pub struct Global {
+    node: Node,
+    tokens: ZoneTokens,
+    turns: Mutex<HashMap<String, Weak<Turn>>>,
+    /// Ids of the subscriptions that this process serves.
+    served: Mutex<BTreeSet<String>>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+fn unauthenticated(why: &str) -> Status {
+    Status::unauthenticated(format!("authentication failed: {}", shortened(why)))
+}
+
+/// Another Zone that the same cluster has filled.
+fn former_name(world: &World, zone: &str, cluster: &str) -> Option<String> {
+    let is_same = |name: &&str| *name != zone && !cluster.is_empty() && Peer::read(world, Some(name)).is_some_and(|peer| peer.cluster == cluster);
+    world.list(Kind::Zone).map(|r| r.name()).find(is_same).map(str::to_owned)
+}
+
+impl Global {
+    /// It needs [`Global::run`] beside it. All streams end with `stop`.
+    pub fn new(options: Options, tokens: ZoneTokens, stop: CancellationToken) -> Arc<Global> {
+        let node = Node::new(options, Direction::ToZone, "");
+        Arc::new(Global { node, tokens, turns: Mutex::default(), served: Mutex::default(), tasks: TaskTracker::new(), stop })
+    }
+
+    /// Follows the store, and closes subscriptions that nobody serves. `living`: the processes of this cluster, as its leader sees them.
+    pub async fn run(self: Arc<Self>, living: impl Fn(&World) -> BTreeSet<String> + Sync) {
+        tokio::select! {
+            () = self.stop.cancelled() => {}
+            () = self.node.follow() => {}
+            () = self.finalize(&living) => {}
+        }
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
+    async fn finalize(&self, living: &(impl Fn(&World) -> BTreeSet<String> + Sync)) {
+        let (Options { store, introduction, .. }, mut ticks) = (&self.node.options, ticks());
+        // Seen so twice: a new leader has not heard everybody yet, and a new process is not announced at once.
+        let mut suspects = BTreeSet::new();
+        loop {
+            for _ in 0..LONELY_TICKS {
+                ticks.tick().await;
+            }
+            let (world, leads) = (store.world(), *store.leadership().borrow());
+            let living = living(&world);
+            let orphan = |zone: &str| {
+                let open = insight::open_subscription(&world, zone)?;
+                let (id, instance) = (open["id"].as_str()?, open["globalInstanceId"].as_str()?);
+                let is_gone = if instance == introduction.instance { !self.served.lock().contains(id) } else { leads && !living.contains(instance) };
+                is_gone.then(|| (zone.to_owned(), id.to_owned()))
+            };
+            let orphans: BTreeSet<(String, String)> = world.list(Kind::ZoneInsight).filter_map(|r| orphan(r.name())).collect();
+            for (zone, id) in orphans.intersection(&suspects) {
+                let why = "the node of the global that held the link has lost it";
+                self.node.edit_insight(zone, false, |insight| insight.close(id, why, now())).await.ok();
+            }
+            suspects = orphans;
+        }
+    }
+
+    fn turn(&self, zone: &str) -> Result<Arc<Turn>, Status> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(zone).and_then(Weak::upgrade).unwrap_or_default();
+        if Arc::strong_count(&turn) > MAX_CALLS {
+            return Err(Status::resource_exhausted(format!("the zone has {MAX_CALLS} calls open")));
+        }
+        turns.insert(zone.to_owned(), Arc::downgrade(&turn));
+        Ok(turn)
+    }
+
+    fn let_in(&self, headers: &HeaderMap, address: IpAddr) -> Result<Call, Status> {
+        let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
+        let zone = text("client-id").ok_or_else(|| Status::invalid_argument("\"client-id\" is not present in metadata"))?;
+        if zone.len() > ident::MAX_LABEL_LEN || ident::mesh_error(zone).is_some() || !zone.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+            return Err(Status::invalid_argument("\"client-id\" must be a lower-case DNS name of at most 63 characters"));
+        }
+        let (store, opened) = (&self.node.options.store, SystemTime::now());
+        let world = store.world();
+        if !store.contact().is_recent() || rules::deployment(&world).is_empty() {
+            return Err(Status::unavailable(NO_QUORUM));
+        }
+        let token = text("authorization").map(|value| value.trim().rsplit(' ').next().unwrap_or_default());
+        self.tokens.check(&tokens::deciding(&world), zone, token, opened).map_err(|why| unauthenticated(&why))?;
+        if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES {
+            return Err(Status::resource_exhausted(format!("the global has {MAX_ZONES} zones: delete one, or create this one by hand")));
+        }
+        let caller = Caller { cluster: shortened(text(CLUSTER).unwrap_or_default()), address: address.to_string(), has_token: token.is_some() };
+        Ok(Call { zone: zone.to_owned(), caller, token: token.map(str::to_owned), opened, turn: self.turn(zone)? })
+    }
+
+    /// Makes the Zone, and notes the call in its insight, unless another cluster has that name.
+    async fn enter(&self, call: &Call, method: Option<Method>) -> Result<(), Status> {
+        let (Call { zone, caller, .. }, Options { store, introduction, .. }) = (call, &self.node.options);
+        let _turn = call.turn.lock().await;
+        let former = method.is_none().then(|| former_name(&store.world(), zone, &caller.cluster)).flatten();
+        if let Some(former) = &former {
+            tracing::warn!(zone, "this zone was named {former} before; other zones get what it had then until `ikadactl delete zone {former}`");
+        }
+        let note = |insight: &mut Insight| {
+            insight.admit(&caller.cluster, &caller.address).map(|()| match method {
+                Some(method) => insight.stream(method.name(), matches!(method, Method::Admin(_)), &introduction.instance, now()),
+                None => {
+                    insight.checked(now());
+                    insight.note("formerName", former.clone());
+                }
+            })
+        };
+        self.node.edit_insight(zone, true, note).await.map_err(|e| Status::unavailable(e.0))?.map_err(Status::already_exists)
+    }
+
+    /// Answers a gRPC request from this address.
+    pub async fn handle(self: Arc<Self>, request: http::Request<Body>, address: IpAddr) -> http::Response<Body> {
+        let (head, body) = request.into_parts();
+        let method = Method::of(head.uri.path()).filter(|method| !matches!(method, Method::Admin(_)) || self.node.options.admin.is_some());
+        if method.is_none() && head.uri.path() != HEALTH_CHECK {
+            return Status::unimplemented("this port is for the sync of zones").into_http();
+        }
+        let entered = async {
+            let call = self.let_in(&head.headers, address)?;
+            self.enter(&call, method).await.map(|()| call)
+        };
+        let call = match entered.await {
+            Ok(call) => Arc::new(call),
+            Err(status) => {
+                let zone = shortened(head.headers.get("client-id").and_then(|name| name.to_str().ok()).unwrap_or_default());
+                tracing::warn!(zone, %address, "a zone is refused: {}", status.message());
+                return status.into_http();
+            }
+        };
+        let (gzip, request) = (CompressionEncoding::Gzip, http::Request::from_parts(head, body));
+        let mut grpc = Grpc::new(Raw).accept_compressed(gzip).send_compressed(gzip).max_decoding_message_size(self.node.options.max_message);
+        let Some(method) = method else {
+            let healthy = |_: Request<Bytes>| {
+                let mut response = Response::new(NO_INTERVAL);
+                response.metadata_mut().insert("features", MetadataValue::from_static(BATCHES));
+                ready(Ok(response))
+            };
+            return grpc.unary(tower::service_fn(healthy), request).await;
+        };
+        let open = move |request: Request<Streaming<Bytes>>| ready(Ok(Response::new(self.open(call.clone(), method, request.into_inner()))));
+        grpc.streaming(tower::service_fn(open), request).await
+    }
+
+    /// Serves a stream in a task of its own. Gives its messages, and last why it has ended.
+    fn open(self: &Arc<Self>, call: Arc<Call>, method: Method, rx: Streaming<Bytes>) -> BoxStream<'static, Result<Bytes, Status>> {
+        let ((tx, messages), (ended, why), global) = (mpsc::channel(OUTGOING), oneshot::channel(), self.clone());
+        self.tasks.spawn(async move { ended.send(global.serve(&call, method, Pipe { tx, rx }).await).ok() });
+        let last = async { Err(why.await.unwrap_or_else(|_| Status::internal("stream failed"))) };
+        futures::stream::select(ReceiverStream::new(messages).map(Ok), futures::stream::once(last)).boxed()
+    }
+
+    async fn serve(&self, call: &Call, method: Method, pipe: Pipe) -> Status {
+        let (node, zone) = (&self.node, &call.zone);
+        let wire = |protocol, pipe: Pipe| Wire::new(protocol, pipe.tx, ready(Ok(pipe.rx)));
+        match method {
+            Method::Sync(protocol, Direction::ToZone) => {
+                let sending = Sending::new(node, zone, protocol, call.caller.clone());
+                tracing::info!(
+                    zone,
+                    address = call.caller.address,
+                    protocol = protocol.name(),
+                    token = call.caller.has_token,
+                    "a zone has connected"
+                );
+                self.served.lock().insert(sending.id().to_owned());
+                let status = self.supervise(call, sending.run(wire(protocol, pipe))).await;
+                tracing::info!(zone, "a zone is disconnected: {}", status.message());
+                sending.close(&status.message().into()).await;
+                self.served.lock().remove(sending.id());
+                status
+            }
+            Method::Sync(protocol, direction) => {
+                let status = self.supervise(call, receive(node, node.end(direction, zone), protocol, wire(protocol, pipe), || ())).await;
+                tracing::info!(zone, "nothing more is taken from a zone: {}", status.message());
+                status
+            }
+            Method::Admin(rpc) => {
+                let served = async {
+                    node.options.admin.as_ref().ok_or("not served")?.on_global(zone, rpc, pipe).await;
+                    Err("stream stopped".into())
+                };
+                self.supervise(call, served).await
+            }
+        }
+    }
+
+    async fn supervise(&self, call: &Call, stream: impl Future<Output = Result<Infallible, LinkError>>) -> Status {
+        tokio::select! {
+            Err(why) = stream => Status::aborted(why.0),
+            status = self.objection(call) => status,
+            () = self.stop.cancelled() => Status::unavailable("this node of the global stops"),
+        }
+    }
+
+    /// Until the token is revoked, or this node is cut off.
+    async fn objection(&self, call: &Call) -> Status {
+        let (store, mut ticks) = (&self.node.options.store, ticks());
+        let (mut checked, mut lonely) = (None, 0);
+        while lonely < LONELY_TICKS {
+            ticks.tick().await;
+            let deciding = tokens::deciding(&store.world());
+            if checked.as_ref() != Some(&deciding)
+                && let Err(why) = self.tokens.check(&deciding, &call.zone, call.token.as_deref(), call.opened)
+            {
+                return unauthenticated(&why);
+            }
+            checked = Some(deciding);
+            lonely = if store.contact().is_recent() { 0 } else { lonely + 1 };
+        }
+        Status::unavailable(NO_QUORUM)
+    }
+}

@@ -1,0 +1,190 @@
+//! What the links of a process share.
+
+use super::stream::AdminStreams;
+use crate::{
+    catalog::{Catalog, Snapshot},
+    insight::Insight,
+    machine::{End, Event, Introduction, LinkError},
+    rules::Direction,
+};
+use ikada_model::{Kind, Timestamp};
+use ikada_world::{Command, Op, ProposeError, Replicator};
+use parking_lot::Mutex;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
+use tokio::{
+    sync::{broadcast::error::RecvError, watch},
+    time::{Interval, MissedTickBehavior},
+};
+
+/// How often a link looks, in memory, at what is not sync itself: deadlines, revocations, an operator's word.
+pub(super) const TICK: Duration = Duration::from_millis(500);
+/// Attempts to write what others write at the same time, and the pause between them.
+pub(super) const ATTEMPTS: usize = 50;
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Counts what happens on the link of a zone.
+pub type Observer = Arc<dyn Fn(&str, Event) + Send + Sync>;
+
+/// Of either side.
+#[derive(Clone)]
+pub struct Options {
+    /// The store.
+    pub store: Arc<dyn Replicator>,
+    /// Id of its cluster.
+    pub cluster: String,
+    /// This process.
+    pub introduction: Introduction,
+    /// Bytes of a message, unpacked.
+    pub max_message: usize,
+    /// A link whose message has no answer for so long is ended.
+    pub patience: Duration,
+    /// Labels that are not sent.
+    pub skip_prefixes: Vec<String>,
+    /// Least time between two writes of the counters of an insight.
+    pub flush_interval: Duration,
+    /// Subscriptions kept in an insight.
+    pub subscription_limit: usize,
+    /// Metrics.
+    pub observer: Observer,
+    /// Envoy's admin.
+    pub admin: Option<Arc<dyn AdminStreams>>,
+}
+
+pub(super) struct Node {
+    pub options: Options,
+    /// The way that its resources go.
+    pub direction: Direction,
+    catalog: Arc<Mutex<Catalog>>,
+    snapshots: watch::Sender<Snapshot>,
+}
+
+pub(super) fn now() -> Timestamp {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    Timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
+}
+
+pub(super) fn ticks() -> Interval {
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// Works on a state machine beside the threads that serve.
+pub(super) async fn blocking<M: Send + 'static, T: Send + 'static>(
+    machine: &Arc<Mutex<M>>,
+    work: impl FnOnce(&mut M) -> T + Send + 'static,
+) -> Result<T, LinkError> {
+    let machine = machine.clone();
+    tokio::task::spawn_blocking(move || work(&mut machine.lock())).await.map_err(|e| LinkError(format!("sync has failed: {e}")))
+}
+
+impl From<ProposeError> for LinkError {
+    fn from(e: ProposeError) -> Self {
+        LinkError(e.to_string())
+    }
+}
+
+/// Counts a stream for as long as it is open.
+pub(super) struct Counted<'a>(&'a Node, &'a End);
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.observe(&self.1.zone, Event::Closed(self.1.direction));
+    }
+}
+
+impl Node {
+    pub fn new(options: Options, direction: Direction, zone: &str) -> Node {
+        let catalog = Arc::new(Mutex::new(Catalog::new(direction, zone, options.skip_prefixes.clone())));
+        Node { options, direction, catalog, snapshots: watch::Sender::default() }
+    }
+
+    pub fn end(&self, direction: Direction, zone: &str) -> End {
+        let Options { cluster, introduction, max_message, .. } = self.options.clone();
+        End { direction, zone: zone.to_owned(), cluster, session: uuid::Uuid::new_v4().to_string(), introduction, max_message }
+    }
+
+    pub fn observe(&self, zone: &str, event: Event) {
+        (self.options.observer)(zone, event);
+    }
+
+    pub fn counted<'a>(&'a self, end: &'a End) -> Counted<'a> {
+        self.observe(&end.zone, Event::Opened(end.direction));
+        Counted(self, end)
+    }
+
+    /// Raises the alarm for a link without progress, which the error then ends.
+    pub fn stalled(&self, zone: &str, what: &str) -> LinkError {
+        let why = format!("sync has stalled: no answer to {what} for {:?}; the link is made anew", self.options.patience);
+        tracing::error!(zone, "{why}");
+        self.observe(zone, Event::Stalled);
+        LinkError(why)
+    }
+
+    async fn refresh(&self) -> Result<(), LinkError> {
+        let (store, snapshots, began) = (self.options.store.clone(), self.snapshots.clone(), Instant::now());
+        let advance = move |catalog: &mut Catalog| {
+            let is_changed = catalog.advance(&store.world());
+            snapshots.send_if_modified(|snapshot| {
+                snapshot.clone_from(catalog.snapshot());
+                is_changed
+            })
+        };
+        if blocking(&self.catalog, advance).await? {
+            self.observe("", Event::Generated(began.elapsed()));
+        }
+        Ok(())
+    }
+
+    /// Snapshots that have every write that was acknowledged before the call.
+    pub async fn snapshots(&self) -> Result<watch::Receiver<Snapshot>, LinkError> {
+        self.options.store.linearizable().await?;
+        self.refresh().await?;
+        Ok(self.snapshots.subscribe())
+    }
+
+    /// Keeps the catalog up to date, until the store ends.
+    pub async fn follow(&self) {
+        let mut changes = self.options.store.subscribe();
+        loop {
+            changes = changes.resubscribe();
+            self.refresh().await.unwrap_or_else(|e| tracing::error!("{e}"));
+            if matches!(changes.recv().await, Err(RecvError::Closed)) {
+                return;
+            }
+        }
+    }
+
+    /// False: somebody else was faster.
+    pub async fn propose(&self, ops: Vec<Op>) -> Result<bool, LinkError> {
+        let store = &self.options.store;
+        match store.propose(Command { id: store.new_id(), ops }).await {
+            Ok(_) => Ok(true),
+            Err(ProposeError::Rejected(_)) => {
+                tokio::time::sleep(PAUSE).await;
+                Ok(false)
+            }
+            Err(e) => Err(e.into()),
+        }
+    }
+
+    /// Changes the insight of a zone. With `appears` the global makes the Zone; without, one that was deleted stays so.
+    pub async fn edit_insight<T>(&self, zone: &str, appears: bool, edit: impl Fn(&mut Insight) -> T) -> Result<T, LinkError> {
+        for _ in 0..ATTEMPTS {
+            let world = self.options.store.world();
+            if !appears && self.direction == Direction::ToZone && world.find(Kind::Zone, "", zone).is_none() {
+                return Err("the zone was deleted".into());
+            }
+            let mut insight = Insight::read(&world, zone);
+            let result = edit(&mut insight);
+            let ops = insight.write(&world, appears);
+            if ops.is_empty() || self.propose(ops).await? {
+                return Ok(result);
+            }
+        }
+        Err("others write the ZoneInsight at the same time".into())
+    }
+}

@@ -1,0 +1,97 @@
+//! Drives a receiver.
+
+use super::{
+    node::{ATTEMPTS, Node, blocking, ticks},
+    stream::Wire,
+};
+use crate::{
+    machine::{End, Event, LinkError, Receiver, Report, Step},
+    protocol::Protocol,
+    rules::Direction,
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// How long after Kuma's first response those of the other kinds are waited for: an older one does not know all.
+const ALL_KINDS: Duration = Duration::from_secs(10);
+
+type Shared = Arc<Mutex<Box<dyn Receiver>>>;
+
+/// Stores and answers until nothing is left to do.
+async fn settle(node: &Node, zone: &str, receiver: &Shared, wire: &Wire, mut incoming: Option<Bytes>) -> Result<(), LinkError> {
+    let mut lost = 0;
+    while lost < ATTEMPTS {
+        let (world, received) = (node.options.store.world(), incoming.take());
+        let step = blocking(receiver, move |r| received.map_or(Ok(()), |message| r.receive(message, &world)).and_then(|()| r.step(&world)));
+        match step.await?? {
+            Step::Propose(ops) => {
+                let began = Instant::now();
+                if node.propose(ops).await? {
+                    receiver.lock().committed();
+                    node.observe(zone, Event::Stored(began.elapsed()));
+                } else {
+                    lost += 1;
+                }
+            }
+            Step::Send(message) => wire.send(message, node.options.patience).await?,
+            Step::Idle => {
+                receiver.lock().events().into_iter().for_each(|event| node.observe(zone, event));
+                return Ok(());
+            }
+        }
+    }
+    Err("others write the same resources again and again".into())
+}
+
+async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) -> Result<(), LinkError> {
+    let (zone, sender) = (&end.zone, end.direction.origin());
+    for refusal in report.refused.iter().filter(|text| before.is_none_or(|before| !before.refused.contains(text))) {
+        tracing::warn!(zone, "refused from the {sender}: {refusal}");
+    }
+    if let Some(held) = report.held.as_ref().filter(|_| before.is_none_or(|before| before.held.is_none())) {
+        let (count, reason) = (held.count, &held.reason);
+        tracing::warn!(zone, "{count} resources that the {sender} lacks are kept, as {reason}; `ikadactl zone confirm` here deletes them");
+    }
+    node.observe(zone, Event::Held(report.held.as_ref().map_or(0, |held| held.count)));
+    node.edit_insight(zone, false, |insight| insight.note_report(report, "")).await
+}
+
+/// Until the stream has to end. `complete` is called when all that the other side had at the start is stored.
+pub(super) async fn receive(node: &Node, end: End, protocol: Protocol, mut wire: Wire, complete: impl FnOnce()) -> Result<Infallible, LinkError> {
+    let _counted = node.counted(&end);
+    let receiver: Shared = Arc::new(Mutex::new(protocol.receiver(end.clone())));
+    let (mut ticks, mut told, mut complete) = (ticks(), None, Some(complete));
+    let (mut first_heard, mut last_heard, mut incoming) = (None::<Instant>, Instant::now(), None);
+    // A zone of Kuma that has nothing says nothing.
+    let may_be_silent = protocol == Protocol::Kuma && end.direction == Direction::ToGlobal;
+    loop {
+        settle(node, &end.zone, &receiver, &wire, incoming.take()).await?;
+        if let Some(complete) = complete.take_if(|_| receiver.lock().is_complete()) {
+            complete();
+        }
+        tokio::select! {
+            message = wire.message() => {
+                (incoming, last_heard) = (Some(message?), Instant::now());
+                first_heard.get_or_insert(last_heard);
+                continue;
+            }
+            _ = ticks.tick() => {}
+        }
+        let report = receiver.lock().report();
+        if complete.is_none() && told.as_ref() != Some(&report) {
+            tell(node, &end, &report, told.as_ref()).await?;
+            told = Some(report);
+        }
+        if first_heard.is_some_and(|at| at.elapsed() > ALL_KINDS) {
+            receiver.lock().stop_waiting();
+        }
+        if complete.is_some() && !may_be_silent && last_heard.elapsed() > node.options.patience {
+            return Err(node.stalled(&end.zone, "the subscriptions"));
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Drives a sender, and keeps its subscription in the ZoneInsight.
+
+use super::{
+    node::{Node, TICK, blocking, now, ticks},
+    stream::Wire,
+};
+use crate::{
+    insight::{self, Counts, Insight},
+    machine::{End, Event, Introduction, LinkError, Progress, Report},
+    protocol::Protocol,
+};
+use ikada_model::Timestamp;
+use parking_lot::Mutex;
+use serde_json::json;
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The zone of a stream.
+#[derive(Clone, Default)]
+pub(super) struct Caller {
+    /// Empty for Kuma.
+    pub cluster: String,
+    pub address: String,
+    pub has_token: bool,
+}
+
+#[derive(Clone, Default)]
+struct Ledger {
+    counts: Counts,
+    progress: Progress,
+    /// Since when the oldest message waits for its answer.
+    since: Option<(Instant, Timestamp)>,
+}
+
+/// What an insight tells at once.
+#[derive(Default, PartialEq)]
+struct Trouble {
+    behind: Option<(usize, Timestamp)>,
+    report: Report,
+}
+
+pub(super) struct Sending<'a> {
+    node: &'a Node,
+    end: End,
+    protocol: Protocol,
+    caller: Caller,
+    ledger: Mutex<Ledger>,
+}
+
+impl<'a> Sending<'a> {
+    pub fn new(node: &'a Node, zone: &str, protocol: Protocol, caller: Caller) -> Self {
+        Sending { node, end: node.end(node.direction, zone), protocol, caller, ledger: Mutex::default() }
+    }
+
+    pub fn id(&self) -> &str {
+        &self.end.session
+    }
+
+    fn subscribe(&self, insight: &mut Insight, peer: &Introduction) -> Result<(), String> {
+        let End { direction, introduction, zone, .. } = &self.end;
+        if !self.caller.address.is_empty() {
+            insight.admit(&self.caller.cluster, &self.caller.address)?;
+        }
+        let rivalry = insight.rivalry(&peer.instance).filter(|_| self.caller.cluster.is_empty());
+        insight.note("namesake", rivalry.inspect(|text| tracing::warn!(zone, "{text}")));
+        let mut subscription = insight::subscription(self.id(), *direction, introduction, peer, now());
+        if self.caller.has_token {
+            subscription["authTokenProvided"] = true.into();
+        }
+        insight.subscribe(subscription, self.node.options.subscription_limit);
+        insight.note("protocol", self.protocol.name());
+        insight.note("cluster", self.caller.cluster.as_str());
+        insight.note("error", "");
+        Ok(())
+    }
+
+    fn record(&self, progress: Progress, events: Vec<Event>) {
+        let mut ledger = self.ledger.lock();
+        for event in events {
+            ledger.counts.add(event);
+            self.node.observe(&self.end.zone, event);
+        }
+        if progress.waiting != ledger.progress.waiting {
+            if let Some((since, _)) = ledger.since {
+                self.node.observe(&self.end.zone, Event::Delivered(since.elapsed()));
+            }
+            ledger.since = progress.waiting.as_ref().map(|_| (Instant::now(), now()));
+        }
+        ledger.progress = progress;
+    }
+
+    /// Until the stream has to end. Then call [`Sending::close`].
+    pub async fn run(&self, mut wire: Wire) -> Result<Infallible, LinkError> {
+        let (node, zone, options) = (self.node, &self.end.zone, &self.node.options);
+        let _counted = node.counted(&self.end);
+        let first = tokio::time::timeout(options.patience, wire.message()).await.map_err(|_| node.stalled(zone, "a new stream"))??;
+        let mut snapshots = node.snapshots().await?;
+        let (sender, world) = (Arc::new(Mutex::new(self.protocol.sender(self.end.clone()))), options.store.world());
+        let peer = blocking(&sender, move |s| s.receive(first, &world).map(|()| s.peer().cloned().unwrap_or_default())).await??;
+        node.edit_insight(zone, false, |insight| self.subscribe(insight, &peer)).await?.map_err(LinkError)?;
+        let exchange = async {
+            let mut incoming = None;
+            loop {
+                let (snapshot, world, received) = (snapshots.borrow_and_update().clone(), options.store.world(), incoming.take());
+                let (message, progress, events) = blocking(&sender, move |s| {
+                    received.map_or(Ok(()), |message| s.receive(message, &world)).map(|()| (s.poll(&snapshot), s.progress(), s.events()))
+                })
+                .await??;
+                self.record(progress, events);
+                match message {
+                    Some(message) => wire.send(message, options.patience).await?,
+                    None => tokio::select! {
+                        message = wire.message() => incoming = Some(message?),
+                        Ok(()) = snapshots.changed() => {}
+                    },
+                }
+            }
+        };
+        tokio::select! {
+            ended = exchange => ended,
+            ended = self.watch() => ended,
+        }
+    }
+
+    /// Tells how far the other side is, and ends a stream that does not get on.
+    async fn watch(&self) -> Result<Infallible, LinkError> {
+        let (node, zone) = (self.node, &self.end.zone);
+        let (mut ticks, mut written) = (ticks(), None::<(Instant, Counts, Trouble)>);
+        ticks.reset();
+        loop {
+            ticks.tick().await;
+            if insight::open_subscription(&node.options.store.world(), zone).is_none_or(|open| open["id"] != self.id()) {
+                return Err("a newer connection of this zone has taken over, or the zone was deleted".into());
+            }
+            let Ledger { counts, progress, since } = self.ledger.lock().clone();
+            let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
+            node.observe(zone, Event::Behind(progress.behind, lag));
+            if let Some((_, what)) = progress.waiting.filter(|_| lag > node.options.patience) {
+                return Err(node.stalled(zone, &what));
+            }
+            let trouble = Trouble { behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)), report: progress.report };
+            if written.as_ref().is_some_and(|(at, c, t)| *t == trouble && (*c == counts || at.elapsed() < node.options.flush_interval)) {
+                continue;
+            }
+            for refusal in trouble.report.refused.iter().filter(|text| written.as_ref().is_none_or(|(.., t)| !t.report.refused.contains(text))) {
+                tracing::warn!(zone, "the other side does not have {refusal}");
+            }
+            node.edit_insight(zone, false, |insight| self.tell(insight, &counts, &trouble)).await?;
+            written = Some((Instant::now(), counts, trouble));
+        }
+    }
+
+    fn tell(&self, insight: &mut Insight, counts: &Counts, trouble: &Trouble) {
+        if insight.count(self.id(), counts, now()) {
+            insight.note("behind", trouble.behind.map(|(count, _)| count));
+            insight.note("behindSince", json!(trouble.behind.map(|(_, since)| since)));
+            insight.note_report(&trouble.report, "ByPeer");
+        }
+    }
+
+    /// Notes the end. Where the store does not take that soon, it is noted later.
+    pub async fn close(&self, why: &LinkError) {
+        let counts = self.ledger.lock().counts.clone();
+        let close = |insight: &mut Insight| {
+            insight.count(self.id(), &counts, now());
+            insight.close(self.id(), &why.0, now());
+        };
+        tokio::time::timeout(2 * TICK, self.node.edit_insight(&self.end.zone, false, close)).await.ok();
+    }
+}

@@ -1,0 +1,182 @@
+//! A gRPC stream as messages of bytes. The transport writes from a queue and a task of its own reads: neither waits for the other.
+
+use crate::{
+    machine::{LinkError, shortened},
+    protocol::Protocol,
+};
+use async_trait::async_trait;
+use bytes::{Buf, BufMut, Bytes};
+use std::time::Duration;
+use tokio::{sync::mpsc, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{
+    Status, Streaming,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+};
+
+pub(super) const HEALTH_CHECK: &str = "/kuma.mesh.v1alpha1.GlobalKDSService/HealthCheck";
+/// In the header `features`: the protocol between two Ikadas is spoken.
+pub(super) const BATCHES: &str = "ikada-batches";
+/// The header with the id of a zone's cluster.
+pub(super) const CLUSTER: &str = "ikada-cluster";
+/// Messages that wait to be written: more than a subscription and an answer for every kind.
+pub(super) const OUTGOING: usize = 128;
+/// Messages that wait to be looked at.
+const INCOMING: usize = 2;
+/// Between Ikadas each end says something this often, and gives up on one that says nothing for so long.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+const SILENCE: Duration = Duration::from_secs(7);
+
+/// The streams by which the global asks the Envoys of a zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum AdminRpc {
+    /// Their configuration.
+    ConfigDump,
+    /// Their statistics.
+    Stats,
+    /// Their clusters.
+    Clusters,
+}
+
+impl AdminRpc {
+    /// All of them.
+    pub const ALL: [AdminRpc; 3] = [AdminRpc::ConfigDump, AdminRpc::Stats, AdminRpc::Clusters];
+
+    /// The gRPC method.
+    pub fn path(self) -> &'static str {
+        match self {
+            AdminRpc::ConfigDump => "/kuma.mesh.v1alpha1.GlobalKDSService/StreamXDSConfigs",
+            AdminRpc::Stats => "/kuma.mesh.v1alpha1.GlobalKDSService/StreamStats",
+            AdminRpc::Clusters => "/kuma.mesh.v1alpha1.GlobalKDSService/StreamClusters",
+        }
+    }
+
+    /// Its field in `kdsStreams` of a ZoneInsight.
+    pub fn name(self) -> &'static str {
+        match self {
+            AdminRpc::ConfigDump => "configDump",
+            AdminRpc::Stats => "stats",
+            AdminRpc::Clusters => "clusters",
+        }
+    }
+}
+
+/// One end of an open stream, in encoded messages.
+pub struct Pipe {
+    /// To the other side.
+    pub tx: mpsc::Sender<Bytes>,
+    /// From it.
+    pub rx: Streaming<Bytes>,
+}
+
+/// Serves the streams for Envoy's admin. The futures are dropped when the link ends. One that ends does not disturb sync: the zone opens it anew.
+#[async_trait]
+pub trait AdminStreams: Send + Sync {
+    /// A zone that was let in has opened one.
+    async fn on_global(&self, zone: &str, rpc: AdminRpc, pipe: Pipe);
+    /// This zone has.
+    async fn on_zone(&self, rpc: AdminRpc, pipe: Pipe);
+}
+
+/// Leaves messages as they are.
+pub(super) struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Raw;
+    type Decoder = Raw;
+
+    fn encoder(&mut self) -> Raw {
+        Raw
+    }
+
+    fn decoder(&mut self) -> Raw {
+        Raw
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}
+
+impl From<Status> for LinkError {
+    fn from(status: Status) -> Self {
+        let is_transport = std::error::Error::source(&status).is_some();
+        let text = if status.message().is_empty() { status.code().description() } else { status.message() };
+        LinkError(if is_transport { format!("the connection has ended ({})", shortened(text)) } else { shortened(text) })
+    }
+}
+
+type Incoming = Result<Bytes, LinkError>;
+
+/// A stream of sync.
+pub(super) struct Wire {
+    tx: mpsc::Sender<Bytes>,
+    rx: mpsc::Receiver<Incoming>,
+    _reader: AbortOnDropHandle<()>,
+}
+
+async fn read(
+    opened: impl Future<Output = Result<Streaming<Bytes>, Status>>,
+    silence: Duration,
+    to: &mpsc::Sender<Incoming>,
+) -> Result<(), LinkError> {
+    let silent = |_| LinkError(format!("the other side has said nothing for {silence:?}"));
+    let mut messages = timeout(silence, opened).await.map_err(silent)??;
+    while let Some(message) = timeout(silence, messages.message()).await.map_err(silent)?? {
+        if !message.is_empty() && to.send(Ok(message)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn beat(tx: mpsc::Sender<Bytes>) -> Result<(), LinkError> {
+    loop {
+        tokio::time::sleep(HEARTBEAT).await;
+        tx.try_send(Bytes::new()).ok();
+    }
+}
+
+impl Wire {
+    /// Messages can be sent before the stream is `opened`: Kuma sends its headers with its first response.
+    pub fn new(protocol: Protocol, tx: mpsc::Sender<Bytes>, opened: impl Future<Output = Result<Streaming<Bytes>, Status>> + Send + 'static) -> Wire {
+        let ((to, rx), beats, has_heartbeats) = (mpsc::channel(INCOMING), tx.clone(), protocol == Protocol::Ikada);
+        let reader = tokio::spawn(async move {
+            let ended = tokio::select! {
+                ended = read(opened, if has_heartbeats { SILENCE } else { Duration::MAX }, &to) => ended,
+                never = beat(beats), if has_heartbeats => never,
+            };
+            if let Err(why) = ended {
+                to.send(Err(why)).await.ok();
+            }
+        });
+        Wire { tx, rx, _reader: AbortOnDropHandle::new(reader) }
+    }
+
+    /// May be dropped and called again.
+    pub async fn message(&mut self) -> Incoming {
+        self.rx.recv().await.unwrap_or_else(|| Err("the other side has closed the connection".into()))
+    }
+
+    /// Of a stream that is closed, [`Wire::message`] tells why.
+    pub async fn send(&self, message: Bytes, patience: Duration) -> Result<(), LinkError> {
+        timeout(patience, self.tx.send(message)).await.map(drop).map_err(|_| LinkError(format!("the other side has read nothing for {patience:?}")))
+    }
+}

@@ -1,0 +1,258 @@
+//! The leader of a zone holds the link to the global.
+
+use super::{
+    dial::{Connection, Dialing},
+    node::{Node, Options, TICK, now, ticks},
+    receiving::receive,
+    sending::{Caller, Sending},
+    stream::{AdminRpc, Pipe, Wire},
+    tokens,
+};
+use crate::{
+    insight::{self, Insight},
+    machine::LinkError,
+    protocol::Protocol,
+    rules::Direction,
+};
+use bytes::Bytes;
+use ikada_admission::zones::{self, GlobalAccess, Membership};
+use ikada_model::{
+    GoDuration, Timestamp,
+    protobuf::{Message, Type, field, wire},
+};
+use ikada_world::World;
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
+use tokio::{
+    sync::{Notify, broadcast::error::RecvError},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+/// How long one address may take to answer: at first, and when none has for several rounds.
+const CONNECT: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(8)];
+/// The pause after a round over all addresses: it doubles from the first to the last.
+const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+/// A link that has lasted so long was a success.
+const STEADY: Duration = Duration::from_secs(5);
+/// Between two health checks, where Kuma asks for nothing else.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(300);
+/// What goes on is said again after this.
+const REMINDER: Duration = Duration::from_secs(600);
+const NOT_JOINED: &str = "this zone has meshes of its own and does not sync with its global, which would replace them: run `ikadactl zone join`";
+
+static HEALTH: Message = Message { name: "kuma.mesh.v1alpha1.ZoneHealthCheckResponse", fields: &[field(1, "interval", Type::Duration)] };
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Alone,
+    NotJoined,
+    Member,
+}
+
+struct Zone<'a> {
+    name: &'a str,
+    node: Node,
+    dialing: &'a Dialing,
+}
+
+/// Runs on every node of a zone, and acts while that leads and the zone has a global.
+pub async fn run_zone(options: Options, name: String, dialing: Dialing, stop: CancellationToken) {
+    let mut leads = options.store.leadership();
+    let terms = async {
+        while leads.wait_for(|leads| *leads).await.is_ok() {
+            let zone = Zone { name: &name, node: Node::new(options.clone(), Direction::ToGlobal, &name), dialing: &dialing };
+            let standing = zone.standing(&options.store.world());
+            tokio::select! {
+                _ = leads.wait_for(|leads| !*leads) => {}
+                () = zone.leaves(standing) => {}
+                never = zone.act(standing) => match never {},
+            }
+        }
+    };
+    stop.run_until_cancelled(terms).await;
+}
+
+fn random() -> usize {
+    uuid::Uuid::new_v4().as_fields().0 as usize
+}
+
+/// Kuma can be told to end links whose zone does not call.
+async fn check_health(connection: &Connection, mut answer: Bytes) -> Result<Infallible, LinkError> {
+    loop {
+        let asked = wire::decode(&HEALTH, &answer).ok().and_then(|answer| GoDuration::parse(answer["interval"].as_str()?).ok()?.to_std());
+        sleep(asked.filter(|interval| !interval.is_zero()).map_or(HEALTH_INTERVAL, |interval| interval.max(TICK))).await;
+        answer = connection.clone().check_health().await?.1;
+    }
+}
+
+impl Zone<'_> {
+    fn standing(&self, world: &World) -> Standing {
+        match zones::membership(world) {
+            Some(Membership::Left) => Standing::Alone,
+            None if self.dialing.addresses.is_empty() => Standing::Alone,
+            _ if zones::may_sync(world) => Standing::Member,
+            _ => Standing::NotJoined,
+        }
+    }
+
+    /// Until it has another standing.
+    async fn leaves(&self, standing: Standing) {
+        let store = &self.node.options.store;
+        let mut changes = store.subscribe();
+        while self.standing(&store.world()) == standing {
+            if matches!(changes.recv().await, Err(RecvError::Closed)) {
+                std::future::pending::<()>().await;
+            }
+            // A busy store is not followed entry by entry.
+            sleep(PAUSES[0]).await;
+            changes = changes.resubscribe();
+        }
+    }
+
+    async fn act(&self, standing: Standing) -> Infallible {
+        match standing {
+            Standing::Alone => self.note_offline("").await,
+            Standing::NotJoined => {
+                tracing::warn!("{NOT_JOINED}");
+                self.note_offline(NOT_JOINED).await;
+            }
+            Standing::Member => tokio::select! {
+                () = self.node.follow() => {}
+                () = self.keep_linked() => {}
+            },
+        }
+        std::future::pending().await
+    }
+
+    /// Also ends what an earlier leader has left open.
+    async fn note_offline(&self, why: &str) {
+        let world = self.node.options.store.world();
+        let open = insight::open_subscription(&world, self.name).and_then(|open| open["id"].as_str()).unwrap_or_default();
+        let note = |insight: &mut Insight| {
+            insight.close(open, why, now());
+            insight.note("error", why);
+        };
+        self.node.edit_insight(self.name, false, note).await.ok();
+    }
+
+    async fn keep_linked(&self) {
+        // Zones spread over the nodes of the global.
+        let (first, mut pause, mut said) = (random(), PAUSES[0], (String::new(), Instant::now()));
+        loop {
+            let began = Instant::now();
+            let (why, was_steady) = self.round(first, CONNECT[usize::from(pause == PAUSES[1])]).await;
+            if !was_steady && (why != said.0 || said.1.elapsed() > REMINDER) {
+                tracing::warn!("no link to the global; the zone goes on with what it has: {why}");
+                said = (why.clone(), Instant::now());
+            }
+            self.note_offline(&why).await;
+            pause = if was_steady { PAUSES[0] } else { (pause * 2).min(PAUSES[1]) };
+            sleep(pause.mul_f64(0.5 + (random() % 100) as f64 / 100.0).saturating_sub(began.elapsed())).await;
+        }
+    }
+
+    /// Links to each address in turn. Gives why they ended, and whether one had lasted.
+    async fn round(&self, first: usize, limit: Duration) -> (String, bool) {
+        let (mut reasons, mut was_steady) = (Vec::new(), false);
+        loop {
+            let access = match self.dialing.access(&self.node.options.store.world()) {
+                Ok(access) if access.addresses.is_empty() => return ("multizone.zone.globalAddress is not set".to_owned(), false),
+                Ok(access) => access,
+                Err(why) => return (why.0, false),
+            };
+            let count = access.addresses.len();
+            let Some(address) = access.addresses.iter().cycle().skip(first % count).take(count).nth(reasons.len()) else {
+                return (reasons.join("; "), was_steady);
+            };
+            let why = match timeout(limit, self.connect(address, &access)).await {
+                Ok(Ok((connection, health))) => {
+                    let began = Instant::now();
+                    let why = self.link(address, &access, &connection, health).await;
+                    if began.elapsed() > STEADY {
+                        was_steady = true;
+                        tracing::warn!(address, "the link to the global has ended: {why}");
+                    }
+                    why
+                }
+                Ok(Err(why)) => why,
+                Err(_) => "no answer".into(),
+            };
+            reasons.push(format!("{address}: {why}"));
+        }
+    }
+
+    async fn connect(&self, address: &str, access: &GlobalAccess) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
+        let connection = Connection::open(address, access, &self.node.end(Direction::ToGlobal, self.name)).await?;
+        let health = connection.clone().check_health().await?;
+        Ok((connection, health))
+    }
+
+    /// All streams of a connection, until one of those of sync ends.
+    async fn link(&self, address: &str, access: &GlobalAccess, connection: &Connection, (protocol, health): (Protocol, Bytes)) -> LinkError {
+        let (node, known) = (&self.node, Notify::new());
+        let wire = |direction| {
+            let (tx, opened) = connection.stream(protocol.path(direction));
+            Wire::new(protocol, tx, opened)
+        };
+        let caller = Caller { cluster: node.options.cluster.clone(), address: String::new(), has_token: !access.token.is_empty() };
+        let sending = Sending::new(node, self.name, protocol, caller);
+        let complete = || {
+            tracing::info!(address, protocol = protocol.name(), "in sync with the global");
+            known.notify_one();
+        };
+        let giving = async {
+            // An Ikada says who it is: one that is not this zone's global is given nothing.
+            if protocol == Protocol::Ikada {
+                known.notified().await;
+            }
+            let admin = futures::future::select_all(AdminRpc::ALL.map(|rpc| Box::pin(self.serve_admin(connection, rpc))));
+            tokio::select! {
+                biased;
+                ended = sending.run(wire(Direction::ToGlobal)) => ended,
+                (never, ..) = admin => Ok(never),
+            }
+        };
+        let Err(why) = tokio::select! {
+            ended = receive(node, node.end(Direction::ToZone, self.name), protocol, wire(Direction::ToZone), complete) => ended,
+            ended = giving => ended,
+            ended = check_health(connection, health), if protocol == Protocol::Kuma => ended,
+            ended = self.watch_token(&access.token), if !access.token.is_empty() => ended,
+        };
+        sending.close(&why).await;
+        why
+    }
+
+    async fn serve_admin(&self, connection: &Connection, rpc: AdminRpc) -> Infallible {
+        while let Some(admin) = &self.node.options.admin {
+            let (tx, opened) = connection.stream(rpc.path());
+            match opened.await {
+                Ok(rx) => admin.on_zone(rpc, Pipe { tx, rx }).await,
+                Err(status) if status.code() == Code::Unimplemented => break,
+                Err(status) => tracing::debug!(stream = rpc.name(), "cannot be opened: {}", status.message()),
+            }
+            sleep(PAUSES[1]).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Warns before the token ends, and ends the link when there is another one: so a wrong one shows while the operator looks.
+    async fn watch_token(&self, token: &str) -> Result<Infallible, LinkError> {
+        let (mut ticks, mut warned) = (ticks(), None::<Instant>);
+        loop {
+            ticks.tick().await;
+            ticks.reset_after(PAUSES[1]);
+            if self.dialing.access(&self.node.options.store.world()).is_ok_and(|access| !access.token.is_empty() && access.token != token) {
+                return Err("there is a new token".into());
+            }
+            if let Some(end) = tokens::ends_soon(token, now().seconds().unsigned_abs()).filter(|_| warned.is_none_or(|at| at.elapsed() > REMINDER)) {
+                let end = Timestamp::from_millis(end.saturating_mul(1000));
+                tracing::warn!("the token of this zone expires at {end}, and no new link can be made then: see `ikadactl generate zone-token`");
+                warned = Some(Instant::now());
+            }
+        }
+    }
+}
