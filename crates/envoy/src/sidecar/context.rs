@@ -106,6 +106,8 @@ pub struct ProxyMetadata {
     pub workdir: String,
     /// `ipv6Enabled`; absent counts as true.
     pub ipv6_enabled: bool,
+    /// `dataplane.appProbeProxy.enabled`: the launcher answers probes.
+    pub app_probe_proxy: bool,
     /// `spireAgent.socketPath`; empty = not sent.
     pub spire_socket: String,
     /// `systemCaPath`: CAs of the machine; empty = not sent.
@@ -160,6 +162,7 @@ impl ProxyMetadata {
             readiness_port: port("dataplane.readinessReporter.port"),
             dns_port: port("dataplane.dns.port"),
             workdir: text("workdir"),
+            app_probe_proxy: text("dataplane.appProbeProxy.enabled") == "true",
             spire_socket: text("spireAgent.socketPath"),
             system_ca: text("systemCaPath"),
             metrics_cert: text("metricsCertPath"),

@@ -7,7 +7,7 @@ use crate::{
     sidecar::{
         admin,
         context::{GenerateError, Generated},
-        inbound,
+        inbound, probes,
     },
     wire::{resources::ResourceSet, tls::Membership},
 };
@@ -55,7 +55,7 @@ fn content(sidecar: &SidecarView<'_>) -> u64 {
     let (dataplane, meta, secrets) = (sidecar.context.dataplane, sidecar.context.metadata, sidecar.context.secrets);
     (dataplane.spec.text(), &dataplane.labels).hash(&mut h);
     (&meta.features, meta.admin_port, &meta.admin_address, &meta.admin_socket_path).hash(&mut h);
-    (meta.readiness_port, &meta.workdir, meta.ipv6_enabled).hash(&mut h);
+    (meta.readiness_port, &meta.workdir, meta.ipv6_enabled, meta.app_probe_proxy).hash(&mut h);
     (&secrets.admin_server, &secrets.admin_ca).hash(&mut h);
     h.finish()
 }
@@ -83,6 +83,7 @@ fn key(sidecar: &SidecarView<'_>, transparent: bool, matched: &Matched) -> Local
 /// Adds admin and inbounds, without policies.
 pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transparent: bool) -> Result<(), GenerateError> {
     admin::generate(sidecar, set)?;
+    probes::generate(sidecar, set, transparent)?;
     inbound::generate(sidecar, set, transparent)
 }
 

@@ -9,5 +9,6 @@ mod identity;
 pub(crate) mod inbound;
 pub(crate) mod local;
 pub(crate) mod outbound;
+pub(crate) mod probes;
 pub(crate) mod transparent;
 pub(crate) mod view;

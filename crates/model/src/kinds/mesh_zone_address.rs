@@ -1,6 +1,6 @@
 //! MeshZoneAddress (reference: Kuma 2.14.3 REST contract, §8.11): all its rules are in its schema.
 
-use super::{KindSpec, NO_EFFECT};
+use super::KindSpec;
 use crate::{
     kind::Kind,
     resource::View,
@@ -23,7 +23,7 @@ static SCHEMA: LazyLock<Schema> =
     LazyLock::new(|| object(vec![required("address", text().at_least(1)), required("port", int(Int::I32).at_least(1).at_most(65535))]));
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { inert: Some(NO_EFFECT), ..KindSpec::spec(Kind::MeshZoneAddress, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec::spec(Kind::MeshZoneAddress, || &SCHEMA);
 
 impl View for MeshZoneAddress {
     const KIND: Kind = Kind::MeshZoneAddress;

@@ -296,12 +296,6 @@ fn free_parts_may_hold_anything() {
 
 #[test]
 fn what_is_not_done_yet_is_said() {
-    let metrics = json!({"backends": [{"name": "p", "type": "prometheus"}]});
-    let all = unheeded(Kind::Mesh, json!({"type": "Mesh", "name": "m", "metrics": metrics}));
-    assert_eq!(all, ["metrics: stored, but this control plane does not act upon \"metrics\" yet"]);
-    let probes = json!({"port": 9000, "endpoints": []});
-    let networking = json!({"address": "10.0.0.1", "inbound": [{"port": 80}]});
-    assert_eq!(unheeded(Kind::Dataplane, json!({"type": "Dataplane", "name": "d", "networking": networking, "probes": probes})).len(), 1);
     let generator = json!({"selector": {"meshService": {}}, "template": "a", "extension": {"type": "x"}});
     assert_eq!(
         unheeded(Kind::HostnameGenerator, json!({"type": "HostnameGenerator", "name": "g", "spec": generator})),
@@ -311,7 +305,7 @@ fn what_is_not_done_yet_is_said() {
 
 #[test]
 fn answers_to_kinds_without_an_effect_are_those_of_later() {
-    for kind in [Kind::MeshMultiZoneService, Kind::MeshZoneAddress] {
+    for kind in [Kind::TrafficLog, Kind::TrafficTrace] {
         assert_eq!(spec_of(kind).unwrap().inert, Some(NO_EFFECT));
         assert_eq!(unheeded(kind, body(kind, &json!({}))), Vec::<String>::new());
     }

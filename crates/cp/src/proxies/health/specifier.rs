@@ -12,6 +12,7 @@ use envoy_types::pb::{
             endpoint::v3::Endpoint,
         },
         service::health::v3::{ClusterHealthCheck, HealthCheckSpecifier, LocalityEndpoints},
+        r#type::v3::{CodecClientType, Int64Range},
     },
     google::protobuf::{self, UInt32Value},
 };
@@ -68,7 +69,7 @@ fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
             });
             let cluster = ClusterHealthCheck {
                 cluster_name: format!("{WORKLOAD}{port}"),
-                health_checks: vec![check(Some(probe), health, HealthChecker::TcpHealthCheck(TcpHealthCheck::default()))],
+                health_checks: vec![check(Some(probe), health, checker(probe, inbound.protocol()))],
                 upstream_bind_config: bind,
                 ..Default::default()
             };
@@ -80,6 +81,22 @@ fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
         }
     }
     clusters.into_values().map(|(c, _)| c).collect()
+}
+
+/// A request where the probe has `http`, in the protocol of the inbound; else a connection.
+fn checker(probe: &Value, protocol: Option<&str>) -> HealthChecker {
+    let Some(http) = probe.get("http") else { return HealthChecker::TcpHealthCheck(TcpHealthCheck::default()) };
+    let text = |key: &str, default: &str| http.get(key).and_then(Value::as_str).filter(|t| !t.is_empty()).unwrap_or(default).to_owned();
+    let codec = if matches!(protocol, Some("http2" | "grpc")) { CodecClientType::Http2 } else { CodecClientType::Http1 };
+    HealthChecker::HttpHealthCheck(HttpHealthCheck {
+        host: text("host", "localhost"),
+        path: text("path", "/"),
+        expected_statuses: vec![Int64Range { start: 200, end: 400 }],
+        // Else one bad answer counts, whatever `unhealthyThreshold` says.
+        retriable_statuses: vec![Int64Range { start: 400, end: 600 }],
+        codec_client_type: codec as i32,
+        ..Default::default()
+    })
 }
 
 /// Traffic of the machine is redirected to the proxy: as the configuration of inbounds decides it.

@@ -6,6 +6,7 @@ use crate::{
         context::{GenerateError, Generated, type_urls},
         inbound::inbounds,
         outbound::Outbound,
+        probes,
         transparent::NO_DESTINATION,
     },
 };
@@ -36,6 +37,7 @@ impl Origins {
             (naming.admin(), "admin"),
             (naming.readiness(), "admin"),
             (naming.dns(), "dns"),
+            (probes::LISTENER.to_owned(), "probe"),
             (naming.dynamic_config(), "dynamic-config"),
             (NO_DESTINATION.to_owned(), "transparent"),
         ];

@@ -27,6 +27,30 @@ pub type Tags = BTreeMap<String, String>;
 pub struct Dataplane {
     /// Network part.
     pub networking: Networking,
+    /// Paths of the application that are reached without mTLS.
+    pub probes: Option<Box<Probes>>,
+}
+
+/// `probes`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Probes {
+    /// Port of the proxy.
+    pub port: u32,
+    /// What is answered there.
+    pub endpoints: Vec<ProbeEndpoint>,
+}
+
+/// `probes.endpoints[]`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ProbeEndpoint {
+    /// Port of the application.
+    pub inbound_port: u32,
+    /// Path at the application.
+    pub inbound_path: String,
+    /// Path at the proxy.
+    pub path: String,
 }
 
 /// `networking`.
@@ -89,7 +113,7 @@ pub struct Inbound {
     pub health: Option<Health>,
     /// State.
     pub state: State,
-    /// TCP probe.
+    /// TCP or HTTP probe.
     pub service_probe: Option<serde_json::Value>,
     /// Name.
     pub name: String,
@@ -241,8 +265,7 @@ pub struct ZoneListener {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec =
-    KindSpec { validate: rules::validate, later: &["metrics", "probes"], ..KindSpec::flat(Kind::Dataplane, &rules::DATAPLANE) };
+pub static KIND: KindSpec = KindSpec { validate: rules::validate, ..KindSpec::flat(Kind::Dataplane, &rules::DATAPLANE) };
 
 impl View for Dataplane {
     const KIND: Kind = Kind::Dataplane;

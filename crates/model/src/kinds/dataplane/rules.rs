@@ -56,6 +56,15 @@ static INBOUND: Message = Message {
                         "tcp",
                         Type::Message(&Message { name: "kuma.mesh.v1alpha1.Dataplane.Networking.Inbound.ServiceProbe.Tcp", fields: &[] }),
                     ),
+                    // Ours, under a number far from Kuma's: stock control planes skip it.
+                    field(
+                        1000,
+                        "http",
+                        Type::Message(&Message {
+                            name: "ikada.HttpServiceProbe",
+                            fields: &[field(1, "path", Type::String), field(2, "host", Type::String)],
+                        }),
+                    ),
                 ],
             }),
         ),
@@ -297,6 +306,9 @@ fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violat
     }
     let Some(probe) = inbound.get("serviceProbe") else { return };
     let at = at.field("serviceProbe");
+    if let Some(http) = probe.get("http") {
+        http_probe(&at.field("http"), http, out);
+    }
     for field in ["interval", "timeout"] {
         if let Some(duration) = probe.get(field) {
             checks::positive_duration(&at.field(field), Some(duration), out);
@@ -415,6 +427,15 @@ fn listeners(at: &Path, net: &Value, out: &mut Violations) {
         if taken.contains(&place) {
             out.add(&at, format!("address:port {address}:{port} collides with an inbound listener"));
         }
+    }
+}
+
+fn http_probe(at: &Path, probe: &Value, out: &mut Violations) {
+    for field in ["path", "host"].into_iter().filter(|field| !text(probe, field).bytes().all(|b| b.is_ascii_graphic())) {
+        out.add(at.field(field), "must be ASCII without spaces and control characters");
+    }
+    if text(probe, "path").bytes().next().is_some_and(|first| first != b'/') {
+        out.add(at.field("path"), "must begin with /");
     }
 }
 

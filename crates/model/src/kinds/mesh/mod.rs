@@ -140,7 +140,6 @@ pub static KIND: KindSpec = KindSpec {
     validate: rules::validate,
     defaults: rules::default_spec,
     warnings: |ctx, _| ident::dns1035_warning(Kind::Mesh, ctx.display_name()).into_iter().collect(),
-    later: &["metrics"],
     ..KindSpec::flat(Kind::Mesh, &rules::MESH)
 };
 
@@ -165,6 +164,21 @@ impl Mesh {
     pub fn passthrough(&self) -> bool {
         self.networking.as_ref().and_then(|n| n.outbound.as_ref()).and_then(|o| o.passthrough).unwrap_or(true)
     }
+}
+
+impl CaBackend {
+    /// Names of the Secrets that hold its CA, that of the certificate first; none for what is elsewhere.
+    pub fn secrets(&self, mesh: &str) -> Vec<String> {
+        if self.kind == "builtin" {
+            return vec![builtin_ca_cert_secret(mesh, &self.name), builtin_ca_key_secret(mesh, &self.name)];
+        }
+        ["cert", "key"].iter().filter_map(|part| Some(self.conf.as_ref()?.get(part)?.get("secret")?.as_str()?.to_owned())).collect()
+    }
+}
+
+/// Name of the Secret with both CAs of a mesh while one replaces the other.
+pub fn ca_rotation_secret(mesh: &str) -> String {
+    format!("{mesh}.ca-rotation")
 }
 
 /// Name of the Secret with a builtin backend's CA certificate.

@@ -1,0 +1,77 @@
+//! `probes` of a Dataplane: single paths of the application for checkers that have no certificate (data-plane contract §5.7).
+
+use crate::{
+    destination::SidecarView,
+    sidecar::{
+        context::GenerateError,
+        inbound::{Inb, inbounds},
+    },
+    wire::{
+        hcm::{http, known_internal, manager, to_cluster},
+        proto::{boolv, socket},
+        resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
+    },
+};
+use envoy_types::pb::envoy::{
+    config::{
+        core::v3::TrafficDirection,
+        listener::v3::Listener,
+        route::v3::{
+            RedirectAction, Route, RouteAction, RouteMatch, redirect_action::PathRewriteSpecifier, route::Action, route_match::PathSpecifier,
+        },
+    },
+    r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher},
+};
+use ikada_model::dataplane::ProbeEndpoint;
+
+pub(crate) const LISTENER: &str = "probe:listener";
+
+/// Adds the listener, unless the launcher answers probes itself.
+pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transparent: bool) -> Result<(), GenerateError> {
+    let Some(probes) = sidecar.dataplane.probes.as_ref().filter(|_| !sidecar.context.metadata.app_probe_proxy) else { return Ok(()) };
+    let address = &sidecar.dataplane.networking.address;
+    let ip = sidecar
+        .world
+        .resolve(address)
+        .ok_or_else(|| sidecar.invalid(format!("address {address:?} is not an IP address and could not be resolved")))?;
+    let inbounds = inbounds(sidecar)?;
+    if inbounds.iter().any(|i| i.inbound.port == probes.port && i.address == ip) {
+        return Err(sidecar.invalid(format!("probes.port {} is the port of an inbound", probes.port)));
+    }
+    let routes = probes.endpoints.iter().map(|endpoint| route(endpoint, &inbounds)).collect();
+    let hcm = manager(LISTENER, &known_internal(sidecar), "probe:route_configuration", "probe", routes);
+    let listener = Listener {
+        name: LISTENER.to_owned(),
+        address: socket(ip, probes.port),
+        traffic_direction: TrafficDirection::Inbound as i32,
+        enable_reuse_port: boolv(sidecar.context.metadata.has_feature("feature-reuse-port")),
+        bind_to_port: if transparent { boolv(false) } else { None },
+        ..Default::default()
+    };
+    set.add_listener(ListenerItem { listener, chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }], part: ProxyPart::System });
+    Ok(())
+}
+
+/// Envoy compares and replaces paths without their query.
+fn without_query(path: &str) -> &str {
+    path.split_once('?').map_or(path, |(path, _)| path)
+}
+
+/// To the inbound in front of that port. A port without one is open anyway: the checker is sent there.
+fn route(endpoint: &ProbeEndpoint, inbounds: &[Inb<'_>]) -> Route {
+    let target = without_query(&endpoint.inbound_path);
+    let action = match inbounds.iter().find(|i| i.inbound.workload_port() == endpoint.inbound_port) {
+        Some(inbound) => {
+            let pattern = Some(RegexMatcher { regex: ".*".to_owned(), ..Default::default() });
+            let regex_rewrite = Some(RegexMatchAndSubstitute { pattern, substitution: target.replace('\\', r"\\") });
+            Action::Route(RouteAction { regex_rewrite, ..to_cluster(&inbound.cluster) })
+        }
+        None => Action::Redirect(RedirectAction {
+            port_redirect: endpoint.inbound_port,
+            path_rewrite_specifier: Some(PathRewriteSpecifier::PathRedirect(target.to_owned())),
+            ..Default::default()
+        }),
+    };
+    let path_specifier = Some(PathSpecifier::Path(without_query(&endpoint.path).to_owned()));
+    Route { r#match: Some(RouteMatch { path_specifier, ..Default::default() }), action: Some(action), ..Default::default() }
+}
