@@ -11,6 +11,7 @@ mod mesh_services;
 mod multi_zone;
 mod vips;
 mod workloads;
+pub mod zone_trusts;
 
 use crate::proxies::now;
 use derived::Derived;
