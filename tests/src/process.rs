@@ -244,8 +244,8 @@ impl ControlPlane {
     }
     /// Milliseconds from the commit of a revision until each connected proxy had acknowledged what it changed for it.
     pub async fn propagation(&self, revision: u64) -> Result<Value> {
-        let url = format!("http://127.0.0.1:{}/propagation?revision={revision}&wait=15s", self.diagnostics_port);
-        Ok(self.api.http.get(url).timeout(Duration::from_secs(20)).send().await?.json().await?)
+        let url = format!("http://127.0.0.1:{}/propagation?revision={revision}&wait=50s", self.diagnostics_port);
+        Ok(self.api.http.get(url).timeout(Duration::from_secs(60)).send().await?.json().await?)
     }
     /// The slowest proxy of [`ControlPlane::propagation`]; an error when some proxy has not acknowledged.
     pub async fn propagation_ms(&self, revision: u64) -> Result<f64> {

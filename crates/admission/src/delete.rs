@@ -1,12 +1,8 @@
 //! Rules of deletion (reference: Kuma 2.14.3 REST contract, §6.4).
 
-use super::Settings;
-use ikada_model::{
-    Kind, Mesh, Resource, Violation,
-    mesh::{builtin_ca_cert_secret, builtin_ca_key_secret},
-};
+use crate::{Settings, rotation::Rotation, zone_state::zone_online};
+use ikada_model::{Kind, Mesh, Resource, Violation};
 use ikada_world::{Expect, Op, World};
-use serde_json::Value;
 
 /// Operations that delete a resource; what it owns goes with it.
 ///
@@ -22,6 +18,9 @@ pub fn delete(settings: &Settings, world: &World, r: &Resource) -> Result<Vec<Op
             }
             Kind::Zone if zone_online(world, r.name()) => {
                 Some(Violation::new("zone", "unable to delete Zone, Zone CP is still connected, please shut it down first"))
+            }
+            Kind::Secret if is_of_rotation(world, r) => {
+                Some(Violation::new("name", "the secret is part of a rotation of the mesh's CA: end that with `ikadactl ca finish` or `abort`"))
             }
             Kind::Secret => secret_user(world, r).map(|backend| {
                 let (s, m) = (r.name(), r.mesh());
@@ -56,26 +55,16 @@ fn strays(world: &World, mesh: &str) -> Vec<Op> {
         .collect()
 }
 
-/// Some subscription of the zone's insight has begun and not ended.
-fn zone_online(world: &World, zone: &str) -> bool {
-    let set = |s: &Value, k: &str| s.get(k).is_some_and(|t| !t.is_null());
-    world
-        .find(Kind::ZoneInsight, "", zone)
-        .and_then(|i| i.spec.value().get("subscriptions")?.as_array().cloned())
-        .is_some_and(|all| all.iter().any(|s| set(s, "connectTime") && !set(s, "disconnectTime")))
-}
-
 /// Name of the mTLS backend that uses a secret.
 fn secret_user(world: &World, secret: &Resource) -> Option<String> {
     let mesh = world.mesh(secret.mesh())?.view::<Mesh>()?;
-    let name = secret.name();
-    let uses = |source: Option<&Value>| source.and_then(|s| s.get("secret")).and_then(Value::as_str) == Some(name);
-    mesh.mtls
-        .iter()
-        .flat_map(|m| &m.backends)
-        .find(|b| match b.kind.as_str() {
-            "builtin" => name == builtin_ca_cert_secret(secret.mesh(), &b.name) || name == builtin_ca_key_secret(secret.mesh(), &b.name),
-            _ => b.conf.as_ref().is_some_and(|c| uses(c.get("cert")) || uses(c.get("key"))),
-        })
-        .map(|b| b.name.clone())
+    mesh.mtls.iter().flat_map(|m| &m.backends).find(|b| b.secrets(secret.mesh()).iter().any(|s| s == secret.name())).map(|b| b.name.clone())
+}
+
+/// It is the record of a rotation that is under way, or holds the CA that does not issue.
+fn is_of_rotation(world: &World, secret: &Resource) -> bool {
+    let mesh = secret.mesh();
+    let Some(issuer) = world.mesh(mesh).and_then(|m| m.view::<Mesh>()?.enabled_backend()) else { return false };
+    let holds = |rotation: Rotation| rotation.idle(&issuer.name).backend().secrets(mesh).iter().any(|s| s == secret.name());
+    Rotation::of(world, mesh, &issuer.name).is_some_and(|rotation| secret.key == Rotation::key(mesh) || holds(rotation))
 }

@@ -9,11 +9,14 @@ mod delete;
 mod external_services;
 pub mod hidden;
 mod mesh;
+pub mod mesh_ca;
 mod native;
 mod put;
 mod revocations;
+pub mod rotation;
 pub mod secrets;
 pub mod synced;
+mod zone_state;
 pub mod zones;
 
 pub use defaults::{ADMIN, CLUSTER_ID, DefaultsOptions, Ensure, ensure_defaults};

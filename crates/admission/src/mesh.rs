@@ -1,8 +1,7 @@
 //! Meshes (reference: Kuma 2.14.3 REST contract, §6.2, §6.3; data plane contract §6.1).
 
 use super::{Refusal, Settings, blocking, create, system_time};
-use crate::secrets;
-use base64::Engine;
+use crate::{mesh_ca::source_text, secrets};
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
     mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, parse_lifetime},
@@ -86,23 +85,7 @@ async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> R
             let reason = format!("at most {MOST_CAS} CAs are made at a time: add the rest with another write");
             return Err(Refusal::Invalid(vec![Violation::new(format!("mtls.backends[{i}]"), reason)]));
         }
-        let conf = backend.conf.as_ref().and_then(|c| c.get("caCert"));
-        let bits = conf.and_then(|c| c.get("RSAbits")).and_then(Value::as_f64).map_or(0, |b| b as u32);
-        let expiry = conf
-            .and_then(|c| c.get("expiration"))
-            .and_then(Value::as_str)
-            .and_then(parse_lifetime)
-            .filter(|d| !d.is_zero())
-            .unwrap_or(ikada_pki::DEFAULT_CA_EXPIRY);
-        let mesh_name = name.to_owned();
-        let pair = blocking(move || match ikada_pki::builtin_ca(&mesh_name, bits, expiry, system_time(now)) {
-            // What only making it shows to be wrong with the request.
-            Err(e @ ikada_pki::Error::Time) => Ok(Err(("expiration", e.to_string()))),
-            Err(e @ ikada_pki::Error::RsaBits(_)) => Ok(Err(("RSAbits", e.to_string()))),
-            made => made.map(Ok),
-        })
-        .await?
-        .map_err(|(field, reason)| Refusal::Invalid(vec![Violation::new(format!("mtls.backends[{i}].conf.caCert.{field}"), reason)]))?;
+        let pair = builtin_pair(name, i, backend, now).await?;
         let owner = Key::new(Kind::Mesh, "", name);
         for (k, stored, pem) in [(cert, has_cert, pair.cert_pem), (key, has_key, pair.key_pem)] {
             let expect = stored.map_or(ikada_world::Expect::Absent, |r| ikada_world::Expect::Version(r.version));
@@ -111,6 +94,27 @@ async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> R
         }
     }
     Ok(ops)
+}
+
+/// A new CA for the builtin backend at this place of `mtls.backends`.
+pub(crate) async fn builtin_pair(name: &str, i: usize, backend: &CaBackend, now: Timestamp) -> Result<ikada_pki::PemPair, Refusal> {
+    let conf = backend.conf.as_ref().and_then(|c| c.get("caCert"));
+    let bits = conf.and_then(|c| c.get("RSAbits")).and_then(Value::as_f64).map_or(0, |b| b as u32);
+    let expiry = conf
+        .and_then(|c| c.get("expiration"))
+        .and_then(Value::as_str)
+        .and_then(parse_lifetime)
+        .filter(|d| !d.is_zero())
+        .unwrap_or(ikada_pki::DEFAULT_CA_EXPIRY);
+    let mesh_name = name.to_owned();
+    blocking(move || match ikada_pki::builtin_ca(&mesh_name, bits, expiry, system_time(now)) {
+        // What only making it shows to be wrong with the request.
+        Err(e @ ikada_pki::Error::Time) => Ok(Err(("expiration", e.to_string()))),
+        Err(e @ ikada_pki::Error::RsaBits(_)) => Ok(Err(("RSAbits", e.to_string()))),
+        made => made.map(Ok),
+    })
+    .await?
+    .map_err(|(field, reason)| Refusal::Invalid(vec![Violation::new(format!("mtls.backends[{i}].conf.caCert.{field}"), reason)]))
 }
 
 /// The CA of `provided` backends must be a usable pair.
@@ -126,7 +130,7 @@ fn check_backends(world: &World, name: &str, mesh: &Mesh) -> Result<(), Refusal>
         for field in ["cert", "key"] {
             match conf.and_then(|c| c.get(field)) {
                 None => found.push(Violation::new(at(field), "has to be defined")),
-                Some(source) => match load(world, name, source) {
+                Some(source) => match source_text(world, name, source) {
                     Ok(text) => texts.push(text),
                     Err((suffix, reason)) => found.push(Violation::new(format!("{}{suffix}", at(field)), reason)),
                 },
@@ -137,37 +141,6 @@ fn check_backends(world: &World, name: &str, mesh: &Mesh) -> Result<(), Refusal>
         }
     }
     if found.is_empty() { Ok(()) } else { Err(Refusal::Invalid(found)) }
-}
-
-/// Text of a data source. Errors are (suffix of the field, reason).
-fn load(world: &World, mesh: &str, source: &Value) -> Result<String, (&'static str, String)> {
-    let text = |field: &str| source.get(field).and_then(Value::as_str);
-    if let Some(secret) = text("secret") {
-        if secret.is_empty() {
-            return Err((".secret", "cannot be empty".into()));
-        }
-        let found = world.find(Kind::Secret, mesh, secret).and_then(|r| secrets::data(r));
-        let bytes = found.ok_or(("", format!("could not load data: secret {secret:?} does not exist in mesh {mesh:?}")))?;
-        return String::from_utf8(bytes).map_err(|_| ("", format!("could not load data: secret {secret:?} is not text")));
-    }
-    if let Some(inline) = text("inline") {
-        if inline.is_empty() {
-            return Err((".inline", "cannot be empty".into()));
-        }
-        let bytes = base64::engine::general_purpose::STANDARD.decode(inline).ok();
-        return bytes.and_then(|b| String::from_utf8(b).ok()).ok_or(("", "could not load data: inline data is not base64 of a text".into()));
-    }
-    if let Some(inline) = text("inlineString") {
-        return Ok(inline.to_owned());
-    }
-    if let Some(file) = text("file") {
-        if file.is_empty() {
-            return Err((".file", "cannot be empty".into()));
-        }
-        const REASON: &str = "files of the control plane cannot be read: every node of the cluster needs the same data; use a secret";
-        return Err((".file", REASON.into()));
-    }
-    Err(("", "data source has to be chosen. Available sources: secret, file, inline".into()))
 }
 
 /// Kind, name and canonical spec of the policies that a new mesh gets.

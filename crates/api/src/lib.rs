@@ -19,6 +19,7 @@ mod inspect;
 mod interest;
 mod list;
 pub mod load;
+mod mesh_ca;
 mod origin;
 mod read;
 mod receive;

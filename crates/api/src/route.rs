@@ -158,6 +158,8 @@ pub enum Route {
         /// Service.
         name: String,
     },
+    /// `/meshes/{mesh}/_ca`: not in Kuma
+    MeshCa(String),
     /// `/global-insight`
     GlobalInsight,
     /// `/global-insights`
@@ -235,6 +237,7 @@ impl Route {
         const POST: &[Method] = &[Method::POST];
         match self {
             Route::One { .. } => RESOURCE,
+            Route::MeshCa(_) => &[Method::GET, Method::POST],
             Route::Token(_) => POST,
             Route::Cluster(route) => route.methods(),
             _ => GET,
@@ -306,6 +309,7 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["tokens", "dataplane"] => Some(Route::Token(TokenKind::Dataplane)),
         ["cluster", ref rest @ ..] => cluster(rest).map(Route::Cluster),
         ["tokens", "zone"] => Some(Route::Token(TokenKind::Zone)),
+        ["meshes", mesh, "_ca"] => Some(Route::MeshCa(own(mesh))),
         ["meshes", mesh, plural] => {
             let template = format!("/meshes/{{mesh}}/{plural}");
             let (kind, overview) = list_kind(plural)?;

@@ -306,6 +306,7 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
             let read = if parts.method == Method::POST { Some(read_body(state, parts, body, SMALL_REQUEST).await?) } else { None };
             cluster::answer(state, &parts.method, route, read.as_ref().map_or(&[], |r| &r.bytes)).await
         }
+        Route::MeshCa(mesh) => crate::mesh_ca::answer(state, parts, body, user, &mesh).await,
         Route::Token(kind) => {
             tokens::check_access(state, user, kind)?;
             let read = read_body(state, parts, body, SMALL_REQUEST).await?;

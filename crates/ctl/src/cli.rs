@@ -1,6 +1,6 @@
 //! Arguments.
 
-use crate::{cluster::Cluster, inspect::Inspect};
+use crate::{ca::Ca, cluster::Cluster, inspect::Inspect};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use ikada_cli::{Items, Pairs};
 use ikada_model::Kind;
@@ -83,6 +83,8 @@ pub enum Command {
     Delete(Delete),
     /// Make tokens and keys
     Generate(Generate),
+    /// Show the CA of a mesh, and replace it while requests go on
+    Ca(Ca),
     /// Show state that the control plane has observed
     Inspect(Inspect),
     /// Administer a cluster of control planes

@@ -1,6 +1,7 @@
 //! `ikadactl`: the command line of people (reference: Kuma 2.14.3 REST contract, §7).
 
 mod apply;
+mod ca;
 mod cli;
 mod client;
 mod cluster;
@@ -41,6 +42,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let done = match cli.command {
         Command::Cluster(args) => return cluster::run(root, &args).await,
         Command::Apply(args) => apply::run(root, &args).await,
+        Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,
         Command::Delete(args) => get::delete(root, &args).await,
         Command::Generate(args) => generate::run(root, &args).await,

@@ -5,7 +5,7 @@ use ikada_envoy::Read;
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Mesh, Resource,
     kinds::mesh_identity::{MeshIdentity, Terms, in_use},
-    mesh::{MeshServicesMode, TlsMode, builtin_ca_cert_secret, builtin_ca_key_secret},
+    mesh::{CaBackend, MeshServicesMode, TlsMode, ca_rotation_secret},
 };
 use ikada_policy::{identity, select::selected_gateway};
 use ikada_world::{Change, World};
@@ -65,12 +65,12 @@ impl Planner {
     /// Of secrets only the CAs in use are read.
     pub(crate) fn secret(&self, wake: &mut Wake<'_>, key: &Key) {
         let backend = wake.after.mesh(&key.mesh).and_then(|m| m.view::<Mesh>()?.enabled_backend());
-        let names = |b: &str| [builtin_ca_cert_secret(&key.mesh, b), builtin_ca_key_secret(&key.mesh, b)];
+        let names = |b: &CaBackend| b.secrets(&key.mesh).into_iter().chain([ca_rotation_secret(&key.mesh)]);
         let of_identity = || {
             let mut identities = wake.after.list_in(Kind::MeshIdentity, &key.mesh).filter(|i| in_use(i).is_some());
             identities.any(|i| i.view::<MeshIdentity>().is_some_and(|spec| spec.ca_secrets(i.name()).iter().any(|n| *n == *key.name)))
         };
-        if backend.is_some_and(|b| names(&b.name).iter().any(|n| **n == *key.name)) || of_identity() {
+        if backend.is_some_and(|b| names(b).any(|n| *n == *key.name)) || of_identity() {
             self.mesh(wake, &key.mesh);
         }
     }

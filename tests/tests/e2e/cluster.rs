@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(40);
 const FAILOVER: Duration = Duration::from_secs(20);
 
 /// `ikadactl --address … ARGS`, away from the threads of the test.
-async fn ctl(cp: Option<&ControlPlane>, args: &[&str]) -> Output {
+pub async fn ctl(cp: Option<&ControlPlane>, args: &[&str]) -> Output {
     let mut command = Command::new(program("ikadactl").unwrap());
     command.arg("--no-config").args(args);
     if let Some(cp) = cp {
@@ -33,7 +33,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Standard output of a command that has to work.
-async fn done(cp: Option<&ControlPlane>, args: &[&str]) -> String {
+pub async fn done(cp: Option<&ControlPlane>, args: &[&str]) -> String {
     let out = ctl(cp, args).await;
     assert!(out.status.success(), "ikadactl {args:?}: {}{}", text(&out.stdout), text(&out.stderr));
     text(&out.stdout)

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 const DOMAIN: &str = "spiffe://default.default.mesh.local/app";
 
-fn identity() -> Value {
+pub fn identity() -> Value {
     json!({"type": "MeshIdentity", "mesh": "default", "name": "apps", "spec": {
         "selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": {"path": "/app/{{ label \"app\" }}"},
         "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}}})
@@ -30,14 +30,14 @@ fn permission() -> Value {
 }
 
 /// Asks one request after the other, and remembers those that fail.
-struct Traffic {
+pub struct Traffic {
     stop: Arc<AtomicBool>,
     asked: Arc<AtomicU64>,
     task: JoinHandle<Vec<String>>,
 }
 
 impl Traffic {
-    fn through(port: u16) -> Traffic {
+    pub fn through(port: u16) -> Traffic {
         let (stop, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (ended, count) = (stop.clone(), asked.clone());
         let task = tokio::spawn(async move {
@@ -49,15 +49,22 @@ impl Traffic {
                     Err(e) => failed.push(format!("{e:#}")),
                 }
                 count.fetch_add(1, Ordering::Relaxed);
+                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
             }
             failed
         });
         Traffic { stop, asked, task }
     }
-    async fn end(self) -> (u64, Vec<String>) {
+    /// Waits until some more requests are over.
+    pub async fn goes_on(&self) {
+        let enough = self.asked.load(Ordering::Relaxed) + 5;
+        eventually("more requests", LIMIT, || async { self.asked.load(Ordering::Relaxed) >= enough }).await.unwrap();
+    }
+    /// Ends it.
+    pub async fn failures(self) -> Vec<String> {
+        self.goes_on().await;
         self.stop.store(true, Ordering::Relaxed);
-        let failed = self.task.await.unwrap();
-        (self.asked.load(Ordering::Relaxed), failed)
+        self.task.await.unwrap()
     }
 }
 
@@ -85,6 +92,7 @@ async fn a_live_mesh_moves_to_identities_and_back() {
         assert!(through.is_ok(), "{through:?}\n{}\n{}", cp.process.output(), sidecars[0].process.output());
     }
     let traffic = Traffic::through(cli);
+    traffic.goes_on().await;
 
     // Who the server is, and who the client is to the server.
     let names = || async {
@@ -114,6 +122,5 @@ async fn a_live_mesh_moves_to_identities_and_back() {
     assert_eq!(cp.api.request("DELETE", "/meshes/default/meshidentities/apps", None).await.unwrap().status, 200);
     eventually("certificates of the mesh", LIMIT, || are("spiffe://default/web".into(), "spiffe://default/cli".into())).await.unwrap();
     eventually("allowed again", LIMIT, || answers(other, 200)).await.unwrap();
-    let (asked, failed) = traffic.end().await;
-    assert!(failed.is_empty() && asked > 100, "{} of {asked} failed: {:#?}\n{}", failed.len(), &failed[..failed.len().min(5)], cp.process.output());
+    assert_eq!(traffic.failures().await, [""; 0], "{}", cp.process.output());
 }

@@ -9,5 +9,7 @@ mod mesh;
 mod moving;
 mod observability;
 mod policies;
+mod probes;
 mod recordings;
+mod rotation;
 mod thirty;

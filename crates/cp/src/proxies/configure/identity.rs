@@ -4,25 +4,22 @@
 //! issued and when it ends, under a code whose key all nodes derive from the CA's. The code covers proxy, CA, tags and mTLS settings, so what
 //! was issued for anything else, and what nobody issued, is not recognised.
 
-use crate::{
-    identity_ca,
-    proxies::{
-        Proxies, Proxy, State,
-        connect::auth::secret_data,
-        progress::insight::{MtlsInsight, Trust},
-        timestamp,
-    },
+use crate::proxies::{
+    Proxies, Proxy, State,
+    configure::authorities::MeshCa,
+    progress::insight::{MtlsInsight, Trust},
+    timestamp,
 };
 use ikada_envoy::ProxySecrets;
 use ikada_model::{
-    Dataplane, DataplaneInsight, Key, Kind, Kri, Mesh, MeshService, Resource,
+    Dataplane, DataplaneInsight, Kind, Kri, Mesh, MeshService, Resource,
     kinds::{
         dataplane_insight::Certificate,
-        mesh_identity::{Bundled, MeshIdentity, ProviderType},
+        mesh_identity::{MeshIdentity, ProviderType},
     },
-    mesh::{builtin_ca_cert_secret, builtin_ca_key_secret, parse_lifetime},
+    mesh::parse_lifetime,
 };
-use ikada_pki::{Ca, MacKey, PemPair, WorkloadCertificate, sha256};
+use ikada_pki::{WorkloadCertificate, sha256};
 use ikada_policy::identity::{Selected, has_identities, notices, selected_identity, trusts};
 use ikada_world::World;
 use ikada_xds::{Encoded, type_url};
@@ -32,31 +29,6 @@ use std::{
     sync::{Arc, Weak},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-
-/// A CA with the versions of the secrets that hold it.
-type Versioned = (Vec<u64>, Arc<MeshCa>);
-
-/// Parsed CAs by the secrets that hold them, kept while those stay the same.
-#[derive(Default)]
-pub struct CaCache(Mutex<HashMap<Key, Versioned>>);
-
-/// A CA and its certificate as proxies get it.
-pub struct MeshCa {
-    ca: Ca,
-    cert_pem: String,
-    /// For the versions of certificates that it issued. All who have its key can derive it, and nobody else.
-    marks: MacKey,
-}
-
-impl MeshCa {
-    /// A certificate for an admin listener at these addresses.
-    pub(crate) fn admin_server_certificate(&self, addresses: &[String], now: SystemTime) -> Result<PemPair, ikada_pki::Error> {
-        self.ca.admin_server_certificate(addresses, now)
-    }
-    fn new(ca: Ca, cert_pem: String, key_pem: &str) -> Self {
-        MeshCa { ca, cert_pem, marks: MacKey::derive(key_pem.as_bytes(), "ikada: versions of identity certificates, 1") }
-    }
-}
 
 /// What a certificate was issued for: hash over mTLS settings, tags, services and CA. Another one needs another certificate.
 type Subject = [u8; 32];
@@ -187,62 +159,6 @@ pub(crate) fn is_identity(type_url: &str, name: &str) -> bool {
     type_url == type_url::SECRET && ["identity_cert:secret:", "system_mtls_identity_", "kri_mid_"].iter().any(|p| name.starts_with(p))
 }
 
-/// A secret, by its version, and its text when somebody asks.
-fn pem<'w>(world: &'w World, key: &Key) -> Option<(u64, impl FnOnce() -> Option<String> + use<'w>)> {
-    let r = world.get(key)?;
-    Some((r.version, move || String::from_utf8(secret_data(r)?).ok()))
-}
-
-impl CaCache {
-    fn get(&self, world: &World, key: Key, versions: Vec<u64>, make: impl FnOnce() -> Result<MeshCa, String>) -> Result<Arc<MeshCa>, String> {
-        let mut cache = self.0.lock();
-        if let Some((known, ca)) = cache.get(&key)
-            && *known == versions
-        {
-            return Ok(ca.clone());
-        }
-        let ca = Arc::new(make()?);
-        // The private key of a deleted mesh does not stay here.
-        cache.retain(|k, _| world.get(k).is_some());
-        cache.insert(key, (versions, ca.clone()));
-        Ok(ca)
-    }
-    /// CA of a builtin backend.
-    fn builtin(&self, world: &World, mesh: &str, backend: &str) -> Result<Arc<MeshCa>, String> {
-        let cert_key = Key::new(Kind::Secret, mesh, &builtin_ca_cert_secret(mesh, backend));
-        let key_key = Key::new(Kind::Secret, mesh, &builtin_ca_key_secret(mesh, backend));
-        let missing = |k: &Key| format!("the CA of backend {backend:?} is incomplete: {k} is missing or not PEM");
-        let (cert_version, cert_pem) = pem(world, &cert_key).ok_or_else(|| missing(&cert_key))?;
-        let (key_version, key_pem) = pem(world, &key_key).ok_or_else(|| missing(&key_key))?;
-        self.get(world, cert_key.clone(), vec![cert_version, key_version], || {
-            let cert_pem = cert_pem().ok_or_else(|| missing(&cert_key))?;
-            let key_pem = key_pem().ok_or_else(|| missing(&key_key))?;
-            let ca = Ca::from_pem(&cert_pem, &key_pem).map_err(|e| format!("CA of backend {backend:?}: {e}"))?;
-            Ok(MeshCa::new(ca, cert_pem, &key_pem))
-        })
-    }
-    /// CA of a MeshIdentity.
-    fn of_identity(&self, world: &World, resource: &Resource, identity: &MeshIdentity, bundled: &Bundled) -> Result<Arc<MeshCa>, String> {
-        let secrets = identity_ca::secrets(resource, identity);
-        let versions = secrets.iter().map(|k| world.get(k).map_or(0, |r| r.version)).chain([resource.version]).collect();
-        self.get(world, resource.key.clone(), versions, || {
-            let pair = identity_ca::load(world, resource, identity, bundled)?;
-            Ok(MeshCa::new(Ca::from_pair(&pair).map_err(|e| e.to_string())?, pair.cert_pem, &pair.key_pem))
-        })
-    }
-    /// CA of admin listeners.
-    pub(crate) fn admin(&self, world: &World) -> Result<Arc<MeshCa>, String> {
-        let key = Key::new(Kind::GlobalSecret, "", "envoy-admin-ca");
-        let missing = "GlobalSecret \"envoy-admin-ca\" is missing or not PEM";
-        let (version, bundle) = pem(world, &key).ok_or(missing)?;
-        let ca = self.get(world, key, vec![version], || {
-            let pair = PemPair::from_bundle(&bundle().ok_or(missing)?).map_err(|e| format!("GlobalSecret \"envoy-admin-ca\": {e}"))?;
-            Ok(MeshCa::new(Ca::from_pair(&pair).map_err(|e| e.to_string())?, pair.cert_pem, &pair.key_pem))
-        })?;
-        Ok(ca)
-    }
-}
-
 /// Life of workload certificates of a backend.
 fn expiry(backend: &ikada_model::mesh::CaBackend) -> Duration {
     let text = backend.dp_cert.as_ref().and_then(|d| d.rotation.as_ref()).map(|r| r.expiration.as_str()).unwrap_or("");
@@ -369,11 +285,8 @@ impl Proxies {
             Selected::Awaited(resource) => Err(format!("{} is for this proxy and not ready, see its status", resource.key)),
             Selected::None => {
                 let Some(backend) = mesh.enabled_backend() else { return Ok(None) };
-                if backend.kind != "builtin" {
-                    return Err(format!("mTLS backend {:?} has type {:?}, which is not supported in this version", backend.name, backend.kind));
-                }
                 let Some(dp) = dataplane.view::<Dataplane>() else { return Err("the stored dataplane cannot be read".into()) };
-                let ca = self.configure.cas.builtin(world, of_mesh, &backend.name)?;
+                let ca = self.configure.cas.of_mesh(world, of_mesh, backend)?;
                 let mtls = world.mesh(of_mesh).and_then(|m| m.spec.value().get("mtls")).map(ToString::to_string).unwrap_or_default();
                 let (services, tags) = (dp.identities(&dataplane.labels), dp.tag_set());
                 let subject = subject(&mtls, &tags, &services, &ca.cert_pem);
@@ -391,8 +304,13 @@ impl Proxies {
     /// The secrets of one proxy; issues what is missing or due. `mesh` and `dataplane` are of `world`.
     pub(crate) fn secrets(&self, world: &World, proxy: &Proxy, mesh: &Mesh, dataplane: &Resource) -> Result<ProxySecrets, String> {
         let mut secrets = ProxySecrets { unbound: !proxy.is_bound, ..ProxySecrets::default() };
+        // Also for a proxy with a MeshIdentity: others may have certificates of them.
+        let accepted = mesh.enabled_backend().map(|backend| self.configure.cas.accepted(world, &proxy.id.mesh, backend)).transpose()?;
+        secrets.mesh_ca = accepted.as_ref().map(|a| a.pem.clone());
         match self.trust(world, proxy, mesh, dataplane)? {
-            Some((trust, issue)) => {
+            Some((mut trust, issue)) => {
+                trust.accepts.extend(accepted.iter().flat_map(|a| a.of_rotation.iter().cloned()));
+                let is_of_agent = matches!(issue, Issue::Agent);
                 let mut state = proxy.state.lock();
                 match issue {
                     Issue::Order(order) => {
@@ -421,7 +339,8 @@ impl Proxies {
                         self.progress.insight_wake.notify_one();
                     }
                 }
-                let news = state.mtls.as_ref().is_some_and(|m| m.trust != trust);
+                // Of one that has yet to say which certificate it has, nothing is known.
+                let news = (is_of_agent || state.identity.is_some()) && state.mtls.as_ref().is_some_and(|m| m.trust != trust);
                 state.trust = news.then_some((None, trust));
                 secrets.identity = match &state.identity {
                     Some(Identity { secret: Secret::Issued(issued), .. }) => Some((issued.0.clone(), issued.1.clone())),
@@ -438,10 +357,6 @@ impl Proxies {
                     self.progress.insight_wake.notify_one();
                 }
             }
-        }
-        // Others may have certificates of it.
-        if let Some(backend) = mesh.enabled_backend() {
-            secrets.mesh_ca = Some(self.configure.cas.builtin(world, &proxy.id.mesh, &backend.name)?.cert_pem.clone());
         }
         if proxy.metadata().admin_port != 0 {
             let ca = self.configure.cas.admin(world)?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod assemble;
+pub(crate) mod authorities;
 pub(crate) mod hosts;
 pub(crate) mod identity;
 pub(crate) mod inspect;
@@ -24,7 +25,7 @@ pub(crate) struct Configure {
     pub(super) memo: Arc<Memo>,
     pub(super) inbox: Mutex<plan::Inbox>,
     pub(super) wake: Notify,
-    pub(super) cas: identity::CaCache,
+    pub(super) cas: authorities::CaCache,
     pub(super) renewals: identity::Renewals,
     /// Equal resources of all proxies exist once.
     pub(super) interner: Interner,
@@ -39,7 +40,7 @@ impl Configure {
             memo: Arc::default(),
             inbox: Mutex::default(),
             wake: Notify::new(),
-            cas: identity::CaCache::default(),
+            cas: authorities::CaCache::default(),
             renewals: identity::Renewals::default(),
             interner: Interner::default(),
             inspections: Arc::new(Semaphore::new(2)),

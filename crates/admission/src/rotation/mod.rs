@@ -1,0 +1,276 @@
+//! Another CA for a live mesh, in three steps: everybody accepts both, the new one issues, the old one goes. A step is taken when every proxy has
+//! acknowledged the one before. `mtls.backends` keeps its length, as stock zones refuse a second entry.
+
+mod progress;
+mod record;
+#[cfg(test)]
+mod tests;
+
+pub use progress::Status;
+pub use record::{Authority, Rotation};
+
+use crate::{Refusal, create, mesh::builtin_pair, mesh_ca, secrets, system_time};
+use ikada_model::{
+    Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violation, decode, ident, kinds::mesh_identity::MeshIdentity, mesh::CaBackend,
+    pem::certificates,
+};
+use ikada_pki::PemPair;
+use ikada_world::{Expect, Op, Put, World};
+use progress::Progress;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// What an operator asks for.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    step: Step,
+    /// Whom the step does not wait for.
+    skip: Option<Skip>,
+    /// Of the new backend.
+    name: Option<String>,
+    /// The new CA; without it one is made.
+    provided: Option<Provided>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Step {
+    /// Everybody accepts a new CA too.
+    Start,
+    /// The new one issues.
+    Switch,
+    /// The old one goes.
+    Finish,
+    /// The old one issues again.
+    SwitchBack,
+    /// The new one goes.
+    Abort,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Skip {
+    Offline,
+    All,
+}
+
+/// PEM texts.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Provided {
+    cert: String,
+    key: String,
+}
+
+/// Why a step is not taken.
+#[derive(Debug, thiserror::Error)]
+pub enum Obstacle {
+    /// It can be when proxies have acknowledged the one before.
+    #[error("{0}")]
+    Early(String),
+    /// Waiting does not help.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+fn invalid(field: &str, why: impl Into<String>) -> Obstacle {
+    Refusal::Invalid(vec![Violation::new(field, why.into())]).into()
+}
+
+/// A mesh with mTLS.
+pub struct SecuredMesh<'w> {
+    world: &'w World,
+    mode: Mode,
+    resource: &'w Resource,
+    backends: &'w [CaBackend],
+    issuer: &'w CaBackend,
+}
+
+/// `ca-1` is followed by `ca-2`, and so is `ca`.
+fn name_after(name: &str) -> String {
+    let numbered = name.rsplit_once('-').and_then(|(stem, number)| Some((stem, number.parse::<u32>().ok()?.checked_add(1)?)));
+    let (stem, number) = numbered.unwrap_or((name, 2));
+    format!("{stem}-{number}")
+}
+
+fn checked(given: &Provided, now: Timestamp) -> Result<PemPair, Obstacle> {
+    if let Some(flaw) = ikada_pki::validate_provided(&given.cert, &given.key).into_iter().next() {
+        return Err(invalid(&format!("provided.{}", flaw.field), flaw.message));
+    }
+    let pair = PemPair { cert_pem: certificates(&given.cert), key_pem: given.key.clone() };
+    check_usable(&pair, now).map_err(|why| invalid("provided.cert", why))?;
+    Ok(pair)
+}
+
+fn check_usable(pair: &PemPair, now: Timestamp) -> Result<(), String> {
+    ikada_pki::Ca::from_pair(pair).map_err(|e| e.to_string())?;
+    let chain = ikada_pki::parse_chain(&pair.cert_pem).map_err(|e| e.to_string())?;
+    let untimely = chain.iter().find(|c| !(c.not_before..c.not_after).contains(&system_time(now)));
+    untimely.map_or(Ok(()), |c| Err(format!("the certificate of {:?} has ended, or is not valid yet", c.subject)))
+}
+
+impl<'w> SecuredMesh<'w> {
+    /// `resource`: a Mesh of `world`.
+    ///
+    /// # Errors
+    /// It has no mTLS.
+    pub fn of(world: &'w World, mode: Mode, resource: &'w Resource) -> Result<Self, Obstacle> {
+        let found = resource.view::<Mesh>().and_then(|mesh| Some((&mesh.mtls.as_ref()?.backends, mesh.enabled_backend()?)));
+        let (backends, issuer) = found.ok_or_else(|| invalid("mtls.enabledBackend", "the mesh has no CA, as mTLS is off"))?;
+        Ok(SecuredMesh { world, mode, resource, backends, issuer })
+    }
+
+    /// Its CAs, and how far a rotation is.
+    pub fn status(&self) -> Status {
+        Status::of(self.world, self.mode, self.name(), self.issuer)
+    }
+
+    /// Operations of a step; none for a switch that is done already.
+    ///
+    /// # Errors
+    /// It cannot be taken, or not yet.
+    pub async fn step(&self, request: &Request, now: Timestamp) -> Result<Vec<Op>, Obstacle> {
+        let Some(rotation) = Rotation::of(self.world, self.name(), &self.issuer.name) else {
+            return if request.step == Step::Start { self.start(request, now).await } else { Err(invalid("step", "no rotation is under way")) };
+        };
+        let (old, new) = (&rotation.old.name, &rotation.new.name);
+        match (request.step, *new == self.issuer.name) {
+            (Step::Start, _) => Err(invalid("step", format!("a rotation from {old} to {new} is under way: finish or abort it first"))),
+            (Step::Finish, false) => Err(invalid("step", format!("{old} still issues the certificates: switch first"))),
+            (Step::Abort, true) => Err(invalid("step", format!("{new} issues the certificates: switch back first"))),
+            (Step::Switch, true) | (Step::SwitchBack, false) => Ok(Vec::new()),
+            (Step::Switch, false) => self.check_progress(&rotation, request.skip).and_then(|()| self.switch(&rotation, now)),
+            // Nobody has stopped accepting the old one.
+            (Step::SwitchBack, true) => self.switch(&rotation, now),
+            // Nobody ever had a certificate of the new one.
+            (Step::Abort, false) if !rotation.has_issued => Ok(self.end(&rotation)),
+            (Step::Finish, true) | (Step::Abort, false) => self.check_progress(&rotation, request.skip).map(|()| self.end(&rotation)),
+        }
+    }
+
+    fn name(&self) -> &str {
+        self.resource.name()
+    }
+
+    fn secret_keys(&self, backend: &CaBackend) -> Vec<Key> {
+        backend.secrets(self.name()).iter().map(|name| Key::new(Kind::Secret, self.name(), name)).collect()
+    }
+
+    fn as_stored(&self, key: &Key) -> Expect {
+        self.world.get(key).map_or(Expect::Absent, |r| Expect::Version(r.version))
+    }
+
+    fn unchanged(&self, key: Key) -> Op {
+        Op::Require { expect: self.as_stored(&key), key }
+    }
+
+    fn record(&self, rotation: Rotation) -> Op {
+        let step = format!("{:08x}", uuid::Uuid::new_v4().as_fields().0);
+        let (key, data) = (Rotation::key(self.name()), json!(Rotation { step, ..rotation }).to_string());
+        let (owner, expect) = (Some(self.resource.key.clone()), self.as_stored(&key));
+        Op::Put(Put { owner, expect, ..Put::new(key, Labels::new(), secrets::spec(data.as_bytes())) })
+    }
+
+    /// The backend that a request asks for, under this name. A builtin one is made as the one before it was.
+    fn backend_for(&self, request: &Request, name: String) -> CaBackend {
+        let source = |part: &str| json!({"secret": format!("{}.ca-provided-{part}-{name}", self.name())});
+        let (kind, conf) = match request.provided {
+            Some(_) => ("provided", Some(json!({"cert": source("cert"), "key": source("key")}))),
+            None => ("builtin", self.issuer.conf.clone().filter(|_| self.issuer.kind == "builtin")),
+        };
+        CaBackend { name, kind: kind.to_owned(), conf, ..CaBackend::default() }
+    }
+
+    fn new_backend(&self, request: &Request) -> Result<CaBackend, Obstacle> {
+        let is_taken =
+            |b: &CaBackend| self.backends.iter().any(|o| o.name == b.name) || self.secret_keys(b).iter().any(|k| self.world.get(k).is_some());
+        let mut backend = self.backend_for(request, request.name.clone().unwrap_or_else(|| name_after(&self.issuer.name)));
+        while is_taken(&backend) {
+            if request.name.is_some() {
+                return Err(invalid("name", format!("there is a backend {:?}, or there are Secrets of one: take another name", backend.name)));
+            }
+            backend = self.backend_for(request, name_after(&backend.name));
+        }
+        if !backend.secrets(self.name()).iter().all(|name| name.len() <= ident::MAX_LEN && ident::is_rfc1123_subdomain(name)) {
+            return Err(invalid("name", format!("{:?} cannot be part of the name of a Secret: take a short DNS name", backend.name)));
+        }
+        Ok(backend)
+    }
+
+    async fn start(&self, request: &Request, now: Timestamp) -> Result<Vec<Op>, Obstacle> {
+        let current = mesh_ca::load(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?;
+        let backend = self.new_backend(request)?;
+        let pair = match &request.provided {
+            Some(given) => checked(given, now)?,
+            None => builtin_pair(self.name(), 0, &backend, now).await?,
+        };
+        if pair.cert_pem == current.cert_pem {
+            return Err(invalid("provided.cert", "the mesh has this CA already"));
+        }
+        let authority = |b: &CaBackend, pair: &PemPair| Authority {
+            name: b.name.clone(),
+            kind: b.kind.clone(),
+            conf: b.conf.clone(),
+            certificates: certificates(&pair.cert_pem),
+        };
+        let rotation = Rotation { old: authority(self.issuer, &current), new: authority(&backend, &pair), step: String::new(), has_issued: false };
+        self.spec_with(&rotation.new)?;
+        let secret = |(key, pem): (Key, &String)| create(key, Labels::new(), secrets::spec(pem.as_bytes()), Some(self.resource.key.clone()));
+        let secrets = self.secret_keys(&backend).into_iter().zip([&pair.cert_pem, &pair.key_pem]).map(secret);
+        Ok(secrets.chain([self.unchanged(self.resource.key.clone()), self.record(rotation)]).collect())
+    }
+
+    fn check_progress(&self, rotation: &Rotation, skip: Option<Skip>) -> Result<(), Obstacle> {
+        let Progress { behind, offline, .. } = Progress::of(self.world, self.mode, self.name(), rotation, &self.issuer.name);
+        let awaited = [(behind, "connected", skip != Some(Skip::All)), (offline, "offline", skip.is_none())];
+        let awaited = awaited.iter().filter(|(group, _, counts)| *counts && group.count > 0);
+        let texts: Vec<String> = awaited.map(|(group, state, _)| format!("{} {state} ({})", group.count, group.names.join(", "))).collect();
+        if texts.is_empty() { Ok(()) } else { Err(Obstacle::Early(format!("the last step is not acknowledged by {}", texts.join(" and ")))) }
+    }
+
+    /// The spec of the Mesh with this CA in the place of the one that issues. Mode and life of certificates stay.
+    fn spec_with(&self, authority: &Authority) -> Result<Json, Obstacle> {
+        let mut spec = self.resource.spec.parsed();
+        let entries = spec.pointer_mut("/mtls/backends").and_then(Value::as_array_mut).into_iter().flatten();
+        for entry in entries.filter(|b| b["name"] == *self.issuer.name).filter_map(Value::as_object_mut) {
+            entry.extend([("name".to_owned(), json!(authority.name)), ("type".to_owned(), json!(authority.kind))]);
+            match &authority.conf {
+                Some(conf) => entry.insert("conf".to_owned(), conf.clone()),
+                None => entry.remove("conf"),
+            };
+        }
+        spec["mtls"]["enabledBackend"] = json!(authority.name);
+        let flaws: Vec<Violation> = decode::validate(Kind::Mesh, "", self.name(), &self.resource.labels, &spec).into_iter().collect();
+        if flaws.is_empty() { Ok(Json::from_value(&spec)) } else { Err(Refusal::Invalid(flaws).into()) }
+    }
+
+    /// The other CA issues.
+    fn switch(&self, rotation: &Rotation, now: Timestamp) -> Result<Vec<Op>, Obstacle> {
+        let next = rotation.idle(&self.issuer.name);
+        let pair = mesh_ca::load(self.world, self.name(), &next.backend()).map_err(|why| invalid("step", why))?;
+        if pair.cert_pem != next.certificates {
+            return Err(invalid("step", format!("the Secrets of {} hold another CA than the one that proxies were told of", next.name)));
+        }
+        check_usable(&pair, now).map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
+        let mesh = Put::new(self.resource.key.clone(), self.resource.labels.clone(), self.spec_with(next)?);
+        let mut ops: Vec<Op> = self.secret_keys(&next.backend()).into_iter().map(|key| self.unchanged(key)).collect();
+        ops.push(Op::Put(Put { expect: Expect::Version(self.resource.version), ..mesh }));
+        ops.push(self.record(Rotation { has_issued: true, ..rotation.clone() }));
+        Ok(ops)
+    }
+
+    /// The CA that does not issue goes, with the Secrets that a control plane made for it and nothing else uses.
+    fn end(&self, rotation: &Rotation) -> Vec<Op> {
+        let mesh = self.name();
+        let identities = self.world.list_in(Kind::MeshIdentity, mesh).filter_map(|r| Some(r.view::<MeshIdentity>()?.ca_secrets(r.name())));
+        let used: Vec<String> = identities.chain(self.backends.iter().map(|b| b.secrets(mesh))).flatten().collect();
+        let is_made = |key: &Key| ["builtin", "provided"].iter().any(|kind| key.name.starts_with(&format!("{mesh}.ca-{kind}-")));
+        let mut gone = self.secret_keys(&rotation.idle(&self.issuer.name).backend());
+        gone.retain(|key| is_made(key) && self.world.get(key).is_some() && used.iter().all(|name| **name != *key.name));
+        gone.dedup();
+        gone.push(Rotation::key(mesh));
+        let deletions = gone.into_iter().map(|key| Op::Delete { expect: self.as_stored(&key), key });
+        deletions.chain([self.unchanged(self.resource.key.clone())]).collect()
+    }
+}
