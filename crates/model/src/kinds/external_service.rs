@@ -1,16 +1,75 @@
 //! ExternalService: an endpoint outside of the mesh, under the name of a service (reference: legacy contract §17).
 
-use super::{KindSpec, NO_EFFECT, mesh::ca::DATA_SOURCE};
+use super::{KindSpec, data_source::DataSource, dataplane::Tags, mesh::ca::DATA_SOURCE};
 use crate::{
     checks::{self, EMPTY, SERVICE_MISSING, TagValues, text, text_map},
     kind::Kind,
-    labels::TAG_SERVICE,
+    labels::{self, TAG_SERVICE},
     meta::ValidateContext,
     protobuf::{Message, Type, field},
+    resource::View,
     url::split_host_port,
     violation::{Path, Violations},
 };
+use serde::Deserialize;
 use serde_json::Value;
+
+/// One endpoint of a service outside of the mesh.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct ExternalService {
+    /// Where it is.
+    pub networking: Networking,
+    /// `kuma.io/service` is among them.
+    pub tags: Tags,
+}
+
+/// `networking`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Networking {
+    /// `host:port`
+    pub address: String,
+    /// How it is spoken to.
+    pub tls: Tls,
+}
+
+/// `networking.tls`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[allow(missing_docs)]
+pub struct Tls {
+    pub enabled: bool,
+    /// Without it the server is not checked.
+    pub ca_cert: Option<DataSource>,
+    pub client_cert: Option<DataSource>,
+    pub client_key: Option<DataSource>,
+    pub allow_renegotiation: bool,
+    pub server_name: Option<String>,
+    pub skip_hostname_verification: bool,
+}
+
+impl View for ExternalService {
+    const KIND: Kind = Kind::ExternalService;
+}
+
+impl ExternalService {
+    /// Its `kuma.io/service`.
+    pub fn service(&self) -> &str {
+        self.tags.get(TAG_SERVICE).map_or("", String::as_str)
+    }
+
+    /// The parts of its address.
+    pub fn host_and_port(&self) -> Option<(&str, u32)> {
+        let (host, port) = split_host_port(&self.networking.address)?;
+        Some((host, port.parse::<u16>().ok()?.into()))
+    }
+
+    /// The egress of this zone calls it: it is bound to no other zone.
+    pub fn is_called_from(&self, zone: &str) -> bool {
+        self.tags.get(labels::ZONE).is_none_or(|z| z == zone)
+    }
+}
 
 static TLS: Message = Message {
     name: "kuma.mesh.v1alpha1.ExternalService.Networking.TLS",
@@ -39,7 +98,10 @@ static EXTERNAL_SERVICE: Message = Message {
     ],
 };
 
-pub static KIND: KindSpec = KindSpec { validate, inert: Some(NO_EFFECT), ..KindSpec::flat(Kind::ExternalService, &EXTERNAL_SERVICE) };
+const ONLY_BY_EGRESS: &str = "reached only through a zone egress, in a mesh with mTLS and routing.zoneEgress";
+
+/// What is known of the kind.
+pub static KIND: KindSpec = KindSpec { validate, inert: Some(ONLY_BY_EGRESS), ..KindSpec::flat(Kind::ExternalService, &EXTERNAL_SERVICE) };
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let networking = spec.get("networking");

@@ -1,7 +1,7 @@
 //! MeshMultiZoneService (reference: Kuma 2.14.3 REST contract, §8.8).
 
 use super::{
-    KindSpec, NO_EFFECT,
+    KindSpec,
     label_selector::{self, LabelSelector},
     mesh_service::Vip,
     status::{Address, Condition, GeneratorStatus},
@@ -94,7 +94,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 });
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, inert: Some(NO_EFFECT), ..KindSpec::spec(Kind::MeshMultiZoneService, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshMultiZoneService, || &SCHEMA) };
 
 impl View for MeshMultiZoneService {
     const KIND: Kind = Kind::MeshMultiZoneService;

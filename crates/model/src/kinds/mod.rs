@@ -11,7 +11,7 @@ pub mod dataplane;
 pub mod dataplane_insight;
 mod endpoint;
 pub mod extension;
-mod external_service;
+pub mod external_service;
 mod fault_injection;
 mod health_check;
 pub mod hostname_generator;

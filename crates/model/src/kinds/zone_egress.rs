@@ -1,6 +1,6 @@
 //! ZoneEgress (reference: Kuma 2.14.3 REST contract, §8.3; legacy contract, §20.2).
 
-use super::{KindSpec, NO_EFFECT};
+use super::KindSpec;
 use crate::{
     checks::{self, number, text},
     kind::Kind,
@@ -50,7 +50,7 @@ static ZONE_EGRESS: Message = Message {
 };
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, inert: Some(NO_EFFECT), ..KindSpec::flat(Kind::ZoneEgress, &ZONE_EGRESS) };
+pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::flat(Kind::ZoneEgress, &ZONE_EGRESS) };
 
 impl View for ZoneEgress {
     const KIND: Kind = Kind::ZoneEgress;

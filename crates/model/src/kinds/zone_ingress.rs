@@ -1,9 +1,10 @@
 //! ZoneIngress (reference: Kuma 2.14.3 REST contract, §8.3; legacy contract, §20.2).
 
-use super::{KindSpec, NO_EFFECT, dataplane::Tags, zone_egress};
+use super::{KindSpec, dataplane::Tags, zone_egress};
 use crate::{
     checks::{self, SERVICE_MISSING, TagValues, list, number, text, text_map},
     kind::Kind,
+    labels::TAG_SERVICE,
     meta::ValidateContext,
     protobuf::{Message, Type, field},
     resource::View,
@@ -11,9 +12,13 @@ use crate::{
 };
 use serde::Deserialize;
 use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+};
 
 /// A proxy that lets proxies of other zones in.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneIngress {
     /// Whose it is, as the global says; empty in its own zone.
@@ -22,7 +27,12 @@ pub struct ZoneIngress {
     pub networking: Networking,
     /// What other zones find behind it, besides MeshServices.
     pub available_services: Vec<AvailableService>,
+    #[serde(skip)]
+    places: OnceLock<Places>,
 }
+
+/// Where in `availableServices` a service is, by mesh and service.
+type Places = BTreeMap<String, BTreeMap<String, Vec<usize>>>;
 
 /// `networking`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -87,10 +97,59 @@ static ZONE_INGRESS: Message = Message {
 };
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, inert: Some(NO_EFFECT), ..KindSpec::flat(Kind::ZoneIngress, &ZONE_INGRESS) };
+pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::flat(Kind::ZoneIngress, &ZONE_INGRESS) };
 
 impl View for ZoneIngress {
     const KIND: Kind = Kind::ZoneIngress;
+}
+
+impl ZoneIngress {
+    /// It belongs to another zone than this one.
+    pub fn is_remote(&self, zone: &str) -> bool {
+        !self.zone.is_empty() && self.zone != zone
+    }
+
+    /// Its zone, and the address and port that other zones dial; `None` when it names none.
+    pub fn advertised(&self) -> Option<(&str, &str, u32)> {
+        let Networking { advertised_address: address, advertised_port: port, .. } = &self.networking;
+        (!address.is_empty() && *port != 0).then_some((&self.zone, address, *port))
+    }
+
+    fn places(&self) -> &Places {
+        self.places.get_or_init(|| {
+            let mut places = Places::new();
+            for (i, offer) in self.available_services.iter().enumerate() {
+                if let Some(service) = offer.tags.get(TAG_SERVICE) {
+                    places.entry(offer.mesh.clone()).or_default().entry(service.clone()).or_default().push(i);
+                }
+            }
+            places
+        })
+    }
+
+    /// The services of a mesh behind it, in order.
+    pub fn services<'a>(&'a self, mesh: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.places().get(mesh).into_iter().flat_map(BTreeMap::keys).map(String::as_str)
+    }
+
+    /// What it offers of one service.
+    pub fn offers<'a>(&'a self, mesh: &str, service: &str) -> impl Iterator<Item = &'a AvailableService> + use<'a> {
+        let places = self.places().get(mesh).and_then(|services| services.get(service));
+        places.into_iter().flatten().filter_map(|i| self.available_services.get(*i))
+    }
+
+    /// Mesh and name of the services of which another zone offers something else, or elsewhere, in the two versions of its ingress.
+    pub fn changed_services(versions: [Option<&ZoneIngress>; 2]) -> BTreeSet<(&str, &str)> {
+        let versions = versions.map(|v| v.filter(|ingress| !ingress.zone.is_empty()));
+        let all = versions.into_iter().flatten().flat_map(ZoneIngress::places);
+        let all = all.flat_map(|(mesh, services)| services.keys().map(move |service| (mesh.as_str(), service.as_str())));
+        match versions {
+            [Some(a), Some(b)] if a.zone == b.zone && a.advertised() == b.advertised() => {
+                all.filter(|(mesh, service)| a.offers(mesh, service).ne(b.offers(mesh, service))).collect()
+            }
+            _ => all.collect(),
+        }
+    }
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {

@@ -5,7 +5,7 @@ mod rules;
 pub use super::data_source::DataSource;
 
 use super::{
-    KindSpec, NO_EFFECT,
+    KindSpec,
     extension::Extension,
     mesh_service::Vip,
     status::{Address, GeneratorStatus},
@@ -194,12 +194,8 @@ pub struct MeshExternalServiceStatus {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec {
-    validate: rules::validate,
-    warnings: rules::warnings,
-    inert: Some(NO_EFFECT),
-    ..KindSpec::spec(Kind::MeshExternalService, || &rules::SCHEMA)
-};
+pub static KIND: KindSpec =
+    KindSpec { validate: rules::validate, warnings: rules::warnings, ..KindSpec::spec(Kind::MeshExternalService, || &rules::SCHEMA) };
 
 impl View for MeshExternalService {
     const KIND: Kind = Kind::MeshExternalService;
