@@ -4,6 +4,7 @@
 //! resource's [`Generated::version`] is the same on every node (reference: Kuma 2.14.3 data-plane contract, §5).
 //!
 //! - `sidecar`: what a proxy of this type gets, and in which order it is made.
+//! - `ingress`, `egress`: the same of zone proxies; `zone_proxy`: what both have.
 //! - `policies`: what applies to it and how that edits what was made.
 //! - `destination`: where outbounds lead, and the endpoints there.
 //! - `memo`: what proxies have in common, and what it was made from.
@@ -12,16 +13,20 @@
 
 pub mod bootstrap;
 mod destination;
+mod egress;
+mod ingress;
 mod memo;
 pub mod native;
 mod policies;
 mod sidecar;
 mod wire;
+mod zone_proxy;
 
-pub use destination::assignments::Assignments;
+pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use memo::{
     Memo,
     reach::{Reach, Read, Reads},
+    zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
 pub use policies::{POLICIES, Policy, proxy_patch::apply_modifications};
 pub use sidecar::{
@@ -30,3 +35,4 @@ pub use sidecar::{
     view::{config_view, json_patch_diff},
 };
 pub use wire::{encode, json};
+pub use zone_proxy::subsets::ROUTE_KINDS;

@@ -6,10 +6,7 @@ use crate::{
     mesh::tls_is_optional,
 };
 use ikada_envoy::Read;
-use ikada_model::{
-    Key, Kind, MeshService, Resource,
-    mesh_service::{MeshServiceStatus, Vip},
-};
+use ikada_model::{Key, MeshService, Resource, labels};
 use ikada_world::World;
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};
@@ -17,7 +14,7 @@ use std::{collections::BTreeSet, sync::Arc};
 /// What generation reads of a status.
 #[derive(Debug, Default, PartialEq)]
 struct Status {
-    vips: Vec<Vip>,
+    vips: Vec<String>,
     host_names: Vec<String>,
     tls: Option<String>,
 }
@@ -28,7 +25,8 @@ impl Status {
         let addresses = status.get("addresses").and_then(Value::as_array).into_iter().flatten();
         let host_names = addresses.filter_map(|a| a.get("hostname")?.as_str()).map(str::to_owned).collect();
         let tls = status.pointer("/tls/status").and_then(Value::as_str).map(str::to_owned);
-        let vips = serde_json::from_value::<MeshServiceStatus>(status).map(|s| s.vips).unwrap_or_default();
+        let vips = status.get("vips").and_then(Value::as_array).into_iter().flatten().chain(status.get("vip"));
+        let vips = vips.filter_map(|vip| vip.get("ip")?.as_str()).map(str::to_owned).collect();
         Status { vips, host_names, tls }
     }
 }
@@ -39,7 +37,8 @@ fn differs(before: &Resource, after: &Resource) -> bool {
         return true;
     }
     match (before.view::<MeshService>(), after.view::<MeshService>()) {
-        // The state counts instances, which nobody reads there.
+        // Of another zone only the state says whether there are instances.
+        (Some(b), Some(a)) if b.state != a.state && after.label(labels::ORIGIN) == Some("global") => true,
         (Some(b), Some(a)) => b.selector != a.selector || b.ports != a.ports || b.identities != a.identities,
         _ => before.spec != after.spec,
     }
@@ -64,7 +63,7 @@ impl Planner {
         if changed {
             wake.add(self.index.of(&Fact::Unknown(key.mesh.clone())));
         }
-        if key.kind == Kind::MeshService && !(was.vips.is_empty() && is.vips.is_empty()) {
+        if !(was.vips.is_empty() && is.vips.is_empty()) {
             wake.add(self.index.of(&read(Read::EveryMeshService)));
         }
         let reaching = self.looking_for(key, [before, after]);

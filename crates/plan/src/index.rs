@@ -1,8 +1,7 @@
 //! Which proxies a fact is true of.
 
 use ikada_envoy::Read;
-use ikada_model::Kind;
-use ikada_model::Tags;
+use ikada_model::{Kind, ProxyKind, Tags};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
@@ -18,6 +17,8 @@ pub(crate) type FactId = u32;
 pub(crate) enum Fact {
     /// It has a listener for Envoy's admin, with a certificate of the control plane's.
     Admin,
+    /// It is an ingress or an egress of the zone.
+    ZoneProxy(ProxyKind),
     /// It has this DNS name for an address.
     Host(Arc<str>),
     /// It is in the mesh.

@@ -12,6 +12,7 @@ mod index;
 mod mesh;
 mod policy;
 mod proxy;
+mod zones;
 
 pub use proxy::{Outcome, has_only_endpoints};
 
@@ -134,7 +135,7 @@ impl Planner {
         }
         let mut woken = Vec::new();
         let mut seen: BTreeSet<&Key> = BTreeSet::new();
-        for change in changes.policy.iter().chain(&changes.status) {
+        for (i, change) in changes.policy.iter().chain(&changes.status).enumerate() {
             let Some(key) = change.key() else { continue };
             let mut wake = Wake { before: &before, after: &self.world, slots: BTreeSet::new() };
             if key.kind.descriptor().is_destination() {
@@ -144,6 +145,9 @@ impl Planner {
                 }
             } else if change.is_material() {
                 self.plan(&mut wake, key, change);
+            }
+            if i < changes.policy.len() {
+                self.zones(&mut wake, key, change);
             }
             if !wake.slots.is_empty() {
                 woken.push((key.clone(), self.ids(&wake)));
@@ -186,6 +190,7 @@ impl Planner {
         for name in names {
             wake.add(self.index.of(&Fact::Host(name.as_str().into())));
         }
+        self.zones_resolved(&mut wake, names);
         for dataplane in self.world.list(Kind::Dataplane) {
             self.addresses(&mut wake, dataplane, names);
         }

@@ -15,6 +15,11 @@ use std::{collections::BTreeSet, sync::Arc};
 /// GlobalSecret with the CA of admin listeners.
 const ADMIN_CA: &str = "envoy-admin-ca";
 
+/// A mesh has a CA in use.
+pub(crate) fn has_ca(world: &World, mesh: &str) -> bool {
+    world.mesh(mesh).and_then(|m| m.view::<Mesh>()).is_some_and(Mesh::mtls_enabled)
+}
+
 /// Proxies of a mesh may have certificates: it has a CA in use, or identities, or nobody knows.
 pub(crate) fn has_certificates(world: &World, mesh: &str) -> bool {
     let of_mesh = world.mesh(mesh).and_then(|m| m.view::<Mesh>());

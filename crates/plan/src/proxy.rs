@@ -2,7 +2,7 @@
 
 use crate::{Basis, index::Fact};
 use ikada_envoy::{Reach, Read};
-use ikada_model::{Dataplane, Key, Kind, ProxyId};
+use ikada_model::{Dataplane, Key, Kind, ProxyId, ProxyKind};
 use ikada_policy::select::selected_gateway;
 use ikada_world::World;
 use std::{
@@ -13,7 +13,7 @@ use std::{
 
 /// Whether a change of this resource can be no more to the proxy than other endpoints: the Dataplane of another one.
 pub fn has_only_endpoints(changed: &Key, id: &ProxyId) -> bool {
-    changed.kind == Kind::Dataplane && changed.name != id.name
+    id.kind == ProxyKind::Dataplane && changed.kind == Kind::Dataplane && changed.name != id.name
 }
 
 /// What came out of a generation, as far as the planner needs to know.
@@ -46,6 +46,10 @@ pub(crate) fn facts(basis: &Basis, id: &ProxyId, outcome: &Outcome) -> BTreeSet<
     let mesh = &id.mesh;
     let mut facts = BTreeSet::from([Fact::Mesh(mesh.clone())]);
     facts.extend(outcome.admin.then_some(Fact::Admin));
+    if id.kind != ProxyKind::Dataplane {
+        facts.insert(Fact::ZoneProxy(id.kind));
+        return facts;
+    }
     facts.extend(outcome.reach.unknown.then(|| Fact::Unknown(mesh.clone())));
     facts.extend(outcome.reach.reads.all().into_iter().map(|r| Fact::Read(mesh.clone(), r)));
     let Some(resource) = &basis.dataplane else { return facts };

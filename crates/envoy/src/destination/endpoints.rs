@@ -1,7 +1,11 @@
 //! Endpoints of destinations (data-plane contract §5.9). Functions of the world and the destination alone: they are the same for all proxies.
 
 use crate::{
-    destination::MeshView,
+    destination::{
+        Destination, MeshView, Target,
+        gates::{self, Gate},
+        resource::{is_remote, members},
+    },
     wire::{
         proto::{socket, string_struct},
         resources::weight,
@@ -25,18 +29,62 @@ use std::{
 /// Port of inbounds that only stand for a workload without ports.
 pub(crate) const PLACEHOLDER_PORT: u32 = 49151;
 
-/// (priority, zone) → endpoints.
-type Localities = BTreeMap<(u32, String), Vec<LbEndpoint>>;
+/// Another zone says how many instances it has. Envoy refuses weights whose sum has more than 32 bits.
+const MAX_WEIGHT: u32 = 65_535;
 
-/// Local healthy instances of one port of a MeshService. Instances whose address cannot be resolved are left out.
-///
-/// Of services that came from other zones nothing is known here yet: they have no endpoints.
-pub(crate) fn of_mesh_service(mesh_view: &MeshView<'_>, service: &Resource, port: &Port) -> Localities {
-    let mut out = Localities::new();
-    let Some(spec) = service.view::<MeshService>() else { return out };
-    if crate::destination::is_remote(service) {
-        return out;
+/// (zone, priority) → endpoints.
+pub(crate) type Localities = BTreeMap<(String, u32), Vec<LbEndpoint>>;
+
+impl Destination {
+    /// Its endpoints in all zones, under the name of its cluster. Those whose address cannot be resolved are left out.
+    pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
+        let mut out = Localities::new();
+        match &self.target {
+            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => add_egresses(&mut out, mesh_view, &resource.labels),
+            Target::Resource { resource, port } => {
+                add_local_members(&mut out, mesh_view, resource, port);
+                add_remote_members(&mut out, mesh_view, resource, port);
+            }
+            Target::Legacy { tags } => add_legacy(&mut out, mesh_view, self.label(), tags),
+        }
+        assignment(&self.cluster, out)
     }
+
+    /// Its instances in this zone, as an ingress has them.
+    pub(crate) fn local_endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
+        let mut out = Localities::new();
+        match &self.target {
+            Target::Resource { resource, port } => add_local_members(&mut out, mesh_view, resource, port),
+            Target::Legacy { tags } => add_inbounds(&mut out, mesh_view, tags, 1),
+        }
+        assignment(&self.cluster, out)
+    }
+}
+
+/// A port of a MeshMultiZoneService leads to the port with the same number.
+fn add_local_members(out: &mut Localities, mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port) {
+    for (service, spec) in members(mesh_view, resource).into_iter().filter(|(r, _)| !is_remote(r)) {
+        let port = if resource.kind() == Kind::MeshService { Some(port) } else { spec.ports.iter().find(|p| p.port == port.port) };
+        port.into_iter().for_each(|port| add_instances(out, mesh_view, service, spec, port));
+    }
+}
+
+/// The ingresses of other zones come after the own instances. A MeshMultiZoneService leaves out zones without a healthy instance.
+fn add_remote_members(out: &mut Localities, mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port) {
+    let serves =
+        |spec: &MeshService| resource.kind() == Kind::MeshService || spec.state == "Available" && spec.ports.iter().any(|p| p.port == port.port);
+    let zones: BTreeSet<&str> =
+        members(mesh_view, resource).into_iter().filter(|(r, spec)| is_remote(r) && serves(spec)).map(|(r, _)| r.zone()).collect();
+    for zone in zones {
+        let tags = Tags::from([(labels::ZONE.to_owned(), zone.to_owned())]);
+        for gate in gates::ingresses(mesh_view, zone) {
+            out.entry((zone.to_owned(), 1)).or_default().push(lb_endpoint(gate, &tags, &Tags::new(), 1));
+        }
+    }
+}
+
+/// Healthy instances of one port of a local MeshService.
+fn add_instances(out: &mut Localities, mesh_view: &MeshView<'_>, service: &Resource, spec: &MeshService, port: &Port) {
     let leads_here = |inbound: &Inbound| match &port.target_port {
         Some(TargetPort::Number(n)) => inbound.port == *n,
         Some(TargetPort::Name(name)) => inbound.name == *name,
@@ -44,10 +92,9 @@ pub(crate) fn of_mesh_service(mesh_view: &MeshView<'_>, service: &Resource, port
     };
     for (r, dp, inbound) in inbounds(mesh_view, service, spec) {
         if leads_here(inbound) && inbound.is_healthy() {
-            push(&mut out, mesh_view, r, dp, inbound);
+            push(out, mesh_view, r, dp, inbound, 1);
         }
     }
-    out
 }
 
 /// Local inbounds that a MeshService selects.
@@ -79,30 +126,75 @@ pub(crate) fn identities(mesh_view: &MeshView<'_>, service: &Resource, spec: &Me
     inbounds(mesh_view, service, spec).into_iter().flat_map(|(r, dp, _)| dp.identities(&r.labels)).collect()
 }
 
-/// Local healthy inbounds that have all these tags.
-pub(crate) fn of_tags(mesh_view: &MeshView<'_>, tags: &Tags) -> Localities {
-    let mut out = Localities::new();
-    let Some(service) = tags.get(TAG_SERVICE) else { return out };
-    for r in mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
-        for inbound in &dp.networking.inbound {
-            let wanted = tags.iter().all(|(k, v)| v == "*" && inbound.tags.contains_key(k) || inbound.tags.get(k) == Some(v));
-            if wanted && inbound.is_healthy() {
-                push(&mut out, mesh_view, r, dp, inbound);
-            }
-        }
-    }
-    out
+/// `*` stands for any value.
+pub(crate) fn has_tags(tags: &Tags, wanted: &Tags) -> bool {
+    wanted.iter().all(|(k, v)| tags.get(k).is_some_and(|has| v == "*" || has == v))
 }
 
-fn push(out: &mut Localities, mesh_view: &MeshView<'_>, r: &Resource, dp: &Dataplane, inbound: &Inbound) {
+/// Everything of a legacy service that has these tags.
+fn add_legacy(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
+    if gates::is_external(mesh_view, service) {
+        add_external_services(out, mesh_view, service, wanted);
+    } else {
+        // Every ingress weighs as much as all instances behind it, so each of those counts once per ingress.
+        let ingresses: BTreeSet<Gate<'_>> =
+            mesh_view.mtls().into_iter().flat_map(|_| gates::remote_ingresses(mesh_view)).map(|(gate, _)| gate).collect();
+        add_inbounds(out, mesh_view, wanted, u32::try_from(ingresses.len()).unwrap_or(MAX_WEIGHT));
+    }
+    for (gate, offer) in gates::offers(mesh_view, service).into_iter().filter(|(_, offer)| has_tags(&offer.tags, wanted)) {
+        if gates::by_egress(mesh_view) {
+            add_egresses(out, mesh_view, &offer.tags);
+        } else {
+            add_gate(out, mesh_view, gate, &offer.tags, offer.instances);
+        }
+    }
+}
+
+/// The egresses, for the ExternalServices with these tags that they call.
+pub(crate) fn add_external_services(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
+    for (_, spec) in gates::external_services(mesh_view, service).into_iter().filter(|(_, spec)| has_tags(&spec.tags, wanted)) {
+        add_egresses(out, mesh_view, &spec.tags);
+    }
+}
+
+fn add_egresses(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags) {
+    gates::egresses(mesh_view).into_iter().for_each(|gate| add_gate(out, mesh_view, gate, tags, 1));
+}
+
+/// A zone proxy, with the tags of what is behind it.
+pub(crate) fn add_gate(out: &mut Localities, mesh_view: &MeshView<'_>, gate: Gate<'_>, tags: &Tags, share: u32) {
+    let zone = tags.get(labels::ZONE).map_or("", String::as_str);
+    out.entry(place(mesh_view, zone)).or_default().push(lb_endpoint(gate, tags, &Tags::new(), share));
+}
+
+/// Local healthy inbounds that have all these tags.
+pub(crate) fn add_inbounds(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags, share: u32) {
+    let Some(service) = tags.get(TAG_SERVICE) else { return };
+    for r in mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service) {
+        let Some(dp) = r.view::<Dataplane>() else { continue };
+        for inbound in dp.networking.inbound.iter().filter(|i| has_tags(&i.tags, tags) && i.is_healthy()) {
+            push(out, mesh_view, r, dp, inbound, share);
+        }
+    }
+}
+
+fn push(out: &mut Localities, mesh_view: &MeshView<'_>, r: &Resource, dp: &Dataplane, inbound: &Inbound, share: u32) {
     if inbound.port == PLACEHOLDER_PORT {
         return;
     }
     let Some(address) = mesh_view.world.resolve(dp.networking.advertised(inbound)) else { return };
     let zone = inbound.tags.get(labels::ZONE).map_or_else(|| r.zone(), String::as_str);
+    out.entry(place(mesh_view, zone)).or_default().push(lb_endpoint((address, inbound.port), &inbound.tags, &r.labels, share));
+}
+
+fn place(mesh_view: &MeshView<'_>, zone: &str) -> (String, u32) {
     let far = mesh_view.mesh.routing.locality_aware_load_balancing && !zone.is_empty() && zone != mesh_view.world.settings().zone;
-    let mut tags = inbound.tags.clone();
+    (zone.to_owned(), u32::from(far))
+}
+
+/// An endpoint with its weight, and with tags and labels as metadata.
+pub(crate) fn lb_endpoint((address, port): (&str, u32), tags: &Tags, labels: &Tags, share: u32) -> LbEndpoint {
+    let mut tags = Tags::clone(tags);
     tags.remove(TAG_SERVICE);
     let mut metadata = Metadata::default();
     if !tags.is_empty() {
@@ -110,16 +202,16 @@ fn push(out: &mut Localities, mesh_view: &MeshView<'_>, r: &Resource, dp: &Datap
         metadata.filter_metadata.insert("envoy.lb".to_owned(), fields.clone());
         metadata.filter_metadata.insert("envoy.transport_socket_match".to_owned(), fields);
     }
-    if !r.labels.is_empty() {
-        metadata.filter_metadata.insert("io.kuma.labels".to_owned(), string_struct(&r.labels));
+    if !labels.is_empty() {
+        metadata.filter_metadata.insert("io.kuma.labels".to_owned(), string_struct(labels));
     }
-    let endpoint = Endpoint { address: socket(address, inbound.port), ..Default::default() };
-    out.entry((u32::from(far), zone.to_owned())).or_default().push(LbEndpoint {
+    let endpoint = Endpoint { address: socket(address, port), ..Default::default() };
+    LbEndpoint {
         metadata: (!metadata.filter_metadata.is_empty()).then_some(metadata),
-        load_balancing_weight: weight(1),
+        load_balancing_weight: weight(share.clamp(1, MAX_WEIGHT)),
         host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
         ..Default::default()
-    });
+    }
 }
 
 /// The endpoints resource of a cluster.
@@ -129,7 +221,7 @@ pub(crate) fn assignment(cluster: &str, localities: Localities) -> ClusterLoadAs
         cluster_name: cluster.to_owned(),
         endpoints: localities
             .into_iter()
-            .map(|((priority, zone), lb_endpoints)| LocalityLbEndpoints { locality: locality(zone), lb_endpoints, priority, ..Default::default() })
+            .map(|((zone, priority), lb_endpoints)| LocalityLbEndpoints { locality: locality(zone), lb_endpoints, priority, ..Default::default() })
             .collect(),
         ..Default::default()
     }

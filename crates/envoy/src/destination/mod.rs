@@ -2,6 +2,10 @@
 
 pub(crate) mod assignments;
 pub(crate) mod endpoints;
+pub(crate) mod failover;
+pub(crate) mod gates;
+pub(crate) mod resource;
+pub(crate) mod security;
 pub(crate) mod spread;
 pub(crate) mod virtual_services;
 
@@ -11,19 +15,13 @@ use crate::{
         inputs::{Trace, Tracked},
     },
     sidecar::context::{GenerateError, ProxyContext},
-    wire::{
-        naming::{Naming, legacy_sni, resource_sni},
-        resources::Protocol,
-        tls::{Membership, Servers},
-    },
+    wire::{naming::Naming, resources::Protocol, tls::Membership},
 };
-use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
+
 use ikada_model::{
-    BackendRef, Dataplane, Kind, Kri, Mesh, MeshService, Resource,
+    BackendRef, Dataplane, Kind, Kri, Mesh, Resource,
     dataplane::{OutboundBackendRef, Tags},
-    kinds::service_insight::{Service, ServiceInsight},
-    kri,
-    labels::{self, TAG_PROTOCOL, TAG_SERVICE},
+    labels::{TAG_PROTOCOL, TAG_SERVICE},
     mesh::TlsMode,
     mesh_service::Port,
 };
@@ -33,8 +31,8 @@ use std::{ops::Deref, sync::Arc};
 /// What an outbound or backend reference leads to.
 #[derive(Clone, Debug)]
 pub(crate) enum Target {
-    /// One port of a MeshService.
-    MeshService {
+    /// One port of a MeshService, MeshMultiZoneService or MeshExternalService.
+    Resource {
         /// The resource.
         resource: Arc<Resource>,
         /// The port.
@@ -167,7 +165,7 @@ impl<'a> MeshView<'a> {
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) enum DestinationKey {
     /// A port, and how it was referred to.
-    MeshService { resource: ByPtr<Resource>, port: Port, section: String, unified: bool },
+    Resource { resource: ByPtr<Resource>, port: Port, section: String, unified: bool },
     /// Tags.
     Legacy { mesh: String, tags: Arc<Tags>, protocol: Protocol },
 }
@@ -204,18 +202,18 @@ pub(crate) enum Backing {
 }
 
 impl Destination {
-    /// One port of a MeshService. `section` is how the port was referred to.
-    fn mesh_service(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Arc<Destination> {
-        let key = DestinationKey::MeshService {
+    /// One port of a resource. `section` is how the port was referred to.
+    fn interned(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Arc<Destination> {
+        let key = DestinationKey::Resource {
             resource: ByPtr(resource.clone()),
             port: port.clone(),
             section: section.clone(),
             unified: mesh_view.naming.unified,
         };
-        mesh_view.memo.intern(key, || Arc::new(Destination::of_mesh_service(mesh_view, resource, port, section)))
+        mesh_view.memo.intern(key, || Arc::new(Destination::new(mesh_view, resource, port, section)))
     }
 
-    fn of_mesh_service(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Destination {
+    fn new(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Destination {
         let kri = Kri::of(resource);
         let legacy = format!("{}_{}_{}_{}_{}_{}", kri.mesh, kri.name, kri.namespace, kri.zone, resource.kind().descriptor().short, port.port);
         let kri_of_outbound = kri.clone().with_section(section);
@@ -224,7 +222,7 @@ impl Destination {
             kri: Some(kri_of_outbound),
             section_kri: Some(kri.with_section(port.section())),
             protocol: Protocol::parse(port.protocol()),
-            target: Target::MeshService { resource: resource.clone(), port: port.clone() },
+            target: Target::Resource { resource: resource.clone(), port: port.clone() },
         }
     }
 
@@ -255,7 +253,7 @@ impl Destination {
 
     /// One port of a real resource, as an outbound with a virtual address leads to it.
     pub(crate) fn of_port(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port) -> Arc<Destination> {
-        Destination::mesh_service(mesh_view, resource, port, port.section())
+        Destination::interned(mesh_view, resource, port, port.section())
     }
 
     /// What `networking.outbound[].backendRef` leads to. `None` when nothing matches: such an outbound is skipped, as its destination may
@@ -278,7 +276,7 @@ impl Destination {
         let Some(resource) = find(mesh_view, kind, &r.name, &r.labels) else { return Ok(None) };
         mesh_view.world.reader.found(resource);
         Ok(Destination::with_section(mesh_view, resource, &r.port.to_string())?.filter(|d| match &d.target {
-            Target::MeshService { port, .. } => port.port == r.port,
+            Target::Resource { port, .. } => port.port == r.port,
             Target::Legacy { .. } => false,
         }))
     }
@@ -303,104 +301,27 @@ impl Destination {
     pub(crate) fn label(&self) -> &str {
         match &self.target {
             Target::Legacy { tags } => tags.get(TAG_SERVICE).map_or("", String::as_str),
-            Target::MeshService { .. } => &self.cluster,
+            Target::Resource { .. } => &self.cluster,
         }
     }
 
     fn with_section(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, section: &str) -> Result<Option<Arc<Destination>>, Refusal> {
-        // Nothing is built for the other kinds yet: no traffic gets to them, as if they were not there, and the proxy has the rest.
-        if resource.kind() != Kind::MeshService {
-            return Ok(None);
-        }
-        let Some(service) = resource.view::<MeshService>() else {
+        let Some(ports) = resource::ports(resource) else {
             let message = "its spec cannot be read".into();
             return Err(Refusal::Other(GenerateError::Invalid { resource: resource.key.to_string(), message }));
         };
-        let port = resolve_port(resource, section).and_then(|(number, name)| service.ports.iter().find(|p| p.port == number && p.section() == name));
-        Ok(port.map(|p| Destination::mesh_service(mesh_view, resource, p, section.to_owned())))
-    }
-
-    /// SNI that the destination's ingress or inbound routes on.
-    pub(crate) fn sni(&self, mesh_view: &MeshView<'_>) -> String {
-        match &self.target {
-            // Other zones have an ingress, which knows the older form.
-            Target::MeshService { resource, port } if mesh_view.membership.has_identity() && !is_remote(resource) => {
-                // With the port as it was referred to.
-                let section = self.kri.as_ref().map_or_else(|| port.section(), |kri| kri.section.clone());
-                kri::sni(resource.kind(), resource.mesh(), resource.display_name(), &resource.labels, &section)
-            }
-            Target::MeshService { resource, port } => resource_sni(&sni_name(resource), port.port, resource.mesh(), "ms"),
-            Target::Legacy { tags } => legacy_sni(tags, mesh_view.mesh_name),
+        // A reference need not name the only port that there can be.
+        if let ([only], "", Kind::MeshExternalService) = (&*ports, section, resource.kind()) {
+            return Ok(Some(Destination::of_port(mesh_view, resource, only)));
         }
-    }
-
-    /// Whom a client takes for its instances.
-    pub(crate) fn servers(&self, mesh_view: &MeshView<'_>) -> Servers {
-        let of_service = |s: &str| format!("spiffe://{}/{s}", mesh_view.mesh_name);
-        match &self.target {
-            Target::MeshService { resource, .. } => {
-                let Some(spec) = resource.view::<MeshService>() else { return Servers::Named(Vec::new()) };
-                let named = spec.identities.iter().map(|i| if i.kind == "ServiceTag" { of_service(&i.value) } else { i.value.clone() });
-                // Older leaders write none for instances that have no service.
-                let own = || endpoints::identities(mesh_view, resource, spec).iter().map(|s| of_service(s)).collect();
-                Servers::Named(if spec.identities.is_empty() && !is_remote(resource) { own() } else { named.collect() })
-            }
-            Target::Legacy { tags } => match tags.get(TAG_SERVICE) {
-                Some(service) if service != "*" => {
-                    let mut ids = vec![of_service(service)];
-                    if mesh_view.membership.has_bundle() {
-                        ids.extend(spiffe_ids(mesh_view, service));
-                    }
-                    Servers::Named(ids)
-                }
-                _ => Servers::Members,
-            },
-        }
-    }
-
-    /// Every instance can terminate mTLS, so a client in a PERMISSIVE mesh may use it.
-    fn tls_ready(&self, mesh_view: &MeshView<'_>) -> bool {
-        match &self.target {
-            Target::MeshService { resource, .. } => {
-                is_remote(resource) || mesh_view.world.status_of(resource).pointer("/tls/status").and_then(|s| s.as_str()) == Some("Ready")
-            }
-            Target::Legacy { tags } => {
-                let service = tags.get(TAG_SERVICE).map_or("", String::as_str);
-                let mut insights = mesh_view.world.list_in(Kind::ServiceInsight, mesh_view.mesh_name);
-                insights.any(|i| i.view::<ServiceInsight>().and_then(|i| i.services.get(service)).is_some_and(Service::all_have_certificates))
-            }
-        }
-    }
-
-    /// This proxy talks mTLS to it.
-    pub(crate) fn uses_tls(&self, mesh_view: &MeshView<'_>) -> bool {
-        match mesh_view.mtls() {
-            None => mesh_view.membership.has_identity() && self.tls_ready(mesh_view),
-            Some(TlsMode::Strict) => true,
-            Some(TlsMode::Permissive) => self.tls_ready(mesh_view),
-        }
-    }
-
-    /// Its endpoints, under the name of its cluster.
-    pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
-        let localities = match &self.target {
-            Target::MeshService { resource, port } => endpoints::of_mesh_service(mesh_view, resource, port),
-            Target::Legacy { tags } => endpoints::of_tags(mesh_view, tags),
-        };
-        endpoints::assignment(&self.cluster, localities)
+        let port = resolve_port(resource, section).and_then(|(number, name)| ports.iter().find(|p| p.port == number && p.section() == name));
+        Ok(port.map(|p| Destination::interned(mesh_view, resource, p, section.to_owned())))
     }
 }
 
 /// A kind that can be a destination.
 pub(crate) fn service_kind(name: &str) -> Option<Kind> {
     Kind::by_name(name).filter(|k| k.descriptor().is_destination())
-}
-
-/// What MeshIdentities call the instances of a legacy service: its MeshService knows.
-fn spiffe_ids<'a>(mesh_view: &MeshView<'a>, service: &str) -> impl Iterator<Item = String> + use<'a> {
-    mesh_view.world.reader.destination(Kind::MeshService, service, &Tags::new());
-    let found = mesh_view.world.find(Kind::MeshService, mesh_view.mesh_name, service).and_then(|r| r.view::<MeshService>());
-    found.into_iter().flat_map(|s| &s.identities).filter(|i| i.kind != "ServiceTag").map(|i| i.value.clone())
 }
 
 /// By display name in the proxy's zone and mesh, or the oldest one with these labels.
@@ -410,18 +331,6 @@ fn find<'a>(mesh_view: &MeshView<'a>, kind: Kind, name: &str, wanted: &Tags) -> 
     }
     let all = mesh_view.world.list_in(kind, mesh_view.mesh_name).filter(|r| wanted.iter().all(|(k, v)| r.label(k) == Some(v)));
     all.min_by_key(|r| (r.creation_time, r.key.name.clone()))
-}
-
-/// Came in from another zone by way of the global.
-pub(crate) fn is_remote(resource: &Resource) -> bool {
-    resource.label(labels::ORIGIN) == Some("global")
-}
-
-/// Name of a MeshService in SNIs: both zones must compute the same, so the owner uses its resource name and the others the display name.
-fn sni_name(resource: &Resource) -> String {
-    let name = if is_remote(resource) { resource.display_name() } else { resource.name() };
-    let namespace = resource.namespace();
-    if namespace.is_empty() { name.to_owned() } else { format!("{name}.{namespace}") }
 }
 
 /// A legacy service, whose protocol is remembered.
@@ -445,30 +354,11 @@ fn legacy_protocol(mesh_view: &MeshView<'_>, tags: &Tags) -> (Protocol, Option<A
 }
 
 fn common_protocol(mesh_view: &MeshView<'_>, service: &str) -> Protocol {
-    let stack = |p: Protocol| -> &'static [Protocol] {
-        match p {
-            Protocol::Grpc => &[Protocol::Grpc, Protocol::Http2, Protocol::Tcp],
-            Protocol::Http2 => &[Protocol::Http2, Protocol::Tcp],
-            Protocol::Http => &[Protocol::Http, Protocol::Tcp],
-            Protocol::Kafka => &[Protocol::Kafka, Protocol::Tcp],
-            Protocol::Tls | Protocol::Tcp => &[Protocol::Tcp],
-            Protocol::Mysql | Protocol::Unknown => &[],
-        }
-    };
-    let inbounds = mesh_view
-        .world
-        .dataplanes_of_service(mesh_view.mesh_name, service)
-        .filter_map(|r| r.view::<Dataplane>())
-        .flat_map(|dp| &dp.networking.inbound)
-        .filter(|i| i.service() == Some(service) && i.is_healthy())
-        .map(|i| i.tags.get(TAG_PROTOCOL).map_or(Protocol::Unknown, |p| Protocol::parse(p)));
-    let mut common: Option<Protocol> = None;
-    for p in inbounds {
-        common = Some(match common {
-            None => p,
-            Some(c) if c == p => c,
-            Some(c) => stack(c).iter().copied().find(|x| stack(p).contains(x)).unwrap_or(Protocol::Unknown),
-        });
+    let remote = gates::offers(mesh_view, service).into_iter().map(|(_, offer)| offer.tags.get(TAG_PROTOCOL));
+    if gates::is_external(mesh_view, service) {
+        return Protocol::common(gates::external_services(mesh_view, service).into_iter().map(|(_, spec)| spec.tags.get(TAG_PROTOCOL)).chain(remote));
     }
-    common.unwrap_or(Protocol::Unknown)
+    let dataplanes = mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service).filter_map(|r| r.view::<Dataplane>());
+    let inbounds = dataplanes.flat_map(|dp| &dp.networking.inbound).filter(|i| i.service() == Some(service) && i.is_healthy());
+    Protocol::common(inbounds.map(|i| i.tags.get(TAG_PROTOCOL)).chain(remote))
 }

@@ -1,6 +1,10 @@
 //! Which endpoints of a destination a client prefers for where they are (policy contract §4.7, `localityAwareness`).
 
-use crate::{destination::SidecarView, wire::proto::u32v};
+use crate::{
+    destination::{Destination, SidecarView, gates},
+    wire::proto::u32v,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use envoy_types::pb::{
     envoy::config::{
         core::v3::{Locality, Metadata},
@@ -14,9 +18,10 @@ use ikada_model::{
     policy::common::IntOrString,
 };
 use prost::Message;
+use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
-const TAGS: &str = "envoy.lb";
+pub(crate) const TAGS: &str = "envoy.lb";
 const LABELS: &str = "io.kuma.labels";
 /// Percent: the next priority takes over some traffic when fewer than half of the endpoints are healthy.
 const OVERPROVISIONING: u32 = 200;
@@ -29,6 +34,8 @@ pub(crate) struct Spread {
     /// Other zones are as good as its own.
     everywhere: bool,
     groups: Option<Groups>,
+    /// The egress chooses among other zones.
+    by_egress: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -81,7 +88,12 @@ impl Spread {
                 overprovisioning: conf.cross_zone.as_ref().map_or(OVERPROVISIONING, overprovisioning),
             }
         });
-        Spread { zone, everywhere: conf.disabled == Some(true), groups }
+        Spread { zone, everywhere: conf.disabled == Some(true), groups, by_egress: false }
+    }
+
+    /// The same for one destination.
+    pub(crate) fn towards(self, sidecar: &SidecarView<'_>, destination: &Destination) -> Spread {
+        Spread { by_egress: destination.kri.is_none() && gates::by_egress(sidecar), ..self }
     }
 
     /// Groups the endpoints.
@@ -96,8 +108,15 @@ impl Spread {
         for locality in std::mem::take(&mut assignment.endpoints) {
             let of_locality = locality.locality.map(|l| l.zone).unwrap_or_default();
             for mut endpoint in locality.lb_endpoints {
-                let zone = tag(&endpoint, TAGS, labels::ZONE).unwrap_or(&of_locality).to_owned();
-                let place = if zone == self.zone { Some(groups.near(&endpoint)) } else { groups.far(&zone).map(|p| (String::new(), p, 0)) };
+                let mut zone = tag(&endpoint, TAGS, labels::ZONE).unwrap_or(&of_locality).to_owned();
+                let place = if zone == self.zone || zone.is_empty() {
+                    Some(groups.near(&endpoint))
+                } else if self.by_egress {
+                    zone = groups.egress_zone();
+                    Some((String::new(), 1, 0))
+                } else {
+                    groups.far(&zone).map(|p| (String::new(), p, 0))
+                };
                 // Nobody wants it.
                 let Some((sub_zone, priority, weight)) = place else { continue };
                 groups.shorten(&mut endpoint);
@@ -131,6 +150,18 @@ impl Groups {
             None => (String::new(), 0, 1),
         }
     }
+    /// What stands for all zones behind the egress. It changes with the rules: Envoy then opens new connections, which the egress sends by them.
+    fn egress_zone(&self) -> String {
+        let list = |zones: &BTreeSet<String>| zones.iter().map(String::as_str).collect::<Vec<_>>().join(",");
+        let rules = self.failover.iter().map(|(priority, zones)| match zones {
+            ZoneSet::Only(zones) if zones.is_empty() => String::new(),
+            ZoneSet::Only(zones) => format!("{priority}:{};", list(zones)),
+            ZoneSet::AnyExcept(zones) if zones.is_empty() => format!("{priority}:Any;"),
+            ZoneSet::AnyExcept(zones) => format!("{priority}:AnyExcept:{};", list(zones)),
+        });
+        format!("egress_{:.8}", STANDARD.encode(Sha256::digest(rules.collect::<String>())))
+    }
+
     /// Priority of another zone.
     fn far(&self, zone: &str) -> Option<u32> {
         self.failover.iter().find(|(_, zones)| zones.has(zone)).map(|(priority, _)| *priority)
@@ -147,7 +178,7 @@ impl Groups {
     }
 }
 
-fn tag<'e>(endpoint: &'e LbEndpoint, of: &str, key: &str) -> Option<&'e String> {
+pub(crate) fn tag<'e>(endpoint: &'e LbEndpoint, of: &str, key: &str) -> Option<&'e String> {
     let Struct { fields } = endpoint.metadata.as_ref()?.filter_metadata.get(of)?;
     match &fields.get(key)?.kind {
         Some(Kind::StringValue(value)) => Some(value),
@@ -228,7 +259,7 @@ mod tests {
 
     /// Zone, sub-zone, priority, weight and number of endpoints.
     fn arranged(spread: &Spread) -> Vec<(String, String, u32, u32, usize)> {
-        let of = |zone: &str, all: Vec<LbEndpoint>| ((0, zone.to_owned()), all);
+        let of = |zone: &str, all: Vec<LbEndpoint>| ((zone.to_owned(), 0), all);
         let local = vec![
             endpoint(1, "east", ("node", "n1"), &[("app", "a")]),
             endpoint(2, "east", ("node", "n2"), &[("az", "a"), ("app", "a")]),
@@ -257,7 +288,7 @@ mod tests {
             failover: vec![(1, ZoneSet::Only(set(&["west"]))), (2, ZoneSet::Only(set(&[])))],
             overprovisioning: 200,
         };
-        let spread = Spread { zone: text("east"), everywhere: false, groups: Some(groups) };
+        let spread = Spread { zone: text("east"), everywhere: false, by_egress: false, groups: Some(groups) };
         let row = |zone: &str, sub: &str, priority, weight| (text(zone), text(sub), priority, weight, 1);
         assert_eq!(arranged(&spread), [row("east", "", 0, 1), row("east", "az=a", 0, 9), row("east", "node=n1", 0, 90), row("west", "", 1, 0)]);
     }
@@ -265,7 +296,7 @@ mod tests {
     #[test]
     fn without_groups_other_zones_come_second_or_are_as_good() {
         let priorities = |everywhere| {
-            let spread = Spread { zone: "east".to_owned(), everywhere, groups: None };
+            let spread = Spread { zone: "east".to_owned(), everywhere, by_egress: false, groups: None };
             arranged(&spread).into_iter().map(|(zone, _, priority, _, n)| (zone, priority, n)).collect::<Vec<_>>()
         };
         let of = |other| vec![("east".to_owned(), 0, 3), ("north".to_owned(), other, 1), ("west".to_owned(), other, 1)];

@@ -1,10 +1,13 @@
-//! MeshServices with virtual addresses: those of a mesh once (data-plane contract §5.13).
+//! Destinations with virtual addresses: those of a mesh once (data-plane contract §5.13).
 
 use crate::{
-    destination::{Destination, MeshView},
+    destination::{
+        Destination, MeshView,
+        resource::{KINDS, ports},
+    },
     memo::{ByPtr, FEW, MANY, Remembered},
 };
-use ikada_model::{Kind, MeshService, Resource, dataplane::TransparentProxying, mesh_service::MeshServiceStatus};
+use ikada_model::{Resource, dataplane::TransparentProxying};
 use serde_json::Value;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -12,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-/// A MeshService as outbounds lead to it.
+/// A destination as outbounds lead to it.
 pub(crate) struct VirtualService {
     pub(crate) resource: Arc<Resource>,
     pub(crate) names: Vec<String>,
@@ -20,7 +23,7 @@ pub(crate) struct VirtualService {
     pub(crate) ports: Vec<(IpAddr, String, u32, Arc<Destination>)>,
 }
 
-/// All of a mesh, ordered by name.
+/// All of a mesh, ordered by kind and name.
 #[derive(Default)]
 pub(crate) struct VirtualServices {
     all: Vec<Arc<VirtualService>>,
@@ -55,7 +58,7 @@ pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
     let key = VirtualServicesKey { mesh: mesh_view.mesh_name.to_owned(), unified: mesh_view.naming.unified };
     let made = mesh_view.remembered(key, |mesh_view| {
         let mut out = VirtualServices::default();
-        for resource in mesh_view.world.list_in(Kind::MeshService, mesh_view.mesh_name) {
+        for resource in KINDS.into_iter().flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name)) {
             let key = VirtualServiceKey { resource: ByPtr(resource.clone()), unified: mesh_view.naming.unified };
             let service = mesh_view.remembered(key, |mesh_view| Ok(Arc::new(addresses(mesh_view, resource))))?;
             if !service.ports.is_empty() {
@@ -70,13 +73,14 @@ pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
 
 fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualService {
     let mut out = VirtualService { resource: resource.clone(), names: Vec::new(), ports: Vec::new() };
-    let Some(spec) = resource.view::<MeshService>() else { return out };
+    let Some(ports) = ports(resource) else { return out };
     let status = mesh_view.world.status_of(resource);
     let addresses = status.get("addresses").and_then(Value::as_array).into_iter().flatten();
     out.names = addresses.filter_map(|a| a.get("hostname")?.as_str()).map(str::to_owned).collect();
-    let Ok(status) = serde_json::from_value::<MeshServiceStatus>(status) else { return out };
-    for ip in status.vips.iter().filter_map(|v| v.ip.parse::<IpAddr>().ok()) {
-        out.ports.extend(spec.ports.iter().map(|p| (ip, ip.to_string(), p.port, Destination::of_port(mesh_view, resource, p))));
+    // A MeshExternalService has one, the others a list.
+    let vips = status.get("vips").and_then(Value::as_array).into_iter().flatten().chain(status.get("vip"));
+    for ip in vips.filter_map(|vip| vip.get("ip")?.as_str()?.parse::<IpAddr>().ok()) {
+        out.ports.extend(ports.iter().map(|p| (ip, ip.to_string(), p.port, Destination::of_port(mesh_view, resource, p))));
     }
     out
 }

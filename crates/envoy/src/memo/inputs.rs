@@ -1,5 +1,6 @@
 //! What of the world a piece of configuration was made from, recorded while it is read.
 
+use super::zones;
 use crate::{
     memo::reach::{Reach, Read, Reader, Reads, print},
     sidecar::context::Settings,
@@ -32,6 +33,10 @@ pub(crate) enum Input {
     Label(Arc<str>, Arc<str>, Arc<str>),
     /// What the control plane resolved a DNS name to.
     Host(Arc<str>),
+    /// What there is of a legacy service of a mesh in other zones and outside of the mesh.
+    Offered(Arc<str>, Arc<str>),
+    /// Zones and addresses of the zone proxies that clients dial.
+    ZoneProxies,
 }
 
 impl Input {
@@ -41,7 +46,7 @@ impl Input {
             Input::Resource(key) => key.kind == Kind::Dataplane,
             Input::All(kind, _) => *kind == Kind::Dataplane,
             Input::Service(..) | Input::Label(..) => true,
-            Input::Status(_) | Input::Host(_) => false,
+            Input::Status(_) | Input::Host(_) | Input::Offered(..) | Input::ZoneProxies => false,
         }
     }
 }
@@ -62,6 +67,8 @@ impl Input {
             return vec![Input::Status(key.clone())];
         }
         let mut out = vec![Input::Resource(key.clone()), Input::All(key.kind, key.mesh.clone())];
+        out.extend(zones::moves_zone_proxy(change).then_some(Input::ZoneProxies));
+        out.extend(zones::changed_offers(change).into_iter().map(|(mesh, service)| Input::Offered(mesh.into(), service.into())));
         if key.kind == Kind::Dataplane {
             for r in [&change.before, &change.after].into_iter().flatten() {
                 let services = r.view::<Dataplane>().map(Dataplane::services).unwrap_or_default();

@@ -9,6 +9,7 @@ mod clock;
 pub(crate) mod inputs;
 pub(crate) mod reach;
 mod slots;
+pub(crate) mod zones;
 
 use crate::sidecar::context::Settings;
 use clock::Clock;

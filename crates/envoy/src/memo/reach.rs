@@ -6,7 +6,10 @@
 
 use crate::memo::inputs::Trace;
 use ikada_model::Tags;
-use ikada_model::{Kind, MeshService, Resource, labels::TAG_SERVICE};
+use ikada_model::{
+    Kind, MeshService, Resource,
+    labels::{ORIGIN, TAG_SERVICE},
+};
 use std::{
     cell::RefCell,
     collections::BTreeSet,
@@ -32,7 +35,7 @@ pub enum Read {
     DataplaneTags(Tags),
     /// Every Dataplane.
     EveryDataplane,
-    /// Every MeshService with a virtual address, and its instances.
+    /// Every destination with a virtual address, and its instances.
     EveryMeshService,
     /// The legacy virtual address of a service.
     Address(Arc<str>),
@@ -40,6 +43,8 @@ pub enum Read {
     EveryAddress,
     /// Virtual addresses and host names of the destinations above.
     VirtualAddresses,
+    /// Where the egresses of this zone and the ingresses of the others are.
+    ZoneProxies,
 }
 
 /// Looks, of which most were left by what many proxies share: they are put together when somebody asks.
@@ -123,7 +128,7 @@ impl Reader {
         if resource.display_name() != resource.name() {
             self.read(Read::Destination(resource.kind(), resource.display_name().into()));
         }
-        if let Some(spec) = resource.view::<MeshService>() {
+        if let Some(spec) = resource.view::<MeshService>().filter(|_| resource.label(ORIGIN) != Some("global")) {
             let selector = &spec.selector;
             if let Some(tags) = &selector.dataplane_tags {
                 match tags.get(TAG_SERVICE) {

@@ -75,7 +75,12 @@ fn configure(item: &mut ClusterItem, conf: &Conf) {
             *slot = wrapped(limit).or(*slot);
         }
     }
-    let Some(outliers) = conf.outlier_detection.as_ref().filter(|o| o.disabled != Some(true)) else { return };
+    let Some(outliers) = &conf.outlier_detection else { return };
+    if outliers.disabled == Some(true) {
+        // Also that of ways through zone proxies.
+        item.cluster.outlier_detection = None;
+        return;
+    }
     if let Some(value) = decimal(outliers.healthy_panic_threshold.as_ref()) {
         item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(Percent { value });
     }

@@ -52,7 +52,7 @@ const CATCH_ALL: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
 pub(crate) fn service_of(destination: &Destination) -> Option<&str> {
     match &destination.target {
         Target::Legacy { tags } => tags.get(TAG_SERVICE).map(String::as_str),
-        Target::MeshService { .. } => None,
+        Target::Resource { .. } => None,
     }
 }
 
@@ -292,8 +292,10 @@ fn action(
             ..Default::default()
         }),
     };
+    let external = splits.iter().any(|(d, _)| d.is_external(mesh_view));
+    let host_rewrite_specifier = boolv(true).filter(|_| external).map(HostRewriteSpecifier::AutoHostRewrite);
     needed.extend(splits.into_iter().map(|(d, _)| d));
-    Ok(Some(RouteAction { timeout: seconds(0), cluster_specifier: Some(cluster_specifier), ..Default::default() }))
+    Ok(Some(RouteAction { host_rewrite_specifier, timeout: seconds(0), cluster_specifier: Some(cluster_specifier), ..Default::default() }))
 }
 
 /// A backend reference of a policy's conf, and its weight.

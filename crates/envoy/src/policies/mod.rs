@@ -8,6 +8,7 @@ mod by_client;
 mod circuit_breaker;
 mod collector;
 pub(crate) mod conf;
+pub(crate) mod egress;
 mod fault_injection;
 mod health_check;
 pub(crate) mod http_route;

@@ -143,7 +143,7 @@ impl OutboundPolicies {
         }
         let effective = self.effective(sidecar, destination);
         let conf: mesh_load_balancing_strategy::Conf = conf::read(effective.confs.get(kind)?.as_deref()?);
-        Some(Spread::of(sidecar, conf.locality_awareness.as_ref()))
+        Some(Spread::of(sidecar, conf.locality_awareness.as_ref()).towards(sidecar, destination))
     }
     /// For whom the cluster of a destination is made: nobody in particular where it is the same for all.
     pub(crate) fn client_of_cluster(&self, effective: &Effective) -> Arc<str> {

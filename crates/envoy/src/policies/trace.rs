@@ -109,7 +109,8 @@ pub(super) fn clusters(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &Ty
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let Some(reporter) = outbound.reporter else { return };
     let destination = match &outbound.destination.target {
-        destination::Target::MeshService { resource, .. } => resource.name(),
+        destination::Target::Resource { resource, .. } if resource.kind() == ikada_model::Kind::MeshExternalService => return,
+        destination::Target::Resource { resource, .. } => resource.name(),
         destination::Target::Legacy { tags } => tags.get(TAG_SERVICE).map_or("", String::as_str),
     };
     let Some(tracing) = tracing_of(reporter, |service| format!("{service}_OUTBOUND_{destination}")) else { return };

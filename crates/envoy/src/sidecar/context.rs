@@ -32,7 +32,7 @@ pub mod type_urls {
 pub struct ProxyContext<'a> {
     /// All resources.
     pub world: &'a World,
-    /// The Dataplane (as stored or as sent in the node metadata).
+    /// The Dataplane, ZoneIngress or ZoneEgress (as stored or as sent in the node metadata).
     pub dataplane: &'a Resource,
     /// What the proxy said about itself.
     pub metadata: &'a ProxyMetadata,
@@ -201,6 +201,8 @@ pub struct ProxySecrets {
     pub admin_ca: Option<String>,
     /// Its token does not say which workload the proxy is: its certificate does not either.
     pub unbound: bool,
+    /// Of a ZoneEgress: its identity and the CA in each mesh.
+    pub meshes: BTreeMap<String, ProxySecrets>,
 }
 
 impl ProxySecrets {
@@ -213,6 +215,7 @@ impl ProxySecrets {
             admin_server: Some(Default::default()),
             admin_ca: Some(String::new()),
             unbound: false,
+            meshes: BTreeMap::new(),
         }
     }
 }

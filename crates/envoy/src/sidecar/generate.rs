@@ -5,6 +5,7 @@ use crate::{
         MeshView, SidecarView,
         assignments::{Assignments, Made},
     },
+    egress, ingress,
     memo::{Memo, inputs::Tracked, reach::Reach},
     policies::{self, Added, matching, outbound_rules::OutboundPolicies, proxy_patch},
     sidecar::{
@@ -20,6 +21,7 @@ use crate::{
         resources::ResourceSet,
         tls::{self, Membership},
     },
+    zone_proxy,
 };
 use ikada_model::{Dataplane, Kind, Mesh, Resource, mesh::MeshServicesMode};
 use ikada_policy::{MatchOptions, Matched};
@@ -56,6 +58,10 @@ pub struct Generation {
 
 /// [`generate_shared`], and what it depended on.
 pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
+    if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
+        // What concerns a zone proxy follows from its type.
+        return Generation { resources: zone_proxy::generate::generate(context, memo, role), reach: Reach::default(), assignments: None };
+    }
     let failed = |e| Generation { resources: Err(e), reach: Reach { unknown: true, ..Reach::default() }, assignments: None };
     let place = match Place::of(context) {
         Ok(place) => place,

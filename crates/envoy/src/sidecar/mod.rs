@@ -1,11 +1,11 @@
 //! What a sidecar gets, part by part. [`generate`] has the order.
 
-mod admin;
+pub(crate) mod admin;
 pub(crate) mod context;
 mod direct_access;
 pub(crate) mod dynamic_config;
 pub(crate) mod generate;
-mod identity;
+pub(crate) mod identity;
 pub(crate) mod inbound;
 pub(crate) mod local;
 pub(crate) mod outbound;

@@ -1,7 +1,7 @@
 //! Outbounds: which destinations a proxy opens, and their clusters and endpoints (data-plane contract §5.6, §5.9, §5.13).
 
 use crate::{
-    destination::{Destination, MeshView, Refusal, SidecarView, assignments::Made, spread::Spread},
+    destination::{Destination, MeshView, Refusal, SidecarView, assignments::Made, failover, spread::Spread},
     memo::{ByPtr, Remembered, inputs::Trace},
     policies::{
         self, Reporter, http_route,
@@ -252,8 +252,15 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
     mesh_view.remembered(key, |mesh_view| {
         let mut item = ClusterItem::new(&destination.cluster, DiscoveryType::Eds, ProxyPart::System);
         item.cluster.eds_cluster_config = Some(EdsClusterConfig { eds_config: Some(ads()), ..Default::default() });
-        // Sidecars speak HTTP/2 to each other whatever the application's protocol; TCP traffic does not look at the option.
-        item.speak(HttpVersion::Two);
+        if destination.is_external(mesh_view) {
+            item.speak_as(destination.protocol);
+        } else {
+            // Sidecars speak HTTP/2 to each other whatever the application's protocol; TCP traffic does not look at the option.
+            item.speak(HttpVersion::Two);
+        }
+        if destination.has_way_around(mesh_view) {
+            failover::watch(&mut item);
+        }
         let uses_mesh_secrets = destination.uses_tls(mesh_view);
         if uses_mesh_secrets {
             let servers = destination.servers(mesh_view);

@@ -77,6 +77,22 @@ impl Protocol {
             _ => Protocol::Unknown,
         }
     }
+    /// In which all instances can be spoken to, by their tags (data-plane contract §5.2).
+    pub(crate) fn common<'t>(tags: impl Iterator<Item = Option<&'t String>>) -> Protocol {
+        let stack = |p: Protocol| -> &'static [Protocol] {
+            match p {
+                Protocol::Grpc => &[Protocol::Grpc, Protocol::Http2, Protocol::Tcp],
+                Protocol::Http2 => &[Protocol::Http2, Protocol::Tcp],
+                Protocol::Http => &[Protocol::Http, Protocol::Tcp],
+                Protocol::Kafka => &[Protocol::Kafka, Protocol::Tcp],
+                Protocol::Tls | Protocol::Tcp => &[Protocol::Tcp],
+                Protocol::Mysql | Protocol::Unknown => &[],
+            }
+        };
+        let of_both = |a, b| if a == b { a } else { stack(a).iter().copied().find(|x| stack(b).contains(x)).unwrap_or(Protocol::Unknown) };
+        tags.map(|tag| tag.map_or(Protocol::Unknown, |p| Protocol::parse(p))).reduce(of_both).unwrap_or(Protocol::Unknown)
+    }
+
     /// Handled by an HTTP connection manager.
     pub(crate) fn is_http(self) -> bool {
         matches!(self, Protocol::Http | Protocol::Http2 | Protocol::Grpc)
@@ -122,6 +138,13 @@ impl ClusterItem {
         };
         ClusterItem { cluster, http: None, part }
     }
+    /// Sets the HTTP version of a protocol, if it has one.
+    pub(crate) fn speak_as(&mut self, protocol: Protocol) {
+        if protocol.is_http() {
+            self.speak(if protocol == Protocol::Http { HttpVersion::One } else { HttpVersion::Two });
+        }
+    }
+
     /// Sets the HTTP version; other HTTP options stay.
     pub(crate) fn speak(&mut self, version: HttpVersion) {
         let config = match version {

@@ -97,7 +97,15 @@ impl Membership {
     }
     /// Members may come from several trust domains.
     pub(crate) fn has_bundle(&self) -> bool {
-        self.authorities == TRUST_BUNDLE
+        self.authorities.starts_with(TRUST_BUNDLE)
+    }
+
+    /// For a proxy that is a member of several meshes, each of which has its own bundle.
+    pub(crate) fn among_meshes(mut self, mesh: &str) -> Self {
+        if self.has_bundle() {
+            self.authorities = format!("{TRUST_BUNDLE}_{mesh}");
+        }
+        self
     }
     fn members(&self) -> impl Iterator<Item = SubjectAltNameMatcher> {
         self.domains.iter().map(|domain| uri(prefix(&format!("spiffe://{domain}/"))))

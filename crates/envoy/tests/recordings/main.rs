@@ -3,6 +3,7 @@
 mod cases;
 mod common;
 mod live;
+mod live_zones;
 mod passthrough;
 mod patches;
 mod real_envoy;

@@ -3,6 +3,7 @@
 use crate::{
     node::{Node, id},
     random::{MESHES, PROXIES, Random},
+    zones::zone_proxies,
 };
 use ikada_world::Op;
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -52,6 +53,13 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
         let metadata = Random(&mut rng).metadata();
         node.connect(proxy(n), metadata);
     }
+    // Every other world has other zones.
+    let has_zones = seed % 2 == 1;
+    if has_zones {
+        node.apply((0..25).map(|_| Random(&mut rng).zone_operation()).collect());
+        zone_proxies().into_iter().for_each(|id| node.connect(id, Random(&mut rng).metadata()));
+    }
+    let operation = |mut random: Random<'_>| if has_zones && random.chance(45) { random.zone_operation() } else { random.operation() };
     for step in 1..=steps {
         let mut what = String::from("stream");
         let woken = match rng.random_range(0..100) {
@@ -83,7 +91,7 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
                 let (batch, entries) = if kind < 36 { (rng.random_range(1..4), rng.random_range(1..4)) } else { (1, 1) };
                 let mut all = Vec::new();
                 for _ in 0..entries {
-                    let ops: Vec<Op> = (0..batch).map(|_| Random(&mut rng).operation()).collect();
+                    let ops: Vec<Op> = (0..batch).map(|_| operation(Random(&mut rng))).collect();
                     all.extend(ops.clone());
                     node.apply(ops);
                 }

@@ -5,3 +5,4 @@ mod cases;
 mod equivalence;
 mod node;
 mod random;
+mod zones;

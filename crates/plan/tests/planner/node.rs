@@ -97,6 +97,10 @@ impl Node {
     /// The secrets as a control plane makes them: of the CA that is stored.
     fn secrets(&self, id: &ProxyId) -> Result<ProxySecrets, String> {
         let text = |kind, mesh: &str, name: &str| self.world.find(kind, mesh, name).map(|s| s.spec.text().to_owned());
+        if id.mesh.is_empty() {
+            let meshes = self.world.list(Kind::Mesh).map(|mesh| (mesh.name().to_owned(), ProxySecrets::dummy())).collect();
+            return Ok(ProxySecrets { meshes, ..ProxySecrets::dummy() });
+        }
         let mut secrets = ProxySecrets::default();
         let mesh = self.world.mesh(&id.mesh).and_then(|m| m.view::<Mesh>()).ok_or("no mesh")?;
         if let Some(backend) = mesh.enabled_backend() {

@@ -10,18 +10,18 @@ use serde_json::{Map, Value, json};
 pub const MESHES: [&str; 2] = ["default", "other"];
 pub const PROXIES: usize = 9;
 const SERVICES: [&str; 5] = ["web", "db", "api", "web_ns_svc_80", "cart"];
-const HOSTS: [&str; 2] = ["one.example", "two.example"];
+pub const HOSTS: [&str; 2] = ["one.example", "two.example"];
 
 pub struct Random<'r>(pub &'r mut StdRng);
 
 impl Random<'_> {
-    fn chance(&mut self, percent: u32) -> bool {
+    pub fn chance(&mut self, percent: u32) -> bool {
         self.0.random_range(0..100) < percent
     }
-    fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
+    pub fn one<'a>(&mut self, of: &[&'a str]) -> &'a str {
         of.choose(self.0).copied().unwrap_or_default()
     }
-    fn number(&mut self, n: usize) -> usize {
+    pub fn number(&mut self, n: usize) -> usize {
         self.0.random_range(0..n)
     }
     pub fn mesh_name(&mut self) -> &'static str {
@@ -30,7 +30,7 @@ impl Random<'_> {
     fn service(&mut self) -> &'static str {
         self.one(&SERVICES)
     }
-    fn several(&mut self, most: usize, make: impl Fn(&mut Self) -> Value) -> Vec<Value> {
+    pub fn several(&mut self, most: usize, make: impl Fn(&mut Self) -> Value) -> Vec<Value> {
         (0..self.number(most + 1)).map(|_| make(self)).collect()
     }
     /// Labels that selectors and scopes look at.
@@ -56,7 +56,7 @@ impl Random<'_> {
         }
         out
     }
-    fn selector(&mut self) -> Value {
+    pub fn selector(&mut self) -> Value {
         match self.number(4) {
             0 => json!({"app": self.one(&["a", "b"])}),
             1 => json!({"app": self.one(&["a", "b"]), "env": self.one(&["x", "y"])}),
@@ -67,7 +67,7 @@ impl Random<'_> {
 
     fn mesh(&mut self, name: &str) -> Op {
         let mut spec = json!({"meshServices": {"mode": self.one(&["Disabled", "Everywhere", "ReachableBackends", "Exclusive", "Exclusive"])},
-            "routing": {"localityAwareLoadBalancing": self.chance(30)},
+            "routing": {"localityAwareLoadBalancing": self.chance(30), "zoneEgress": self.chance(50)},
             "networking": {"outbound": {"passthrough": self.chance(70)}}});
         if self.chance(70) {
             let mode = self.one(&["STRICT", "STRICT", "PERMISSIVE"]);
@@ -77,7 +77,7 @@ impl Random<'_> {
         labelled(Kind::Mesh, "", name, &[], spec)
     }
 
-    fn tags(&mut self) -> Map<String, Value> {
+    pub fn tags(&mut self) -> Map<String, Value> {
         let mut tags = Map::from_iter([("kuma.io/service".to_owned(), Value::from(self.service()))]);
         if self.chance(40) {
             tags.insert("version".into(), self.one(&["v1", "v2"]).into());

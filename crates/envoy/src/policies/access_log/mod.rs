@@ -135,7 +135,7 @@ fn of_route(route: Option<&str>) -> AccessLogFilter {
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let Some(reporter) = outbound.reporter else { return };
     let (destination, is_real) = match &outbound.destination.target {
-        Target::MeshService { resource, .. } => (resource.name(), true),
+        Target::Resource { resource, .. } => (resource.name(), true),
         Target::Legacy { tags } => (tags.get(TAG_SERVICE).map_or("", String::as_str), false),
     };
     let http = outbound.destination.protocol.is_http();

@@ -1,0 +1,74 @@
+//! Clients leave a zone proxy that died without a word. No control plane may be there to tell them: its whole zone may be gone.
+//!
+//! They find out by their own traffic, so that clusters which nobody uses cost nothing.
+
+use crate::{
+    destination::{Destination, MeshView, Target, gates, resource},
+    wire::{
+        proto::{seconds, u32v},
+        resources::ClusterItem,
+    },
+};
+use envoy_types::pb::envoy::{
+    config::{
+        cluster::v3::{OutlierDetection, UpstreamConnectionOptions},
+        core::v3::{KeepaliveSettings, TcpKeepalive},
+    },
+    extensions::upstreams::http::v3::http_protocol_options::{UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
+    r#type::v3::Percent,
+};
+use ikada_model::Dataplane;
+use std::collections::BTreeSet;
+
+/// Seconds between two probes of an open connection, and the time for the answer.
+const PROBE: u32 = 5;
+/// Failures in a row, without any answer, after which an endpoint is left.
+const FAILURES: u32 = 3;
+
+impl Destination {
+    /// One way to it leads through a zone proxy, and there is another way.
+    pub(crate) fn has_way_around(&self, mesh_view: &MeshView<'_>) -> bool {
+        if self.is_external(mesh_view) {
+            return gates::egresses(mesh_view).len() > 1;
+        }
+        match &self.target {
+            Target::Resource { resource, .. } => {
+                let (remote, local): (Vec<_>, Vec<_>) = resource::members(mesh_view, resource).into_iter().partition(|(r, _)| resource::is_remote(r));
+                let gates: BTreeSet<_> = remote.iter().flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone())).collect();
+                !gates.is_empty() && gates.len() + local.len() > 1
+            }
+            Target::Legacy { .. } => {
+                let gates: BTreeSet<_> = gates::offers(mesh_view, self.label()).into_iter().map(|(gate, _)| gate).collect();
+                let egresses = || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
+                let local = || {
+                    let dataplanes = mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, self.label()).filter_map(|r| r.view::<Dataplane>());
+                    dataplanes.flat_map(|dp| &dp.networking.inbound).any(|i| i.service() == Some(self.label()))
+                };
+                !gates.is_empty() && (gates.len() > 1 || egresses() || local())
+            }
+        }
+    }
+}
+
+/// Has a cluster notice dead connections and leave endpoints that do not answer. What an application answers, errors too, does not count.
+pub(crate) fn watch(item: &mut ClusterItem) {
+    item.cluster.outlier_detection = Some(OutlierDetection {
+        split_external_local_origin_errors: true,
+        consecutive_local_origin_failure: u32v(FAILURES),
+        enforcing_consecutive_5xx: u32v(0),
+        enforcing_success_rate: u32v(0),
+        enforcing_local_origin_success_rate: u32v(0),
+        max_ejection_percent: u32v(100),
+        ..Default::default()
+    });
+    // The dead ones get traffic only when none is left.
+    item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(Percent { value: 1.0 });
+    let tcp_keepalive = Some(TcpKeepalive { keepalive_probes: u32v(FAILURES), keepalive_time: u32v(PROBE), keepalive_interval: u32v(PROBE) });
+    item.cluster.upstream_connection_options = Some(UpstreamConnectionOptions { tcp_keepalive, ..Default::default() });
+    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item.http.as_mut().and_then(|http| http.upstream_protocol_options.as_mut())
+        && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
+    {
+        options.connection_keepalive =
+            Some(KeepaliveSettings { interval: seconds(PROBE.into()), timeout: seconds(PROBE.into()), ..Default::default() });
+    }
+}

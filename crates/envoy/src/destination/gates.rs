@@ -1,0 +1,87 @@
+//! The proxies by which traffic leaves this zone and enters others, and the legacy services behind them (legacy contract §20.4).
+
+use crate::{
+    destination::MeshView,
+    memo::{inputs::Input, reach::Read},
+};
+use ikada_model::{
+    Kind, Resource,
+    kinds::{
+        external_service::ExternalService,
+        zone_egress::ZoneEgress,
+        zone_ingress::{AvailableService, ZoneIngress},
+    },
+};
+use std::collections::BTreeSet;
+
+/// IP address and port of a zone proxy.
+pub(crate) type Gate<'a> = (&'a str, u32);
+
+fn note_gates(mesh_view: &MeshView<'_>) {
+    mesh_view.world.note(Input::ZoneProxies);
+    mesh_view.world.reader.read(Read::ZoneProxies);
+}
+
+/// The ingresses of other zones that can be dialled. Of each only zone and address count as read.
+pub(crate) fn remote_ingresses<'a>(mesh_view: &MeshView<'a>) -> Vec<(Gate<'a>, &'a ZoneIngress)> {
+    note_gates(mesh_view);
+    let world = &mesh_view.world;
+    let all = world.unrecorded().list(Kind::ZoneIngress).filter_map(|r| r.view::<ZoneIngress>());
+    let dialled = |ingress: &'a ZoneIngress| {
+        let (_, address, port) = ingress.advertised()?;
+        Some(((world.resolve(address)?, port), ingress))
+    };
+    all.filter(|ingress| ingress.is_remote(&world.settings().zone)).filter_map(dialled).collect()
+}
+
+/// Where MeshServices of another zone are reached. An ingress finds the way by the SNI, so without certificates there is none.
+pub(crate) fn ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Gate<'a>> {
+    note_gates(mesh_view);
+    if mesh_view.mtls().is_none() && mesh_view.world.list_in(Kind::MeshIdentity, mesh_view.mesh_name).next().is_none() {
+        return BTreeSet::new();
+    }
+    remote_ingresses(mesh_view).into_iter().filter(|(_, ingress)| ingress.zone == zone).map(|(gate, _)| gate).collect()
+}
+
+/// The egresses of this zone. They serve meshes with mTLS.
+pub(crate) fn egresses<'a>(mesh_view: &MeshView<'a>) -> BTreeSet<Gate<'a>> {
+    note_gates(mesh_view);
+    let world = &mesh_view.world;
+    let all = world.unrecorded().list(Kind::ZoneEgress).filter_map(|r| r.view::<ZoneEgress>());
+    let own = all.filter(|egress| mesh_view.mtls().is_some() && (egress.zone.is_empty() || egress.zone == world.settings().zone));
+    own.filter_map(|egress| Some((world.resolve(&egress.networking.address)?, egress.networking.port))).collect()
+}
+
+/// Legacy services of other zones and outside of the mesh are reached by way of the egress.
+pub(crate) fn by_egress(mesh_view: &MeshView<'_>) -> bool {
+    mesh_view.mesh.routing.zone_egress && mesh_view.mtls().is_some()
+}
+
+/// What other zones offer of a legacy service. Of ingresses behind one address the first that has it counts.
+pub(crate) fn offers<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<(Gate<'a>, &'a AvailableService)> {
+    let mut found: Vec<(Gate<'a>, _)> = Vec::new();
+    if mesh_view.mtls().is_none() {
+        return found;
+    }
+    mesh_view.world.note(Input::Offered(mesh_view.mesh_name.into(), service.into()));
+    for (gate, ingress) in remote_ingresses(mesh_view) {
+        if found.iter().all(|(known, _)| *known != gate) {
+            found.extend(ingress.offers(mesh_view.mesh_name, service).map(|offer| (gate, offer)));
+        }
+    }
+    found
+}
+
+/// The ExternalServices with this `kuma.io/service` that the egress of this zone calls.
+pub(crate) fn external_services<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<(&'a Resource, &'a ExternalService)> {
+    let world = &mesh_view.world;
+    world.note(Input::Offered(mesh_view.mesh_name.into(), service.into()));
+    let all = world.unrecorded().list_in(Kind::ExternalService, mesh_view.mesh_name).filter_map(|r| Some((&**r, r.view::<ExternalService>()?)));
+    all.filter(|(_, spec)| spec.service() == service && spec.is_called_from(&world.settings().zone)).collect()
+}
+
+/// A legacy service is outside of the mesh: an egress, of this zone or another, answers for it.
+pub(crate) fn is_external(mesh_view: &MeshView<'_>, service: &str) -> bool {
+    by_egress(mesh_view)
+        && (!external_services(mesh_view, service).is_empty() || offers(mesh_view, service).iter().any(|(_, offer)| offer.external_service))
+}

@@ -1,0 +1,74 @@
+//! What MeshServices, MeshMultiZoneServices and MeshExternalServices have in common as destinations.
+
+use crate::{destination::MeshView, wire::naming::resource_sni};
+use ikada_model::{
+    Kind, MeshService, Resource,
+    kinds::{
+        mesh_external_service::{MeshExternalService, Protocol},
+        mesh_multi_zone_service::MeshMultiZoneService,
+    },
+    labels,
+    mesh_service::Port,
+};
+use std::{borrow::Cow, sync::Arc};
+
+/// The kinds.
+pub(crate) const KINDS: [Kind; 3] = [Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService];
+
+/// Came in by way of the global. A MeshService of which this is true lives in another zone.
+pub(crate) fn is_remote(resource: &Resource) -> bool {
+    resource.label(labels::ORIGIN) == Some("global")
+}
+
+/// Its ports; `None` when its spec cannot be read.
+pub(crate) fn ports(resource: &Resource) -> Option<Cow<'_, [Port]>> {
+    let port = |name: Option<&String>, port, protocol: &str| Port {
+        name: name.cloned().unwrap_or_default(),
+        port,
+        target_port: None,
+        app_protocol: protocol.to_owned(),
+    };
+    Some(match resource.kind() {
+        Kind::MeshMultiZoneService => {
+            resource.view::<MeshMultiZoneService>()?.ports().iter().map(|p| port(p.name.as_ref(), p.port, &p.app_protocol)).collect()
+        }
+        Kind::MeshExternalService => {
+            let traffic = &resource.view::<MeshExternalService>()?.traffic;
+            let protocol = match traffic.protocol {
+                Protocol::Tcp => "tcp",
+                Protocol::Grpc => "grpc",
+                Protocol::Http => "http",
+                Protocol::Http2 => "http2",
+            };
+            vec![port(None, traffic.port, protocol)].into()
+        }
+        _ => Cow::Borrowed(&resource.view::<MeshService>()?.ports),
+    })
+}
+
+/// The MeshServices behind a destination: itself, or those of all zones that it selects.
+pub(crate) fn members<'a>(mesh_view: &MeshView<'a>, resource: &'a Arc<Resource>) -> Vec<(&'a Arc<Resource>, &'a MeshService)> {
+    let with_spec = |r: &'a Arc<Resource>| Some((r, r.view::<MeshService>()?));
+    let Some(spec) = resource.view::<MeshMultiZoneService>() else { return with_spec(resource).into_iter().collect() };
+    let (selector, world) = (&spec.selector.mesh_service, &mesh_view.world);
+    world.reader.read(crate::Read::Labelled(Kind::MeshService, selector.match_labels.clone()));
+    let selected = world.list_in(Kind::MeshService, resource.mesh()).filter(|r| selector.selects(&r.labels));
+    selected.inspect(|r| world.reader.found(r)).filter_map(with_spec).collect()
+}
+
+/// The SNI by which a ZoneIngress or ZoneEgress knows a port. Both zones must compute the same, so the owner of a MeshService uses its resource
+/// name and the others the display name.
+pub(crate) fn resource_form(resource: &Resource, port: u32) -> String {
+    let sni = |name: &str, abbreviation| resource_sni(name, port, resource.mesh(), abbreviation);
+    match resource.kind() {
+        Kind::MeshExternalService => sni(resource.display_name(), "mes"),
+        Kind::MeshMultiZoneService => sni(resource.display_name(), "mzms"),
+        _ => {
+            let name = if is_remote(resource) { resource.display_name() } else { resource.name() };
+            match resource.namespace() {
+                "" => sni(name, "ms"),
+                namespace => sni(&format!("{name}.{namespace}"), "ms"),
+            }
+        }
+    }
+}

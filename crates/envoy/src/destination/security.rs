@@ -1,0 +1,115 @@
+//! How a client speaks to a destination: with mTLS or without, by which SNI, and whom it takes for it (data-plane contract §5.6, §5.8).
+
+use crate::{
+    destination::{
+        Destination, MeshView, Target, endpoints, gates,
+        resource::{is_remote, members, resource_form},
+    },
+    wire::{naming::legacy_sni, tls::Servers},
+};
+use ikada_model::{
+    Kind, MeshService, Resource, Tags,
+    kinds::service_insight::{Service, ServiceInsight},
+    kri,
+    labels::TAG_SERVICE,
+    mesh::TlsMode,
+};
+
+/// What the certificates of a ZoneEgress call it, in every mesh.
+pub const EGRESS_SERVICE: &str = "zone-egress";
+
+impl Destination {
+    /// It is outside of the mesh: an egress answers for it.
+    pub(crate) fn is_external(&self, mesh_view: &MeshView<'_>) -> bool {
+        match &self.target {
+            Target::Resource { resource, .. } => resource.kind() == Kind::MeshExternalService,
+            Target::Legacy { .. } => gates::is_external(mesh_view, self.label()),
+        }
+    }
+
+    /// SNI that the destination's zone proxy or inbound routes on.
+    pub(crate) fn sni(&self, mesh_view: &MeshView<'_>) -> String {
+        match &self.target {
+            // A ZoneIngress or ZoneEgress knows the older form alone.
+            Target::Resource { resource, port } if mesh_view.membership.has_identity() && is_local_service(resource) => {
+                // With the port as it was referred to.
+                let section = self.kri.as_ref().map_or_else(|| port.section(), |kri| kri.section.clone());
+                kri::sni(resource.kind(), resource.mesh(), resource.display_name(), &resource.labels, &section)
+            }
+            Target::Resource { resource, port } => resource_form(resource, port.port),
+            Target::Legacy { tags } => legacy_sni(tags, mesh_view.mesh_name),
+        }
+    }
+
+    /// Whom a client takes for its instances.
+    pub(crate) fn servers(&self, mesh_view: &MeshView<'_>) -> Servers {
+        match &self.target {
+            _ if self.is_external(mesh_view) => Servers::Named(vec![of_service(mesh_view, EGRESS_SERVICE)]),
+            Target::Resource { resource, .. } => {
+                let mut ids: Vec<String> = members(mesh_view, resource).into_iter().flat_map(|(r, spec)| identities(mesh_view, r, spec)).collect();
+                if resource.kind() == Kind::MeshMultiZoneService {
+                    ids.sort_unstable();
+                    ids.dedup();
+                }
+                Servers::Named(ids)
+            }
+            Target::Legacy { tags } => match tags.get(TAG_SERVICE) {
+                Some(service) if service != "*" => {
+                    let mut ids = vec![of_service(mesh_view, service)];
+                    if mesh_view.membership.has_bundle() {
+                        ids.extend(spiffe_ids(mesh_view, service));
+                    }
+                    Servers::Named(ids)
+                }
+                _ => Servers::Members,
+            },
+        }
+    }
+
+    /// Every instance can terminate mTLS, so a client in a PERMISSIVE mesh may use it. Zone proxies take nothing else.
+    fn tls_ready(&self, mesh_view: &MeshView<'_>) -> bool {
+        match &self.target {
+            Target::Resource { resource, .. } => {
+                !is_local_service(resource) || mesh_view.world.status_of(resource).pointer("/tls/status").and_then(|s| s.as_str()) == Some("Ready")
+            }
+            Target::Legacy { .. } if self.is_external(mesh_view) || !gates::offers(mesh_view, self.label()).is_empty() => true,
+            Target::Legacy { .. } => {
+                let mut insights = mesh_view.world.list_in(Kind::ServiceInsight, mesh_view.mesh_name);
+                insights.any(|i| i.view::<ServiceInsight>().and_then(|i| i.services.get(self.label())).is_some_and(Service::all_have_certificates))
+            }
+        }
+    }
+
+    /// This proxy talks mTLS to it.
+    pub(crate) fn uses_tls(&self, mesh_view: &MeshView<'_>) -> bool {
+        match mesh_view.mtls() {
+            None => mesh_view.membership.has_identity() && self.tls_ready(mesh_view),
+            Some(TlsMode::Strict) => true,
+            Some(TlsMode::Permissive) => self.tls_ready(mesh_view),
+        }
+    }
+}
+
+fn is_local_service(resource: &Resource) -> bool {
+    resource.kind() == Kind::MeshService && !is_remote(resource)
+}
+
+fn of_service(mesh_view: &MeshView<'_>, service: &str) -> String {
+    format!("spiffe://{}/{service}", mesh_view.mesh_name)
+}
+
+/// SPIFFE ids of the instances of a MeshService.
+fn identities(mesh_view: &MeshView<'_>, resource: &Resource, spec: &MeshService) -> Vec<String> {
+    if spec.identities.is_empty() && !is_remote(resource) {
+        // Older leaders write none for instances that have no service.
+        return endpoints::identities(mesh_view, resource, spec).iter().map(|s| of_service(mesh_view, s)).collect();
+    }
+    spec.identities.iter().map(|i| if i.kind == "ServiceTag" { of_service(mesh_view, &i.value) } else { i.value.clone() }).collect()
+}
+
+/// What MeshIdentities call the instances of a legacy service: its MeshService knows.
+fn spiffe_ids<'a>(mesh_view: &MeshView<'a>, service: &str) -> impl Iterator<Item = String> + use<'a> {
+    mesh_view.world.reader.destination(Kind::MeshService, service, &Tags::new());
+    let found = mesh_view.world.find(Kind::MeshService, mesh_view.mesh_name, service).and_then(|r| r.view::<MeshService>());
+    found.into_iter().flat_map(|s| &s.identities).filter(|i| i.kind != "ServiceTag").map(|i| i.value.clone())
+}

@@ -1,0 +1,111 @@
+//! TLS from an egress to a server outside of the mesh (REST contract §8.7; legacy contract §17.3).
+
+use crate::{
+    destination::SidecarView,
+    wire::{
+        proto::{exact, inline, prefix, transport_socket},
+        resources::TLS,
+    },
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use envoy_types::pb::envoy::{
+    config::core::v3::{self as core, TransportSocket, data_source::Specifier},
+    extensions::transport_sockets::tls::v3::{
+        CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
+        common_tls_context::ValidationContextType, subject_alt_name_matcher::SanType, tls_parameters::TlsProtocol,
+    },
+};
+use ikada_model::{
+    Kind,
+    kinds::{
+        external_service,
+        mesh_external_service::{DataSource, SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode},
+    },
+};
+use std::net::IpAddr;
+
+/// For proxies that do not say where the CAs of their machine are.
+const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// What an ExternalService says, in the words of a MeshExternalService.
+pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
+    let external_service::Tls { enabled, ca_cert, client_cert, client_key, allow_renegotiation, server_name, skip_hostname_verification } =
+        tls.clone();
+    let mode = match (&ca_cert, skip_hostname_verification) {
+        (None, _) => VerificationMode::SkipAll,
+        (Some(_), true) => VerificationMode::SkipSan,
+        (Some(_), false) => VerificationMode::Secured,
+    };
+    let verification = Verification { mode, server_name, subject_alt_names: None, ca_cert, client_cert, client_key };
+    Tls { enabled, version: None, allow_renegotiation, verification: Some(verification) }
+}
+
+/// `None`: a certificate or key that it names is not there.
+pub(super) fn upstream(proxy: &SidecarView<'_>, host: &str, tls: &Tls) -> Option<TransportSocket> {
+    let verification = tls.verification.clone().unwrap_or_default();
+    let name = verification.server_name.as_deref().unwrap_or(host);
+    let mut common = CommonTlsContext { tls_params: tls.version.as_ref().map(parameters), ..Default::default() };
+    if let (Some(certificate), Some(key)) = (&verification.client_cert, &verification.client_key) {
+        let (certificate_chain, private_key) = (Some(load(proxy, certificate)?), Some(load(proxy, key)?));
+        common.tls_certificates.push(TlsCertificate { certificate_chain, private_key, ..Default::default() });
+    }
+    // Envoy refuses to check names that no CA vouches for: anybody can write them.
+    if matches!(verification.mode, VerificationMode::Secured | VerificationMode::SkipSan) {
+        let trusted_ca = Some(verification.ca_cert.as_ref().map_or_else(|| Some(system_ca(proxy)), |source| load(proxy, source))?);
+        let match_typed_subject_alt_names = if verification.mode == VerificationMode::Secured { names(&verification, name) } else { Vec::new() };
+        let context = CertificateValidationContext { trusted_ca, match_typed_subject_alt_names, ..Default::default() };
+        common.validation_context_type = Some(ValidationContextType::ValidationContext(context));
+    }
+    let sni = if name.parse::<IpAddr>().is_ok() { String::new() } else { name.to_owned() };
+    let context = UpstreamTlsContext { common_tls_context: Some(common), sni, allow_renegotiation: tls.allow_renegotiation, ..Default::default() };
+    Some(transport_socket(TLS, &context))
+}
+
+/// The server's certificate has to have one of them.
+fn names(verification: &Verification, server: &str) -> Vec<SubjectAltNameMatcher> {
+    let listed = verification.subject_alt_names.iter().flatten().filter(|san| !san.value.is_empty());
+    let mut wanted: Vec<_> = listed.map(|san| (san.kind, san.value.as_str())).collect();
+    if wanted.is_empty() {
+        wanted.push((SanMatchType::Exact, server));
+    }
+    let mut all = Vec::new();
+    for (kind, value) in wanted {
+        let matcher = Some(if kind == SanMatchType::Exact { exact(value) } else { prefix(value) });
+        let types: &[SanType] = if value.contains("://") { &[SanType::Uri] } else { &[SanType::Dns, SanType::IpAddress] };
+        all.extend(types.iter().map(|t| SubjectAltNameMatcher { san_type: *t as i32, matcher: matcher.clone(), ..Default::default() }));
+    }
+    all
+}
+
+fn parameters(versions: &TlsVersions) -> TlsParameters {
+    let protocol = |version| match version {
+        TlsVersion::Auto => TlsProtocol::TlsAuto,
+        TlsVersion::V1_0 => TlsProtocol::TlSv10,
+        TlsVersion::V1_1 => TlsProtocol::TlSv11,
+        TlsVersion::V1_2 => TlsProtocol::TlSv12,
+        TlsVersion::V1_3 => TlsProtocol::TlSv13,
+    };
+    // Left to itself, a client of Envoy ends at 1.2.
+    let max = if versions.min == TlsVersion::V1_3 { versions.min } else { versions.max };
+    TlsParameters {
+        tls_minimum_protocol_version: protocol(versions.min) as i32,
+        tls_maximum_protocol_version: protocol(max) as i32,
+        ..Default::default()
+    }
+}
+
+fn system_ca(proxy: &SidecarView<'_>) -> core::DataSource {
+    let said = &proxy.context.metadata.system_ca;
+    core::DataSource { specifier: Some(Specifier::Filename(if said.is_empty() { SYSTEM_CA } else { said }.to_owned())), ..Default::default() }
+}
+
+/// `None` when it is missing or no PEM. Files of the control plane are not read.
+fn load(proxy: &SidecarView<'_>, source: &DataSource) -> Option<core::DataSource> {
+    let decoded = |text: &str| String::from_utf8(STANDARD.decode(text).ok()?).ok();
+    let text = match source {
+        DataSource { secret: Some(name), .. } => decoded(proxy.world.find(Kind::Secret, proxy.mesh_name, name)?.spec.value().get("data")?.as_str()?),
+        DataSource { inline: Some(text), .. } => decoded(text),
+        DataSource { inline_string, .. } => inline_string.clone(),
+    };
+    inline(&text.filter(|text| text.contains("-----BEGIN "))?)
+}

@@ -1,0 +1,63 @@
+//! A ZoneIngress hands connections from other zones to instances in this one (data-plane contract §7.3). It has no certificate and reads nothing
+//! but the SNI, so no policy applies to it: mTLS and permissions are between client and server.
+
+use crate::{
+    destination::{
+        Destination, SidecarView,
+        endpoints::{self, Localities},
+        gates,
+        resource::{is_remote, ports, resource_form},
+    },
+    memo::ByPtr,
+    sidecar::context::ProxyContext,
+    wire::{
+        proto::inline,
+        resources::{Chain, NetworkFilter, network_filter},
+    },
+    zone_proxy::{Goal, Passage, eds_cluster, generate::Role, pass, passage, subsets},
+};
+use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
+use ikada_model::{Kind, Tags, kinds::zone_ingress::ZoneIngress, labels::TAG_SERVICE};
+use serde_json::json;
+use std::sync::Arc;
+
+/// `None`: the proxy is no ingress.
+pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
+    let networking = &context.dataplane.view::<ZoneIngress>()?.networking;
+    // Probes of a load balancer connect before there is any service.
+    let greeting = json!({"proxy": format!(".{}", context.dataplane.name()), "zone": context.settings.zone});
+    let filter = network_filter("envoy.filters.network.direct_response", &DirectResponse { response: inline(&greeting.to_string()) });
+    let idle = Chain { filters: vec![NetworkFilter::Other(Box::new(filter))], ..Default::default() };
+    Some(Role { address: &networking.address, port: networking.port, passages, idle: Some(idle) })
+}
+
+fn passages(proxy: &SidecarView<'_>) -> Vec<Arc<Passage>> {
+    let offered = proxy.context.dataplane.view::<ZoneIngress>().into_iter().flat_map(|ingress| ingress.services(proxy.mesh_name));
+    let mut all: Vec<_> = offered.map(|service| passage(proxy, Goal::Service(service.to_owned()), |proxy| to_service(proxy, service))).collect();
+    let local = proxy.world.list_in(Kind::MeshService, proxy.mesh_name).filter(|r| !is_remote(r));
+    for resource in local.chain(proxy.world.list_in(Kind::MeshMultiZoneService, proxy.mesh_name)) {
+        for port in ports(resource).unwrap_or_default().iter() {
+            let destination = Destination::of_port(proxy, resource, port);
+            all.push(passage(proxy, Goal::Port(ByPtr(destination.clone())), |proxy| {
+                let chain = pass(resource_form(resource, port.port), &destination.cluster, &Tags::new());
+                Passage::new(vec![chain], eds_cluster(&destination.cluster), Some(destination.local_endpoints(proxy)))
+            }));
+        }
+    }
+    all.sort_by(|a, b| a.name().cmp(b.name()));
+    all
+}
+
+/// To the instances of a legacy service, or to the egress that calls it.
+fn to_service(proxy: &SidecarView<'_>, service: &str) -> Passage {
+    let name = format!("{}:{service}", proxy.mesh_name);
+    let (tags, mut localities) = (Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]), Localities::new());
+    if gates::is_external(proxy, service) {
+        endpoints::add_external_services(&mut localities, proxy, service, &tags);
+    } else {
+        endpoints::add_inbounds(&mut localities, proxy, &tags, 1);
+    }
+    let (mut cluster, endpoints) = (eds_cluster(&name), endpoints::assignment(&name, localities));
+    let chains = subsets::divide(proxy, service, &mut cluster, &endpoints).into_iter().map(|(sni, subset)| pass(sni, &name, &subset)).collect();
+    Passage::new(chains, cluster, Some(endpoints))
+}

@@ -1,0 +1,93 @@
+//! The tags by which clients may ask for a legacy service. Each selection has an SNI, which a zone proxy has to know (legacy contract §20.6).
+
+use crate::{
+    destination::{MeshView, spread},
+    memo::{FEW, Remembered},
+    wire::{naming::legacy_sni, resources::ClusterItem},
+};
+use envoy_types::pb::envoy::config::{
+    cluster::v3::cluster::{
+        LbSubsetConfig,
+        lb_subset_config::{LbSubsetFallbackPolicy, LbSubsetSelector, lb_subset_selector::LbSubsetSelectorFallbackPolicy},
+    },
+    endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
+};
+use ikada_model::{Kind, Tags, labels::TAG_SERVICE};
+use serde::Deserialize;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// Kinds that name subsets. Stock zones of the same mesh act upon the last two.
+pub const ROUTE_KINDS: [Kind; 4] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Kind::TrafficRoute, Kind::MeshGatewayRoute];
+
+/// The other tags by service; `*` stands for every service.
+type Selections = BTreeMap<String, BTreeSet<Tags>>;
+
+#[derive(PartialEq, Eq, Hash)]
+struct SelectionsKey {
+    mesh: String,
+}
+
+impl Remembered for SelectionsKey {
+    type Value = Arc<Selections>;
+    const LIMIT: usize = FEW;
+}
+
+/// Finds the references to subsets in a part of a route: of backends and of mirrors.
+fn collect(part: &Value, out: &mut Selections) {
+    let tags = |field: &str| part.get(field).and_then(|tags| Tags::deserialize(tags).ok());
+    let of_reference = || Some((part.get("name")?.as_str()?.to_owned(), tags("tags")?));
+    let of_destination = || tags("destination").and_then(|mut tags| Some((tags.remove(TAG_SERVICE)?, tags)));
+    if let Some((service, mut tags)) = of_reference().or_else(of_destination) {
+        // Envoy takes no such name.
+        tags.retain(|key, value| !key.contains('*') && !value.contains('*'));
+        out.entry(service).or_default().insert(tags);
+    }
+    match part {
+        Value::Array(items) => items.iter().for_each(|item| collect(item, out)),
+        Value::Object(fields) => fields.iter().filter(|(name, _)| *name != "targetRef").for_each(|(_, field)| collect(field, out)),
+        _ => {}
+    }
+}
+
+fn selections(mesh_view: &MeshView<'_>) -> Arc<Selections> {
+    let found = mesh_view.remembered(SelectionsKey { mesh: mesh_view.mesh_name.to_owned() }, |mesh_view| {
+        let mut all = Selections::new();
+        for route in ROUTE_KINDS.into_iter().flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name)) {
+            collect(&route.spec.parsed(), &mut all);
+        }
+        Ok(Arc::new(all))
+    });
+    found.unwrap_or_default()
+}
+
+/// Every SNI of a service, with the tags that choose among its endpoints; the cluster learns to choose by them.
+pub(crate) fn divide(mesh_view: &MeshView<'_>, service: &str, cluster: &mut ClusterItem, endpoints: &ClusterLoadAssignment) -> Vec<(String, Tags)> {
+    let (all, whole) = (selections(mesh_view), Tags::new());
+    let asked: BTreeSet<&Tags> = [service, "*"].into_iter().filter_map(|s| all.get(s)).flatten().chain([&whole]).collect();
+    let endpoints: Vec<&LbEndpoint> = endpoints.endpoints.iter().flat_map(|l| &l.lb_endpoints).collect();
+    let subset = |tags: &Tags| {
+        let (mut named, mut choosing) = (tags.clone(), tags.clone());
+        named.insert(TAG_SERVICE.to_owned(), service.to_owned());
+        choosing.retain(|key, value| !is_at_every_address(&endpoints, key, value));
+        (legacy_sni(&named, mesh_view.mesh_name), choosing)
+    };
+    let subsets: Vec<(String, Tags)> = asked.into_iter().map(subset).collect();
+    let keys: BTreeSet<Vec<String>> = subsets.iter().filter(|(_, tags)| !tags.is_empty()).map(|(_, tags)| tags.keys().cloned().collect()).collect();
+    let selector = |keys| LbSubsetSelector { keys, fallback_policy: LbSubsetSelectorFallbackPolicy::NoFallback as i32, ..Default::default() };
+    cluster.cluster.lb_subset_config = (!keys.is_empty()).then(|| LbSubsetConfig {
+        fallback_policy: LbSubsetFallbackPolicy::AnyEndpoint as i32,
+        subset_selectors: keys.into_iter().map(selector).collect(),
+        ..Default::default()
+    });
+    subsets
+}
+
+/// Envoy keeps one of the endpoints at an address. So a tag that every address has must not choose: it may be lost.
+fn is_at_every_address(endpoints: &[&LbEndpoint], key: &str, value: &str) -> bool {
+    let has = |endpoint: &LbEndpoint| spread::tag(endpoint, spread::TAGS, key).is_some_and(|v| v == value);
+    endpoints.iter().all(|one| has(one) || endpoints.iter().any(|other| other.host_identifier == one.host_identifier && has(other)))
+}

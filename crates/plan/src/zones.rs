@@ -1,0 +1,66 @@
+//! Zone proxies: what concerns them, and whom they concern.
+//!
+//! They are few and serve everything in all meshes, so they are woken by the kind of a change. What it leaves as it was is not made again.
+
+use crate::{Planner, Wake, index::Fact};
+use ikada_envoy::{Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses};
+use ikada_model::{Key, Kind, ProxyId, ProxyKind};
+use ikada_policy::matching::EGRESS_KINDS;
+use ikada_world::Change;
+use std::collections::BTreeSet;
+
+fn concerns_both(kind: Kind) -> bool {
+    matches!(kind, Kind::Mesh | Kind::ExternalService) || ROUTE_KINDS.contains(&kind)
+}
+
+fn concerns_ingress(kind: Kind) -> bool {
+    matches!(kind, Kind::Dataplane | Kind::MeshService | Kind::MeshMultiZoneService)
+}
+
+fn concerns_egress(kind: Kind) -> bool {
+    matches!(kind, Kind::MeshExternalService | Kind::Secret | Kind::MeshTrust | Kind::MeshIdentity | Kind::TrafficPermission)
+        || EGRESS_KINDS.contains(&kind)
+        || Policy::of(kind).is_some_and(|policy| policy.guards)
+}
+
+impl Planner {
+    /// Of a change of policy state.
+    pub(crate) fn zones(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
+        let (moved, offers) = (moves_zone_proxy(change), changed_offers(change));
+        let both = moved || !offers.is_empty() || concerns_both(key.kind);
+        for (kind, concerned) in [(ProxyKind::Ingress, concerns_ingress(key.kind)), (ProxyKind::Egress, concerns_egress(key.kind))] {
+            if both || concerned {
+                wake.add(self.index.of(&Fact::ZoneProxy(kind)));
+            }
+        }
+        wake.add(ProxyId::of(key).filter(|id| id.kind != ProxyKind::Dataplane).and_then(|id| self.slots.get(&id)));
+        if moved {
+            self.dialling_zone_proxies(wake);
+        }
+        for (mesh, service) in offers {
+            for read in [Read::Service(service.into()), Read::EveryAddress] {
+                wake.add(self.index.of(&Fact::Read(mesh.into(), read)));
+            }
+        }
+        // Without a CA, other zones are reached while the mesh has an identity.
+        if key.kind == Kind::MeshIdentity && change.before.is_some() != change.after.is_some() && !crate::mesh::has_ca(wake.after, &key.mesh) {
+            wake.add(self.index.of(&Fact::Read(key.mesh.clone(), Read::ZoneProxies)));
+        }
+    }
+
+    /// These DNS names have other addresses now.
+    pub(crate) fn zones_resolved(&self, wake: &mut Wake<'_>, names: &BTreeSet<String>) {
+        for kind in [ProxyKind::Ingress, ProxyKind::Egress] {
+            wake.add(self.index.of(&Fact::ZoneProxy(kind)));
+            if wake.after.list(kind.resource()).flat_map(|r| zone_proxy_addresses(r)).any(|address| names.contains(address)) {
+                self.dialling_zone_proxies(wake);
+            }
+        }
+    }
+
+    fn dialling_zone_proxies(&self, wake: &mut Wake<'_>) {
+        for mesh in wake.after.list(Kind::Mesh) {
+            wake.add(self.index.of(&Fact::Read(mesh.key.name.clone(), Read::ZoneProxies)));
+        }
+    }
+}

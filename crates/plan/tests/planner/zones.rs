@@ -1,0 +1,104 @@
+//! Random changes of what traffic between zones depends on.
+
+use crate::{
+    node::{delete, labelled, put},
+    random::{HOSTS, PROXIES, Random},
+};
+use ikada_model::{Json, Key, Kind, ProxyId, ProxyKind};
+use ikada_world::Op;
+use serde_json::{Value, json};
+
+/// Those that are connected.
+pub fn zone_proxies() -> [ProxyId; 2] {
+    [ProxyKind::Ingress, ProxyKind::Egress].map(|kind| ProxyId { kind, mesh: "".into(), name: "own".into() })
+}
+
+impl Random<'_> {
+    fn gate_address(&mut self) -> &'static str {
+        if self.chance(70) { "10.1.0.1" } else { self.one(&["10.1.0.2", HOSTS[1], ""]) }
+    }
+
+    fn ingress(&mut self) -> Op {
+        let n = self.number(4);
+        let (name, zone) = [("own", ""), ("e1", "east"), ("e2", "east"), ("w", "west")][n];
+        let offer = |r: &mut Self| {
+            let mut tags = r.tags();
+            tags.insert("kuma.io/zone".into(), zone.into());
+            json!({"tags": tags, "instances": r.number(3), "mesh": r.mesh_name(), "externalService": r.chance(10)})
+        };
+        let networking = json!({"address": self.gate_address(), "port": 1, "advertisedAddress": self.gate_address(), "advertisedPort": n + 1});
+        put(Kind::ZoneIngress, "", name, json!({"zone": zone, "networking": networking, "availableServices": self.several(4, offer)}))
+    }
+
+    /// A client of destinations of all kinds.
+    fn caller(&mut self) -> Op {
+        let outbound = |r: &mut Self| {
+            let kind = r.one(&["MeshService", "MeshMultiZoneService", "MeshExternalService"]);
+            json!({"port": 10_000 + r.number(40), "backendRef": {"kind": kind, "labels": {"app": r.one(&["a", "b"])}, "port": 80}})
+        };
+        let networking = json!({"address": "10.0.9.1", "inbound": [{"port": 8080, "tags": self.tags()}], "outbound": self.several(5, outbound)});
+        put(Kind::Dataplane, "default", &format!("d{}", self.number(PROXIES - 2)), json!({ "networking": networking }))
+    }
+
+    fn outside(&mut self, mesh: &str, name: &str, app: (&str, &str)) -> Op {
+        let (ca, enabled) = (json!({"secret": "outside"}), self.chance(50));
+        let selector = |r: &mut Self| json!([{"match": {"kuma.io/service": r.one(&["*", "web", "db"])}}]);
+        match self.number(6) {
+            // Two beginnings of PEM.
+            0 => put(Kind::Secret, mesh, "outside", json!({"data": self.one(&["LS0tLS1CRUdJTiBB", "LS0tLS1CRUdJTiBC"])})),
+            1 => put(Kind::TrafficPermission, mesh, name, json!({"sources": selector(self), "destinations": selector(self)})),
+            2 | 3 => {
+                let networking = json!({"address": "a.example:80", "tls": {"enabled": enabled, "caCert": ca}});
+                put(Kind::ExternalService, mesh, name, json!({"tags": self.tags(), "networking": networking}))
+            }
+            _ => {
+                let spec = json!({"match": {"port": 80, "protocol": self.one(&["http", "tcp"])}, "endpoints": [{"address": "a.example", "port": 80}],
+                    "tls": {"enabled": enabled, "verification": {"caCert": ca}}});
+                labelled(Kind::MeshExternalService, mesh, name, &[app], spec)
+            }
+        }
+    }
+
+    pub fn zone_operation(&mut self) -> Op {
+        let (mesh, name, app) = (self.mesh_name(), self.one(&["web", "db"]), ("app", self.one(&["a", "b"])));
+        let ports: Value = json!([{"port": 80, "appProtocol": "http"}]);
+        let op = match self.number(20) {
+            0..5 => self.ingress(),
+            5 | 6 => put(
+                Kind::ZoneEgress,
+                "",
+                self.one(&["own", "own", "x"]),
+                json!({"networking": {"address": self.gate_address(), "port": 1 + self.number(2)}}),
+            ),
+            7..10 => {
+                let zone = self.one(&["east", "west"]);
+                let labels = [app, ("kuma.io/origin", "global"), ("kuma.io/zone", zone), ("kuma.io/display-name", name)];
+                let spec =
+                    json!({"ports": ports, "state": self.one(&["Available", "Unavailable"]), "identities": [{"type": "ServiceTag", "value": name}]});
+                labelled(Kind::MeshService, mesh, &format!("{name}-{zone}"), &labels, spec)
+            }
+            10 | 11 => labelled(
+                Kind::MeshMultiZoneService,
+                mesh,
+                name,
+                &[app],
+                json!({"selector": {"meshService": {"matchLabels": self.selector()}}, "ports": ports}),
+            ),
+            12 | 13 => {
+                let vip = json!({"ip": format!("242.0.0.{}", self.number(4))});
+                let (kind, status) = if self.chance(50) {
+                    (Kind::MeshExternalService, json!({"vip": vip}))
+                } else {
+                    (Kind::MeshMultiZoneService, json!({"vips": [vip]}))
+                };
+                Op::Status { key: Key::new(kind, mesh, name), status: Json::from_value(&status) }
+            }
+            14 | 15 => self.caller(),
+            _ => self.outside(mesh, name, app),
+        };
+        match op {
+            Op::Put(put) if self.chance(12) => delete(put.key.kind, &put.key.mesh, &put.key.name),
+            op => op,
+        }
+    }
+}
