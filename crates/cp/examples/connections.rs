@@ -121,6 +121,7 @@ async fn server(args: &[String]) -> Result<(), Failure> {
     let address = listener.local_addr()?;
     let ads = ikada_xds::service(Arc::new(Ready { interner: Interner::default() }), ikada_xds::Options::default());
     let options = listen::Options {
+        is_grpc: false,
         name: "example",
         tls: Some(Arc::new(tls)),
         head: Duration::from_secs(600),

@@ -356,6 +356,7 @@ impl Node {
             token_keys: c.dp.as_ref().map(|d| d.token_keys.clone()).unwrap_or_default(),
             settings,
             refresh_interval: c.refresh_interval,
+            zone_proxies: c.zone_proxies.clone(),
             insights: c.insights.clone(),
             health: c.health.clone(),
             load: Load::default(),

@@ -9,6 +9,7 @@ mod servers;
 mod settings;
 mod tls;
 mod tokens;
+mod zone_proxies;
 
 pub use multizone::{KdsServer, Multizone};
 pub use networks::DebugEndpoints;
@@ -18,6 +19,7 @@ pub use replication::Replication;
 pub use servers::{ApiServer, DiagnosticsTls, DpServer, ProxyAuth};
 pub use tls::TlsRules;
 pub use tokens::TokenKeys;
+pub use zone_proxies::ZoneProxies;
 
 use load::Values;
 use servers::{auth, tls_files, tls_names};
@@ -167,6 +169,8 @@ pub struct Config {
     pub insights: Insights,
     /// Health discovery.
     pub health: Health,
+    /// Zone ingresses and egresses.
+    pub zone_proxies: ZoneProxies,
     /// Fallback for a proxy that names no readiness port.
     pub readiness_port: u32,
     /// How long a resolved name of a dataplane's address is good.
@@ -334,6 +338,7 @@ impl Config {
             0 => None,
             port => Some(crate::listen::everywhere(port)),
         };
+        let bootstrap = bootstrap_params(&mut v, dp_port)?;
         let insights = Insights {
             flush_interval: v.duration("xdsServer.dataplaneStatusFlushInterval")?,
             deregistration_delay: v.duration("xdsServer.dataplaneDeregistrationDelay")?,
@@ -356,7 +361,8 @@ impl Config {
             diagnostics_tls: DiagnosticsTls::read(&mut v)?,
             debug: networks::DebugEndpoints::read(&v)?,
             core_dumps: v.flag("diagnostics.coreDumps"),
-            bootstrap: bootstrap_params(&mut v, dp_port)?,
+            zone_proxies: ZoneProxies::read(&mut v, bootstrap.zone_token_required)?,
+            bootstrap,
             insights,
             health: health(&v)?,
             readiness_port: v.number("bootstrapServer.params.readinessPort")?,
@@ -405,6 +411,7 @@ impl Config {
                 set(&format!("{section}.tlsKeyFile"), files.key.display().to_string().into());
             }
         }
+        set("dpServer.authn.zoneProxy.zoneToken.validator.publicKeys", self.zone_proxies.token_keys.shown());
         set("apiServer.authn.tokens.validator.publicKeys", self.api.token_keys.shown());
         if let Some(dp) = &self.dp {
             set("dpServer.authn.dpProxy.dpToken.validator.publicKeys", dp.token_keys.shown());

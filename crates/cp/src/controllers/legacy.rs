@@ -5,18 +5,20 @@
 use super::{
     Touched,
     mesh_services::{NO_PORT, is_local, proxy_facts},
+    synced_services::is_synced,
     vips::Allocator,
 };
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Mesh, Resource,
     dataplane::State,
+    kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
     labels::TAG_SERVICE,
     mesh::{MeshServicesMode, TlsMode},
 };
 use ikada_world::{Expect, Op, Put, World};
 use serde_json::{Map, Value, json};
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
@@ -28,8 +30,8 @@ pub struct LegacyVips {
 
 struct Addresses {
     allocator: Allocator,
-    /// The services that the stored view was right for, and its version. It is only read again when one of both is another.
-    right: Option<(u64, BTreeSet<Arc<str>>)>,
+    /// The services that the stored view was right for, their ports, and its version. It is only read again when one of both is another.
+    right: Option<(u64, BTreeMap<Arc<str>, u32>)>,
 }
 
 /// Name of the resource of kind Config that has the addresses of a mesh.
@@ -54,7 +56,7 @@ impl LegacyVips {
         self.meshes.clear();
     }
 
-    /// What has to be written so that every service of local dataplanes has an address. Services that are gone lose theirs; it is not given to
+    /// What has to be written so that every service that clients can reach has an address. Services that are gone lose theirs; it is not given to
     /// another one while this node leads.
     pub fn plan(&mut self, world: &World, mesh: &Arc<Resource>, part: &Touched, zone: &str, notes: &mut Vec<String>) -> Option<Op> {
         let name = mesh.name();
@@ -63,11 +65,13 @@ impl LegacyVips {
         let right = self.meshes.get(name).and_then(|m| m.right.as_ref());
         let right = right.filter(|(version, _)| stored.is_some_and(|r| r.version == *version)).map(|(_, services)| services);
         if let (Some(services), Touched::Services(touched)) = (right, part)
-            && touched.iter().all(|s| services.contains(s.as_str()) == is_offered(world, name, s, zone))
+            && touched.iter().all(|s| services.get(s.as_str()).copied() == offered_port(world, name, s, zone))
         {
             return None;
         }
-        let offered: BTreeSet<_> = world.services(name).filter(|s| is_offered(world, name, s, zone)).cloned().collect();
+        let elsewhere = ingresses(world, zone).flat_map(|i| i.services(name)).chain(external_services(world, name).map(ExternalService::service));
+        let services = world.services(name).cloned().chain(elsewhere.map(Arc::from));
+        let offered: BTreeMap<_, _> = services.filter_map(|s| offered_port(world, name, &s, zone).map(|port| (s, port))).collect();
         if right == Some(&offered) {
             return None;
         }
@@ -84,17 +88,13 @@ impl LegacyVips {
         *right = None;
         let mut missing = false;
         let mut view = Map::new();
-        for service in &offered {
+        for (service, port) in &offered {
             let entry_key = entry_key(service);
             // Another CIDR than before: what is outside of it gets a new address.
-            let known = before.get(&entry_key).filter(|e| e.get("address").and_then(Value::as_str).is_some_and(|a| allocator.reserve(a)));
-            if let Some(known) = known {
-                view.insert(entry_key, known.clone());
-                continue;
-            }
-            match allocator.allocate(&Key::new(Kind::ServiceInsight, name, service)) {
+            let known = before.get(&entry_key).and_then(|e| e.get("address")?.as_str()).filter(|a| allocator.reserve(a));
+            match known.map(str::to_owned).or_else(|| allocator.allocate(&Key::new(Kind::ServiceInsight, name, service))) {
                 Some(address) => {
-                    let outbound = json!({"Port": 0, "TagSet": {TAG_SERVICE: &**service}, "Origin": "service"});
+                    let outbound = json!({"Port": port, "TagSet": {TAG_SERVICE: &**service}, "Origin": "service"});
                     view.insert(entry_key, json!({"address": address, "outbounds": [outbound]}));
                 }
                 None => {
@@ -114,6 +114,24 @@ impl LegacyVips {
 
 fn unchanged(stored: Option<&Arc<Resource>>) -> Expect {
     stored.map_or(Expect::Absent, |r| Expect::Version(r.version))
+}
+
+/// Those of other zones.
+fn ingresses<'w>(world: &'w World, zone: &'w str) -> impl Iterator<Item = &'w ZoneIngress> {
+    world.list(Kind::ZoneIngress).filter_map(|r| r.view::<ZoneIngress>()).filter(move |ingress| ingress.is_remote(zone))
+}
+
+/// They are reached by way of an egress alone.
+fn external_services<'w>(world: &'w World, mesh: &str) -> impl Iterator<Item = &'w ExternalService> + use<'w> {
+    let by_egress = world.mesh(mesh).and_then(|m| m.view::<Mesh>()).is_some_and(|m| m.routing.zone_egress);
+    world.list_in(Kind::ExternalService, mesh).take_while(move |_| by_egress).filter_map(|r| r.view())
+}
+
+/// The port that clients dial beside the usual one, else 0; `None` when nobody offers the service.
+fn offered_port(world: &World, mesh: &str, service: &str, zone: &str) -> Option<u32> {
+    let external = external_services(world, mesh).filter(|s| s.service() == service).find_map(ExternalService::host_and_port);
+    let in_mesh = || is_offered(world, mesh, service, zone) || ingresses(world, zone).any(|i| i.offers(mesh, service).next().is_some());
+    external.map(|(_, port)| port).or_else(|| in_mesh().then_some(0))
 }
 
 /// A local dataplane has an inbound for the service.
@@ -141,6 +159,10 @@ pub fn plan_insight(world: &World, mesh: &Arc<Resource>) -> Option<Op> {
     let name = mesh.name();
     let key = Key::new(Kind::ServiceInsight, name, &format!("all-services-{name}"));
     let stored = world.get(&key);
+    // A stock global counts for all zones.
+    if stored.is_some_and(|r| is_synced(r)) {
+        return None;
+    }
     if !mesh.view::<Mesh>().is_some_and(wants_insight) {
         return stored.map(|r| Op::Delete { key, expect: Expect::Version(r.version) });
     }

@@ -5,6 +5,7 @@
 use super::{
     Touched,
     hostnames::{self, Names, Wish},
+    synced_services,
     vips::Allocator,
 };
 use ikada_model::{
@@ -258,7 +259,9 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
     plan.whole = part.is_none();
     let looked_at =
         |name: &str, spec: &MeshService| part.is_none_or(|p| p.contains(name) || service_of(&spec.selector).is_none_or(|s| p.contains(s)));
-    let services = world.list_in(Kind::MeshService, mesh).filter(|r| is_local(r, cx.zone));
+    // One that was made under an earlier name of the zone is taken over when its instances are back.
+    let is_inherited = |r: &Resource| !synced_services::is_synced(r) && world.dataplanes_of_service(mesh, r.name()).any(|d| is_local(d, cx.zone));
+    let services = world.list_in(Kind::MeshService, mesh).filter(|r| is_local(r, cx.zone) || is_inherited(r));
     let services: Vec<_> = services.filter_map(|r| Some((r, r.view::<MeshService>()?))).filter(|(r, spec)| looked_at(r.name(), spec)).collect();
     let mut dataplanes: Vec<_> = match part {
         Some(part) if services.iter().all(|(_, spec)| service_of(&spec.selector).is_some()) => {
@@ -363,6 +366,11 @@ fn write(
             let since = w.existing.as_ref().map_or(now, |r| r.creation_time);
             names.set(&name, Some(Wish::new(&generators, &probe, &w.labels, since)));
         }
+        let synced = || synced_services::of_mesh(world, mesh_resource.name());
+        for r in synced() {
+            names.set(&r.key.name, Some(Wish::new(&generators, r, &r.labels, r.creation_time)));
+        }
+        plan.ops.extend(synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)));
     }
     for mut w in wanted {
         let members = members(world, zone, (mesh_resource.name(), mesh), &w.spec, dataplanes);

@@ -6,12 +6,16 @@
 mod derived;
 mod hostnames;
 mod identities;
+mod ingresses;
 mod legacy;
 mod mesh_services;
 mod multi_zone;
+mod synced_services;
 mod vips;
 mod workloads;
 pub mod zone_trusts;
+
+pub use ingresses::run_ingresses;
 
 use crate::proxies::now;
 use derived::Derived;
@@ -126,6 +130,9 @@ impl Dirty {
         for change in changes.policy.iter().chain(&changes.status) {
             let Some(key) = change.key() else { continue };
             match key.kind {
+                Kind::ZoneIngress | Kind::ExternalService => {
+                    ikada_envoy::changed_offers(change).into_iter().for_each(|(mesh, service)| self.services(&mesh.into(), [service.to_owned()]));
+                }
                 k if !mesh_services::is_input(k) => {}
                 Kind::Mesh if change.before.is_some() && change.after.is_some() => self.all_services(&key.name),
                 Kind::Mesh => self.whole(key.name.clone()),

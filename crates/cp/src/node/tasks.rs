@@ -4,7 +4,7 @@
 use super::Node;
 use crate::{
     cluster::{self, Instances},
-    controllers::{ServiceOptions, run_services, zone_trusts},
+    controllers::{ServiceOptions, run_ingresses, run_services, zone_trusts},
     debug::Tasks,
     proxies::Proxies,
 };
@@ -57,6 +57,8 @@ impl Node {
         self.tracker.spawn(
             tasks.named("finalizer", proxies.clone().run_finalizer(move |world, patience| instances.living(world, patience), self.stop.clone())),
         );
+        let ingresses = run_ingresses(self.store.clone(), c.zone.clone(), c.zone_proxies.clone(), self.stop.clone());
+        self.tracker.spawn(tasks.named("services of ingresses", ingresses));
         let services = ServiceOptions {
             zone: c.zone.clone(),
             grace: c.mesh_service_grace,

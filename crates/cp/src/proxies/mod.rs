@@ -18,7 +18,9 @@ pub use connect::open::ProxySource;
 use crate::metrics::Metrics;
 use ikada_api::load::Load;
 use ikada_envoy::{Assignments, Settings};
-use ikada_model::{Mode, ProxyId, Timestamp};
+use ikada_model::{
+    DataplaneInsight, Mode, ProxyId, Resource, Timestamp, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight,
+};
 use ikada_world::Replicator;
 use ikada_xds::{Encoded, Snapshot, StreamHandle};
 use parking_lot::Mutex;
@@ -44,6 +46,8 @@ pub struct ProxiesOptions {
     pub require_token: bool,
     /// Keys of those tokens.
     pub token_keys: crate::config::TokenKeys,
+    /// Zone ingresses and egresses.
+    pub zone_proxies: crate::config::ZoneProxies,
     /// Generation.
     pub settings: Settings,
     /// Least time between two pushes to one proxy.
@@ -92,6 +96,8 @@ pub struct Proxy {
 /// Changing facts about a proxy. Never locked across an await.
 struct State {
     identity: Option<configure::identity::Identity>,
+    /// What a ZoneEgress has in its place.
+    egress: configure::zone_proxy::EgressCertificates,
     /// The version of the identity secret that it says it has.
     claim: Option<Box<str>>,
     /// Until then it may say so before another certificate is issued.
@@ -166,6 +172,12 @@ impl Proxies {
     fn all(&self) -> Vec<Arc<Proxy>> {
         self.table.lock().values().cloned().collect()
     }
+}
+
+/// The streams in the insight of a proxy of any type, oldest first.
+fn subscriptions(insight: &Resource) -> &[Subscription] {
+    let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
+    insight.view::<DataplaneInsight>().map(|i| &i.subscriptions[..]).or_else(of_zone_proxy).unwrap_or_default()
 }
 
 fn stopping() -> Status {

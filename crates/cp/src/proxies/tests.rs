@@ -91,6 +91,7 @@ impl Bench {
             zone: "default".into(),
             instance_id: "here".into(),
             require_token: false,
+            zone_proxies: crate::config::ZoneProxies::default(),
             token_keys: crate::config::TokenKeys::default(),
             settings: Settings::default(),
             refresh_interval: Duration::ZERO,

@@ -11,6 +11,7 @@ use envoy_types::pb::envoy::{
     },
     extensions::transport_sockets::tls::v3::{DownstreamTlsContext, TlsCertificate},
 };
+use ikada_envoy::zone_proxy_addresses;
 use ikada_model::{Dataplane, Resource};
 use ikada_pki::PemPair;
 use ikada_world::World;
@@ -55,9 +56,8 @@ impl Proxies {
         if !is_admin_listener(generated) {
             return Ok(None);
         }
-        let networking = dataplane.view::<Dataplane>().map(|d| &d.networking).ok_or("the stored dataplane cannot be read")?;
-        let mut addresses = vec![networking.address.clone()];
-        addresses.extend(Some(networking.advertised_address.clone()).filter(|a| !a.is_empty()));
+        let of_dataplane = dataplane.view::<Dataplane>().into_iter().flat_map(|d| [&d.networking.address, &d.networking.advertised_address]);
+        let addresses: Vec<String> = of_dataplane.filter(|a| !a.is_empty()).chain(zone_proxy_addresses(dataplane)).cloned().collect();
         let mark = format!("admin1-{:016x}-{:016x}", generated.version, content_hash(addresses.iter().map(String::as_bytes)));
         let mut state = proxy.state.lock();
         if let Some(there) = state.admin.as_ref().filter(|e| e.has_mark(&mark)) {

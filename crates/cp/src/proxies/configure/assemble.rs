@@ -2,6 +2,7 @@
 
 use crate::proxies::{Proxies, Proxy, configure::identity::is_identity};
 use ikada_envoy::Generated;
+use ikada_model::ProxyKind;
 use ikada_world::World;
 use ikada_xds::{Resource, Snapshot, SnapshotBuilder};
 
@@ -23,7 +24,7 @@ impl Proxies {
         let previous = proxy.snapshot.borrow().clone();
         let mut builder = SnapshotBuilder::new(&self.configure.interner).after(previous.as_deref());
         for resource in resources.into_iter().map(wire) {
-            if is_identity(resource.type_url, &resource.name) {
+            if proxy.id.kind == ProxyKind::Dataplane && is_identity(resource.type_url, &resource.name) {
                 builder.insert_encoded(self.identity_secret(proxy, &resource));
             } else if let Some(listener) = self.admin_listener(world, proxy, dataplane, &resource)? {
                 builder.insert_encoded(listener);

@@ -54,7 +54,7 @@ fn subject(mtls: &str, tags: &BTreeMap<String, BTreeSet<String>>, services: &BTr
 /// Shortest time between two certificates of a proxy, however short their life.
 const SHORTEST_ROTATION: Duration = Duration::from_secs(1);
 /// When a renewal that did not succeed is tried again (reference: `general.certGenerationBaseBackoff`).
-const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+pub(super) const RENEWAL_RETRY: Duration = Duration::from_secs(5);
 /// How long a proxy that resumes may take to say which certificate it has, before it gets another one. Proxies ask for their secrets right
 /// after the first request of a stream.
 pub(crate) const CLAIM_WAIT: Duration = Duration::from_secs(2);
@@ -97,7 +97,7 @@ enum Secret {
 }
 
 /// When it has to be replaced: when 4/5 of the time from its issue to its end are over.
-fn renew_at(at: SystemTime, not_after: SystemTime) -> SystemTime {
+pub(super) fn renew_at(at: SystemTime, not_after: SystemTime) -> SystemTime {
     at + not_after.duration_since(at).unwrap_or_default().mul_f64(0.8).max(SHORTEST_ROTATION)
 }
 
@@ -160,7 +160,7 @@ pub(crate) fn is_identity(type_url: &str, name: &str) -> bool {
 }
 
 /// Life of workload certificates of a backend.
-fn expiry(backend: &ikada_model::mesh::CaBackend) -> Duration {
+pub(super) fn expiry(backend: &ikada_model::mesh::CaBackend) -> Duration {
     let text = backend.dp_cert.as_ref().and_then(|d| d.rotation.as_ref()).map(|r| r.expiration.as_str()).unwrap_or("");
     parse_lifetime(text).filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY)
 }
@@ -483,7 +483,7 @@ impl Proxies {
             let state = proxy.state.lock();
             let renewal = state.identity.as_ref().map(|i| state.renewal_retry.map_or(i.renew_at(), |r| i.renew_at().max(r)));
             let renamed = state.identity.as_ref().and_then(|i| i.renamed.as_ref()).map(|r| (r.known + HEAD_START).min(r.since + PATIENCE));
-            let waiting = state.claim_until.filter(|_| state.identity.is_none()).or(renamed);
+            let waiting = state.claim_until.filter(|_| state.identity.is_none()).or(renamed).or(state.egress.renew_at());
             drop(state);
             match renewal.into_iter().chain(waiting).min() {
                 Some(at) if at <= now => self.mark([proxy.id.clone()]),

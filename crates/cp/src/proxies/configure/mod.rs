@@ -9,6 +9,7 @@ pub(crate) mod inspect;
 pub(crate) mod plan;
 pub(crate) mod queue;
 pub(crate) mod reconcile;
+pub(crate) mod zone_proxy;
 
 use arc_swap::ArcSwap;
 use ikada_envoy::{Memo, Settings};

@@ -13,7 +13,7 @@ use crate::proxies::{
     progress::changes::TRACE,
 };
 use ikada_envoy::{GenerateError, Generation, Memo, ProxyContext, Settings, generate_traced};
-use ikada_model::Mesh;
+use ikada_model::{Mesh, ProxyKind};
 use ikada_plan::Outcome;
 use ikada_world::World;
 use ikada_xds::Snapshot;
@@ -273,10 +273,11 @@ impl Proxies {
             outcome.reach = Default::default();
             return Ok(None);
         };
-        let Some(mesh) = world.mesh(&proxy.id.mesh).and_then(|m| m.view::<Mesh>()) else {
-            return Err(GenerateError::NoMesh(proxy.id.mesh.to_string()).to_string());
+        let secrets = match world.mesh(&proxy.id.mesh).and_then(|m| m.view::<Mesh>()) {
+            _ if proxy.id.kind != ProxyKind::Dataplane => self.zone_proxy_secrets(world, proxy)?,
+            Some(mesh) => self.secrets(world, proxy, mesh, dataplane)?,
+            None => return Err(GenerateError::NoMesh(proxy.id.mesh.to_string()).to_string()),
         };
-        let secrets = self.secrets(world, proxy, mesh, dataplane)?;
         let context =
             ProxyContext { world, dataplane, metadata: proxy.metadata(), settings: &inputs.settings, secrets: &secrets, include_shadow: false };
         let Generation { resources, reach, assignments } = generate_traced(&context, &inputs.shared);

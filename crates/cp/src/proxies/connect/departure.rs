@@ -1,7 +1,7 @@
 //! After a proxy is gone (reference: data-plane contract §4.4).
 
-use crate::proxies::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId};
-use ikada_model::{DataplaneInsight, Kind, Resource, Timestamp, dataplane_insight::Subscription};
+use crate::proxies::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
+use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, World};
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -22,7 +22,15 @@ pub(crate) fn deregistered() -> Status {
 
 /// Last subscription of an insight.
 fn last_subscription(insight: &Resource) -> Option<&Subscription> {
-    insight.view::<DataplaneInsight>()?.subscriptions.last()
+    subscriptions(insight).last()
+}
+
+/// Proxies of a type that have been offline for longer than this, with the versions of their resources.
+fn offline(world: &World, kind: ProxyKind, age: Duration) -> Vec<(ProxyId, u64)> {
+    let limit = Timestamp(crate::proxies::now().0.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)));
+    let since = |insight: &Resource| Timestamp::parse(last_subscription(insight)?.disconnect_time.as_deref()?).ok();
+    let old = world.list(kind.insight()).filter(|i| since(i).is_some_and(|t| t < limit)).filter_map(|i| ProxyId::of(&i.key));
+    old.filter_map(|id| world.get(&id.key()).map(|r| (id, r.version))).collect()
 }
 
 impl Proxies {
@@ -62,9 +70,7 @@ impl Proxies {
     /// deletion was on its way. It has to bring it again.
     pub(crate) fn bring_again(&self, change: &Change) {
         let (Some(before), None) = (&change.before, &change.after) else { return };
-        if before.kind() != Kind::Dataplane {
-            return;
-        }
+
         let Some(id) = ProxyId::of(&before.key) else { return };
         if let Some(proxy) = self.connected(&id).filter(|p| p.registered) {
             proxy.handle.end(deregistered());
@@ -103,10 +109,13 @@ impl Proxies {
         });
     }
 
-    /// On the leader: deletes dataplanes that have been offline for a long time.
+    /// On the leader: deletes proxies that have been offline for a long time.
     pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
         let leads = self.store.leadership();
-        let age = i64::try_from(self.options.insights.cleanup_age.as_nanos()).unwrap_or(i64::MAX);
+        let age = |kind| match kind {
+            ProxyKind::Dataplane => (self.options.insights.cleanup_age, "dataplaneCleanupAge"),
+            ProxyKind::Ingress | ProxyKind::Egress => (self.options.zone_proxies.cleanup_age, "zoneResourceCleanupAge"),
+        };
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -116,22 +125,13 @@ impl Proxies {
                 continue;
             }
             let world = self.store.world();
-            let limit = Timestamp(crate::proxies::now().0.saturating_sub(age));
-            let old: Vec<_> = world
-                .list(Kind::DataplaneInsight)
-                .filter(|i| {
-                    let gone = last_subscription(i).and_then(|s| s.disconnect_time.as_deref());
-                    gone.and_then(|t| Timestamp::parse(t).ok()).is_some_and(|t| t < limit)
-                })
-                .filter_map(|i| world.find(Kind::Dataplane, i.mesh(), i.name()))
-                .map(|d| Op::Delete { key: d.key.clone(), expect: Expect::Version(d.version) })
-                .collect();
-            for op in old {
-                let Op::Delete { key, .. } = &op else { continue };
-                if stop.is_cancelled() || ProxyId::of(key).is_some_and(|id| self.connected(&id).is_some()) {
+            let old: Vec<_> = ProxyKind::ALL.into_iter().flat_map(|kind| offline(&world, kind, age(kind).0)).collect();
+            for (id, version) in old {
+                if stop.is_cancelled() || self.connected(&id).is_some() {
                     continue;
                 }
-                tracing::info!(%key, "deleted: offline for longer than runtime.universal.dataplaneCleanupAge");
+                tracing::info!(key = %id.key(), "deleted: offline for longer than runtime.universal.{}", age(id.kind).1);
+                let op = Op::Delete { key: id.key(), expect: Expect::Version(version) };
                 self.store.propose(Command { id: self.store.new_id(), ops: vec![op] }).await.ok();
             }
         }

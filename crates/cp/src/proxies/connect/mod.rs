@@ -8,6 +8,7 @@ pub(crate) mod namesake;
 pub(crate) mod open;
 pub(crate) mod registration;
 pub(crate) mod session;
+mod zone_proxy;
 
 use super::{Proxy, ProxyId};
 use crate::config::TokenKeys;

@@ -2,8 +2,8 @@
 //! because its stream was ended for that, is sent away for as long as the other is connected; else the two would end each other's streams and
 //! replace the stored Dataplane for ever. Both are named in the log and in the insight.
 
-use crate::proxies::{Proxies, Proxy, ProxyId};
-use ikada_model::{Dataplane, DataplaneInsight};
+use crate::proxies::{Proxies, Proxy, ProxyId, subscriptions};
+
 use ikada_world::World;
 use serde_json::Value;
 use std::{
@@ -71,10 +71,10 @@ impl Proxies {
 
     /// Where the proxy is that is connected to another node with another address.
     fn elsewhere(&self, world: &World, id: &ProxyId, brought: &str) -> Option<String> {
-        let stored = &world.get(&id.key())?.view::<Dataplane>()?.networking.address;
+        let stored = world.get(&id.key())?.spec.parsed();
+        let stored = stored.pointer("/networking/address")?.as_str()?;
         let brought = serde_json::from_str::<Value>(brought).ok()?;
-        let insight = world.get(&id.insight())?.view::<DataplaneInsight>()?;
-        let newest = insight.subscriptions.last().filter(|s| s.connect_time.is_some() && s.disconnect_time.is_none())?;
+        let newest = subscriptions(world.get(&id.insight())?).last().filter(|s| s.connect_time.is_some() && s.disconnect_time.is_none())?;
         let other = brought.pointer("/networking/address").and_then(Value::as_str) != Some(stored);
         (other && *newest.control_plane_instance_id != *self.options.instance_id)
             .then(|| format!("{stored} (connected to {})", newest.control_plane_instance_id))

@@ -3,7 +3,7 @@
 use crate::proxies::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     configure::identity::CLAIM_WAIT,
-    connect::{departure::deregistered, session::ProxySession},
+    connect::{departure::deregistered, session::ProxySession, zone_proxy::keep_services},
     health,
     progress::{insight::Subscription, sync},
     stopping,
@@ -14,7 +14,7 @@ use ikada_admission::{Author, Wish};
 use ikada_api::{load, now};
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{
-    Json, Kind, ProxyKind, Resource,
+    Json, ProxyKind, Resource,
     decode::{self, DecodeError},
 };
 use ikada_world::{Op, ProposeError, Put, Reason, World};
@@ -99,11 +99,11 @@ fn unsupported(kind: &str) -> Status {
 /// Which proxy a node is.
 pub(crate) fn identify(node_id: &str, node_metadata: &Value) -> Result<ProxyId, Status> {
     let kind = ProxyMetadata::proxy_kind(node_metadata).map_err(|e| unsupported(&e.0))?;
-    if kind != ProxyKind::Dataplane {
-        return Err(unsupported(kind.as_str()));
-    }
+
     let malformed = || Status::invalid_argument(format!("node id {node_id:?} must have the form <mesh>.<name>"));
-    ProxyId::from_node_id(kind, node_id).ok_or_else(malformed)
+    let id = ProxyId::from_node_id(kind, node_id).ok_or_else(malformed)?;
+    // A zone proxy is in no mesh, whichever its launcher was told.
+    Ok(if kind == ProxyKind::Dataplane { id } else { ProxyId { mesh: "".into(), ..id } })
 }
 
 /// The Dataplane that a proxy sent along, decoded and valid.
@@ -113,15 +113,16 @@ pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status
         return Err(invalid(format!("the dataplane has {} bytes, the limit is {MAX_RESOURCE}", text.len())));
     }
     let body: Value = serde_json::from_str(text).map_err(|e| invalid(format!("the dataplane is not JSON: {e}")))?;
-    if body.get("type").and_then(Value::as_str) != Some("Dataplane") {
-        return Err(invalid("the resource must have type \"Dataplane\"".into()));
+    let kind = id.kind.resource();
+    if body.get("type").and_then(Value::as_str) != Some(&kind.to_string()) {
+        return Err(invalid(format!("the resource must have type \"{kind}\"")));
     }
-    let decoded = decode::decode(Kind::Dataplane, &body).map_err(|e| match e {
+    let decoded = decode::decode(kind, &body).map_err(|e| match e {
         DecodeError::Malformed(t) => invalid(t),
         DecodeError::Invalid(v) => invalid(v.iter().map(|v| format!("{}: {}", v.field, v.message)).collect::<Vec<_>>().join("; ")),
         DecodeError::NotImplemented(k) => invalid(format!("{k} is not supported")),
     })?;
-    let mesh = decoded.mesh.as_deref().unwrap_or("default");
+    let mesh = if kind.is_mesh_scoped() { decoded.mesh.as_deref().unwrap_or("default") } else { "" };
     if decoded.name != *id.name || mesh != &*id.mesh {
         return Err(invalid(format!("proxyId {id} does not match proxy resource {mesh}.{}", decoded.name)));
     }
@@ -136,14 +137,18 @@ impl Proxies {
         let stored = world.get(&id.key());
         if brought.is_none() && stored.is_none() {
             return Err(refused(format!(
-                "resource {:?} not found; create a Dataplane in Kuma CP first or pass it as an argument to kuma-dp",
-                id.name
+                "resource {:?} not found; create a {} in Kuma CP first or pass it as an argument to kuma-dp",
+                id.name,
+                id.kind.resource()
             )));
+        }
+        let dataplanes: Vec<&Resource> = brought.into_iter().chain(stored.map(|r| &**r)).collect();
+        if id.kind != ProxyKind::Dataplane {
+            return self.authenticate_zone_proxy(&world, id, &dataplanes, credential).map(|()| false);
         }
         if !self.options.require_token {
             return Ok(true);
         }
-        let dataplanes: Vec<&Resource> = brought.into_iter().chain(stored.map(|r| &**r)).collect();
         let checked = self.connect.keys.authenticate((&world, &self.options.zone), id, &dataplanes, credential);
         checked.map_err(|(which, e)| match (brought, which) {
             (Some(_), 1) => refused(format!("you are trying to override existing proxy to which you don't have an access: {e}")),
@@ -153,6 +158,9 @@ impl Proxies {
 
     /// Checks the credential without a look at what it is for.
     fn authenticate_alone(&self, id: &ProxyId, credential: Option<&str>) -> Result<(), Status> {
+        if id.kind != ProxyKind::Dataplane {
+            return self.authenticate_zone_proxy(&self.store.world(), id, &[], credential);
+        }
         if !self.options.require_token {
             return Ok(());
         }
@@ -162,14 +170,15 @@ impl Proxies {
     /// The write that a registration takes; none when everything is stored already.
     async fn registration(&self, world: &World, id: &ProxyId, brought: &Resource) -> Result<Option<Put>, Status> {
         let invalid = |t: String| Status::failed_precondition(format!("could not register proxy passed in kuma-dp run: {t}"));
-        if world.mesh(&id.mesh).is_none() {
+        if id.kind == ProxyKind::Dataplane && world.mesh(&id.mesh).is_none() {
             return Err(invalid(format!("mesh {:?} does not exist", id.mesh)));
         }
         let stored = world.get(&id.key());
         let mut spec = brought.spec.clone();
         if let Some(stored) = stored {
             let mut value = spec.value().clone();
-            health::keep_states(&stored.spec.parsed(), &mut value);
+            let keep = if id.kind == ProxyKind::Dataplane { health::keep_states } else { keep_services };
+            keep(&stored.spec.parsed(), &mut value);
             spec = Json::from_value(&value);
         }
         let key = id.key();
@@ -208,6 +217,7 @@ impl Proxies {
         let said = node_metadata.shared().clone();
         let state = State {
             identity: None,
+            egress: Default::default(),
             claim: None,
             claim_until: open.resumes.then(|| SystemTime::now() + CLAIM_WAIT),
             admin: None,

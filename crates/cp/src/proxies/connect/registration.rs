@@ -28,7 +28,7 @@ struct Queue {
 }
 
 fn command(store: &dyn Replicator, puts: &[Put]) -> Command {
-    let meshes: BTreeSet<&Arc<str>> = puts.iter().map(|p| &p.key.mesh).collect();
+    let meshes: BTreeSet<&Arc<str>> = puts.iter().filter(|p| p.key.kind.is_mesh_scoped()).map(|p| &p.key.mesh).collect();
     let exists = |mesh: &&Arc<str>| Op::Require { key: Key::new(Kind::Mesh, "", mesh), expect: Expect::Exists };
     let ops = meshes.iter().map(exists).chain(puts.iter().cloned().map(Op::Put)).collect();
     Command { id: store.new_id(), ops }

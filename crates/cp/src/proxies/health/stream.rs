@@ -102,6 +102,9 @@ impl Session {
         let node_metadata = node.metadata.as_ref().map(struct_to_json).unwrap_or(Value::Null);
         let metadata = ProxyMetadata::from_json(&node_metadata);
         let id = identify(&node.id, &node_metadata)?;
+        if id.kind != ikada_model::ProxyKind::Dataplane {
+            return Err(Status::invalid_argument("a zone proxy has no application whose health it could report"));
+        }
         let brought = metadata.dataplane_resource.as_deref().map(|text| read_resource(&id, text)).transpose()?;
         if brought.is_some() {
             // A credential that is wrong need not wait.

@@ -2,8 +2,8 @@
 //!
 //! Kept in memory per stream and written in batches: one command for many proxies.
 
-use crate::proxies::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, now};
-use ikada_model::{DataplaneInsight, Json, Kind, Labels, Timestamp, kinds::dataplane_insight::Certificate};
+use crate::proxies::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, now, subscriptions};
+use ikada_model::{Json, Labels, ProxyKind, Timestamp, kinds::dataplane_insight::Certificate};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
 use serde_json::{Map, Value, json};
@@ -476,10 +476,10 @@ impl Proxies {
     /// Another node took the process for dead and closed what is open here: it is written again. An open stream elsewhere is newer, or soon
     /// closed.
     pub(crate) fn defend_insight(&self, change: &Change) {
-        let Some(after) = change.after.as_ref().filter(|r| r.kind() == Kind::DataplaneInsight) else { return };
+        let Some(after) = change.after.as_ref() else { return };
         let Some(id) = ProxyId::of(&after.key) else { return };
         let Some(proxy) = self.connected(&id) else { return };
-        if after.view::<DataplaneInsight>().is_some_and(|i| i.subscriptions.iter().any(|s| s.disconnect_time.is_none())) {
+        if subscriptions(after).iter().any(|s| s.disconnect_time.is_none()) {
             return;
         }
         proxy.state.lock().insight_dirty = true;
@@ -488,7 +488,7 @@ impl Proxies {
 
     /// A dataplane that was deleted took the insight along; when it is made again while its proxy is connected, the insight is too.
     pub(crate) fn renew_insight(&self, change: &Change) {
-        let created = change.before.is_none().then(|| change.key()).flatten().filter(|k| k.kind == Kind::Dataplane);
+        let created = change.before.is_none().then(|| change.key()).flatten();
         let proxy = created.and_then(|k| self.connected(&ProxyId::of(k)?));
         if let Some(proxy) = proxy {
             proxy.state.lock().insight_dirty = true;
@@ -550,7 +550,7 @@ impl Proxies {
 
     /// Closes what the processes that are not among `living` left open, and what this one did.
     pub(crate) async fn finalize(&self, world: &World, living: &BTreeSet<String>, stop: &CancellationToken) {
-        for r in world.list(Kind::DataplaneInsight) {
+        for r in ProxyKind::ALL.map(|kind| world.list(kind.insight())).into_iter().flatten() {
             if stop.is_cancelled() {
                 return;
             }
@@ -558,7 +558,7 @@ impl Proxies {
             if self.connected(&id).is_some() {
                 continue;
             }
-            if r.view::<DataplaneInsight>().is_some_and(|i| i.subscriptions.iter().all(|s| s.disconnect_time.is_some())) {
+            if subscriptions(r).iter().all(|s| s.disconnect_time.is_some()) {
                 continue;
             }
             let mine = self.options.instance_id.as_str();
