@@ -3,7 +3,7 @@
 use std::{error::Error, path::Path};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
+    let root = Path::new("../../proto");
     println!("cargo:rerun-if-changed={}", root.join("ikada/cluster/v1/cluster.proto").display());
     let files = protox::compile(["ikada/cluster/v1/cluster.proto"], [&root])?;
     // They carry secrets: `src/proto.rs` says what of them is shown.

@@ -3,7 +3,7 @@
 use crate::{
     ClusterError,
     proto::cluster_client::ClusterClient,
-    proto::{AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, StandingRequest, StandingResponse, StatusRequest},
+    proto::{AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, Relayed, StandingRequest, StandingResponse, StatusRequest},
 };
 use hyper_util::rt::TokioIo;
 use ikada_raft::net::{Io, Net};
@@ -17,6 +17,8 @@ use tonic::{
 
 /// Largest answer that is read, in bytes.
 const MAX_MESSAGE: usize = 1 << 20;
+/// The same of an answer to a relayed question.
+const MAX_RELAYED: usize = 64 << 20;
 /// Metadata of an answer: the node does not lead. Its value is the id of the leader, 0 when unknown.
 const LEADER: &str = "ikada-leader";
 
@@ -76,6 +78,10 @@ impl Peer {
         let sent = Instant::now();
         let status = self.client.status(timed(StatusRequest { measure }, within)).await?.into_inner();
         Ok((status, sent.elapsed()))
+    }
+    pub(crate) async fn relay(&mut self, content: Vec<u8>, within: Duration) -> Result<Vec<u8>, Status> {
+        let mut client = self.client.clone().max_decoding_message_size(MAX_RELAYED);
+        Ok(client.relay(timed(Relayed { content }, within)).await?.into_inner().content)
     }
     pub(crate) async fn administer(&mut self, request: AdminRequest, within: Duration) -> Result<AdminResponse, Status> {
         Ok(self.client.administer(timed(request, within)).await?.into_inner())

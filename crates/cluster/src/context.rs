@@ -15,7 +15,7 @@ use ikada_world::{Applied, Command, Op, ProposeError, Replicator};
 use std::{
     collections::BTreeMap,
     io,
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, SystemTime},
 };
 use tokio::{
@@ -37,6 +37,13 @@ const LEADER_WAIT: Duration = Duration::from_millis(200);
 
 /// More voters make every write slower and no cluster safer.
 pub(crate) const MAX_VOTERS: usize = 7;
+
+/// Answers what other nodes ask with [`ClusterNode::ask_others`](crate::ClusterNode::ask_others).
+#[tonic::async_trait]
+pub trait Relay: Send + Sync + 'static {
+    /// `None` leaves the answer to another node.
+    async fn answer(&self, question: &[u8]) -> Option<Vec<u8>>;
+}
 
 /// What the parts of a node share.
 pub(crate) struct NodeContext {
@@ -63,6 +70,8 @@ pub(crate) struct NodeContext {
     pub joins: Semaphore,
     /// Calls to each other node.
     pub calls: parking_lot::Mutex<BTreeMap<u64, Arc<Semaphore>>>,
+    /// Who answers relayed questions.
+    pub relay: OnceLock<Weak<dyn Relay>>,
     /// Lines about refused joins.
     pub join_log: LogLimit,
     /// Why this node is not a member any more.

@@ -12,6 +12,7 @@
 //! | `compare` | whether all have the same state |
 //! | `collect_status`, `tune` | what people see of it |
 //! | `applied_settings` | settings of replication for all nodes |
+//! | `relay` | questions of the process to those of other nodes |
 //! | `records` | what of this is replicated |
 
 mod admin;
@@ -34,6 +35,7 @@ mod node;
 mod options;
 mod places;
 mod records;
+mod relay;
 mod service;
 mod status;
 mod tls;
@@ -48,6 +50,7 @@ mod tests;
 
 mod proto;
 
+pub use context::Relay;
 pub use error::{ClusterError, StartError};
 pub use node::{ClusterNode, start};
 pub use options::{CERTIFICATE_LIFE, DEFAULT_PEER_PORT, Join, Options};

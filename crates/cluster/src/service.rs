@@ -6,7 +6,7 @@ use crate::{
     collect_status,
     context::NodeContext,
     proto::{
-        AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, StandingRequest, StandingResponse, StatusRequest,
+        AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, Relayed, StandingRequest, StandingResponse, StatusRequest,
         cluster_server::{Cluster, ClusterServer},
         standing_response::Standing,
     },
@@ -108,6 +108,13 @@ impl Cluster for Service {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<NodeStatus>, Status> {
         self.members_only()?;
         Ok(Response::new(collect_status::own_status(&self.shared, request.into_inner().measure).await))
+    }
+
+    async fn relay(&self, request: Request<Relayed>) -> Result<Response<Relayed>, Status> {
+        self.members_only()?;
+        let none = || Status::not_found("this node has no answer");
+        let relay = self.shared.relay.get().and_then(std::sync::Weak::upgrade).ok_or_else(none)?;
+        Ok(Response::new(Relayed { content: relay.answer(&request.into_inner().content).await.ok_or_else(none)? }))
     }
 
     async fn administer(&self, request: Request<AdminRequest>) -> Result<Response<AdminResponse>, Status> {
