@@ -13,6 +13,7 @@
 
 pub mod bootstrap;
 mod destination;
+pub mod dump;
 mod egress;
 mod ingress;
 mod memo;

@@ -23,6 +23,12 @@ impl From<anyhow::Error> for EvalError {
     }
 }
 
+fn redacted_dump(case: &Case) -> anyhow::Result<Value> {
+    let mut dump = serde_json::from_str(&case.text("input")?)?;
+    ikada_envoy::dump::redact(&mut dump);
+    Ok(dump)
+}
+
 /// What the implementation says to a case.
 pub fn evaluate(case: &Case) -> Result<Value, EvalError> {
     let function = case.field("function");
@@ -38,6 +44,7 @@ pub fn evaluate(case: &Case) -> Result<Value, EvalError> {
         "matched-policies.to-rules" => rules::matched_to,
         "matched-policies.gateway-rules" => rules::matched_gateway,
         "egress-matched-policies.from-rules" => rules::egress,
+        "sanitize-config-dump" => redacted_dump,
         "apply-modifications" => return patch::apply_modifications(case),
         "json-patch-diff" => return xds::json_patch_diff(case),
         "xds-part" => return xds::part(case),
