@@ -1,5 +1,6 @@
 //! Who is asking and what they may do (reference: Kuma 2.14.3 REST contract, §5.1, §5.3).
 
+use crate::route::EnvoyPage;
 use ikada_admission::ADMIN;
 use ikada_model::{Key, Kind};
 
@@ -132,7 +133,9 @@ pub enum Action<'a> {
     Metadata,
     /// Seeing what an Envoy is configured with. Kuma asks for its dump only, not for `_config`, which shows the same.
     ConfigDump,
-    /// Everything below `/cluster`: a copy of the cluster has the secrets, and a join token opens them.
+    /// Asking an Envoy itself.
+    Envoy(EnvoyPage),
+    /// Everything below `/cluster` and `/zone`: a copy of the cluster has the secrets, and a join token opens them.
     Cluster,
 }
 
@@ -173,7 +176,9 @@ impl Access for StaticAccess {
             Action::ZoneToken(_) => &self.generate_zone_token,
             Action::UserToken => &self.generate_user_token,
             Action::Metadata => &self.control_plane_metadata,
-            Action::ConfigDump => &self.view_config_dump,
+            Action::ConfigDump | Action::Envoy(EnvoyPage::ConfigDump) => &self.view_config_dump,
+            Action::Envoy(EnvoyPage::Stats) => &self.view_stats,
+            Action::Envoy(EnvoyPage::Clusters) => &self.view_clusters,
         };
         if allowed.contains(user) {
             return Ok(());
@@ -185,6 +190,7 @@ impl Access for StaticAccess {
             Action::UserToken => return Err("action not allowed".to_owned()),
             Action::Metadata => "access control-plane metadata".to_owned(),
             Action::ConfigDump => "access envoy config dump".to_owned(),
+            Action::Envoy(_) => "access envoy proxy info".to_owned(),
             Action::Cluster => "administer the cluster".to_owned(),
         };
         Err(format!("{} cannot {what}", who(user)))

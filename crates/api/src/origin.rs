@@ -126,7 +126,7 @@ fn is_confidential(route: &Route) -> bool {
     match route {
         Route::One { kind, .. } | Route::List { kind, .. } | Route::Overview { kind, .. } => kind.descriptor().admin_only,
         Route::Kri(kri) => kri.parse::<Kri>().is_ok_and(|k| k.kind.descriptor().admin_only),
-        Route::Cluster(_) | Route::Token(_) | Route::MeshCa(_) | Route::Watch => true,
+        Route::Cluster(_) | Route::Zone(_) | Route::Token(_) | Route::MeshCa(_) | Route::Watch => true,
         _ => false,
     }
 }

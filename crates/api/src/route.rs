@@ -4,7 +4,7 @@
 //! another method is part of the contract.
 
 use http::Method;
-use ikada_model::Kind;
+use ikada_model::{Key, Kind};
 
 /// What of a dataplane `_policies` is asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,17 @@ pub enum InspectedPart {
         /// KRI of the route.
         route: String,
     },
+}
+
+/// What of Envoy's admin interface is passed on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum EnvoyPage {
+    /// `xds`
+    ConfigDump,
+    /// `stats`
+    Stats,
+    /// `clusters`
+    Clusters,
 }
 
 /// Kind of token.
@@ -164,12 +175,36 @@ pub enum Route {
     GlobalInsight,
     /// `/global-insights`
     GlobalResources,
-    /// A path of the contract that is not built yet; what it shows.
-    Later(&'static str),
+    /// A page of the Envoy of a proxy; `None` for one that is not passed on.
+    Envoy(Key, Option<EnvoyPage>),
     /// `/tokens/…`
     Token(TokenKind),
     /// `/cluster/…`
     Cluster(ClusterRoute),
+    /// `/zone/…`
+    Zone(ZoneRoute),
+}
+
+/// What a path below `/zone` names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ZoneRoute {
+    /// `/zone`
+    Status,
+    /// `/zone/export`
+    Export,
+    /// `/zone/join`
+    Join,
+    /// `/zone/leave`
+    Leave,
+    /// `/zone/confirm`
+    Confirm,
+}
+
+impl ZoneRoute {
+    /// Whether it changes something.
+    pub fn writes(self) -> bool {
+        !matches!(self, ZoneRoute::Status | ZoneRoute::Export)
+    }
 }
 
 /// What a path below `/cluster` names.
@@ -239,6 +274,7 @@ impl Route {
             Route::One { .. } => RESOURCE,
             Route::MeshCa(_) => &[Method::GET, Method::POST],
             Route::Token(_) => POST,
+            Route::Zone(route) if route.writes() => POST,
             Route::Cluster(route) => route.methods(),
             _ => GET,
         }
@@ -308,6 +344,11 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["_kri", kri] => Some(Route::Kri(own(kri))),
         ["tokens", "dataplane"] => Some(Route::Token(TokenKind::Dataplane)),
         ["cluster", ref rest @ ..] => cluster(rest).map(Route::Cluster),
+        ["zone"] => Some(Route::Zone(ZoneRoute::Status)),
+        ["zone", "export"] => Some(Route::Zone(ZoneRoute::Export)),
+        ["zone", "join"] => Some(Route::Zone(ZoneRoute::Join)),
+        ["zone", "leave"] => Some(Route::Zone(ZoneRoute::Leave)),
+        ["zone", "confirm"] => Some(Route::Zone(ZoneRoute::Confirm)),
         ["tokens", "zone"] => Some(Route::Token(TokenKind::Zone)),
         ["meshes", mesh, "_ca"] => Some(Route::MeshCa(own(mesh))),
         ["meshes", mesh, plural] => {
@@ -335,9 +376,6 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["meshes", mesh, segment, name, "_hostnames"] => Some(Route::Hostnames { segment: own(segment), mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, "dataplanes", name, "policies"] => Some(Route::Matched { mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, "dataplanes", name, "rules"] => Some(Route::MatchedRules { mesh: own(mesh), name: own(name) }),
-        ["meshes", _, "dataplanes", _, what] | ["zoneingresses" | "zoneegresses", _, what] if admin_port(what).is_some() => {
-            admin_port(what).map(Route::Later)
-        }
         ["meshes", mesh, plural, name, "dataplanes"] => {
             let kind = Kind::by_path(plural).filter(|k| *k == Kind::MeshGateway || k.descriptor().policy.is_some())?;
             Some(Route::Attached { kind, mesh: own(mesh), name: own(name) })
@@ -353,6 +391,10 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["meshes", mesh, plural, name, "_resources", "dataplanes"] => {
             let kind = Kind::by_path(plural).filter(|k| *k == Kind::MeshService || k.descriptor().policy.is_some())?;
             Some(Route::Dataplanes { kind, mesh: own(mesh), name: own(name) })
+        }
+        ["meshes", mesh, "dataplanes", name, page] => Some(Route::Envoy(Key::new(Kind::Dataplane, mesh, name), envoy_page(page))),
+        [plural @ ("zoneingresses" | "zoneegresses"), name, page] if page != "_overview" => {
+            Some(Route::Envoy(Key::new(Kind::by_path(plural)?, "", name), envoy_page(page)))
         }
         [plural] => {
             let (kind, overview) = list_kind(plural)?;
@@ -374,12 +416,11 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
     }
 }
 
-/// What a proxy's Envoy would be asked for over its admin port.
-fn admin_port(what: &str) -> Option<&'static str> {
-    Some(match what {
-        "xds" => "the configuration dump of an Envoy (`xds`)",
-        "stats" => "the statistics of an Envoy (`stats`)",
-        "clusters" => "the clusters of an Envoy (`clusters`)",
+fn envoy_page(segment: &str) -> Option<EnvoyPage> {
+    Some(match segment {
+        "xds" => EnvoyPage::ConfigDump,
+        "stats" => EnvoyPage::Stats,
+        "clusters" => EnvoyPage::Clusters,
         _ => return None,
     })
 }
@@ -406,60 +447,4 @@ fn one(kind: Kind, mesh: String, name: String, overview: bool) -> Route {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn p(path: &str) -> Option<Route> {
-        parse(path, "/", true)
-    }
-
-    #[test]
-    fn paths() {
-        let mesh = |n: &str| Some(Route::One { kind: Kind::Mesh, mesh: String::new(), name: n.into() });
-        assert_eq!(p("/"), Some(Route::Index));
-        assert_eq!(p("/meshes/default"), mesh("default"));
-        assert_eq!(p("/meshes/de%66ault/"), mesh("default"));
-        assert_eq!(p("/meshes/%zz"), None);
-        assert_eq!(p("/meshes/%ff"), None);
-        assert_eq!(p("/meshes//dataplanes"), None);
-        assert_eq!(p("/nothing"), None);
-        assert_eq!(p("/versions"), None);
-        assert_eq!(p("/dataplanes/dp-1"), None, "a mesh-scoped kind has no single path without its mesh");
-        assert_eq!(p("/meshes/m/zones"), None);
-        let list =
-            |overview, template: &str| Some(Route::List { kind: Kind::Dataplane, mesh: Some("m".into()), overview, template: template.into() });
-        assert_eq!(p("/meshes/m/dataplanes"), list(false, "/meshes/{mesh}/dataplanes"));
-        assert_eq!(p("/meshes/m/dataplanes/_overview"), list(true, "/meshes/{mesh}/dataplanes/_overview"));
-        assert_eq!(p("/meshes/m/dataplanes+insights"), list(true, "/meshes/{mesh}/dataplanes+insights"));
-        assert_eq!(p("/meshes/m/dataplanes/d/_overview"), Some(Route::Overview { kind: Kind::Dataplane, mesh: "m".into(), name: "d".into() }));
-        assert_eq!(p("/meshes/m/meshtimeouts/_overview"), None);
-        assert_eq!(p("/global-secrets/x"), Some(Route::One { kind: Kind::GlobalSecret, mesh: String::new(), name: "x".into() }));
-        assert_eq!(p("/tokens/user"), Some(Route::Token(TokenKind::User)));
-        assert_eq!(parse("/tokens/user", "/", false), None);
-    }
-
-    #[test]
-    fn cluster_paths() {
-        let cluster = |path: &str| match p(path) {
-            Some(Route::Cluster(route)) => Some(route),
-            _ => None,
-        };
-        assert_eq!(cluster("/cluster/"), Some(ClusterRoute::Status));
-        assert_eq!(cluster("/cluster/members/3:promote"), Some(ClusterRoute::Promote("3".into())));
-        assert_eq!(cluster("/cluster/members/x:y:remove"), Some(ClusterRoute::Remove("x:y".into())));
-        assert_eq!(cluster("/cluster/join-tokens/a%2Fb"), Some(ClusterRoute::JoinToken("a/b".into())));
-        for unknown in ["/cluster/members/3", "/cluster/members/3:grow", "/cluster/nodes", "/cluster/snapshot/1"] {
-            assert_eq!(p(unknown), None, "{unknown}");
-        }
-        assert_eq!(p("/cluster/tune").unwrap().methods(), [Method::POST, Method::DELETE]);
-    }
-
-    #[test]
-    fn base_path() {
-        assert_eq!(parse("/api/who-am-i", "/api", true), Some(Route::WhoAmI));
-        assert_eq!(parse("/who-am-i", "/api", true), None);
-        assert_eq!(parse("/apiwho-am-i", "/api", true), None);
-        assert_eq!(parse("/tokens/user", "/api/", true), Some(Route::Token(TokenKind::User)));
-        assert_eq!(parse("/api", "/api/", true), Some(Route::Index));
-    }
-}
+mod tests;

@@ -5,13 +5,14 @@ use crate::{
     auth::{Action, User},
     body, cluster,
     consistency::Reading,
-    counted, destinations,
+    counted, destinations, envoy_admin,
     error::{ApiError, title},
     global_insight, gui,
     headers::{IDEMPOTENCY_KEY, REVISION},
     insights, inspect,
     interest::Interest,
     list::Query,
+    membership,
     origin::{self, OverSocket},
     read::{self, ListRequest},
     receive::read_body,
@@ -55,7 +56,7 @@ async fn handle(State(state): State<ApiState>, request: Request) -> Response {
     }
     // Its own task, so that a panic is an answer and a log line, not a dropped connection. A write goes on when its client leaves; a read, which
     // may wait for long, ends with it.
-    let task = tokio::spawn(answer(state, request));
+    let task = tokio::spawn(answer(state.in_current_mode(), request));
     let done = if method == Method::GET { AbortOnDropHandle::new(task).await } else { task.await };
     let mut response = match done {
         Ok(r) => r,
@@ -275,7 +276,7 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
         | Route::Layout { .. }
         | Route::Hostnames { .. }
         | Route::Config { .. } => Err(ApiError::not_found(title::GET)),
-        Route::Later(what) => Err(ApiError::not_implemented(title::GET, what)),
+        Route::Envoy(key, page) => envoy_admin::answer(state, user, &query, &key, page).await,
         Route::One { kind, mesh, name } => {
             write::check_writable(state, kind)?;
             let key = Key::new(kind, &mesh, &name);
@@ -307,6 +308,10 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
             cluster::answer(state, &parts.method, route, read.as_ref().map_or(&[], |r| &r.bytes)).await
         }
         Route::MeshCa(mesh) => crate::mesh_ca::answer(state, parts, body, user, &mesh).await,
+        Route::Zone(route) => {
+            state.check(user, Action::Cluster)?;
+            membership::answer(state, route, &read_body(state, parts, body, SMALL_REQUEST).await?.bytes).await
+        }
         Route::Token(kind) => {
             tokens::check_access(state, user, kind)?;
             let read = read_body(state, parts, body, SMALL_REQUEST).await?;

@@ -6,9 +6,10 @@ use crate::{
     error::ApiError,
     feed::Feed,
     load::Load,
+    route::EnvoyPage,
 };
 use async_trait::async_trait;
-use ikada_model::{Key, Mode, Timestamp};
+use ikada_model::{Key, Mode, Resource, Timestamp};
 use ikada_world::Replicator;
 use serde_json::Value;
 use std::{
@@ -181,6 +182,26 @@ pub trait ConfigInspector: Send + Sync + 'static {
     async fn config(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError>;
 }
 
+/// What an Envoy is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EnvoyQuestion {
+    /// Which page.
+    pub page: EnvoyPage,
+    /// As JSON, else as text.
+    pub json: bool,
+    /// A dump with the endpoints of clusters.
+    pub endpoints: bool,
+    /// Only statistics that were ever written.
+    pub used_only: bool,
+}
+
+/// Reaches the admin interface of Envoys. `cp` implements it.
+#[async_trait]
+pub trait Envoys: Send + Sync + 'static {
+    /// The page of a Dataplane, ZoneIngress or ZoneEgress, without secrets. The error is for people.
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String>;
+}
+
 /// Lets the writes of one resource that reach this node through one after another. Each is built from what the one before it left; side by
 /// side all but one would be refused, and each refusal is an entry of the log.
 pub(crate) struct Turns(Vec<Mutex<()>>);
@@ -213,6 +234,8 @@ pub struct ApiState {
     pub options: Arc<ApiOptions>,
     /// `/cluster…`; without it those paths answer 501.
     pub cluster: Option<Arc<dyn ClusterAdmin>>,
+    /// `…/xds`, `…/stats`, `…/clusters`; without it those paths answer 501.
+    pub envoys: Option<Arc<dyn Envoys>>,
     /// Shared by everything of the process that takes bodies.
     pub load: Load,
     pub(crate) turns: Arc<Turns>,
@@ -225,7 +248,15 @@ impl ApiState {
     pub fn new(replicator: Arc<dyn Replicator>, inspector: Arc<dyn ConfigInspector>, options: ApiOptions) -> Self {
         let feed = Feed::start(replicator.clone(), options.waiters);
         let (turns, stop) = (Arc::new(Turns::new()), CancellationToken::new());
-        ApiState { replicator, inspector, options: Arc::new(options), cluster: None, load: Load::default(), turns, feed, stop }
+        ApiState { replicator, inspector, options: Arc::new(options), cluster: None, envoys: None, load: Load::default(), turns, feed, stop }
+    }
+    /// For one request: a zone joins and leaves its global while it runs.
+    pub(crate) fn in_current_mode(mut self) -> Self {
+        let mode = ikada_admission::zones::mode(self.options.mode, &self.replicator.world());
+        if mode != self.options.mode {
+            Arc::make_mut(&mut self.options).mode = mode;
+        }
+        self
     }
     /// Whether the user may do this.
     pub(crate) fn check(&self, user: &User, action: Action<'_>) -> Result<(), ApiError> {
@@ -244,6 +275,11 @@ impl ApiState {
     /// How many requests wait for changes right now.
     pub fn waiting(&self) -> usize {
         self.feed.waiting()
+    }
+    /// With a way to Envoys.
+    #[must_use]
+    pub fn with_envoys(self, envoys: Arc<dyn Envoys>) -> Self {
+        ApiState { envoys: Some(envoys), ..self }
     }
     /// With the endpoints of the cluster.
     #[must_use]

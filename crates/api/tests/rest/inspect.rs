@@ -86,11 +86,11 @@ async fn no_path_that_kumactl_calls_is_unknown() {
         let items = found["items"].as_array().unwrap();
         assert!(!items.is_empty() && items.iter().all(|i| i["dataplanes"].is_object()), "{path}: {found:#}");
     }
-    for proxy in ["meshes/m/dataplanes/web", "zoneingresses/i", "zoneegresses/e"] {
-        for what in ["xds", "stats", "clusters"] {
-            let answer = app.get(&format!("/{proxy}/{what}")).await;
-            assert!(answer.status == 501 && answer.text.contains(&format!("`{what}`")), "{proxy}/{what}: {} {}", answer.status, answer.text);
-        }
+    for path in
+        ["/meshes/m/dataplanes/web/quitquitquit", "/meshes/m/dataplanes/nobody/xds", "/zoneingresses/nobody/stats", "/zoneegresses/nobody/clusters"]
+    {
+        let answer = app.get(path).await;
+        assert!(answer.status == 404 && answer.text.contains("Could not execute admin operation"), "{path}: {} {}", answer.status, answer.text);
     }
     assert_eq!(app.get("/meshes/m/dataplanes/edge/policies").await.status, 501);
     assert_eq!(app.get("/meshes/m/traffic-permissions/x/dataplanes").await.status, 501);

@@ -6,6 +6,7 @@ mod consistency;
 mod corpus;
 mod inspect;
 mod live;
+mod membership;
 mod requests;
 mod socket;
 mod watch;

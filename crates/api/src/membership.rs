@@ -1,0 +1,184 @@
+//! `/zone…`: a zone joins a global or leaves it, and an operator confirms deletions that the sync holds back. Not in Kuma.
+
+use crate::{body, error::ApiError, route::ZoneRoute, state::ApiState};
+use axum::response::Response;
+use http::{StatusCode, Uri};
+use ikada_admission::{
+    secrets,
+    zones::{self, GlobalAccess, Membership, Peer},
+};
+use ikada_model::{Key, Kind, Labels, Mode, Resource, kind::kds, labels::ORIGIN, rest};
+use ikada_pki::token::generate_signing_key;
+use ikada_world::{Command, Expect, Op, Put, World};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+
+const TITLE: &str = "Could not administer the zone";
+const SIGNING_KEY: &str = "zone-token-signing-key-";
+const PUBLIC_KEY: &str = "zone-token-signing-public-key-";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct JoinRequest {
+    /// `digest` of the export from which the operator learnt what joining does.
+    digest: String,
+    #[serde(default)]
+    global: GlobalAccess,
+    /// Mesh and name of Secrets that give way to the global's.
+    #[serde(default)]
+    replace_secrets: Vec<(String, String)>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConfirmRequest {
+    zone: Option<String>,
+}
+
+fn invalid(why: impl Into<String>) -> ApiError {
+    ApiError::new(StatusCode::BAD_REQUEST, TITLE, why)
+}
+
+fn conflict(why: &str) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, TITLE, why)
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(if bytes.is_empty() { b"{}" } else { bytes }).map_err(|e| invalid(format!("the body cannot be read: {e}")))
+}
+
+async fn fresh(state: &ApiState) -> Result<Arc<World>, ApiError> {
+    state.replicator.linearizable().await.map_err(|e| ApiError::from_store(TITLE, &e))
+}
+
+async fn propose(state: &ApiState, ops: Vec<Op>) -> Result<(), ApiError> {
+    state.replicator.propose(Command { id: state.replicator.new_id(), ops }).await.map(drop).map_err(|e| ApiError::from_store(TITLE, &e))
+}
+
+/// Answers an administrator.
+pub async fn answer(state: &ApiState, route: ZoneRoute, bytes: &[u8]) -> Result<Response, ApiError> {
+    if route != ZoneRoute::Confirm && state.options.mode == Mode::Global {
+        return Err(invalid("this is a global control plane: ask a control plane of the zone"));
+    }
+    if route.writes() && state.options.read_only {
+        return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, TITLE, "this API is read-only (apiServer.readOnly)"));
+    }
+    let world = fresh(state).await?;
+    match route {
+        ZoneRoute::Status => return Ok(body::json(StatusCode::OK, &status(state, &world))),
+        ZoneRoute::Export => return Ok(body::json(StatusCode::OK, &export(&world))),
+        ZoneRoute::Join => propose(state, join(state, &world, parse(bytes)?)?).await?,
+        ZoneRoute::Leave => leave(state).await?,
+        ZoneRoute::Confirm => propose(state, confirm(state, &world, parse(bytes)?)?).await?,
+    }
+    tracing::info!(what = ?route, "an operator has decided about the link between zone and global");
+    Ok(body::json(StatusCode::OK, &json!({})))
+}
+
+fn status(state: &ApiState, world: &World) -> Value {
+    let standing = match zones::membership(world) {
+        Some(Membership::Left) => "left",
+        Some(Membership::Joined(_)) => "member",
+        None if !state.options.mode.is_federated() => "standalone",
+        None if zones::may_sync(world) => "member",
+        None => "waiting",
+    };
+    let insight = world.find(Kind::ZoneInsight, "", &state.options.zone).map(|i| i.spec.parsed());
+    let global = Peer::read(world, None).map(|peer| peer.deployment);
+    json!({"name": state.options.zone, "state": standing, "globalClusterId": global, "zoneInsight": insight})
+}
+
+/// What a global has a say in. The keys of the cluster and of its users are not among it.
+fn concerned(world: &World) -> impl Iterator<Item = &Arc<Resource>> {
+    let kinds = Kind::all().filter(|kind| {
+        let d = kind.descriptor();
+        d.has(kds::CONSUMED_BY_ZONE) && !d.read_only && !matches!(kind, Kind::Config | Kind::GlobalSecret)
+    });
+    kinds.flat_map(|kind| world.list(kind))
+}
+
+fn digest(world: &World) -> String {
+    let all = concerned(world).fold(Sha256::new(), |all, r| all.chain_update(r.key.to_string()).chain_update(r.spec.text()));
+    all.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// With the keys that are written into resources, which no other path shows: they have to move to the global.
+fn export(world: &World) -> Value {
+    let items: Vec<Value> = concerned(world).map(|r| rest::to_value(r, &Value::Null)).collect();
+    json!({"digest": digest(world), "items": items})
+}
+
+fn relabelled(r: &Resource, change: impl FnOnce(&mut Labels)) -> Op {
+    let mut labels = r.labels.clone();
+    change(&mut labels);
+    Op::Put(Put { expect: Expect::Version(r.version), ..Put::new(r.key.clone(), labels, r.spec.clone()) })
+}
+
+fn check_access(state: &ApiState, access: &GlobalAccess) -> Result<(), ApiError> {
+    let configured = state.options.config["multizone"]["zone"]["globalAddress"].as_str().is_some_and(|address| !address.is_empty());
+    if access.addresses.is_empty() && !configured {
+        return Err(invalid("neither the request nor multizone.zone.globalAddress says where the global is"));
+    }
+    let usable = |address: &str| address.parse::<Uri>().is_ok_and(|uri| matches!(uri.scheme_str(), Some("grpc" | "grpcs")) && uri.port().is_some());
+    if let Some(address) = access.addresses.iter().find(|address| !usable(address)) {
+        return Err(invalid(format!("{address:?} is no address of a global: write grpcs://HOST:PORT")));
+    }
+    if !access.ca_pem.is_empty() {
+        ikada_pki::parse_chain(&access.ca_pem).map_err(|e| invalid(format!("the CA of the global cannot be used: {e}")))?;
+    }
+    Ok(())
+}
+
+fn join(state: &ApiState, world: &World, request: JoinRequest) -> Result<Vec<Op>, ApiError> {
+    check_access(state, &request.global)?;
+    if request.digest != digest(world) {
+        return Err(conflict("meshes, secrets or policies of the zone have changed since they were compared with the global's: join again"));
+    }
+    let mut ops = zones::join(request.global);
+    for (mesh, name) in &request.replace_secrets {
+        let secret = world.find(Kind::Secret, mesh, name).ok_or_else(|| invalid(format!("there is no Secret {name:?} in mesh {mesh:?}")))?;
+        // It serves until the global's arrives.
+        ops.push(relabelled(secret, |labels| drop(labels.insert(ORIGIN.to_owned(), "global".to_owned()))));
+    }
+    Ok(ops)
+}
+
+/// Ends the link, then makes meshes and secrets the zone's own. Policies and services keep name and origin, which decide about their order and
+/// their host names. Asked again, it does what is left to do.
+async fn leave(state: &ApiState) -> Result<(), ApiError> {
+    propose(state, zones::leave()).await?;
+    let world = fresh(state).await?;
+    let named_plainly = [Kind::Mesh, Kind::Secret, Kind::GlobalSecret].into_iter().flat_map(|kind| world.list(kind));
+    let of_global = named_plainly.filter(|r| r.label(ORIGIN) == Some("global") && !r.name().starts_with(PUBLIC_KEY));
+    let ops: Vec<Op> = of_global.map(|r| relabelled(r, |labels| drop(labels.remove(ORIGIN)))).collect();
+    // One at a time: a secret may be as large as a command.
+    for op in ops {
+        propose(state, vec![op]).await?;
+    }
+    ensure_signing_key(state, &world).await
+}
+
+/// A key for tokens of zone proxies, with a serial above those of the global, whose tokens stay valid.
+async fn ensure_signing_key(state: &ApiState, world: &World) -> Result<(), ApiError> {
+    let last = |prefix: &str| world.list(Kind::GlobalSecret).filter_map(|r| r.name().strip_prefix(prefix)?.parse::<u32>().ok()).max().unwrap_or(0);
+    let (own, of_global) = (last(SIGNING_KEY), last(PUBLIC_KEY));
+    if own > of_global {
+        return Ok(());
+    }
+    let made = tokio::task::spawn_blocking(generate_signing_key).await.map_err(|e| ApiError::internal(TITLE, e))?;
+    let spec = secrets::spec(made.map_err(|e| ApiError::internal(TITLE, e))?.as_bytes());
+    let key = Key::new(Kind::GlobalSecret, "", &format!("{SIGNING_KEY}{}", u64::from(of_global) + 1));
+    propose(state, vec![Op::Put(Put { expect: Expect::Absent, ..Put::new(key, Labels::new(), spec) })]).await
+}
+
+fn confirm(state: &ApiState, world: &World, request: ConfirmRequest) -> Result<Vec<Op>, ApiError> {
+    let zone = match (state.options.mode, request.zone.as_deref()) {
+        (Mode::Global, None) => return Err(invalid("on a global control plane the zone has to be named")),
+        (Mode::Global, zone) => zone,
+        (_, Some(other)) if other != state.options.zone => return Err(invalid(format!("this is the zone {:?}", state.options.zone))),
+        _ => None,
+    };
+    zones::confirm(world, zone).ok_or_else(|| conflict("this control plane holds nothing back"))
+}
