@@ -1,6 +1,6 @@
 //! Arguments.
 
-use crate::{ca::Ca, cluster::Cluster, inspect::Inspect};
+use crate::{ca::Ca, cluster::Cluster, inspect::Inspect, zone::Zone};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use ikada_cli::{Items, Pairs};
 use ikada_model::Kind;
@@ -89,6 +89,8 @@ pub enum Command {
     Inspect(Inspect),
     /// Administer a cluster of control planes
     Cluster(Cluster),
+    /// Let a zone join a global or leave it
+    Zone(Zone),
     /// Manage the configured control planes
     Config(Config),
     /// Show the version of this program and of the control plane
@@ -169,7 +171,7 @@ pub struct Get {
     /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name; without it all resources of the type are listed
+    /// Name, or ZONE/NAME as it is called in its zone; without it all resources of the type are listed
     pub name: Option<String>,
     /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
@@ -190,6 +192,7 @@ const GET_HELP: &str = "Without --size and --offset a list is complete: further 
 Examples:
   ikadactl get meshes
   ikadactl get dataplanes -m demo
+  ikadactl get meshservice west/web
   ikadactl get meshtimeout mesh-timeout-all-default -o yaml
   ikadactl get dataplanes --size 50 --offset 100 -o json";
 
@@ -215,7 +218,7 @@ pub struct Delete {
     /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name
+    /// Name, or ZONE/NAME as it is called in its zone
     pub name: String,
     /// Mesh of the resource
     #[arg(short, long, default_value = "default")]
@@ -256,13 +259,15 @@ pub enum What {
         #[command(flatten)]
         life: Life,
     },
-    /// Token with which zone proxies identify themselves (an Ikada control plane does not serve them yet)
-    #[command(after_help = "Example:\n  ikadactl generate zone-token --zone east --scope egress --valid-for 720h > zone.token")]
+    /// Token with which the control plane of a zone, its ingresses or its egresses identify themselves; made on the global, if there is one
+    #[command(after_help = "Examples:
+  ikadactl generate zone-token --zone east --scope cp --valid-for 8760h > east.token
+  ikadactl generate zone-token --zone east --scope egress --valid-for 720h > zone.token")]
     ZoneToken {
         /// Name of the zone
         #[arg(long)]
         zone: String,
-        /// What the token is for
+        /// What the token is for: cp, ingress, egress
         #[arg(long, value_name = "SCOPE[,SCOPE]", default_value = "ingress,egress", value_parser = ikada_cli::items)]
         scope: Vec<Items>,
         #[command(flatten)]

@@ -6,15 +6,17 @@ mod dataplane;
 mod dataplanes;
 mod holders;
 mod insights;
+mod links;
 mod propagation;
 mod zones;
 
 pub use args::Inspect;
+pub use links::{is_connected, links};
 
 use crate::{
     cli::{Format, Root},
-    client::{Client, collection, encode, item},
-    get::{all_items, print_list},
+    client::{Client, collection, encode},
+    get::{all_items, locate, print_list},
     output,
 };
 use args::{Inspected, Part, ZonePart, ZoneProxy};
@@ -45,7 +47,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
             show(client, &path, *output, |items| dataplanes::table(items, now)).await
         }
         Inspected::Dataplane { name, mesh, part, eds, shadow, include } => {
-            let proxy = item(Kind::Dataplane, mesh, name);
+            let proxy = locate(client, Kind::Dataplane, mesh, name).await?;
             match part {
                 Part::Policies => {
                     let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.json()?;
@@ -62,7 +64,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
         }
         Inspected::Meshes(o) => show(client, &collection(Kind::MeshInsight, ""), o.output, insights::meshes).await,
         Inspected::Services { mesh, output } => show(client, &collection(Kind::ServiceInsight, mesh), output.output, insights::services).await,
-        Inspected::Zones(o) => show(client, &overview(Kind::Zone), o.output, |items| zones::zones(items, now)).await,
+        Inspected::Zones(o) => show(client, &overview(Kind::Zone), o.output, |items| zones::zones(items, now) + &links(items)).await,
         Inspected::Zoneingresses(o) => {
             show(client, &overview(Kind::ZoneIngress), o.output, |items| zones::proxies(items, "zoneIngressInsight", now)).await
         }
@@ -97,5 +99,5 @@ async fn zone_proxy(client: &Client, kind: Kind, proxy: &ZoneProxy) -> anyhow::R
         ZonePart::Stats => "stats".to_owned(),
         ZonePart::Clusters => "clusters".to_owned(),
     };
-    raw(client, &format!("{}/{what}", item(kind, "", &proxy.name))).await
+    raw(client, &format!("{}/{what}", locate(client, kind, "", &proxy.name).await?)).await
 }

@@ -12,6 +12,7 @@ mod get;
 mod inspect;
 mod output;
 mod table;
+mod zone;
 
 use clap::CommandFactory;
 use cli::{Cli, Command};
@@ -41,6 +42,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let root = &cli.root;
     let done = match cli.command {
         Command::Cluster(args) => return cluster::run(root, &args).await,
+        Command::Zone(args) => zone::run(root, &args).await,
         Command::Apply(args) => apply::run(root, &args).await,
         Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,

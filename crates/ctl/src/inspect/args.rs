@@ -34,7 +34,7 @@ pub enum Inspected {
     /// One data plane proxy: the policies that hold for it, or its configuration
     #[command(after_help = DATAPLANE_EXAMPLES)]
     Dataplane {
-        /// Name
+        /// Name, or ZONE/NAME as it is called in its zone
         name: String,
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -61,7 +61,7 @@ pub enum Inspected {
         #[command(flatten)]
         output: Output,
     },
-    /// Zones with their connection
+    /// Zones with their connection: since when, how far behind, what was refused and why
     Zones(Output),
     /// Zone ingresses with their connection
     #[command(alias = "zone-ingresses")]
@@ -127,7 +127,7 @@ pub struct Eds {
 /// A zone ingress or egress.
 #[derive(Debug, Args)]
 pub struct ZoneProxy {
-    /// Name
+    /// Name, or ZONE/NAME as it is called in its zone
     pub name: String,
     /// What to show
     #[arg(long = "type", value_enum, default_value_t = ZonePart::ConfigDump, value_name = "WHAT")]
@@ -198,6 +198,7 @@ impl Subcommand for Holders {
 
 const DATAPLANE_EXAMPLES: &str = "Examples:
   ikadactl inspect dataplane web-1
+  ikadactl inspect dataplane west/web-1 --type stats
   ikadactl inspect dataplane web-1 -m demo --type config --shadow --include diff";
 
 const PROPAGATION_HELP: &str = "It is about the proxies of the control plane that answers: each node of a cluster serves its own.

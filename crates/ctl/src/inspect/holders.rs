@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     cli::Format,
-    client::{Client, item},
-    get::{all_items, print_list},
+    client::Client,
+    get::{all_items, locate, print_list},
     output, table,
 };
 use ikada_model::{Kind, escape::escape, labels::TAG_SERVICE};
@@ -83,7 +83,7 @@ fn whole_proxies(items: &[Value]) -> Value {
 /// The call fails.
 pub async fn run(client: &Client, Holders { kind, holder }: &Holders) -> anyhow::Result<()> {
     let Holder { name, mesh, new_api, output } = holder;
-    let resource = item(*kind, mesh, name);
+    let resource = locate(client, *kind, mesh, name).await?;
     let proxies = format!("{resource}/_resources/dataplanes");
     if *new_api {
         let (total, items) = all_items(client, &proxies).await?;

@@ -1,0 +1,82 @@
+//! Arguments of `zone`.
+
+use crate::cli::Output;
+use clap::{Args, Subcommand};
+use std::{path::PathBuf, time::Duration};
+
+/// `zone`.
+#[derive(Debug, Args)]
+pub struct Zone {
+    #[command(subcommand)]
+    pub what: What,
+}
+
+/// `zone …`.
+#[derive(Debug, Subcommand)]
+pub enum What {
+    /// Show whether this zone is a member of a global, and how its link is doing
+    Status(Output),
+    /// Make this running zone a member of a global
+    Join(Join),
+    /// Make this zone stand alone, with all it has; the global need not answer
+    #[command(after_help = "Example:\n  ikadactl zone leave --context west\n  ikadactl delete zone west --context global")]
+    Leave(Consent),
+    /// Let deletions happen that this control plane holds back because the other side came back with less than it had
+    #[command(after_help = "Examples:
+  ikadactl zone confirm west --context global   # west was set up anew: the global forgets what west no longer has
+  ikadactl zone confirm --context west          # the global was restored: west deletes what the global no longer has")]
+    Confirm {
+        /// The zone; needed on a global
+        zone: Option<String>,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+/// The flag of commands that ask first.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Consent {
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+/// `zone join`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Talks to the zone (--address, --context) and to the global, as the administrator of both. Meshes that the global lacks move there with
+their CAs and signing keys. Whatever would be replaced or deleted is listed first and needs your consent. No restart is needed; where the zone's
+configuration has multizone.zone.globalAddress, a CA or a token, those count. Running it again does no harm and renews the token.
+
+Examples:
+  ikadactl zone join --context west --global prod --dry-run
+  ikadactl zone join --global https://global.example.org:5682 --global-ca-cert-file global-ca.pem --global-token-file admin.token"
+)]
+pub struct Join {
+    /// The global's REST API: the name of a configured control plane, or an address
+    #[arg(long, value_name = "NAME|URL")]
+    pub global: String,
+    /// File with the user token of the global's administrator
+    #[arg(long, value_name = "FILE")]
+    pub global_token_file: Option<PathBuf>,
+    /// File with the CA (PEM) of the global's certificates, for this command and for the zone [default: as configured, else the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    pub global_ca_cert_file: Option<PathBuf>,
+    /// Where the zone reaches the nodes of the global [default: the host of --global, with the port that the global names]
+    #[arg(long, value_name = "grpcs://HOST:PORT[,…]", value_delimiter = ',')]
+    pub sync_address: Vec<String>,
+    /// File with a zone token of the scope cp [default: the global makes one]
+    #[arg(long, value_name = "FILE")]
+    pub zone_token_file: Option<PathBuf>,
+    /// How long the token that the global makes is valid
+    #[arg(long, value_parser = ikada_cli::duration, default_value = "8760h", value_name = "DURATION", conflicts_with = "zone_token_file")]
+    pub valid_for: Duration,
+    /// How long to wait for the first sync
+    #[arg(long, value_parser = ikada_cli::duration, default_value = "30s", value_name = "DURATION")]
+    pub wait: Duration,
+    /// Say what would happen, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub consent: Consent,
+}

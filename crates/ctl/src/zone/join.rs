@@ -1,0 +1,181 @@
+//! `zone join`. Of the global it needs only the REST API that Kuma has too.
+
+use super::{
+    args::Join,
+    plan::{Item, Plan},
+};
+use crate::{
+    cli::Root,
+    client::{Client, collection, item},
+    config::{self, ApiServer},
+    get::all_items,
+    inspect::{is_connected, links},
+    output,
+};
+use anyhow::{Context, Result, bail, ensure};
+use ikada_model::{Kind, escape::escape, kind::kds, labels::ORIGIN};
+use reqwest::{Method, StatusCode, Url};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+/// `GET /zone`.
+pub async fn status(zone: &Client) -> Result<Value> {
+    let answer = zone.get("/zone").await?;
+    ensure!(answer.status != StatusCode::NOT_FOUND, "{} has no /zone: that is no Ikada control plane, or one of an older version", zone.address());
+    answer.ok()?.json()
+}
+
+async fn get(client: &Client, path: &str) -> Result<Value> {
+    client.get(path).await?.ok().with_context(|| format!("cannot read {}{path}", client.address()))?.json()
+}
+
+async fn list(client: &Client, path: &str) -> Result<Vec<Value>> {
+    let (_, items) = all_items(client, path).await.with_context(|| format!("cannot read {}{path}", client.address()))?;
+    items.iter().map(|item| Ok(serde_json::from_str(item.get())?)).collect()
+}
+
+fn read(file: &Path) -> Result<String> {
+    Ok(ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?.trim().to_owned())
+}
+
+fn global_api(root: &Root, args: &Join) -> Result<ApiServer> {
+    let mut api = if args.global.contains(':') {
+        ApiServer { url: args.global.clone(), ..ApiServer::default() }
+    } else {
+        let all = config::load(&config::path(root)?)?;
+        let unknown = || format!("--global: {:?} is neither an address nor among `ikadactl config control-planes list`", args.global);
+        all.control_plane(&args.global).with_context(unknown)?.coordinates.api_server.clone()
+    };
+    if let Some(file) = &args.global_ca_cert_file {
+        (api.ca_cert_file, api.skip_verify) = (file.display().to_string(), false);
+    }
+    if let Some(file) = &args.global_token_file {
+        api.auth_type = "tokens".to_owned();
+        api.auth_conf.insert("token".to_owned(), read(file)?);
+    }
+    Ok(api)
+}
+
+/// Where the zone is to connect. `config` is the global's.
+fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<String>> {
+    for address in &args.sync_address {
+        let usable = Url::parse(address).is_ok_and(|url| matches!(url.scheme(), "grpc" | "grpcs") && url.port().is_some());
+        ensure!(usable, "--sync-address: {address:?} has to be grpcs://HOST:PORT");
+    }
+    if !args.sync_address.is_empty() {
+        return Ok(args.sync_address.clone());
+    }
+    let (url, kds) = (Url::parse(&api.url)?, &config["multizone"]["global"]["kds"]);
+    let (host, port) = url.host_str().zip(kds["grpcPort"].as_u64()).context("say where the zone reaches the global with --sync-address")?;
+    Ok(vec![format!("{}://{host}:{port}", if kds["tlsEnabled"] == false { "grpc" } else { "grpcs" })])
+}
+
+/// Compares what the zone has with what the global would send it.
+async fn compare(own: &[Item], global: &Client) -> Result<Plan> {
+    let (mut theirs, mut in_use) = (Vec::new(), BTreeSet::new());
+    let sent = |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
+    for kind in Kind::all().filter(sent).filter(|kind| !matches!(kind, Kind::Config | Kind::GlobalSecret)) {
+        theirs.extend(list(global, &format!("/{}", kind.descriptor().path)).await?.into_iter().filter_map(Item::of));
+    }
+    for mesh in theirs.iter().filter(|item| item.kind == Kind::Mesh) {
+        if get(global, &format!("{}?size=1", collection(Kind::Dataplane, &mesh.name))).await?["total"] != 0 {
+            in_use.insert(mesh.name.clone());
+        }
+    }
+    Ok(Plan::of(own, &theirs, &in_use))
+}
+
+/// What else a zone that is no member yet has to agree to.
+async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Result<Vec<String>> {
+    let mut risks = Vec::new();
+    let namesake = global.get(&format!("{}/_overview", item(Kind::Zone, "", name))).await?;
+    if !namesake.is_absent() {
+        let state = if is_connected(&namesake.ok()?.json()?["zoneInsight"]) { "connected" } else { "away" };
+        risks.push(format!("the global knows a zone {name:?} already ({state}); unless this one takes its place, change multizone.zone.name"));
+    }
+    for kind in [Kind::ZoneIngress, Kind::ZoneEgress] {
+        for proxy in list(zone, &collection(kind, "")).await?.iter().filter(|proxy| proxy["labels"][ORIGIN] != "global") {
+            risks.push(format!("{kind} {} needs a token made by the global when it connects next", proxy["name"]));
+        }
+    }
+    Ok(risks)
+}
+
+fn print(plan: &Plan) -> Result<()> {
+    for (title, lines) in [("Moves to the global:", &plan.moves), ("Stays as it is:", &plan.notes), ("Needs your consent:", &plan.risks)] {
+        if !lines.is_empty() {
+            output::line(&lines.iter().fold(title.to_owned(), |text, line| format!("{text}\n  {}", escape(line))))?;
+        }
+    }
+    Ok(())
+}
+
+async fn token(args: &Join, name: &str, global: &Client) -> Result<String> {
+    if let Some(file) = &args.zone_token_file {
+        return read(file);
+    }
+    let wanted = json!({"zone": name, "scope": ["cp"], "validFor": format!("{}s", args.valid_for.as_secs())});
+    Ok(global.call(Method::POST, "/tokens/zone", Some(&wanted)).await?.ok().context("the global makes no token: give --zone-token-file")?.body)
+}
+
+async fn first_sync(zone: &Client, global_id: &Value, patience: Duration) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        let status = status(zone).await?;
+        if status["globalClusterId"] == *global_id {
+            return Ok(());
+        }
+        if start.elapsed() > patience {
+            bail!(
+                "the zone has not synced with the global yet, and goes on trying; its proxies are served as before. Mend the cause and join again, \
+                 or undo it with `ikadactl zone leave`\n{}",
+                links(&[status])
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// `ikadactl zone join`.
+pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
+    let before = status(zone).await?;
+    let name = before["name"].as_str().unwrap_or_default();
+    let api = global_api(root, args)?;
+    let global = &Client::to(api.clone(), root.api_timeout)?;
+    let config = get(global, "/config").await?;
+    ensure!(config["mode"] == "global", "{} is no global control plane", api.url);
+    let addresses = sync_addresses(args, &api, &config)?;
+    let ca = if api.ca_cert_file.is_empty() { String::new() } else { read(api.ca_cert_file.as_ref())? };
+
+    let export = get(zone, "/zone/export").await?;
+    let own: Vec<Item> = export["items"].as_array().into_iter().flatten().cloned().filter_map(Item::of).collect();
+    let mut plan = compare(&own, global).await?;
+    let global_id = get(global, "/").await?["clusterId"].clone();
+    if before["globalClusterId"] != global_id {
+        plan.risks.extend(risks_of_a_newcomer(name, zone, global).await?);
+    }
+    if api.skip_verify {
+        plan.risks.push("the zone will not check the global's certificate: give --global-ca-cert-file".to_owned());
+    }
+    print(&plan)?;
+    if args.dry_run {
+        return output::line("Nothing was changed (--dry-run).");
+    }
+    if !plan.risks.is_empty() {
+        args.consent.ask("Join nevertheless?")?;
+    }
+
+    let access = json!({"addresses": addresses, "caPem": ca, "skipVerify": api.skip_verify, "token": token(args, name, global).await?});
+    for write in &plan.writes {
+        let answer = global.call(Method::PUT, &item(write.kind, &write.mesh, &write.name), Some(&write.for_global())).await?;
+        answer.ok().with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
+    }
+    let request = json!({"digest": export["digest"], "global": access, "replaceSecrets": plan.replaced_secrets});
+    zone.call(Method::POST, "/zone/join", Some(&request)).await?.ok()?;
+    first_sync(zone, &global_id, args.wait).await?;
+    output::line(&format!("Zone {name:?} is a member. Meshes are written on the global from now on."))
+}

@@ -1,0 +1,75 @@
+//! `zone`: the life of a zone among others.
+
+mod args;
+mod consent;
+mod join;
+mod plan;
+
+pub use args::Zone;
+
+use crate::{
+    cli::{Format, Root},
+    client::{Client, item},
+    inspect::links,
+    output,
+};
+use anyhow::Result;
+use args::{Consent, What};
+use ikada_model::Kind;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+/// `ikadactl zone`.
+///
+/// # Errors
+/// A call fails or is refused, or consent is not given.
+pub async fn run(root: &Root, args: &Zone) -> Result<()> {
+    let client = &Client::new(root)?;
+    match &args.what {
+        What::Status(format) => print_status(&join::status(client).await?, format.output),
+        What::Join(args) => join::run(root, client, args).await,
+        What::Leave(consent) => leave(client, *consent).await,
+        What::Confirm { zone, consent } => confirm(client, zone.as_deref(), *consent).await,
+    }
+}
+
+fn print_status(status: &Value, format: Format) -> Result<()> {
+    let state = match status["state"].as_str() {
+        Some("member") => "is a member of a global",
+        Some("waiting") => "has a global in its configuration and meshes of its own: it does not sync until `ikadactl zone join`",
+        Some("left") => "has left its global and stands alone, whatever its configuration says",
+        _ => "stands alone",
+    };
+    let link = if status["state"] == "member" { links(std::slice::from_ref(status)) } else { String::new() };
+    match format {
+        Format::Table => output::write(format!("Zone {} {state}.\n{link}", status["name"]).as_bytes()),
+        Format::Yaml => output::write(output::yaml(status)?.as_bytes()),
+        Format::Json => output::line(&output::pretty_json(&status.to_string())),
+    }
+}
+
+async fn leave(client: &Client, consent: Consent) -> Result<()> {
+    let status = join::status(client).await?;
+    let name = status["name"].as_str().unwrap_or_default();
+    if status["state"] == "standalone" {
+        return print_status(&status, Format::Table);
+    }
+    consent.ask(&format!("Zone {name:?} will hear nothing more of the global and the other zones. Leave?"))?;
+    client.call(Method::POST, "/zone/leave", Some(&json!({}))).await?.ok()?;
+    output::line(&format!(
+        "Zone {name:?} stands alone. It keeps its meshes, keys and policies, and what it last heard of other zones; all of it can be changed here.\n\
+         Other zones call it until it is deleted on the global: ikadactl delete zone {name}"
+    ))
+}
+
+async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Result<()> {
+    let path = zone.map_or_else(|| "/zone".to_owned(), |zone| format!("{}/_overview", item(Kind::Zone, "", zone)));
+    let shown = client.get(&path).await?;
+    // A global has no /zone; the request below says what it lacks.
+    if shown.status != reqwest::StatusCode::BAD_REQUEST {
+        output::write(links(&[shown.ok()?.json()?]).trim_start().as_bytes())?;
+        consent.ask("Take the other side as it is, and delete here what it no longer has?")?;
+    }
+    client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone}))).await?.ok()?;
+    output::line("Confirmed: what the other side no longer has is deleted here.")
+}

@@ -1,0 +1,263 @@
+//! What joining a global does to the resources of a zone, and what has to be written on the global before, so that nothing is lost.
+
+use ikada_model::{Kind, Labels, kind::kds, labels};
+use serde_json::{Map, Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+/// It counts only while a mesh is created, so meshes do not differ by it.
+const SKIP_POLICIES: &str = "skipCreatingInitialPolicies";
+
+/// A resource of the zone or the global.
+#[derive(Clone, Debug)]
+pub struct Item {
+    pub kind: Kind,
+    /// Of a Mesh its own name.
+    pub mesh: String,
+    /// As it is, or would be, called on the global.
+    pub name: String,
+    labels: Labels,
+    /// Its REST form without metadata and status.
+    content: Map<String, Value>,
+}
+
+impl Item {
+    /// Of the REST form.
+    pub fn of(value: Value) -> Option<Item> {
+        let Value::Object(mut content) = value else { return None };
+        let labels: Labels = content.remove("labels").and_then(|labels| serde_json::from_value(labels).ok()).unwrap_or_default();
+        let mut take = |field: &str| content.remove(field)?.as_str().map(str::to_owned);
+        let (kind, mesh, name) = (Kind::by_name(&take("type")?)?, take("mesh").unwrap_or_default(), take("name")?);
+        content.retain(|field, _| !["creationTime", "modificationTime", "kri", "snis", "status", SKIP_POLICIES].contains(&field.as_str()));
+        let display_name = labels.get(labels::DISPLAY_NAME).filter(|_| !matches!(kind, Kind::Mesh | Kind::Secret)).cloned();
+        Some(Item { kind, mesh: if kind == Kind::Mesh { name.clone() } else { mesh }, name: display_name.unwrap_or(name), labels, content })
+    }
+
+    /// The body of a PUT on the global.
+    pub fn for_global(&self) -> Value {
+        let mut labels = self.labels.clone();
+        labels.retain(|label, _| ![labels::ORIGIN, labels::ZONE, labels::ENV, labels::DISPLAY_NAME].contains(&label.as_str()));
+        let mut body = Value::Object(self.content.clone());
+        (body["type"], body["name"], body["labels"]) = (json!(self.kind.name()), json!(self.name), json!(labels));
+        if self.kind == Kind::Mesh {
+            body[SKIP_POLICIES] = json!(["*"]);
+        } else if self.kind.is_mesh_scoped() {
+            body["mesh"] = json!(self.mesh);
+        }
+        body
+    }
+
+    fn key(&self) -> (Kind, &str, &str) {
+        (self.kind, &self.mesh, &self.name)
+    }
+    fn label(&self, label: &str) -> &str {
+        self.labels.get(label).map_or("", String::as_str)
+    }
+    /// Whether the sync leaves it alone in the zone.
+    fn stays(&self) -> bool {
+        self.kind.descriptor().has(kds::PROVIDED_BY_ZONE) && self.label(labels::ORIGIN) != "global"
+    }
+    fn names(&self, secret: &Item) -> bool {
+        json!(self.content).to_string().contains(&format!("\"secret\":{}", json!(secret.name)))
+    }
+    fn is_ca_of(&self, mesh: &Item) -> bool {
+        self.name.starts_with(&format!("{}.ca-builtin-", mesh.name)) || mesh.names(self)
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:?}", self.kind, self.name)?;
+        if self.kind.is_mesh_scoped() { write!(f, " of mesh {:?}", self.mesh) } else { Ok(()) }
+    }
+}
+
+/// What the global would send.
+type Offered<'a> = BTreeMap<(Kind, &'a str, &'a str), &'a Item>;
+
+/// What joining takes.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// To be written on the global, in this order.
+    pub writes: Vec<Item>,
+    /// Mesh and name of the zone's Secrets that give way to the global's.
+    pub replaced_secrets: Vec<(String, String)>,
+    /// The writes, for people.
+    pub moves: Vec<String>,
+    /// What is good to know.
+    pub notes: Vec<String>,
+    /// What may change traffic or is lost.
+    pub risks: Vec<String>,
+}
+
+impl Plan {
+    /// `in_use`: the global's meshes that have proxies in some zone.
+    pub fn of(zone: &[Item], global: &[Item], in_use: &BTreeSet<String>) -> Plan {
+        let sent = |item: &&Item| item.label(labels::ORIGIN) != "zone" && item.label("kuma.io/kds-sync") != "disabled";
+        let offered: Offered<'_> = global.iter().filter(sent).map(|item| (item.key(), item)).collect();
+        let mut plan = Plan::default();
+        for mesh in zone.iter().filter(|item| item.kind == Kind::Mesh) {
+            let parts: Vec<&Item> = zone.iter().filter(|item| item.kind != Kind::Mesh && item.mesh == mesh.name).collect();
+            // A new global has an empty mesh "default", and a move that was interrupted leaves an empty one.
+            match global.iter().find(|item| item.key() == mesh.key()) {
+                Some(theirs) if !sent(&theirs) || !theirs.content.is_empty() || in_use.contains(&mesh.name) => {
+                    plan.adopt_mesh(mesh, &parts, &offered)
+                }
+                _ => plan.move_mesh(mesh, &parts, &offered),
+            }
+            plan.note_arrivals(mesh, &parts, &offered);
+        }
+        zone.iter().filter(|item| item.mesh.is_empty() && !item.stays()).for_each(|item| plan.give_up(item, &offered));
+        plan
+    }
+
+    fn write(&mut self, item: &Item, offered: &Offered<'_>) {
+        let theirs = offered.get(&item.key());
+        if theirs.is_none_or(|theirs| theirs.content != item.content) {
+            self.moves.push(format!("{item}{}", if theirs.is_some() { ", in the place of one that no proxy uses" } else { "" }));
+            self.writes.push(item.clone());
+        }
+    }
+
+    /// The mesh comes first without settings, and whole only after its secrets: else the global would make a CA of its own.
+    fn move_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
+        if !offered.contains_key(&mesh.key()) {
+            self.writes.push(Item { content: Map::new(), ..mesh.clone() });
+        }
+        let others: Vec<&Item> = parts.iter().copied().filter(|item| item.kind != Kind::Secret && !item.stays()).collect();
+        for secret in parts.iter().filter(|item| item.kind == Kind::Secret) {
+            let is_key = secret.is_ca_of(mesh) || secret.name.starts_with("dataplane-token-");
+            let needed = !secret.stays() || others.iter().any(|item| item.names(secret));
+            if is_key || needed && !offered.contains_key(&secret.key()) {
+                self.write(secret, offered);
+            } else {
+                self.keep_secret(secret, offered);
+            }
+        }
+        for item in others {
+            if offered.contains_key(&item.key()) {
+                self.give_up(item, offered);
+                continue;
+            }
+            self.write(item, offered);
+            if item.kind == Kind::MeshMultiZoneService && item.label(labels::ORIGIN) != "global" {
+                self.risks.push(format!("{item} comes back with another name and virtual address: refer to it by the label kuma.io/display-name"));
+            }
+        }
+        self.write(mesh, offered);
+    }
+
+    /// The global's mesh stays as it is: other zones may live by it.
+    fn adopt_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
+        self.give_up(mesh, offered);
+        let theirs = offered.get(&mesh.key()).copied().unwrap_or(mesh);
+        let mut other_ca = mesh.content.get("mtls") != theirs.content.get("mtls");
+        for item in parts {
+            let differs = offered.get(&item.key()).is_some_and(|theirs| theirs.content != item.content);
+            match item.kind {
+                Kind::Secret if differs && item.is_ca_of(theirs) => {
+                    other_ca = true;
+                    self.replaced_secrets.push((item.mesh.clone(), item.name.clone()));
+                }
+                Kind::Secret => self.keep_secret(item, offered),
+                _ if !item.stays() => self.give_up(item, offered),
+                _ => {}
+            }
+        }
+        if other_ca {
+            self.risks
+                .push(format!("{mesh} has a different CA on the global: every proxy here gets a new certificate, and requests may fail meanwhile"));
+        }
+    }
+
+    fn keep_secret(&mut self, secret: &Item, offered: &Offered<'_>) {
+        if !secret.stays() {
+            self.give_up(secret, offered);
+        } else if offered.get(&secret.key()).is_some_and(|theirs| theirs.content != secret.content) {
+            let tokens = if secret.name.starts_with("dataplane-token-signing-key") { ", so tokens for this zone are made here" } else { "" };
+            self.notes.push(format!("{secret} differs from the global's{tokens}; delete it here to get the global's"));
+        }
+    }
+
+    /// The zone will have the global's, or none.
+    fn give_up(&mut self, item: &Item, offered: &Offered<'_>) {
+        let Some(theirs) = offered.get(&item.key()) else { return self.risks.push(format!("{item} is deleted: the global does not offer it")) };
+        let fields = item.content.keys().chain(theirs.content.keys()).map(String::as_str);
+        let differing: BTreeSet<&str> = fields.filter(|field| item.content.get(*field) != theirs.content.get(*field)).collect();
+        if !differing.is_empty() {
+            self.risks.push(format!("{item} is replaced by the global's, which differs in {}", Vec::from_iter(differing).join(", ")));
+        }
+    }
+
+    fn note_arrivals(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
+        let acts = |item: &&&Item| item.mesh == mesh.name && (item.kind.descriptor().policy.is_some() || item.kind == Kind::MeshIdentity);
+        for theirs in offered.values().filter(acts) {
+            if !parts.iter().any(|own| own.key() == theirs.key() && (!own.stays() || own.content == theirs.content)) {
+                self.risks.push(format!("the global's {theirs} will hold here too"));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn item(kind: &str, name: &str, mut fields: Value) -> Item {
+        (fields["type"], fields["mesh"], fields["name"]) = (json!(kind), json!("m"), json!(name));
+        Item::of(fields).unwrap()
+    }
+
+    /// A mesh with a CA and a signing key.
+    fn mesh(keys: &str) -> Vec<Item> {
+        let secret = |name| item("Secret", name, json!({"data": keys}));
+        vec![item("Mesh", "m", json!({"mtls": {"enabledBackend": "a"}})), secret("m.ca-builtin-key-a"), secret("dataplane-token-signing-key-m-1")]
+    }
+
+    fn zone() -> Vec<Item> {
+        let own = [
+            item("Secret", "private", json!({"data": "p"})),
+            item("Secret", "client", json!({"data": "c"})),
+            item("ExternalService", "db", json!({"networking": {"tls": {"clientKey": {"secret": "client"}}}})),
+            item("MeshTimeout", "own", json!({"labels": {"kuma.io/origin": "zone"}})),
+            item("MeshRetry", "old-4x", json!({"labels": {"kuma.io/origin": "global", "kuma.io/display-name": "old"}})),
+        ];
+        mesh("zone").into_iter().chain(own).collect()
+    }
+
+    fn written(plan: &Plan) -> Vec<&str> {
+        plan.writes.iter().map(|item| item.name.as_str()).collect()
+    }
+
+    #[test]
+    fn a_mesh_moves_with_what_it_needs_wherever_the_move_is_interrupted() {
+        let plan = Plan::of(&zone(), &[], &BTreeSet::new());
+        assert_eq!(written(&plan), ["m", "m.ca-builtin-key-a", "dataplane-token-signing-key-m-1", "client", "db", "old", "m"]);
+        for done in 0..=plan.writes.len() {
+            let stored: BTreeMap<_, _> = plan.writes[..done].iter().map(|w| (w.key(), Item::of(w.for_global()).unwrap())).collect();
+            let rest = Plan::of(&zone(), &Vec::from_iter(stored.into_values()), &BTreeSet::new());
+            assert_eq!(written(&rest), written(&plan)[done..]);
+            assert!(rest.risks.is_empty() && rest.notes.is_empty(), "{rest:?}");
+        }
+    }
+
+    #[test]
+    fn a_mesh_of_the_global_is_not_touched_and_every_loss_is_named() {
+        let mut global = mesh("global");
+        global.extend([item("MeshTrace", "all", json!({})), item("MeshTrace", "theirs", json!({"labels": {"kuma.io/origin": "zone"}}))]);
+        let plan = Plan::of(&zone(), &global, &BTreeSet::new());
+        assert!(plan.writes.is_empty());
+        assert_eq!(plan.replaced_secrets, [("m".to_owned(), "m.ca-builtin-key-a".to_owned())]);
+        let wanted = ["\"db\" of mesh \"m\" is deleted", "\"old\" of mesh \"m\" is deleted", "different CA", "MeshTrace \"all\""];
+        assert!(plan.risks.len() == 4 && plan.risks.iter().zip(wanted).all(|(risk, part)| risk.contains(part)), "{:#?}", plan.risks);
+        assert!(plan.notes[0].contains("tokens for this zone are made here"));
+    }
+
+    #[test]
+    fn an_empty_mesh_that_has_proxies_is_not_taken_over() {
+        let plan = Plan::of(&mesh("zone"), &[item("Mesh", "m", json!({}))], &["m".to_owned()].into());
+        assert!(plan.writes.is_empty() && plan.risks[0].ends_with("differs in mtls"), "{plan:?}");
+    }
+}
