@@ -44,6 +44,10 @@ programs:
 demo: setup programs ## A mesh of three real Envoys, policies applied, traffic shown before and after.
 	@target/debug/demo
 
+.PHONY: demo-zones
+demo-zones: setup programs ## A global and two zones: traffic between them, a policy from the global, the global killed, a zone takes over.
+	@target/debug/demo-zones
+
 .PHONY: test
 test: lint ## Linters and all tests, those with real Envoys and the conformance corpus among them.
 	cargo build --workspace --all-targets --locked

@@ -3,8 +3,10 @@
 pub mod apps;
 pub mod compare;
 pub mod corpus;
+pub mod demo;
 pub mod functions;
 pub mod process;
 pub mod recordings;
 pub mod stock;
 pub mod streams;
+pub mod zones;

@@ -238,6 +238,10 @@ impl ControlPlane {
         self.process = Self::spawn(&self.dir, &self.env, &self.args)?;
         Ok(())
     }
+    /// Sets a variable of its environment, from its next start on.
+    pub fn set(&mut self, key: &str, value: &str) {
+        self.env.push((key.to_owned(), value.to_owned()));
+    }
     /// Its data directory.
     pub fn data(&self) -> PathBuf {
         self.dir.join("data")

@@ -4,6 +4,7 @@
 use anyhow::{Context, Result, bail};
 use ikada_tests::{
     apps::{self, App},
+    demo::{self, fact, step},
     process::{self, ControlPlane, Dataplane, free_port},
 };
 use serde_json::{Value, json};
@@ -24,33 +25,7 @@ const OUTAGE: Duration = Duration::from_secs(3);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match run().await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("demo: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn run() -> Result<()> {
-    process::init();
-    let Some(envoy) = process::envoy() else { bail!("Envoy is not installed: run `make setup`, or set IKADA_ENVOY to its binary") };
-    let dir = tempfile::Builder::new().prefix("ikada-demo-").tempdir().context("cannot make a temporary directory")?;
-    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
-    // Either way the processes and the directory go when this function returns.
-    tokio::select! {
-        result = demo(dir.path(), &envoy) => result,
-        _ = tokio::signal::ctrl_c() => bail!("interrupted; all processes of the demo are stopped"),
-        _ = term.recv() => bail!("terminated; all processes of the demo are stopped"),
-    }
-}
-
-fn step(text: &str) {
-    println!("\n\x1b[1m{text}\x1b[0m");
-}
-fn fact(text: &str) {
-    println!("   {text}");
+    demo::main(demo).await
 }
 
 fn dataplane(name: &str, port: u16, app: u16, outbound: Option<(u16, &str, u16)>) -> String {
@@ -213,7 +188,5 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     fact(&format!("all three Envoys reconnected and in step {} ms later", back.as_millis()));
     apply(&cp, &permission("Deny"), out, "first denied request", denied_answer).await?;
     client.process.is_running().then_some(()).context("the client's launcher ended")?;
-
-    println!("\nDone. Everything the demo started is being stopped.");
     Ok(())
 }

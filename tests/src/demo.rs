@@ -1,0 +1,40 @@
+//! What the demos share.
+
+use crate::process;
+use anyhow::{Context, Result, bail};
+use std::{path::Path, process::ExitCode};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Runs a demo with a temporary directory and the path of Envoy.
+pub async fn main(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCode {
+    if let Err(error) = run(demo).await {
+        eprintln!("demo: {error:#}");
+        return ExitCode::FAILURE;
+    }
+    println!("\nDone. Everything the demo started is stopped.");
+    ExitCode::SUCCESS
+}
+
+async fn run(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> Result<()> {
+    process::init();
+    let Some(envoy) = process::envoy() else { bail!("Envoy is not installed: run `make setup`, or set IKADA_ENVOY to its binary") };
+    let dir = tempfile::Builder::new().prefix("ikada-demo-").tempdir().context("cannot make a temporary directory")?;
+    let mut term = signal(SignalKind::terminate())?;
+    // The processes end when this function returns.
+    let result = tokio::select! {
+        result = demo(dir.path(), &envoy) => result,
+        _ = tokio::signal::ctrl_c() => bail!("interrupted; all processes of the demo are stopped"),
+        _ = term.recv() => bail!("terminated; all processes of the demo are stopped"),
+    };
+    result.with_context(|| format!("failed, the logs are in {}", dir.keep().display()))
+}
+
+/// Prints a heading.
+pub fn step(text: &str) {
+    println!("\n\x1b[1m{text}\x1b[0m");
+}
+
+/// Prints something that was seen.
+pub fn fact(text: &str) {
+    println!("   {text}");
+}
