@@ -1,0 +1,17 @@
+# Node 2 of the global. See README.md.
+mode: global
+raft:
+  dataDir: /var/lib/ikada-cp
+  profile: lan
+  listen: 0.0.0.0:5690
+  advertise: global-2.example.org:5690
+  join:
+    addresses: [global-1.example.org:5690, global-3.example.org:5690]
+    tokenFile: /etc/ikada/join-token
+multizone:
+  global:
+    kds:
+      grpcPort: 5685
+      auth:
+        # Zones get the keys of every mesh: none comes in without a token.
+        type: zoneToken
