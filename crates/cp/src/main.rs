@@ -7,6 +7,7 @@ mod controllers;
 mod debug;
 mod diagnostics;
 mod dp_server;
+mod envoy_admin;
 mod first_steps;
 mod identity_ca;
 mod listen;

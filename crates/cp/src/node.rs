@@ -233,7 +233,8 @@ impl Node {
         let names = shown_names.chain(outside::known_as(c, &self.hostname)).collect();
         let api = ApiOptions { names, complete_dataplanes: !args.api_only, waiters: (budget / 8).min(4096), ..self.api_options(&instance_id) };
         let state = ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), api).until(self.stop.clone()).with_load(proxies.load());
-        let router = ikada_api::router(state.with_cluster(Arc::new(Admin(self.cluster.clone()))));
+        let envoys = self.envoy_admin();
+        let router = ikada_api::router(state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone()))));
         let handler = move |request: Request<Incoming>| api_request(router.clone(), request);
         if let Some(l) = listeners.http {
             self.tracker.spawn(tasks.named(
@@ -289,7 +290,7 @@ impl Node {
         let insights_stop = CancellationToken::new();
         let insights = tokio::spawn(tasks.named("insights", proxies.clone().run_insights(insights_stop.clone())));
         if !args.api_only {
-            self.run_sync(listeners.kds, outside, diagnostics, &instance_id, None)?;
+            self.run_sync(listeners.kds, outside, diagnostics, &instance_id, Some(envoys))?;
             self.run_announcement(tasks, instance_id);
             self.run_leader_tasks(tasks, &proxies);
         }

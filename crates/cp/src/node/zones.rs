@@ -8,6 +8,7 @@ use crate::{
     cluster::Instances,
     config::KdsServer,
     diagnostics::Diagnostics,
+    envoy_admin::{EnvoyAdmin, LocalEnvoys, RemoteEnvoys},
     listen::{self, Peer, Places},
 };
 use anyhow::Result;
@@ -57,6 +58,14 @@ impl Node {
             self.take_zones(listener, server, options, outside, diagnostics)?;
         }
         Ok(())
+    }
+
+    pub(super) fn envoy_admin(&self) -> Arc<EnvoyAdmin> {
+        let c = &self.config;
+        Arc::new(match c.mode {
+            Mode::Global => EnvoyAdmin::Global(RemoteEnvoys::new(self.cluster.clone())),
+            Mode::Zone { .. } => EnvoyAdmin::Zone(LocalEnvoys::new(self.store.clone(), c.bootstrap.admin_port), c.multizone.max_message),
+        })
     }
 
     fn introduction(&self, instance_id: &str) -> Introduction {

@@ -1,0 +1,146 @@
+//! The global's end of the admin streams. A node that does not have the stream of a zone asks the others.
+
+use super::wire::{AdminRequest, AdminResponse, Forwarded, operation};
+use async_trait::async_trait;
+use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys};
+use ikada_cluster::{ClusterNode, Relay};
+use ikada_kds::Pipe;
+use ikada_model::{Kind, Resource};
+use ikada_world::Replicator;
+use parking_lot::Mutex;
+use prost::Message;
+use serde_json::Value;
+use std::{collections::HashMap, sync::Arc, time::Duration};
+use tokio::sync::{mpsc, oneshot};
+
+/// How long a zone may take; it gives up after 10 s itself.
+const PATIENCE: Duration = Duration::from_secs(12);
+/// The same by way of another node.
+const FORWARDED_PATIENCE: Duration = Duration::from_secs(15);
+/// Requests on one stream that wait for their answers.
+const OPEN_REQUESTS: usize = 32;
+
+/// A request, and who waits for its answer.
+type Call = (AdminRequest, oneshot::Sender<AdminResponse>);
+
+/// The Envoys of all zones.
+pub struct RemoteEnvoys {
+    cluster: Arc<ClusterNode>,
+    /// The newest stream of each zone and operation.
+    streams: Mutex<HashMap<(String, String), mpsc::Sender<Call>>>,
+}
+
+/// Pairs requests and responses until the stream ends or is replaced. A response that nobody waits for is dropped.
+async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
+    let mut waiting: HashMap<String, oneshot::Sender<AdminResponse>> = HashMap::new();
+    loop {
+        tokio::select! {
+            call = async { Some((tx.reserve().await.ok()?, calls.recv().await?)) } => {
+                let Some((place, (request, caller))) = call else { return };
+                waiting.retain(|_, caller| !caller.is_closed());
+                if waiting.len() < OPEN_REQUESTS {
+                    place.send(request.encode_to_vec().into());
+                    waiting.insert(request.id, caller);
+                } else {
+                    caller.send(AdminResponse::of(request.id, Err("too many requests wait for this zone, try again".to_owned()))).ok();
+                }
+            }
+            message = rx.message() => {
+                let Some(Ok(response)) = message.ok().flatten().map(AdminResponse::decode) else { return };
+                if let Some(caller) = waiting.remove(&response.id) {
+                    caller.send(response).ok();
+                }
+            }
+        }
+    }
+}
+
+/// What a proxy is called in its zone. `subscription` is the zone's last.
+fn name_in_zone(proxy: &Resource, subscription: &Value) -> String {
+    let config: Value = serde_json::from_str(subscription["config"].as_str().unwrap_or("")).unwrap_or_default();
+    let prefixed = proxy.name().strip_prefix(proxy.zone()).is_some_and(|rest| rest.starts_with('.'));
+    if config["store"]["type"] == "kubernetes" && !prefixed && !proxy.namespace().is_empty() {
+        return format!("{}.{}", proxy.display_name(), proxy.namespace());
+    }
+    proxy.display_name().to_owned()
+}
+
+fn unreachable(operation: &str, subscription: &Value) -> String {
+    if subscription["connectTime"].is_string() && subscription["disconnectTime"].is_null() {
+        return format!("stream to execute {operation} operations is not yet connected");
+    }
+    format!("couldn't execute {operation} operation, zone is offline")
+}
+
+impl RemoteEnvoys {
+    pub fn new(cluster: Arc<ClusterNode>) -> Arc<RemoteEnvoys> {
+        let envoys = Arc::new(RemoteEnvoys { cluster, streams: Mutex::default() });
+        envoys.cluster.answer_with(Arc::<RemoteEnvoys>::downgrade(&envoys));
+        envoys
+    }
+
+    /// Serves a stream of a zone that has been let in.
+    pub(super) async fn serve(&self, zone: &str, page: EnvoyPage, pipe: Pipe) {
+        let (caller, calls) = mpsc::channel(1);
+        self.streams.lock().retain(|_, calls| !calls.is_closed());
+        self.streams.lock().insert((zone.to_owned(), operation(page).to_owned()), caller);
+        carry(calls, pipe).await;
+    }
+
+    /// `None`: this node does not have the stream.
+    async fn ask_here(&self, asked: &Forwarded) -> Option<AdminResponse> {
+        let calls = self.streams.lock().get(&(asked.zone.clone(), asked.operation.clone())).filter(|calls| !calls.is_closed())?.clone();
+        let (caller, answer) = oneshot::channel();
+        let answer = async {
+            calls.send((asked.request.clone(), caller)).await.ok();
+            answer.await
+        };
+        let why = match tokio::time::timeout(PATIENCE, answer).await {
+            Ok(Ok(response)) => return Some(response),
+            Ok(Err(_)) => format!("the stream of zone {} ended; its answer may be larger than multizone.global.kds.maxMsgSize", asked.zone),
+            Err(_) => format!("zone {} did not answer within {PATIENCE:?}", asked.zone),
+        };
+        Some(AdminResponse::of(asked.request.id.clone(), Err(why)))
+    }
+}
+
+#[async_trait]
+impl Relay for RemoteEnvoys {
+    async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
+        Some(self.ask_here(&Forwarded::decode(question).ok()?).await?.encode_to_vec())
+    }
+}
+
+#[async_trait]
+impl Envoys for RemoteEnvoys {
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
+        let insight = self.cluster.store().world().find(Kind::ZoneInsight, "", proxy.zone()).map(|i| i.spec.parsed()).unwrap_or_default();
+        let subscription = insight["subscriptions"].as_array().and_then(|all| all.last()).unwrap_or(&Value::Null);
+        let (kind, name, mesh) = (proxy.kind().to_string(), name_in_zone(proxy, subscription), proxy.mesh().to_owned());
+        let request = AdminRequest { kind, name, mesh, ..AdminRequest::of(question) };
+        let asked = Forwarded { zone: proxy.zone().to_owned(), operation: operation(question.page).to_owned(), request };
+        if let Some(response) = self.ask_here(&asked).await {
+            return response.result();
+        }
+        let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_PATIENCE).await;
+        let answer = answer.ok_or_else(|| unreachable(&asked.operation, subscription))?;
+        AdminResponse::decode(answer.as_slice()).map_err(|e| format!("the answer of another node cannot be read: {e}"))?.result()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::{Json, Key, labels};
+    use serde_json::json;
+
+    #[test]
+    fn a_kubernetes_zone_knows_its_proxies_with_their_namespace() {
+        let all = [(labels::ZONE, "west"), (labels::DISPLAY_NAME, "web"), (labels::NAMESPACE, "shop")].map(|(k, v)| (k.to_owned(), v.to_owned()));
+        let named = |name: &str, store: &str| {
+            let proxy = Resource::new(Key::new(Kind::Dataplane, "default", name), Json::default()).with_labels(all.clone().into());
+            name_in_zone(&proxy, &json!({"config": json!({"store": {"type": store}}).to_string()}))
+        };
+        assert_eq!([named("web-4x", "kubernetes"), named("web-4x", "postgres"), named("west.web", "kubernetes")], ["web.shop", "web", "web"]);
+    }
+}

@@ -1,0 +1,148 @@
+//! Calls to the Envoys of this zone.
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper_util::rt::TokioIo;
+use ikada_admission::secrets;
+use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys};
+use ikada_model::{Kind, Resource};
+use ikada_pki::{Ca, PemPair, certificates_der, private_key_der};
+use ikada_world::{Replicator, World};
+use parking_lot::Mutex;
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    sync::Semaphore,
+};
+use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
+
+/// How long an Envoy may take, and how long a call may wait for its turn before.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Largest page that is read, in bytes.
+const MAX_PAGE: usize = 64 << 20;
+/// Calls at a time.
+const CALLS: usize = 4;
+
+/// The Envoys of this zone.
+pub struct LocalEnvoys {
+    pub(super) store: Arc<dyn Replicator>,
+    /// `bootstrapServer.params.adminPort`.
+    default_port: u32,
+    /// With the version of the CA that it is of.
+    tls: Mutex<Option<(u64, TlsConnector)>>,
+    calls: Arc<Semaphore>,
+}
+
+fn target(question: EnvoyQuestion) -> &'static str {
+    match (question.page, question.json, question.used_only) {
+        (EnvoyPage::ConfigDump, ..) if question.endpoints => "/config_dump?include_eds=true",
+        (EnvoyPage::ConfigDump, ..) => "/config_dump",
+        (EnvoyPage::Stats, true, true) => "/stats?format=json&usedonly=",
+        (EnvoyPage::Stats, true, false) => "/stats?format=json",
+        (EnvoyPage::Stats, false, true) => "/stats?usedonly=",
+        (EnvoyPage::Stats, false, false) => "/stats",
+        (EnvoyPage::Clusters, true, _) => "/clusters?format=json",
+        (EnvoyPage::Clusters, false, _) => "/clusters",
+    }
+}
+
+async fn get(io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, target: &str) -> Result<Bytes> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let response = sender.send_request(http::Request::get(target).header("host", "envoy").body(Empty::<Bytes>::new())?).await?;
+    // Whoever writes a Dataplane chooses the port: what another program on this machine shows there is not passed on.
+    ensure!(response.headers().get("server").is_some_and(|server| server == "envoy"), "what answers there is no Envoy");
+    ensure!(response.status() == 200, "envoy response [{}]", response.status());
+    let page = Limited::new(response.into_body(), MAX_PAGE).collect().await;
+    Ok(page.map_err(|e| anyhow!("cannot read its answer, which may have {MAX_PAGE} bytes: {e}"))?.to_bytes())
+}
+
+fn redacted(dump: &[u8]) -> Result<Vec<u8>> {
+    let mut dump = serde_json::from_slice(dump).context("Envoy's configuration dump is not JSON")?;
+    ikada_envoy::dump::redact(&mut dump);
+    Ok(serde_json::to_vec(&dump)?)
+}
+
+/// Whether the proxy said that its admin is on a Unix socket.
+fn has_admin_socket(world: &World, proxy: &Resource) -> bool {
+    let insight = Kind::by_name(&format!("{}Insight", proxy.kind())).and_then(|kind| world.find(kind, proxy.mesh(), proxy.name()));
+    insight.is_some_and(|i| !ikada_envoy::ProxyMetadata::from_json(&i.spec.parsed()["metadata"]).admin_socket_path.is_empty())
+}
+
+impl LocalEnvoys {
+    pub fn new(store: Arc<dyn Replicator>, default_port: u32) -> Arc<LocalEnvoys> {
+        Arc::new(LocalEnvoys { store, default_port, tls: Mutex::default(), calls: Arc::new(Semaphore::new(CALLS)) })
+    }
+
+    fn connector(&self, world: &World) -> Result<TlsConnector> {
+        let secret = world.find(Kind::GlobalSecret, "", "envoy-admin-ca").context("GlobalSecret \"envoy-admin-ca\" is missing")?;
+        let mut kept = self.tls.lock();
+        if let Some((_, connector)) = kept.as_ref().filter(|(version, _)| *version == secret.version) {
+            return Ok(connector.clone());
+        }
+        let ca = PemPair::from_bundle(&String::from_utf8_lossy(&secrets::data(secret).unwrap_or_default()))?;
+        let own = Ca::from_pair(&ca)?.admin_client_certificate(SystemTime::now())?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates_der(&ca.cert_pem)?);
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(certificates_der(&own.cert_pem)?, private_key_der(&own.key_pem)?)?;
+        Ok(kept.insert((secret.version, Arc::new(config).into())).1.clone())
+    }
+
+    /// Host and port of a proxy's admin. The advertised address of an ingress is for other zones, often that of a load balancer.
+    fn address(&self, proxy: &Resource) -> Result<(String, u16)> {
+        let networking = &proxy.spec.parsed()["networking"];
+        let text = |field: &str| networking[field].as_str().filter(|text| !text.is_empty());
+        let host = text("advertisedAddress").filter(|_| proxy.kind() == Kind::Dataplane).or(text("address")).context("the proxy has no address")?;
+        let port = networking["admin"]["port"].as_u64().filter(|port| *port != 0).unwrap_or(self.default_port.into());
+        Ok((host.to_owned(), u16::try_from(port).ok().filter(|port| *port != 0).context("the proxy has no admin port")?))
+    }
+
+    async fn fetch(&self, proxy: &Resource, (host, port): (&str, u16), target: &str) -> Result<Bytes> {
+        if host != "127.0.0.1" {
+            let (connector, name) = (self.connector(&self.store.world())?, ServerName::try_from(host.to_owned())?);
+            return get(connector.connect(name, TcpStream::connect((host, port)).await?).await?, target).await;
+        }
+        if has_admin_socket(&self.store.world(), proxy) {
+            bail!(
+                "a proxy at this address has its admin on a Unix socket only: give it another address, such as 127.0.0.2, or set \
+                 bootstrapServer.params.envoyAdminUnixSocket to false"
+            );
+        }
+        get(TcpStream::connect((host, port)).await?, target).await
+    }
+
+    async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
+        let (host, port) = self.address(proxy)?;
+        let turn =
+            tokio::time::timeout(PATIENCE, self.calls.clone().acquire_owned()).await.context("too many Envoys are being asked, try again")??;
+        let page = tokio::time::timeout(PATIENCE, self.fetch(proxy, (&host, port), target(question))).await;
+        let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {PATIENCE:?}")));
+        let page = page.with_context(|| format!("cannot ask the Envoy of {:?} at {host}, port {port}", proxy.name()))?;
+        if question.page != EnvoyPage::ConfigDump {
+            return Ok(page.into());
+        }
+        tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            redacted(&page)
+        })
+        .await?
+    }
+}
+
+#[async_trait]
+impl Envoys for LocalEnvoys {
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
+        self.page(proxy, question).await.map_err(|e| format!("{e:#}"))
+    }
+}

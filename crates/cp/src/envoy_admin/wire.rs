@@ -1,0 +1,84 @@
+//! The messages of the three admin streams of `GlobalKDSService`. They have the same fields on the wire, so one pair serves all.
+
+use ikada_api::{EnvoyPage, EnvoyQuestion};
+
+/// The name of a page in errors, and between nodes.
+pub fn operation(page: EnvoyPage) -> &'static str {
+    match page {
+        EnvoyPage::ConfigDump => "XDS Config Dump",
+        EnvoyPage::Stats => "Stats",
+        EnvoyPage::Clusters => "Clusters",
+    }
+}
+
+/// `XDSConfigRequest`, `StatsRequest`, `ClustersRequest`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AdminRequest {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub kind: String,
+    /// As the proxy is called in its zone.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    #[prost(string, tag = "4")]
+    pub mesh: String,
+    /// Of a dump `include_eds`; of the others `format`, whose values are 0 for text and 1 for JSON.
+    #[prost(bool, tag = "5")]
+    pub endpoints_or_json: bool,
+    #[prost(bool, tag = "6")]
+    pub used_only: bool,
+}
+
+impl AdminRequest {
+    /// Without a proxy yet.
+    pub fn of(question: EnvoyQuestion) -> AdminRequest {
+        AdminRequest {
+            id: uuid::Uuid::new_v4().to_string(),
+            endpoints_or_json: if question.page == EnvoyPage::ConfigDump { question.endpoints } else { question.json },
+            used_only: question.page == EnvoyPage::Stats && question.used_only,
+            ..AdminRequest::default()
+        }
+    }
+
+    /// What it asks when it comes on the stream of a page.
+    pub fn question(&self, page: EnvoyPage) -> EnvoyQuestion {
+        let dump = page == EnvoyPage::ConfigDump;
+        EnvoyQuestion { page, json: dump || self.endpoints_or_json, endpoints: dump && self.endpoints_or_json, used_only: self.used_only }
+    }
+}
+
+/// `XDSConfigResponse`, `StatsResponse`, `ClustersResponse`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AdminResponse {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub error: String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub page: Vec<u8>,
+}
+
+impl AdminResponse {
+    pub fn of(id: String, result: Result<Vec<u8>, String>) -> AdminResponse {
+        match result {
+            Ok(page) => AdminResponse { id, page, error: String::new() },
+            Err(error) => AdminResponse { id, error, page: Vec::new() },
+        }
+    }
+
+    pub fn result(self) -> Result<Vec<u8>, String> {
+        if self.error.is_empty() { Ok(self.page) } else { Err(self.error.chars().take(2000).collect()) }
+    }
+}
+
+/// From one node of a global to the others: whoever has this stream of this zone is to ask.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Forwarded {
+    #[prost(string, tag = "1")]
+    pub zone: String,
+    #[prost(string, tag = "2")]
+    pub operation: String,
+    #[prost(message, required, tag = "3")]
+    pub request: AdminRequest,
+}

@@ -1,0 +1,64 @@
+//! The zone's end of the admin streams. Whatever happens to them does not disturb the sync.
+
+use super::{
+    local::LocalEnvoys,
+    wire::{AdminRequest, AdminResponse},
+};
+use ikada_api::{EnvoyPage, Envoys};
+use ikada_kds::Pipe;
+use ikada_model::{Kind, labels::ORIGIN};
+use prost::Message;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// Requests of one stream that are in work or wait to be sent.
+const OPEN_REQUESTS: usize = 8;
+
+impl LocalEnvoys {
+    /// Answers the global until the stream ends.
+    pub(super) async fn answer_global(self: &Arc<Self>, page: EnvoyPage, mut pipe: Pipe, max_message: usize) {
+        let mut open = JoinSet::new();
+        while let Ok(Some(message)) = pipe.rx.message().await {
+            let Ok(request) = AdminRequest::decode(message) else { return };
+            if open.len() == OPEN_REQUESTS {
+                open.join_next().await;
+            }
+            let (envoys, responses) = (self.clone(), pipe.tx.clone());
+            open.spawn(async move {
+                let result = envoys.asked(page, &request).await;
+                responses.send(fitting(AdminResponse::of(request.id, result), max_message).encode_to_vec().into()).await.ok();
+            });
+        }
+    }
+
+    async fn asked(&self, page: EnvoyPage, request: &AdminRequest) -> Result<Vec<u8>, String> {
+        let kind = Kind::by_name(&request.kind).filter(|kind| matches!(kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress));
+        let proxy = kind.and_then(|kind| self.store.world().find(kind, &request.mesh, &request.name).cloned());
+        let own = proxy.filter(|proxy| proxy.label(ORIGIN) != Some("global"));
+        let own = own.ok_or_else(|| format!("resource not found: type={:?} name={:?} mesh={:?}", request.kind, request.name, request.mesh))?;
+        self.ask(&own, request.question(page)).await
+    }
+}
+
+/// A message that is too large would end the stream without a word of why.
+fn fitting(response: AdminResponse, max_message: usize) -> AdminResponse {
+    let size = response.encoded_len();
+    if size <= max_message {
+        return response;
+    }
+    let why = format!("Envoy's answer has {size} bytes, more than multizone.zone.kds.maxMsgSize ({max_message}): ask the zone's control plane");
+    AdminResponse::of(response.id, Err(why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_is_too_large_says_so() {
+        let sent = |bytes| fitting(AdminResponse::of("7".to_owned(), Ok(vec![0; bytes])), 1000);
+        assert_eq!(sent(900).result().unwrap().len(), 900);
+        assert_eq!(sent(1000).id, "7");
+        assert!(sent(1000).result().unwrap_err().contains("maxMsgSize"));
+    }
+}
