@@ -1,10 +1,13 @@
 //! Real processes, real Envoys.
 
 mod cluster;
+mod envoy_admin;
+mod examples;
 mod health;
 mod hostile;
 mod identities;
 mod lifecycle;
+mod membership;
 mod mesh;
 mod moving;
 mod observability;

@@ -13,7 +13,7 @@ use crate::{
     output,
 };
 use anyhow::{Context, Result, bail, ensure};
-use ikada_model::{Kind, escape::escape, kind::kds, labels::ORIGIN};
+use ikada_model::{Kind, escape::escape, kind::kds, labels::ORIGIN, mesh::ca_rotation_secret};
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
 use std::{
@@ -153,6 +153,9 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
 
     let export = get(zone, "/zone/export").await?;
     let own: Vec<Item> = export["items"].as_array().into_iter().flatten().cloned().filter_map(Item::of).collect();
+    if let Some(rotation) = own.iter().find(|item| item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)) {
+        bail!("the CA of mesh {:?} is being rotated: bring that to its end first (`ikadactl ca --help`)", rotation.mesh);
+    }
     let mut plan = compare(&own, global).await?;
     let global_id = get(global, "/").await?["clusterId"].clone();
     if before["globalClusterId"] != global_id {

@@ -56,7 +56,7 @@ impl Item {
         self.labels.get(label).map_or("", String::as_str)
     }
     /// Whether the sync leaves it alone in the zone.
-    fn stays(&self) -> bool {
+    pub fn stays(&self) -> bool {
         self.kind.descriptor().has(kds::PROVIDED_BY_ZONE) && self.label(labels::ORIGIN) != "global"
     }
     fn names(&self, secret: &Item) -> bool {
