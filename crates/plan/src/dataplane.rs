@@ -56,6 +56,12 @@ impl<'a> Offer<'a> {
     }
 }
 
+/// Where direct access finds the metrics of a Dataplane: its address, and a port of its own.
+fn scraped_at(resource: Option<&Arc<Resource>>) -> Option<(&str, Option<String>)> {
+    let port = resource?.spec.parsed().pointer("/metrics/conf/port").map(ToString::to_string);
+    Some((&resource?.view::<Dataplane>()?.networking.address, port))
+}
+
 impl Planner {
     pub(crate) fn dataplane(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
         let Some(id) = ProxyId::of(key) else { return };
@@ -68,6 +74,9 @@ impl Planner {
         }
         let (before, after) = (Offer::of(change.before.as_ref()), Offer::of(change.after.as_ref()));
         if before.inbounds.is_empty() && after.inbounds.is_empty() || before == after {
+            if differs && scraped_at(change.before.as_ref()) != scraped_at(change.after.as_ref()) {
+                wake.add(self.index.of(&Fact::Read(key.mesh.clone(), Read::EveryDataplane)));
+            }
             return;
         }
         let services: BTreeSet<&str> = before.services().chain(after.services()).collect();

@@ -3,9 +3,11 @@
 use super::circuit_breaker;
 use crate::{
     destination::SidecarView,
+    sidecar::relay::{self, Relay},
     wire::{
         hcm::static_cluster,
-        proto::{host_port, seconds, socket},
+        naming::socket_path,
+        proto::{host_port, pipe, seconds, socket},
         resources::{ClusterItem, HttpVersion, ProxyPart},
         tls,
     },
@@ -26,7 +28,7 @@ use std::net::IpAddr;
 /// Port of OTLP over gRPC.
 const OTLP: u32 = 4317;
 
-/// A server that is spoken to directly.
+/// A server, as Envoy speaks to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Target {
     /// Of the backend, or its address.
@@ -38,6 +40,8 @@ pub(super) struct Target {
     pub(super) tls: bool,
     /// Before the path of a signal.
     pub(super) path: String,
+    /// In place of host and port: Envoy speaks gRPC to its sidecar.
+    pub(super) relay: Option<Relay>,
 }
 
 /// `host[:port]`; several colons without brackets are those of an IPv6 address.
@@ -63,14 +67,16 @@ pub(super) fn resolve(sidecar: &SidecarView<'_>, given: &Collector) -> Option<Ta
     let endpoint = backend.endpoint.clone().unwrap_or_default();
     let here = || sidecar.context.metadata.dynamic.get("HOST_IP").and_then(Value::as_str).unwrap_or("127.0.0.1").to_owned();
     let (port, http) = (if endpoint.port == 0 { OTLP } else { endpoint.port }, backend.protocol == Protocol::Http);
-    Some(Target {
-        name: resource.display_name().to_owned(),
-        host: endpoint.address.filter(|a| !a.is_empty()).unwrap_or_else(here),
-        port,
-        http,
-        tls: http && port == 443,
-        path: endpoint.path.unwrap_or_default(),
-    })
+    let (name, tls, path) = (resource.display_name().to_owned(), http && port == 443, endpoint.path.unwrap_or_default());
+    let (host, meta) = (endpoint.address.filter(|a| !a.is_empty()), sidecar.context.metadata);
+    let is_own = meta.has_feature(relay::OWN_FEATURE);
+    if !is_own && !meta.has_feature(relay::FEATURE) {
+        return Some(Target { name, host: host.unwrap_or_else(here), port, http, tls, path, relay: None });
+    }
+    let (socket, endpoint) = (socket_path(&meta.workdir, &format!("kuma-otel-{name}")), host_port(&host.unwrap_or_default(), port));
+    let authority = if is_own { "localhost" } else { "" };
+    let relay = Relay { name: name.clone(), socket, authority, endpoint, http, tls, path, env: backend.env.clone().unwrap_or_default() };
+    Some(Target { name, relay: Some(relay), ..Target::default() })
 }
 
 impl Target {
@@ -81,8 +87,9 @@ impl Target {
 
     /// Its cluster.
     pub(super) fn cluster(&self, sidecar: &SidecarView<'_>, name: &str) -> ClusterItem {
-        let mut item = static_cluster(name, socket(&self.host, self.port), ProxyPart::System);
-        if self.host.parse::<IpAddr>().is_err() {
+        let address = self.relay.as_ref().map_or_else(|| socket(&self.host, self.port), |relay| pipe(&relay.socket));
+        let mut item = static_cluster(name, address, ProxyPart::System);
+        if self.relay.is_none() && self.host.parse::<IpAddr>().is_err() {
             item.cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns as i32));
         }
         if self.tls {
@@ -104,7 +111,8 @@ impl Target {
     /// How a signal gets to it: over gRPC, or by HTTP to its path.
     pub(super) fn otlp(&self, cluster: &str, signal: &str) -> (Option<GrpcService>, Option<HttpService>) {
         if !self.http {
-            let envoy = grpc_service::EnvoyGrpc { cluster_name: cluster.to_owned(), ..Default::default() };
+            let authority = self.relay.as_ref().map_or("", |relay| relay.authority).to_owned();
+            let envoy = grpc_service::EnvoyGrpc { cluster_name: cluster.to_owned(), authority, ..Default::default() };
             let target = Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy));
             return (Some(GrpcService { target_specifier: target, ..Default::default() }), None);
         }

@@ -3,6 +3,7 @@
 use super::{Added, collector, conf};
 use crate::{
     destination::SidecarView,
+    sidecar::prometheus,
     wire::{
         hcm::{http, loopback, manager, prefix_route, static_cluster, to_cluster},
         naming::socket_path,
@@ -76,13 +77,12 @@ struct Endpoint {
     refresh_interval: GoDuration,
 }
 
-/// Adds what a proxy needs for the backends of its MeshMetric.
+/// Adds what a proxy needs for the backends of its MeshMetric; without any, for `Mesh.metrics`.
 pub(super) fn add(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
-    let Some(rule) = &rules.single else { return };
-    let conf: Conf = conf::read(&rule.conf);
+    let conf: Conf = rules.single.as_ref().map(|rule| conf::read(&rule.conf)).unwrap_or_default();
     let given = conf.backends.as_deref().unwrap_or_default();
     if given.is_empty() {
-        return;
+        return prometheus::generate(sidecar, to.set);
     }
     let mut backends = Vec::new();
     for prometheus in given.iter().filter(|b| b.backend_type == BackendType::Prometheus).filter_map(|b| b.prometheus.as_ref()) {
@@ -143,10 +143,15 @@ fn add_prometheus(sidecar: &SidecarView<'_>, to: &mut Added<'_>, given: &Prometh
     });
 }
 
-/// The sidecar sends metrics to a socket of Envoy, which sends them on.
+/// The sidecar sends metrics to a socket of Envoy, which sends them on; one that relays sends them itself.
 fn add_collector(sidecar: &SidecarView<'_>, to: &mut Added<'_>, given: &OpenTelemetry) -> Option<Backend> {
     // It speaks gRPC, which nobody translates on the way.
     let target = collector::resolve(sidecar, &given.collector).filter(|t| !t.http)?;
+    let refresh_interval = given.refresh_interval.unwrap_or(GoDuration::from_secs(60));
+    if target.relay.is_some() {
+        to.dynamic.relays.add(target.relay.as_ref(), "metrics", Some(refresh_interval));
+        return None;
+    }
     let clean = target.name.replace('/', "").replace(':', "-");
     let name = match sidecar.naming.unified {
         true => format!("system_meshmetric_otel_{}", target.clean_name()),
@@ -162,7 +167,6 @@ fn add_collector(sidecar: &SidecarView<'_>, to: &mut Added<'_>, given: &OpenTele
         chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }],
         part: ProxyPart::System,
     });
-    let refresh_interval = given.refresh_interval.unwrap_or(GoDuration::from_secs(60));
     Some(Backend { r#type: BackendType::OpenTelemetry, name: Some(clean), open_telemetry: Some(Endpoint { endpoint, refresh_interval }) })
 }
 

@@ -80,6 +80,7 @@ fn target(sidecar: &SidecarView<'_>, backend: &Backend) -> Option<Target> {
         host: uri.host.trim_start_matches('[').trim_end_matches(']').to_owned(),
         port: uri.port.parse().unwrap_or(if tls { 443 } else { 80 }),
         http: true,
+        relay: None,
         tls,
         path: uri.path.to_owned(),
     })
@@ -102,6 +103,7 @@ pub(super) fn clusters(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &Ty
     let Some(Tracer { conf, cluster, target: Some(target) }) = Tracer::new(sidecar, rules) else { return };
     let conf: Conf = serde_json::from_str(&conf).unwrap_or_default();
     let otlp = conf.backends.iter().flatten().any(|b| b.backend_type == BackendType::OpenTelemetry);
+    to.dynamic.relays.add(target.relay.as_ref(), "traces", None);
     to.set.add_cluster(if otlp { target.otlp_cluster(sidecar, &cluster) } else { target.cluster(sidecar, &cluster) });
 }
 

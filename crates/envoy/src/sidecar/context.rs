@@ -124,6 +124,8 @@ pub struct ProxyMetadata {
     pub version: Value,
     /// `dynamicMetadata`.
     pub dynamic: Value,
+    /// `otelEnvInventory`: which `OTEL_…` variables the sidecar has.
+    pub otel_env: Value,
 }
 
 /// `transparentProxy` of the node metadata.
@@ -175,6 +177,7 @@ impl ProxyMetadata {
             }),
             dataplane_resource: v.get("dataplane.resource").and_then(Value::as_str).map(str::to_owned),
             version: v.get("version").cloned().unwrap_or(Value::Null),
+            otel_env: v.get("otelEnvInventory").cloned().unwrap_or(Value::Null),
             dynamic: v.get("dynamicMetadata").cloned().unwrap_or(Value::Null),
         }
     }

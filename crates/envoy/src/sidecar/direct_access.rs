@@ -3,7 +3,7 @@
 use crate::{
     destination::SidecarView,
     memo::reach::Read,
-    sidecar::{outbound::Outbound, transparent::original_dst},
+    sidecar::{outbound::Outbound, prometheus::Endpoint, transparent::original_dst},
     wire::{
         hcm::tcp_proxy,
         proto::{boolv, host_port, socket},
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
-use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound};
+use ikada_model::{Dataplane, Kind, Resource};
 use std::{collections::BTreeSet, sync::Arc};
 
 const CLUSTER: &str = "direct_access";
@@ -22,8 +22,10 @@ const CLUSTER: &str = "direct_access";
 pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, outbounds: &[Outbound]) {
     let Some(services) = sidecar.dataplane.networking.transparent_proxying.as_ref().map(|t| &t.direct_access_services) else { return };
     let taken: BTreeSet<(&str, u32)> = outbounds.iter().map(|o| (o.address.as_str(), o.port)).collect();
-    let every = services.iter().any(|s| s == "*");
-    let wanted = |i: &Inbound| every || i.service().is_some_and(|s| services.iter().any(|w| w == s));
+    let wanted = |service: Option<&str>| services.iter().any(|w| w == "*" || Some(w.as_str()) == service);
+    // The listener of `Mesh.metrics` counts as an inbound that every proxy has.
+    let metrics = Endpoint::of_mesh(sidecar).filter(|endpoint| wanted(endpoint.service()));
+    let every = wanted(None) || metrics.is_some();
     let world = &sidecar.world;
     if every {
         world.reader.read(Read::EveryDataplane);
@@ -38,10 +40,12 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, outboun
     let mut any = false;
     for r in candidates {
         let Some(dp) = r.view::<Dataplane>().filter(|_| r.key != sidecar.context.dataplane.key) else { continue };
-        for inbound in dp.networking.inbound.iter().filter(|i| wanted(i)) {
-            let Some(address) = sidecar.world.resolve(dp.networking.inbound_address(inbound)) else { continue };
-            if !taken.contains(&(address, inbound.port)) {
-                set.add_listener(listener(address, inbound.port));
+        let inbounds = dp.networking.inbound.iter().filter(|i| wanted(i.service())).map(|i| (dp.networking.inbound_address(i), i.port));
+        let scraped = metrics.as_ref().and_then(|of_mesh| Some((dp.networking.address.as_str(), of_mesh.of(r).port()?)));
+        for (address, port) in inbounds.chain(scraped) {
+            let Some(address) = sidecar.world.resolve(address) else { continue };
+            if !taken.contains(&(address, port)) {
+                set.add_listener(listener(address, port));
                 any = true;
             }
         }

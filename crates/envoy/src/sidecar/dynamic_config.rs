@@ -2,6 +2,7 @@
 
 use crate::{
     destination::SidecarView,
+    sidecar::relay::{self, Relays},
     wire::{
         hcm::{http, loopback, manager},
         naming::socket_path,
@@ -24,6 +25,8 @@ const SOCKET: &str = "kuma-mesh-metric-config";
 #[derive(Debug, Default)]
 pub(crate) struct DynamicConfig {
     bodies: BTreeMap<&'static str, String>,
+    /// Several kinds of policies write this body together.
+    pub(crate) relays: Relays,
 }
 
 impl DynamicConfig {
@@ -33,7 +36,8 @@ impl DynamicConfig {
     }
 
     /// Adds the listener.
-    pub(crate) fn generate(&self, sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
+    pub(crate) fn generate(&mut self, sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
+        self.bodies.extend(self.relays.document(&sidecar.context.metadata.otel_env).map(|body| (relay::PATH, body)));
         let Some(longest) = self.bodies.values().map(String::len).max() else { return };
         let name = sidecar.naming.dynamic_config();
         let routes: Vec<Route> = self.bodies.iter().flat_map(|(path, body)| routes(sidecar, &name, path, body)).collect();

@@ -10,5 +10,7 @@ pub(crate) mod inbound;
 pub(crate) mod local;
 pub(crate) mod outbound;
 pub(crate) mod probes;
+pub(crate) mod prometheus;
+pub(crate) mod relay;
 pub(crate) mod transparent;
 pub(crate) mod view;

@@ -38,7 +38,7 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Sidecar {
-    /// Which metrics; absent = all.
+    /// Which metrics; absent = the profile `Basic`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profiles: Option<Profiles>,
     /// Also those that never changed; absent = they are left out.

@@ -53,7 +53,7 @@ pub struct Endpoint {
 }
 
 /// Whether a proxy's environment has a say.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum EnvMode {
     /// None.
     Disabled,
@@ -65,7 +65,7 @@ pub enum EnvMode {
 }
 
 /// Who wins where the backend and the environment differ.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum EnvPrecedence {
     /// The backend.
     ExplicitFirst,
@@ -75,7 +75,7 @@ pub enum EnvPrecedence {
 }
 
 /// `spec.env`
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct EnvPolicy {
     /// Whether it has a say.

@@ -82,6 +82,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
 pub(super) fn clusters(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
     let reporter = Reporter::new(sidecar, rules, &TypedMatch::default());
     for (name, target) in reporter.collectors.values() {
+        to.dynamic.relays.add(target.relay.as_ref(), "logs", None);
         to.set.add_cluster(target.otlp_cluster(sidecar, name));
     }
 }

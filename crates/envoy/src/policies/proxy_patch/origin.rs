@@ -6,7 +6,7 @@ use crate::{
         context::{GenerateError, Generated, type_urls},
         inbound::inbounds,
         outbound::Outbound,
-        probes,
+        probes, prometheus,
         transparent::NO_DESTINATION,
     },
 };
@@ -38,6 +38,8 @@ impl Origins {
             (naming.readiness(), "admin"),
             (naming.dns(), "dns"),
             (probes::LISTENER.to_owned(), "probe"),
+            (prometheus::LISTENER.to_owned(), "prometheus"),
+            (prometheus::CLUSTER.to_owned(), "prometheus"),
             (naming.dynamic_config(), "dynamic-config"),
             (NO_DESTINATION.to_owned(), "transparent"),
         ];

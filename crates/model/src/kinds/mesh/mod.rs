@@ -4,6 +4,8 @@ pub(crate) mod ca;
 pub(crate) mod metrics;
 pub(crate) mod rules;
 
+pub use metrics::prometheus_conf;
+
 use super::KindSpec;
 use crate::{ident, kind::Kind, resource::View};
 use serde::Deserialize;

@@ -1,0 +1,122 @@
+//! `Mesh.metrics` with a Dataplane's `metrics` over it (data-plane contract §5.7, "Prometheus"). A MeshMetric takes their place.
+
+use crate::{
+    destination::SidecarView,
+    wire::{
+        hcm::{http, loopback, manager, prefix_route, static_cluster, to_cluster},
+        naming::socket_path,
+        proto::{boolv, pipe, socket, u32v},
+        resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
+        tls,
+    },
+};
+use envoy_types::pb::envoy::config::{
+    core::v3::{CidrRange, TrafficDirection},
+    listener::v3::{FilterChainMatch, Listener},
+};
+use ikada_model::{Dataplane, Resource};
+use serde_json::Value;
+
+pub(crate) const LISTENER: &str = "kuma:metrics:prometheus";
+pub(crate) const CLUSTER: &str = "kuma:metrics:hijacker";
+
+/// The confs of a Prometheus backend; the first that says something wins.
+pub(crate) struct Endpoint {
+    layers: Vec<Value>,
+}
+
+impl Endpoint {
+    /// Of the mesh's enabled backend. Without one a Dataplane's own says nothing.
+    pub(crate) fn of_mesh(sidecar: &SidecarView<'_>) -> Option<Endpoint> {
+        let spec = sidecar.context.world.mesh(sidecar.mesh_name)?.spec.value();
+        let metrics = spec.get("metrics")?;
+        let backend = metrics["backends"].as_array()?.iter().find(|backend| Some(&backend["name"]) == metrics.get("enabledBackend"))?;
+        Some(Endpoint { layers: vec![conf(backend)?] })
+    }
+
+    /// With what a Dataplane says.
+    pub(crate) fn of(&self, dataplane: &Resource) -> Endpoint {
+        Endpoint { layers: dataplane.spec.parsed().get("metrics").and_then(conf).into_iter().chain(self.layers.iter().cloned()).collect() }
+    }
+
+    fn field(&self, pointer: &str) -> Option<&Value> {
+        self.layers.iter().find_map(|layer| layer.pointer(pointer))
+    }
+
+    fn text(&self, pointer: &str) -> Option<&str> {
+        self.field(pointer)?.as_str()
+    }
+
+    /// `None`: it is no port.
+    pub(crate) fn port(&self) -> Option<u32> {
+        u16::try_from(self.field("/port").and_then(Value::as_u64).unwrap_or(5670)).ok().map(u32::from)
+    }
+
+    /// The service that direct access knows it by.
+    pub(crate) fn service(&self) -> Option<&str> {
+        self.text("/tags/kuma.io~1service")
+    }
+
+    /// `None`: that of the mesh.
+    fn tls_mode(&self) -> Option<&str> {
+        self.layers.iter().find_map(|layer| layer["tls"]["mode"].as_str().or((layer["skipMTLS"] == true).then_some("disabled")))
+    }
+
+    /// What the sidecar is asked for.
+    fn rewrite(&self) -> String {
+        let escaped = |b: u8| if b.is_ascii_graphic() && !b"%&#+;\"<>".contains(&b) { char::from(b).to_string() } else { format!("%{b:02X}") };
+        let filter = self.text("/envoy/filterRegex").map(|regex| format!("filter={}&", regex.bytes().map(escaped).collect::<String>()));
+        let used_only = if self.field("/envoy/usedOnly") == Some(&Value::Bool(true)) { "usedonly" } else { "" };
+        let query = filter.unwrap_or_default() + used_only;
+        if query.is_empty() { "/".to_owned() } else { format!("/?{query}") }
+    }
+}
+
+/// Without the fields that have their empty value.
+fn conf(backend: &Value) -> Option<Value> {
+    ikada_model::mesh::prometheus_conf(backend.get("conf")).ok().filter(|_| backend["type"] == "prometheus")
+}
+
+/// Whether the proxy or its application has the port on the proxy's address.
+fn is_taken(dataplane: &Dataplane, port: u32) -> bool {
+    let networking = &dataplane.networking;
+    let inbounds =
+        networking.inbound.iter().flat_map(|i| [(networking.inbound_address(i), i.port), (networking.workload_address(i), i.workload_port())]);
+    let outbounds = networking.outbound.iter().map(|o| (if o.address.is_empty() { "127.0.0.1" } else { &o.address }, o.port));
+    inbounds.chain(outbounds).any(|(address, used)| used == port && [networking.address.as_str(), "0.0.0.0", "::"].contains(&address))
+}
+
+/// Adds the listener that Prometheus asks, and the way to the sidecar behind it.
+pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
+    let (meta, resource) = (sidecar.context.metadata, sidecar.context.dataplane);
+    let Some(endpoint) = Endpoint::of_mesh(sidecar).map(|of_mesh| of_mesh.of(resource)) else { return };
+    let Some(port) = endpoint.port().filter(|port| ![0, *port].contains(&meta.admin_port) && !is_taken(sidecar.dataplane, *port)) else { return };
+    let Some(address) = sidecar.world.resolve(&sidecar.dataplane.networking.address) else { return };
+    let sidecar_socket = socket_path(&meta.workdir, &format!("kuma-mh-{}-{}", resource.name(), sidecar.mesh_name));
+    set.add_cluster(static_cluster(CLUSTER, pipe(&sidecar_socket), ProxyPart::System));
+    let mut action = to_cluster(CLUSTER);
+    action.prefix_rewrite = endpoint.rewrite();
+    let route = prefix_route(endpoint.text("/path").unwrap_or("/metrics"), action);
+    let plain = Chain { filters: vec![http(manager(LISTENER, &loopback(sidecar), "", LISTENER, vec![route]))], ..Default::default() };
+    let chains = match endpoint.tls_mode() {
+        Some("providedTLS") if !meta.metrics_cert.is_empty() && !meta.metrics_key.is_empty() => {
+            vec![Chain { transport_socket: Some(tls::from_files(&meta.metrics_cert, &meta.metrics_key)), ..plain }]
+        }
+        None if sidecar.inbound_tls().is_some() => {
+            set.uses_mesh_secrets = true;
+            // A Prometheus beside the proxy does not go through the mesh.
+            let own = CidrRange { address_prefix: address.to_owned(), prefix_len: u32v(if address.contains(':') { 128 } else { 32 }) };
+            let filter_chain_match = Some(FilterChainMatch { source_prefix_ranges: vec![own], ..Default::default() });
+            vec![Chain { filter_chain_match, ..plain.clone() }, Chain { transport_socket: Some(tls::downstream(sidecar.membership)), ..plain }]
+        }
+        _ => vec![plain],
+    };
+    let listener = Listener {
+        name: LISTENER.to_owned(),
+        address: socket(address, port),
+        traffic_direction: TrafficDirection::Inbound as i32,
+        enable_reuse_port: boolv(meta.has_feature("feature-reuse-port")),
+        ..Default::default()
+    };
+    set.add_listener(ListenerItem { listener, chains, part: ProxyPart::System });
+}
