@@ -1,28 +1,32 @@
 //! The access log streamer (reference: §3.5): Envoy writes lines into a FIFO, each goes to the TCP address that it names.
 
+use crate::{logging::Complaint, net::within};
 use anyhow::Context;
 use serde::Deserialize;
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpStream, unix::pipe},
     sync::mpsc,
+    time::timeout,
 };
 
-/// Longest line, in bytes; a longer one is cut into pieces that are dropped.
+/// Longest line, in bytes; a longer one is dropped.
 const MAX_LINE: usize = 64 * 1024;
 /// Lines that wait for one address; more are dropped.
-const QUEUE: usize = 1024;
+const QUEUE: usize = 4096;
 /// Addresses at a time.
 const MAX_ADDRESSES: usize = 64;
-/// Longest wait for a connection.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for a write.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for a connection and a write.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause before a line is tried again.
+const RETRY: Duration = Duration::from_millis(500);
+/// How long lines wait for their receiver, and a connection for lines.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// The FIFO, open for reading; removed when dropped.
 pub struct Streamer {
@@ -39,17 +43,19 @@ impl Drop for Streamer {
 #[derive(Deserialize)]
 struct Line {
     address: String,
-    message: String,
+    /// A text with its line end, or an object.
+    message: Box<serde_json::value::RawValue>,
 }
 
 /// Address and text of a line: JSON, or `address;text` of older control planes.
 fn parse(line: &str) -> Option<(String, String)> {
     if line.starts_with('{') {
         let line: Line = serde_json::from_str(line).ok()?;
-        return Some((line.address, line.message));
+        let message = line.message.get();
+        return Some((line.address, serde_json::from_str(message).unwrap_or_else(|_| format!("{message}\n"))));
     }
     let (address, text) = line.split_once(';')?;
-    Some((address.to_owned(), text.to_owned()))
+    Some((address.to_owned(), format!("{text}\n")))
 }
 
 impl Streamer {
@@ -73,7 +79,7 @@ impl Streamer {
     pub async fn run(mut self) {
         let mut queues: HashMap<String, mpsc::Sender<String>> = HashMap::new();
         let mut reader = BufReader::with_capacity(MAX_LINE, &mut self.receiver);
-        let mut line = Vec::new();
+        let (mut line, mut is_cut, complaint) = (Vec::new(), false, Complaint::default());
         loop {
             line.clear();
             match tokio::io::AsyncReadExt::take(&mut reader, MAX_LINE as u64).read_until(b'\n', &mut line).await {
@@ -85,7 +91,13 @@ impl Streamer {
                     return;
                 }
             }
-            let Some((address, text)) = std::str::from_utf8(&line).ok().and_then(|l| parse(l.trim_end_matches('\n'))) else {
+            // The rest of a long line is what a client sent: it must not pass for an address.
+            let was_cut = std::mem::replace(&mut is_cut, !line.ends_with(b"\n"));
+            if was_cut || is_cut {
+                complaint.make(format_args!("an access log line is dropped: it is longer than {MAX_LINE} bytes"));
+                continue;
+            }
+            let Some((address, text)) = parse(String::from_utf8_lossy(&line).trim_end_matches('\n')) else {
                 tracing::debug!("an access log line cannot be read");
                 continue;
             };
@@ -99,26 +111,40 @@ impl Streamer {
                 sender
             });
             if queue.try_send(text).is_err() {
-                tracing::debug!("an access log line is dropped: its receiver is too slow");
+                complaint.make(format_args!("access log lines are dropped: their receiver is away or too slow"));
             }
+            // Envoy writes thousands of lines at once; the senders get their turn in between.
+            tokio::task::coop::consume_budget().await;
         }
     }
 }
 
-/// Writes the lines of one address over one connection; ends with the first failure, the next line starts anew.
+/// Writes the lines of one address over one connection. While its receiver is away they wait; after a long silence or outage this ends, and the
+/// next line starts anew.
 async fn stream(address: String, mut lines: mpsc::Receiver<String>) {
-    let mut connection = match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(&address)).await {
-        Ok(Ok(connection)) => connection,
-        Ok(Err(e)) => return tracing::warn!(address, "access logs cannot be sent: {e}"),
-        Err(_) => return tracing::warn!(address, "access logs cannot be sent: no connection in {DIAL_TIMEOUT:?}"),
-    };
-    while let Some(text) = lines.recv().await {
-        match tokio::time::timeout(WRITE_TIMEOUT, connection.write_all(text.as_bytes())).await {
-            Ok(Ok(())) => {}
-            Ok(Err(e)) => return tracing::warn!(address, "access logs cannot be sent: {e}"),
-            Err(_) => return tracing::warn!(address, "access logs cannot be sent: the receiver does not read"),
+    let (mut connection, complaint) = (None, Complaint::default());
+    while let Ok(Some(text)) = timeout(PATIENCE, lines.recv()).await {
+        let start = Instant::now();
+        while let Err(e) = within(SEND_TIMEOUT, send(&address, &mut connection, &text)).await {
+            complaint.make(format_args!("access logs cannot be sent to {address}: {e:#}"));
+            if start.elapsed() > PATIENCE {
+                return;
+            }
+            tokio::time::sleep(RETRY).await;
         }
     }
+}
+
+async fn send(address: &str, kept: &mut Option<TcpStream>, text: &str) -> anyhow::Result<()> {
+    // A write to a connection that the receiver has closed succeeds, and is lost.
+    let is_open = |stream: &TcpStream| stream.try_read(&mut [0; 1024]).map_or_else(|e| e.kind() == std::io::ErrorKind::WouldBlock, |read| read > 0);
+    let mut stream = match kept.take().filter(is_open) {
+        Some(stream) => stream,
+        None => TcpStream::connect(address).await?,
+    };
+    stream.write_all(text.as_bytes()).await?;
+    *kept = Some(stream);
+    Ok(())
 }
 
 #[cfg(test)]
@@ -130,7 +156,8 @@ mod tests {
     #[test]
     fn lines_of_both_forms() {
         assert_eq!(parse(r#"{"address":"a:1","message":"x;y\n"}"#), Some(("a:1".into(), "x;y\n".into())));
-        assert_eq!(parse("a:1;x;y"), Some(("a:1".into(), "x;y".into())));
+        assert_eq!(parse("a:1;x;y"), Some(("a:1".into(), "x;y\n".into())));
+        assert_eq!(parse(r#"{"address":"a:1","message":{"b":1}}"#), Some(("a:1".into(), "{\"b\":1}\n".into())));
         assert_eq!(parse("nothing"), None);
         assert_eq!(parse("{broken"), None);
     }
@@ -152,6 +179,14 @@ mod tests {
         let mut got = [0; 8];
         connection.read_exact(&mut got).await.unwrap();
         assert_eq!(&got, b"one\ntwo\n");
+        // The receiver hangs up. Then come a line that is too long, and more at once than a queue holds.
+        drop(connection);
+        let lines = format!("{}{address};rest\n{}", "x".repeat(MAX_LINE), format!("{address};n\n").repeat(3 * QUEUE));
+        let mut pipe = pipe::OpenOptions::new().open_sender(&path).unwrap();
+        pipe.write_all(lines.as_bytes()).await.unwrap();
+        let (mut connection, _) = listener.accept().await.unwrap();
+        connection.read_exact(&mut got).await.unwrap();
+        assert_eq!(&got, b"n\nn\nn\nn\n");
         task.abort();
         let _ = task.await;
         assert!(!path.exists());

@@ -1,49 +1,38 @@
 //! Calls to Envoy's admin interface.
 
-use crate::bootstrap::AdminAddress;
-use anyhow::{Context, bail};
+use crate::net::{exchange, within};
 use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
-use std::time::Duration;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, UnixStream},
-};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
+use tokio::net::{TcpStream, UnixStream};
 
-/// Sends a request without body; the answer's body is not read.
+/// Longest answer, in bytes: the metrics of a proxy with a thousand destinations fit.
+const MAX_ANSWER: usize = 64 << 20;
+
+/// Where Envoy listens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AdminAddress {
+    /// Unix socket.
+    Pipe(PathBuf),
+    /// TCP.
+    Tcp(IpAddr, u16),
+}
+
+/// Sends a request without body.
 ///
 /// # Errors
 /// Nobody listens, or there is no answer in `timeout`.
-pub async fn call(admin: &AdminAddress, method: http::Method, path: &str, timeout: Duration) -> anyhow::Result<http::StatusCode> {
-    let exchange = async {
+pub async fn fetch(admin: &AdminAddress, request: http::request::Builder, timeout: Duration) -> anyhow::Result<http::Response<Bytes>> {
+    let request = request.header("host", "localhost");
+    within(timeout, async {
         match admin {
-            AdminAddress::Pipe(socket) => send(UnixStream::connect(socket).await?, method, path).await,
-            AdminAddress::Tcp(ip, port) => send(TcpStream::connect((*ip, *port)).await?, method, path).await,
+            AdminAddress::Pipe(socket) => exchange(UnixStream::connect(socket).await?, request, MAX_ANSWER).await,
+            AdminAddress::Tcp(ip, port) => exchange(TcpStream::connect((*ip, *port)).await?, request, MAX_ANSWER).await,
         }
-    };
-    match tokio::time::timeout(timeout, exchange).await {
-        Ok(answer) => answer,
-        Err(_) => bail!("no answer in {timeout:?}"),
-    }
+    })
+    .await
 }
 
-async fn send<S>(stream: S, method: http::Method, path: &str) -> anyhow::Result<http::StatusCode>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (mut sender, connection) = http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.context("no HTTP")?;
-    let request = http::Request::builder().method(method).uri(path).header("host", "localhost").body(Empty::new())?;
-    let exchange = sender.send_request(request);
-    tokio::pin!(exchange);
-    tokio::pin!(connection);
-    // The connection has to be driven until the answer is there; then both are dropped.
-    tokio::select! {
-        answer = &mut exchange => Ok(answer?.status()),
-        end = &mut connection => {
-            end?;
-            Ok(exchange.await?.status())
-        }
-    }
+/// The same, where only the status matters.
+pub async fn call(admin: &AdminAddress, method: http::Method, path: &str, timeout: Duration) -> anyhow::Result<http::StatusCode> {
+    Ok(fetch(admin, http::Request::builder().method(method).uri(path), timeout).await?.status())
 }

@@ -1,16 +1,15 @@
 //! The bootstrap call (reference: §1.2, §1.3, §3.3 step 6).
 
-use crate::{cli::Run, envoy::EnvoyVersion, host, resource::Identity};
+use crate::{admin::AdminAddress, cli::Run, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy};
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_cli::{ServerTrust, http_client, parse_yaml};
 use ikada_model::ProxyKind;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, Instant},
 };
 
@@ -45,6 +44,13 @@ pub struct Request {
     workdir: String,
     system_ca_path: String,
     ipv6_enabled: bool,
+    dns_port: u16,
+    metrics_resources: Value,
+    spire_resources: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dataplane_config: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    otel_env: Option<Value>,
 }
 
 #[derive(Debug, Serialize)]
@@ -71,15 +77,10 @@ struct Resources {
 
 impl Request {
     /// From the arguments. `ca_pem` is the CA that the user gave.
-    pub fn new(
-        args: &Run,
-        identity: &Identity,
-        token: Option<(String, String)>,
-        envoy: EnvoyVersion,
-        ca_pem: Option<&str>,
-        workdir: &Path,
-    ) -> Request {
+    pub fn new(args: &Run, proxy: &Proxy, token: Option<(String, String)>, envoy: EnvoyVersion, ca_pem: Option<&str>, workdir: &Path) -> Request {
         let (dataplane_token, dataplane_token_path) = token.unwrap_or_default();
+        let (identity, ipv6_enabled) = (&proxy.identity, args.ipv6_enabled && host::has_ipv6());
+        let text = |given: &Option<String>| given.clone().unwrap_or_default();
         let memory = if args.max_memory_bytes > 0 { args.max_memory_bytes } else { host::memory_limit().unwrap_or(0) };
         Request {
             mesh: identity.mesh.clone(),
@@ -103,31 +104,36 @@ impl Request {
             // Historic name: true would say that the probe proxy is there.
             app_probe_proxy_disabled: false,
             operating_system: std::env::consts::OS,
-            features: features(args),
+            features: features(args, proxy),
             resources: Resources { max_heap_size_bytes: memory },
             workdir: workdir.display().to_string(),
-            system_ca_path: args.system_ca_path.as_ref().map_or_else(host::system_ca_path, |p| p.display().to_string()),
-            ipv6_enabled: args.ipv6_enabled && host::has_ipv6(),
+            system_ca_path: proxy.system_ca.as_ref().map(|p| p.display().to_string()).unwrap_or_default(),
+            ipv6_enabled,
+            dns_port: proxy.dns_port.unwrap_or(0),
+            metrics_resources: json!({"certPath": text(&args.metrics_cert_path), "keyPath": text(&args.metrics_key_path)}),
+            spire_resources: json!({"socketPath": text(&args.spire_socket_path)}),
+            dataplane_config: proxy.redirect.as_ref().map(|config| config.for_control_plane(ipv6_enabled)),
+            otel_env: proxy.otel.as_ref().map(|environment| environment.inventory()),
         }
     }
 }
 
-/// Feature flags of what this program serves. Delta xDS is always asked for.
-fn features(args: &Run) -> Vec<&'static str> {
-    let mut all = vec!["feature-delta-grpc"];
-    if args.proxy_type == ProxyKind::Dataplane {
-        all.push("feature-tcp-accesslog-via-named-pipe");
-    }
-    for (on, name) in [
+/// Feature flags of what this program serves.
+fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
+    let all = [
+        (args.xds_variant == "DELTA_GRPC", "feature-delta-grpc"),
+        (args.proxy_type == ProxyKind::Dataplane, "feature-tcp-accesslog-via-named-pipe"),
         (args.strict_inbound_ports, "feature-strict-inbound-ports"),
         (args.reuse_port, "feature-reuse-port"),
         (args.unified_resource_naming, "feature-unified-resource-naming"),
-    ] {
-        if on {
-            all.push(name);
-        }
-    }
-    all
+        // Not Kuma's flag: with that Envoy's `:authority` is the name of a cluster, with two colons, which the relay's HTTP/2 refuses.
+        (proxy.otel.is_some(), "feature-otel-via-ikada-dp"),
+        (proxy.dns_port.is_some(), "feature-embedded-dns"),
+        (proxy.redirect.is_some(), "feature-transparent-proxy-in-dataplane-metadata"),
+        (args.bind_outbounds, "feature-bind-outbounds"),
+        (args.spire, "feature-spire"),
+    ];
+    all.into_iter().filter_map(|(on, name)| on.then_some(name)).collect()
 }
 
 #[derive(Deserialize)]
@@ -142,21 +148,19 @@ struct Response {
 struct SidecarConfiguration {
     #[serde(default)]
     networking: Networking,
+    #[serde(default)]
+    metrics: Metrics,
+}
+
+#[derive(Deserialize, Default)]
+struct Metrics {
+    aggregate: Option<Vec<Application>>,
 }
 
 #[derive(Deserialize, Default)]
 struct Networking {
     #[serde(default)]
     address: String,
-}
-
-/// Where Envoy's admin listens.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AdminAddress {
-    /// Unix socket.
-    Pipe(PathBuf),
-    /// TCP.
-    Tcp(IpAddr, u16),
 }
 
 /// What the control plane answered.
@@ -167,7 +171,9 @@ pub struct Bootstrap {
     /// `admin` of it; `None` when switched off.
     pub admin: Option<AdminAddress>,
     /// `networking.address` of the proxy.
-    pub address: Option<IpAddr>,
+    pub address: String,
+    /// The applications of `Mesh.metrics`.
+    pub aggregate: Vec<Application>,
 }
 
 /// Why a call did not help.
@@ -263,7 +269,8 @@ fn read(body: &[u8]) -> anyhow::Result<Bootstrap> {
     let yaml = STANDARD.decode(&response.bootstrap).context("the bootstrap configuration is not base64")?;
     let yaml = String::from_utf8(yaml).context("the bootstrap configuration is not text")?;
     let config = parse_yaml(&yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
-    Ok(Bootstrap { admin: admin(&config)?, address: response.kuma_sidecar_configuration.networking.address.parse().ok(), yaml })
+    let SidecarConfiguration { networking, metrics } = response.kuma_sidecar_configuration;
+    Ok(Bootstrap { admin: admin(&config)?, address: networking.address, aggregate: metrics.aggregate.unwrap_or_default(), yaml })
 }
 
 /// `admin.address` of a bootstrap configuration.
@@ -283,7 +290,6 @@ fn admin(config: &Value) -> anyhow::Result<Option<AdminAddress>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn admin_addresses() {

@@ -1,41 +1,26 @@
 //! Arguments and environment (reference: §3.1, §3.2). Every `KUMA_…` variable is read as `IKADA_…` too; the latter wins, flags win over both.
 
+use crate::{
+    flags::Switch,
+    logging::LogArgs,
+    redirect::args::{Install, Uninstall},
+};
 use clap::{
-    Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
-    builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser},
+    Args, CommandFactory, FromArgMatches, Parser, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser},
 };
 use ikada_cli::Pairs;
 use ikada_model::ProxyKind;
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
 
 /// Runs Envoy as the data plane proxy of an Ikada (or Kuma) mesh.
 #[derive(Debug, Parser)]
 #[command(name = "ikada-dp", version, disable_help_subcommand = true)]
 pub struct Cli {
-    /// How much is logged
-    #[arg(long, global = true, value_enum, default_value_t = LogLevel::Info)]
-    pub log_level: LogLevel,
     #[command(subcommand)]
     pub command: Command,
-}
-
-/// Log levels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum LogLevel {
-    Off,
-    Info,
-    Debug,
-}
-
-impl LogLevel {
-    /// The same for Envoy.
-    pub fn envoy(self) -> &'static str {
-        match self {
-            LogLevel::Off => "off",
-            LogLevel::Info => "info",
-            LogLevel::Debug => "debug",
-        }
-    }
+    #[command(flatten)]
+    pub log: LogArgs,
 }
 
 /// Commands.
@@ -45,8 +30,28 @@ pub enum Command {
     Run(Box<Run>),
     /// Wait until a proxy is ready
     Wait(Wait),
+    /// Set this machine up for the mesh
+    #[command(subcommand)]
+    Install(Installed),
+    /// Undo that
+    #[command(subcommand)]
+    Uninstall(Uninstalled),
     /// Show the version
     Version,
+}
+
+/// What `install` takes.
+#[derive(Debug, Subcommand)]
+pub enum Installed {
+    /// Redirect this machine's traffic to its proxy, with nftables or iptables
+    TransparentProxy(Box<Install>),
+}
+
+/// What `uninstall` takes.
+#[derive(Debug, Subcommand)]
+pub enum Uninstalled {
+    /// Remove the rules that redirect this machine's traffic, and no others
+    TransparentProxy(Uninstall),
 }
 
 /// `run`.
@@ -57,7 +62,10 @@ Examples:
   ikada-dp run --dataplane-file web.yaml --dataplane-token-file web.token --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem
   ikada-dp run -d dataplane.yaml -v name=web-1,address=10.0.0.7 --dataplane-token-file web.token
   ikada-dp run --name web-1 --mesh default --dataplane-token-file web.token    # the Dataplane is in the control plane already
+  ikada-dp run -d web.yaml --dataplane-token-file web.token --transparent-proxy
+  ikada-dp run --proxy-type ingress -d zone-ingress.yaml --dataplane-token-file zone.token
 
+A file without name or networking.address gets the host's.
 With -v the file is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.")]
 pub struct Run {
     /// Address of the control plane's data plane server
@@ -70,8 +78,7 @@ pub struct Run {
     #[arg(long, env = "KUMA_CONTROL_PLANE_CA_CERT", hide = true, hide_env_values = true)]
     pub ca_cert: Option<String>,
     /// Do not check the control plane's certificate
-    #[arg(long, env = "KUMA_CONTROL_PLANE_TLS_SKIP_VERIFY", default_value = "false", default_missing_value = "true", num_args = 0..=1,
-          require_equals = true, value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    #[arg(long, env = "KUMA_CONTROL_PLANE_TLS_SKIP_VERIFY", switch = false)]
     pub skip_verify: bool,
     /// Name of a Dataplane that the control plane has already, in place of --dataplane-file
     #[arg(long, env = "KUMA_DATAPLANE_NAME")]
@@ -118,27 +125,39 @@ pub struct Run {
     /// Port of this program's own /ready on 127.0.0.1; every proxy of a machine needs its own
     #[arg(long, env = "KUMA_READINESS_PORT", default_value_t = 9902, value_parser = clap::value_parser!(u16).range(1..))]
     pub readiness_port: u16,
-    /// Accepted for compatibility; this version serves no DNS
-    #[arg(long, env = "KUMA_DNS_ENABLED", default_value = "false", default_missing_value = "true", num_args = 0..=1,
-          require_equals = true, value_parser = BoolishValueParser::new(), hide_possible_values = true)]
-    pub dns_enabled: bool,
+    /// How long Envoy may leave its admin unanswered before it is killed and this program ends; 0s: for ever
+    #[arg(long, env = "IKADA_DATAPLANE_ENVOY_HANG_TIMEOUT", default_value = "2m", value_parser = ikada_cli::duration, value_name = "DURATION")]
+    pub envoy_hang_timeout: Duration,
+    /// The machine's traffic is redirected to the proxy (ikada-dp install transparent-proxy), to the usual ports
+    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY", default_missing_value = "true", num_args = 0..=1, require_equals = true,
+          value_name = "BOOL|YAML")]
+    pub transparent_proxy: Option<String>,
+    /// The same with the file that the rules were installed from, - for standard input; of several the last wins
+    #[arg(long, env = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG", value_name = "FILE", value_delimiter = ',')]
+    pub transparent_proxy_config: Vec<PathBuf>,
+    /// Listen on the virtual address of every service, without a firewall; the control plane has to give loopback addresses
+    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BIND_OUTBOUNDS", switch = false)]
+    pub bind_outbounds: bool,
+    /// Certificate (PEM) of the listener for Prometheus, where its TLS mode is ProvidedTLS
+    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_CERT_PATH", value_name = "FILE")]
+    pub metrics_cert_path: Option<String>,
+    /// Its key
+    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_KEY_PATH", value_name = "FILE")]
+    pub metrics_key_path: Option<String>,
     /// Longest pause between two calls for the bootstrap
     #[arg(long, env = "KUMA_CONTROL_PLANE_RETRY_BACKOFF", default_value = "3s", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub retry_backoff: Duration,
     /// How long the control plane is waited for
     #[arg(long, env = "KUMA_CONTROL_PLANE_RETRY_MAX_DURATION", default_value = "5m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub retry_max_duration: Duration,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED", default_value = "false",
-          default_missing_value = "true", num_args = 0..=1, require_equals = true, value_parser = BoolishValueParser::new())]
+    /// Name listeners, clusters and their metrics after the resources that they are for; needs meshServices.mode Exclusive
+    #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED", switch = false)]
     pub unified_resource_naming: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_STRICT_INBOUND_PORTS_ENABLED", default_value = "true",
-          default_missing_value = "true", num_args = 0..=1, require_equals = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_STRICT_INBOUND_PORTS_ENABLED", switch = true)]
     pub strict_inbound_ports: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_REUSE_PORT_ENABLED", default_value = "true", default_missing_value = "true",
-          num_args = 0..=1, require_equals = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_REUSE_PORT_ENABLED", switch = true)]
     pub reuse_port: bool,
-    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_IPV6_ENABLED", default_value = "true", default_missing_value = "true",
-          num_args = 0..=1, require_equals = true, value_parser = BoolishValueParser::new())]
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_IPV6_ENABLED", switch = true)]
     pub ipv6_enabled: bool,
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_DYNAMIC_SYSTEM_CA_PATH")]
     pub system_ca_path: Option<PathBuf>,
@@ -146,6 +165,88 @@ pub struct Run {
     pub max_memory_bytes: u64,
     #[arg(long, hide = true, env = "HOST_IP")]
     pub host_ip: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_OTEL_PIPE_ENABLED", switch = true)]
+    pub otel_pipe: bool,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_SPIRE_SUPPORTED", switch = false)]
+    pub spire: bool,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_SPIRE_SOCKET_PATH")]
+    pub spire_socket_path: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_ENVOY_XDS_TRANSPORT_PROTOCOL_VARIANT", default_value = "DELTA_GRPC",
+          value_parser = ["GRPC", "DELTA_GRPC"])]
+    pub xds_variant: String,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_DYNAMIC_CONFIGURATION_REFRESH_INTERVAL", default_value = "1s",
+          value_parser = ikada_cli::duration)]
+    pub dynamic_configuration_interval: Duration,
+    #[command(flatten)]
+    pub unused: Unused,
+    #[command(flatten)]
+    pub dns: Dns,
+}
+
+/// The flags of `run` for DNS.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "DNS")]
+pub struct Dns {
+    /// Answer for the names of the mesh; a proxy that has no virtual addresses opens no port
+    #[arg(long, env = "KUMA_DNS_ENABLED", switch = true)]
+    pub dns_enabled: bool,
+    /// Port on 127.0.0.1 and ::1 [default: that of --transparent-proxy-config, or 15053]
+    #[arg(long, env = "KUMA_DNS_PROXY_PORT", value_name = "PORT")]
+    pub dns_proxy_port: Option<u16>,
+    #[arg(long, hide = true, env = "KUMA_DNS_CORE_DNS_PORT")]
+    pub dns_coredns_port: Option<u16>,
+    /// Servers for all other names [default: those of /etc/resolv.conf]
+    #[arg(long, env = "IKADA_DNS_UPSTREAM", value_name = "IP[:PORT]", value_delimiter = ',', value_parser = name_server)]
+    pub dns_upstream: Vec<SocketAddr>,
+    /// Log every question
+    #[arg(long, env = "KUMA_DNS_ENABLE_LOGGING", switch = false)]
+    pub dns_enable_logging: bool,
+}
+
+fn name_server(text: &str) -> Result<SocketAddr, std::net::AddrParseError> {
+    text.trim().parse().or_else(|_| Ok(SocketAddr::new(text.trim().parse()?, 53)))
+}
+
+/// What `kuma-dp` takes and this program has no use for.
+#[derive(Debug, Clone, Args)]
+pub struct Unused {
+    #[arg(long, hide = true, env = "KUMA_DNS_ENVOY_DNS_PORT")]
+    dns_envoy_port: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DNS_CORE_DNS_BINARY_PATH")]
+    dns_coredns_path: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DNS_CORE_DNS_CONFIG_TEMPLATE_PATH")]
+    dns_coredns_config_template_path: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DNS_CONFIG_DIR")]
+    dns_server_config_dir: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DNS_PROMETHEUS_PORT")]
+    dns_prometheus_port: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_APPLICATION_PROBE_PROXY_PORT")]
+    application_probe_proxy_port: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR")]
+    old_config_dir: Option<String>,
+    #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR")]
+    old_socket_dir: Option<String>,
+}
+
+impl Unused {
+    /// Names those that are given.
+    pub fn warn(&self) {
+        let (no_coredns, work_dir) = ("this program answers DNS itself", "use --work-dir");
+        for (value, name, why) in [
+            (&self.dns_envoy_port, "--dns-envoy-port", no_coredns),
+            (&self.dns_coredns_path, "--dns-coredns-path", no_coredns),
+            (&self.dns_coredns_config_template_path, "--dns-coredns-config-template-path", "other name servers are given with --dns-upstream"),
+            (&self.dns_server_config_dir, "--dns-server-config-dir", no_coredns),
+            (&self.dns_prometheus_port, "--dns-prometheus-port", "a MeshMetric has the metrics of DNS"),
+            (&self.application_probe_proxy_port, "KUMA_APPLICATION_PROBE_PROXY_PORT", "use the probes of the Dataplane"),
+            (&self.old_config_dir, "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR", work_dir),
+            (&self.old_socket_dir, "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR", work_dir),
+        ] {
+            if value.as_ref().is_some_and(|value| value != "0") {
+                tracing::warn!("{name} has no effect: {why}");
+            }
+        }
+    }
 }
 
 fn proxy_kinds() -> impl TypedValueParser<Value = ProxyKind> {
@@ -204,7 +305,7 @@ mod tests {
     #[test]
     fn kuma_dps_spellings_parse() {
         let args = run("ikada-dp run --dns-enabled=false --skip-verify -d - -v a=b --dataplane-var c.d=e,f=g --concurrency=2 --drain-time=5s");
-        assert!(args.skip_verify && !args.dns_enabled && args.strict_inbound_ports && args.reuse_port);
+        assert!(args.skip_verify && !args.dns.dns_enabled && args.strict_inbound_ports && args.reuse_port);
         assert_eq!(args.drain_time, Duration::from_secs(5));
         assert_eq!(args.concurrency, 2);
         assert_eq!(Pairs::all(&args.dataplane_var).collect::<Vec<_>>(), [("a", "b"), ("c.d", "e"), ("f", "g")]);

@@ -1,16 +1,24 @@
 //! What this machine is like.
 
+use anyhow::{Context, bail};
 use ikada_pki::tls::SYSTEM_CA_PATHS;
-use std::{fs, path::Path};
+use ipnet::IpNet;
+use nix::net::if_::{InterfaceFlags, if_nametoindex};
+use std::{
+    fs,
+    io::Read,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket},
+    path::{Path, PathBuf},
+};
 
 /// Some interface has an IPv6 address.
 pub fn has_ipv6() -> bool {
     fs::read_to_string("/proc/net/if_inet6").is_ok_and(|text| !text.trim().is_empty())
 }
 
-/// The operating system's CA bundle; empty when there is none.
-pub fn system_ca_path() -> String {
-    SYSTEM_CA_PATHS.iter().find(|p| Path::new(p).exists()).map_or_else(String::new, |p| (*p).to_owned())
+/// The operating system's CA bundle.
+pub fn system_ca_path() -> Option<PathBuf> {
+    SYSTEM_CA_PATHS.iter().map(PathBuf::from).find(|p| p.exists())
 }
 
 /// Memory limit of this process's control group in bytes (v2, else v1); `None` without one.
@@ -22,4 +30,110 @@ pub fn memory_limit() -> Option<u64> {
         .find_map(|p| fs::read_to_string(p).ok())
         .and_then(|text| text.trim().parse().ok())
         .filter(|limit| *limit < NO_LIMIT)
+}
+
+/// IPv4 or IPv6.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub fn of(ip: IpAddr) -> Family {
+        if ip.is_ipv4() { Family::V4 } else { Family::V6 }
+    }
+    fn choose(self, v4: Ipv4Addr, v6: Ipv6Addr) -> IpAddr {
+        if self == Family::V4 { v4.into() } else { v6.into() }
+    }
+    /// Any address and any port.
+    pub fn anywhere(self) -> SocketAddr {
+        SocketAddr::new(self.choose(Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED), 0)
+    }
+    pub fn loopback(self) -> IpNet {
+        IpNet::new_assert(self.choose(Ipv4Addr::new(127, 0, 0, 0), Ipv6Addr::LOCALHOST), if self == Family::V4 { 8 } else { 128 })
+    }
+    /// Connections from this address reach an application of this machine without being redirected.
+    pub fn passing_source(self) -> IpAddr {
+        self.choose(Ipv4Addr::new(127, 0, 0, 6), Ipv6Addr::from_bits(6))
+    }
+}
+
+/// The addresses of all interfaces that are up.
+pub fn addresses() -> Vec<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|i| i.flags.contains(InterfaceFlags::IFF_UP));
+    interfaces
+        .filter_map(|i| i.address)
+        .filter_map(|a| a.as_sockaddr_in().map(|a| a.ip().into()).or(a.as_sockaddr_in6().map(|a| a.ip().into())))
+        .collect()
+}
+
+/// The host's name, in lower case.
+pub fn name() -> anyhow::Result<String> {
+    Ok(nix::unistd::gethostname().context("the host's name cannot be read")?.to_string_lossy().trim_end_matches('.').to_lowercase())
+}
+
+/// The address from which this machine reaches a URL. Where that says nothing, its only address.
+pub fn address_towards(url: &str) -> anyhow::Result<IpAddr> {
+    let source = |server: SocketAddr| {
+        // This sends nothing: it has the kernel choose a route.
+        let socket = UdpSocket::bind(Family::of(server.ip()).anywhere()).ok()?;
+        socket.connect(server).ok()?;
+        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback())
+    };
+    let servers = reqwest::Url::parse(url).ok().and_then(|url| url.socket_addrs(|| None).ok());
+    servers.into_iter().flatten().find_map(source).map_or_else(|| only_address(addresses()), Ok)
+}
+
+fn only_address(mut all: Vec<IpAddr>) -> anyhow::Result<IpAddr> {
+    all.retain(|ip| match ip {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local() && *ip != Family::V6.passing_source(),
+    });
+    if all.iter().any(IpAddr::is_ipv4) {
+        all.retain(IpAddr::is_ipv4);
+    }
+    match all[..] {
+        [one] => Ok(one),
+        [] => bail!("this machine has no address that others can reach: write networking.address"),
+        _ => bail!("this machine has the addresses {all:?}: write the one that others reach as networking.address"),
+    }
+}
+
+/// The servers that a `resolv.conf` names.
+pub fn name_servers(path: &Path) -> anyhow::Result<Vec<SocketAddr>> {
+    // Comments may be in any encoding.
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(1 << 20).read_to_end(&mut bytes));
+    read.with_context(|| format!("cannot read the name servers in {}", path.display()))?;
+    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').split(['\n', '\r']).filter_map(name_server).collect())
+}
+
+fn name_server(line: &str) -> Option<SocketAddr> {
+    let mut words = line.split(['#', ';']).next()?.split_whitespace();
+    let address = words.next().filter(|word| *word == "nameserver").and(words.next())?;
+    let Some((ip, interface)) = address.split_once('%') else { return Some(SocketAddr::new(address.parse().ok()?, 53)) };
+    let scope = interface.parse().ok().or_else(|| if_nametoindex(interface).ok())?;
+    Some(SocketAddrV6::new(ip.parse().ok()?, 53, 0, scope).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_not_guessed() {
+        let of =
+            |text: &str| only_address(text.split(' ').map(|ip| ip.parse().unwrap()).collect()).map_or_else(|e| e.to_string(), |ip| ip.to_string());
+        assert_eq!(of("127.0.0.1 fd00::1 10.0.0.7"), "10.0.0.7");
+        assert_eq!(of("::1 ::6 fe80::1 fd00::1"), "fd00::1");
+        assert!(of("10.0.0.7 172.17.0.1").contains("[10.0.0.7, 172.17.0.1]"));
+        assert!(of("127.0.0.1").contains("no address"));
+    }
+
+    #[test]
+    fn lines_of_resolv_conf() {
+        let lines = ["nameserver\t10.0.0.2# ours", "#nameserver 10.0.0.3", "search 10.0.0.4", "nameserver", "nameserver x", "nameserver fe80::1%2"];
+        assert_eq!(format!("{:?}", lines.into_iter().filter_map(name_server).collect::<Vec<_>>()), "[10.0.0.2:53, [fe80::1%2]:53]");
+    }
 }

@@ -1,18 +1,30 @@
-//! `ikada-dp`: fetches a proxy's bootstrap from the control plane, runs Envoy with it, and drains it (reference: data plane contract §3).
+//! `ikada-dp`: fetches a proxy's bootstrap from the control plane, runs Envoy with it, serves DNS, metrics and logs beside it, and drains it
+//! (reference: data plane contract §3).
 
 mod access_log;
 mod admin;
 mod bootstrap;
 mod cli;
+mod dns;
+mod dynamic;
 mod envoy;
+mod flags;
 mod host;
+mod input;
+mod logging;
+mod metrics;
+mod net;
+mod otel;
+mod proxy;
 mod readiness;
+mod redirect;
 mod resource;
 mod run;
+mod services;
 mod wait;
 mod workdir;
 
-use cli::{Command, LogLevel};
+use cli::{Command, Installed, Uninstalled};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -20,7 +32,6 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(e) => e.exit(),
     };
-    init_log(cli.log_level);
     // Err: somebody installed one before; it serves as well.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     // One thread: Envoy is bound to the life of the thread that starts it (PDEATHSIG), so that has to be the main thread.
@@ -32,9 +43,12 @@ fn main() -> ExitCode {
         }
     };
     let result = runtime.block_on(async {
+        logging::init(&cli.log)?;
         match cli.command {
-            Command::Run(args) => run::run(*args, cli.log_level).await,
+            Command::Run(args) => run::run(*args, cli.log.log_level).await,
             Command::Wait(args) => wait::run(&args).await,
+            Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),
+            Command::Uninstall(Uninstalled::TransparentProxy(args)) => redirect::uninstall(&args),
             Command::Version => version(),
         }
     });
@@ -55,13 +69,8 @@ fn version() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn init_log(level: LogLevel) {
-    let level = match level {
-        LogLevel::Off => return,
-        LogLevel::Info => tracing::Level::INFO,
-        LogLevel::Debug => tracing::Level::DEBUG,
-    };
-    let filter = tracing_subscriber::EnvFilter::new(format!("warn,ikada_dp={level}"));
-    let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_ansi(ansi).with_writer(std::io::stderr).init();
+/// Property tests try the same cases in every run.
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    proptest::test_runner::Config { rng_seed: proptest::test_runner::RngSeed::Fixed(1), cases: 1000, failure_persistence: None, ..Default::default() }
 }

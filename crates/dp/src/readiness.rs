@@ -1,44 +1,53 @@
 //! The readiness reporter (reference: §3.5): `/ready` on a port of its own, answered by asking Envoy.
 
-use crate::{admin, bootstrap::AdminAddress};
+use crate::{
+    admin::{self, AdminAddress},
+    dns::Records,
+    dynamic::Latest,
+    net::{accept_all, serve_http},
+};
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
-use hyper::{server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
-    convert::Infallible,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
-use tokio::{net::TcpListener, sync::Semaphore};
+use tokio::net::TcpListener;
 
 /// Envoy's answer is waited for this long.
 const ENVOY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Connections at a time; more wait in the backlog.
-const MAX_CONNECTIONS: usize = 64;
+/// Once Envoy is ready, the names of the mesh are waited for this long.
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Shared state of the reporter.
 #[derive(Debug)]
 pub struct Readiness {
     /// `None`: Envoy has no admin; it counts as ready.
     admin: Option<AdminAddress>,
+    /// `None`: nobody needs them.
+    records: Option<Latest<Records>>,
+    envoy_ready: OnceLock<Instant>,
     terminating: AtomicBool,
 }
 
 impl Readiness {
     /// Not terminating.
-    pub fn new(admin: Option<AdminAddress>) -> Arc<Readiness> {
-        Arc::new(Readiness { admin, terminating: AtomicBool::new(false) })
+    pub fn new(admin: Option<AdminAddress>, records: Option<Latest<Records>>) -> Arc<Readiness> {
+        Arc::new(Readiness { admin, records, envoy_ready: OnceLock::new(), terminating: AtomicBool::new(false) })
     }
     /// From now on the answer is 503 `TERMINATING`.
     pub fn terminate(&self) {
         self.terminating.store(true, Ordering::Relaxed);
+    }
+    fn waits_for_records(&self) -> bool {
+        self.envoy_ready.get_or_init(Instant::now).elapsed() < RECORDS_TIMEOUT
+            && self.records.as_ref().is_some_and(|records| records.borrow().is_none())
     }
     /// Status and text.
     pub async fn state(&self) -> (StatusCode, &'static str) {
@@ -47,7 +56,7 @@ impl Readiness {
         }
         let Some(admin) = &self.admin else { return (StatusCode::OK, "READY") };
         match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
-            Ok(status) if status == StatusCode::OK => (StatusCode::OK, "READY"),
+            Ok(status) if status == StatusCode::OK && !self.waits_for_records() => (StatusCode::OK, "READY"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
         }
     }
@@ -65,39 +74,15 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// Serves until dropped. Only `/ready` exists: the port may be reachable from outside, so nothing else of Envoy's admin may be.
 pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    loop {
-        let Ok(slot) = slots.clone().acquire_owned().await else { return };
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(e) => {
-                // Out of file descriptors: pause instead of spinning.
-                tracing::debug!("readiness: {e}");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
+    let serve = |stream| {
         let readiness = readiness.clone();
-        tokio::spawn(async move {
-            let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                let readiness = readiness.clone();
-                async move { Ok::<_, Infallible>(answer(request.uri().path(), &readiness).await) }
-            });
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(Duration::from_secs(5))
-                .keep_alive(true)
-                .serve_connection(TokioIo::new(stream), service);
-            if let Err(e) = connection.await {
-                tracing::debug!("readiness: {e}");
-            }
-            drop(slot);
-        });
-    }
+        serve_http(stream, move |request| answer(request.uri().clone(), readiness.clone()))
+    };
+    accept_all(|| listener.accept(), serve).await;
 }
 
-async fn answer(path: &str, readiness: &Readiness) -> Response<Full<Bytes>> {
-    let (status, text) = if path == "/ready" { readiness.state().await } else { (StatusCode::NOT_FOUND, "404 page not found\n") };
+async fn answer(uri: http::Uri, readiness: Arc<Readiness>) -> Response<Full<Bytes>> {
+    let (status, text) = if uri.path() == "/ready" { readiness.state().await } else { (StatusCode::NOT_FOUND, "404 page not found\n") };
     let mut response = Response::new(Full::from(text));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -119,11 +104,11 @@ mod tests {
     #[tokio::test]
     async fn asks_envoy_and_ends_with_terminating() {
         // Another reporter plays Envoy's admin: ready, then not.
-        let envoy = Readiness::new(None);
+        let envoy = Readiness::new(None, None);
         let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let envoy_port = listener.local_addr().unwrap().port();
         tokio::spawn(serve(listener, envoy.clone()));
-        let readiness = Readiness::new(Some(AdminAddress::Tcp("127.0.0.1".parse().unwrap(), envoy_port)));
+        let readiness = Readiness::new(Some(AdminAddress::Tcp("127.0.0.1".parse().unwrap(), envoy_port)), None);
         let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(serve(listener, readiness.clone()));
@@ -134,7 +119,7 @@ mod tests {
         readiness.terminate();
         assert_eq!(readiness.state().await.1, "TERMINATING");
         assert!(bind(([127, 0, 0, 1], port).into()).await.unwrap_err().to_string().contains("--readiness-port"));
-        let nobody = Readiness::new(Some(AdminAddress::Pipe("/nonexistent.sock".into())));
+        let nobody = Readiness::new(Some(AdminAddress::Pipe("/nonexistent.sock".into())), None);
         assert_eq!(nobody.state().await.1, "NOT_READY");
     }
 }

@@ -1,14 +1,16 @@
 //! The proxy's resource and token, as the user gave them (reference: §3.3 steps 2 and 3).
 
-use crate::{cli::Run, workdir::WorkDir};
+use crate::{
+    cli::Run,
+    host,
+    input::{read_file, read_file_or_stdin},
+    workdir::WorkDir,
+};
 use anyhow::{Context, anyhow, bail};
-use ikada_cli::{Pairs, documents, read_bounded, render, text_field, variables};
+use ikada_cli::{Pairs, documents, render, text_field, variables};
 use ikada_model::{DecodeError, Kind, ProxyKind, decode, ident};
 use serde_json::{Map, Value};
 use std::path::Path;
-
-/// Largest resource or token, in bytes.
-const MAX_INPUT: u64 = 4 << 20;
 
 /// Who the proxy is.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,21 +25,13 @@ pub struct Identity {
     pub address: Option<String>,
 }
 
-fn read_file(path: &Path, what: &str) -> anyhow::Result<String> {
-    let name = format!("the {what} {}", path.display());
-    read_bounded(std::fs::File::open(path).with_context(|| format!("cannot read {name}"))?, &name, MAX_INPUT).map_err(anyhow::Error::msg)
-}
-
 /// Reads the resource, or takes name and mesh from the flags.
 ///
 /// # Errors
 /// The template, the YAML or the resource is wrong; or neither resource nor name is given.
 pub fn identity(args: &Run) -> anyhow::Result<Identity> {
     let text = match (&args.dataplane_file, &args.dataplane) {
-        (Some(path), _) if path == Path::new("-") => {
-            Some(read_bounded(std::io::stdin().lock(), "the dataplane definition on standard input", MAX_INPUT).map_err(anyhow::Error::msg)?)
-        }
-        (Some(path), _) => Some(read_file(path, "dataplane definition")?),
+        (Some(path), _) => Some(read_file_or_stdin(path, "dataplane definition")?),
         (None, Some(text)) => Some(text.clone()),
         (None, None) => None,
     };
@@ -50,7 +44,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
                      dataplane definition."
                 );
             }
-            let read = from_definition(&text, &args.dataplane_var, args.proxy_type);
+            let read = from_definition(&text, &args.dataplane_var, args.proxy_type, &args.cp_address);
             match args.dataplane_file.as_deref().filter(|path| *path != Path::new("-")) {
                 Some(path) => read.with_context(|| path.display().to_string()),
                 None => read,
@@ -70,7 +64,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
     }
 }
 
-fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind) -> anyhow::Result<Identity> {
+fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, cp_address: &str) -> anyhow::Result<Identity> {
     vars.iter().filter_map(|v| v.split_note("--dataplane-var")).for_each(|note| tracing::warn!("{note}"));
     let vars = variables(Pairs::all(vars));
     let text = render(text, &vars).context("the dataplane definition cannot be rendered")?;
@@ -93,6 +87,7 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind) -> anyhow:
     if given != kind.name() {
         bail!("invalid proxy type: the definition's type is {given:?}, a proxy of type {:?} needs {:?}", proxy_type.as_str(), kind.name());
     }
+    fill_from_host(fields, cp_address)?;
     let name = text_of(fields, "name")?;
     let mut mesh = String::new();
     if kind == Kind::Dataplane {
@@ -113,6 +108,25 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind) -> anyhow:
     }
     let address = resource.pointer("/networking/address").and_then(Value::as_str).map(str::to_owned);
     Ok(Identity { name, mesh, resource: Some(resource), address })
+}
+
+/// Only keys that are left out are filled: an empty one is a variable that somebody forgot to give.
+fn fill_from_host(fields: &mut Map<String, Value>, cp_address: &str) -> anyhow::Result<()> {
+    if !fields.contains_key("name") {
+        let name = host::name()?;
+        // Every machine that nobody has named would be the same proxy.
+        if name.split('.').next() == Some("localhost") || ident::name_error(&name).is_some() {
+            bail!("the dataplane definition has no name, and the host's name {name:?} cannot be one");
+        }
+        tracing::info!(name, "the proxy has the name of its host");
+        fields.insert("name".to_owned(), name.into());
+    }
+    if let Some(networking) = fields.get_mut("networking").and_then(Value::as_object_mut).filter(|n| !n.contains_key("address")) {
+        let address = host::address_towards(cp_address)?;
+        tracing::info!(%address, "the proxy has the address of its host");
+        networking.insert("address".to_owned(), address.to_string().into());
+    }
+    Ok(())
 }
 
 /// The token and the file it is in; an inline token is written into the work directory.
@@ -148,27 +162,27 @@ mod tests {
 
     #[test]
     fn definitions_are_templates() {
-        let id = from_definition(WEB, &vars(&[("name", "web-1"), ("address", "10.0.0.7")]), ProxyKind::Dataplane).unwrap();
+        let id = from_definition(WEB, &vars(&[("name", "web-1"), ("address", "10.0.0.7")]), ProxyKind::Dataplane, "").unwrap();
         assert_eq!((id.name.as_str(), id.mesh.as_str(), id.address.as_deref()), ("web-1", "default", Some("10.0.0.7")));
         assert_eq!(id.resource.unwrap()["mesh"], "default");
-        let missing = from_definition(WEB, &[], ProxyKind::Dataplane).unwrap_err().to_string();
+        let missing = from_definition(WEB, &[], ProxyKind::Dataplane, "").unwrap_err().to_string();
         assert!(missing.starts_with("the dataplane definition is not valid\n* "), "{missing}");
-        let other = from_definition(&WEB.replace("Dataplane", "Mesh"), &[], ProxyKind::Dataplane).unwrap_err().to_string();
+        let other = from_definition(&WEB.replace("Dataplane", "Mesh"), &[], ProxyKind::Dataplane, "").unwrap_err().to_string();
         assert!(other.contains("type is \"Mesh\""), "{other}");
-        assert!(from_definition("{{", &[], ProxyKind::Dataplane).is_err());
-        assert!(from_definition("- a", &[], ProxyKind::Dataplane).is_err());
-        assert!(from_definition("a: [", &[], ProxyKind::Dataplane).is_err());
+        assert!(from_definition("{{", &[], ProxyKind::Dataplane, "").is_err());
+        assert!(from_definition("- a", &[], ProxyKind::Dataplane, "").is_err());
+        assert!(from_definition("a: [", &[], ProxyKind::Dataplane, "").is_err());
     }
 
     #[test]
     fn definitions_are_read_as_people_save_them() {
         let clean = WEB.replace("{{ name }}", "web-1").replace("{{ address }}", "10.0.0.7");
-        let expected = from_definition(&clean, &[], ProxyKind::Dataplane).unwrap();
+        let expected = from_definition(&clean, &[], ProxyKind::Dataplane, "").unwrap();
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web.YML");
         let read = |bytes: &[u8]| {
             std::fs::write(&file, bytes).unwrap();
-            from_definition(&read_file(&file, "dataplane definition")?, &[], ProxyKind::Dataplane)
+            from_definition(&read_file(&file, "dataplane definition")?, &[], ProxyKind::Dataplane, "")
         };
         let wide: Vec<u8> = [0xfe, 0xff].into_iter().chain(clean.encode_utf16().flat_map(u16::to_be_bytes)).collect();
         let json = r#"{"type": "Dataplane", "name": "web-1", "networking": {"address": "10.0.0.7",

@@ -1,27 +1,31 @@
 //! `ikada-dp run`: the sequence of start, drain and stop (reference: §3.3, §3.6).
 
 use crate::{
-    access_log::Streamer,
-    admin,
-    bootstrap::{self, AdminAddress, Bootstrap, Request},
-    cli::{LogLevel, Run},
+    admin::{self, AdminAddress},
+    bootstrap::{self, Bootstrap, Request},
+    cli::Run,
     envoy::{self, Envoy, Launch},
+    logging::LogLevel,
+    proxy::Proxy,
     readiness::{self, Readiness},
     resource,
+    services::Services,
     workdir::WorkDir,
 };
 use anyhow::{Context, bail};
 use ikada_cli::ServerTrust;
 use ikada_model::ProxyKind;
 use nix::sys::signal::Signal;
+use sd_notify::NotifyState;
 use std::{
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
-    task::JoinSet,
+    time::error::Elapsed,
 };
 
 /// Longest wait for Envoy's admin to take an order.
@@ -77,15 +81,11 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
             return Ok(());
         }
     };
-    let Prepared { name, mesh, bootstrap, listener } = prepared;
+    let Prepared { mut services, bootstrap, listener } = prepared;
     let config = dir.write_secret("bootstrap.yaml", bootstrap.yaml.as_bytes())?;
-    let mut components = JoinSet::new();
-    let readiness = Readiness::new(bootstrap.admin.clone());
-    components.spawn(readiness::serve(listener, readiness.clone()));
-    if args.proxy_type == ProxyKind::Dataplane {
-        components.spawn(Streamer::create(&dir.socket(&format!("kuma-al-{name}-{mesh}")))?.run());
-    }
-    let log = args.envoy_log_level.as_deref().unwrap_or(log_level.envoy());
+    let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
+    services.tasks.spawn(readiness::serve(listener, readiness.clone()));
+    let log = args.envoy_log_level.as_deref().unwrap_or(log_level.name());
     let launch = Launch {
         binary: &binary,
         config: &config,
@@ -95,30 +95,26 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         component_log_level: args.envoy_component_log_level.as_deref(),
     };
     let mut envoy = launch.start()?;
-    components.spawn(report_ready(readiness.clone(), Instant::now()));
-    let result = supervise(&mut envoy, &mut signals, &readiness, bootstrap.admin.as_ref(), args.drain_time).await;
-    components.shutdown().await;
+    services.tasks.spawn(report_ready(readiness.clone(), Instant::now()));
+    let result = supervise(&mut envoy, &mut signals, &readiness, bootstrap.admin.as_ref(), &args).await;
+    services.tasks.shutdown().await;
     drop(dir);
     result
 }
 
 struct Prepared {
-    name: String,
-    mesh: String,
+    services: Services,
     bootstrap: Bootstrap,
     listener: tokio::net::TcpListener,
 }
 
 /// Everything up to the answer of the control plane.
 async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow::Result<Prepared> {
-    if args.dns_enabled {
-        tracing::warn!("DNS is not served by this version: names of mesh services are not resolved on this machine");
-    }
-    let identity = {
+    let proxy = {
         let args = args.clone();
-        // Standard input may block.
-        tokio::task::spawn_blocking(move || resource::identity(&args)).await.context("cannot read the dataplane definition")??
+        tokio::task::spawn_blocking(move || Proxy::read(&args)).await.context("cannot read the dataplane definition")??
     };
+    let (identity, mut services) = (&proxy.identity, Services::start(args, &proxy, dir));
     let version = envoy::version(binary).await?;
     if !version.kuma_dp_compatible {
         tracing::warn!(version = %version.version, "this program is not tested with this version of Envoy");
@@ -128,11 +124,11 @@ async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow:
         (None, pem) => pem.clone().filter(|p| !p.trim().is_empty()),
     };
     let token = resource::token(args, &identity.name, dir)?;
-    let request = Request::new(args, &identity, token, version, ca_pem.as_deref(), dir.path());
+    let request = Request::new(args, &proxy, token, version, ca_pem.as_deref(), dir.path());
     let trust = ServerTrust { ca_pem, skip_verify: args.skip_verify };
     let start = Instant::now();
     let bootstrap = bootstrap::fetch(args, &trust, &request).await?;
-    let address = bootstrap.address.or_else(|| identity.address.as_deref()?.parse().ok());
+    let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
     let listener = readiness::bind(readiness_address(&bootstrap, address, args.readiness_port)).await?;
     tracing::info!(
         name = %identity.name,
@@ -144,7 +140,10 @@ async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow:
         args.cp_address,
         binary.display()
     );
-    Ok(Prepared { name: identity.name, mesh: identity.mesh, bootstrap, listener })
+    if args.proxy_type == ProxyKind::Dataplane {
+        services.start_reporting(args, &proxy, &bootstrap, dir)?;
+    }
+    Ok(Prepared { services, bootstrap, listener })
 }
 
 /// Beside a TCP admin; with the admin on a socket on loopback, of the proxy's address family.
@@ -163,7 +162,10 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
     let mut told = false;
     loop {
         match readiness.state().await {
-            (_, "READY") => return tracing::info!(ms = start.elapsed().as_millis() as u64, "the proxy is ready"),
+            (_, "READY") => {
+                notify(NotifyState::Ready);
+                return tracing::info!(ms = start.elapsed().as_millis() as u64, "the proxy is ready");
+            }
             (_, "TERMINATING") => return,
             _ if !told && start.elapsed() > SLOW_START => {
                 told = true;
@@ -178,13 +180,27 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
     }
 }
 
-async fn supervise(
-    envoy: &mut Envoy,
-    signals: &mut Signals,
-    readiness: &Readiness,
-    admin: Option<&AdminAddress>,
-    drain_time: Duration,
-) -> anyhow::Result<()> {
+/// Ends when Envoy has been silent for `limit`. Questions are counted, not time, so a machine that was suspended has missed only one.
+async fn hang(admin: Option<&AdminAddress>, limit: Duration) {
+    const QUESTIONS: u32 = 8;
+    let Some(admin) = admin.filter(|_| !limit.is_zero()) else { return std::future::pending().await };
+    // A full backlog is silence too. A socket that somebody has removed is not.
+    let is_silence = |e: &anyhow::Error| e.is::<Elapsed>() || e.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::WouldBlock);
+    let (mut missed, turn) = (0, limit / QUESTIONS);
+    while missed < QUESTIONS {
+        let (answer, ()) = tokio::join!(admin::call(admin, http::Method::GET, "/ready", turn), tokio::time::sleep(turn));
+        missed = if answer.as_ref().is_err_and(is_silence) { missed + 1 } else { 0 };
+    }
+}
+
+/// Tells systemd, where it listens (`Type=notify`).
+fn notify(state: NotifyState<'_>) {
+    if let Err(e) = sd_notify::notify(&[state]) {
+        tracing::debug!("systemd cannot be told: {e}");
+    }
+}
+
+async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readiness, admin: Option<&AdminAddress>, args: &Run) -> anyhow::Result<()> {
     let order = async |path: &str| {
         let Some(admin) = admin else { return };
         match admin::call(admin, http::Method::POST, path, ADMIN_TIMEOUT).await {
@@ -194,10 +210,15 @@ async fn supervise(
         }
     };
     let Signals { exit, user1, user2 } = signals;
-    let mut drained = false;
+    let (mut drained, drain_time) = (false, args.drain_time);
+    let mut hang = std::pin::pin!(hang(admin, args.envoy_hang_timeout));
     loop {
         tokio::select! {
             status = envoy.wait() => bail!("Envoy ended: {}", status?),
+            () = &mut hang => {
+                envoy.signal(Signal::SIGKILL);
+                bail!("Envoy was killed: it has not answered for {:?} (--envoy-hang-timeout)", args.envoy_hang_timeout);
+            }
             // Envoy reopens its log files.
             _ = user1.recv() => envoy.signal(Signal::SIGUSR1),
             _ = user2.recv() => {
@@ -211,6 +232,7 @@ async fn supervise(
         }
     }
     readiness.terminate();
+    notify(NotifyState::Stopping);
     // After SIGUSR2 the connections had their time already.
     if !drained && !drain_time.is_zero() {
         tracing::info!(seconds = drain_time.as_secs_f64(), "draining: a second signal ends it at once");

@@ -1,6 +1,9 @@
 //! `ikada-dp wait` (reference: §3.5).
 
-use crate::{admin, bootstrap::AdminAddress, cli::Wait};
+use crate::{
+    admin::{self, AdminAddress},
+    cli::Wait,
+};
 use anyhow::{Context, anyhow, bail};
 use std::time::Instant;
 

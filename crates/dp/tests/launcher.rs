@@ -137,7 +137,7 @@ impl Launcher {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ikada-dp"));
         command
             .args(["run", "--cp-address", &cp.url, "--ca-cert-file", &file("ca.pem"), "--dataplane-file", &file("dp.yaml"), "-v", "name=web-1"])
-            .args(["--dataplane-token-file", &file("token"), "--dns-enabled=false"])
+            .args(["--dataplane-token-file", &file("token")])
             .args(extra)
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -229,7 +229,14 @@ fn waits_starts_and_stops() {
     assert_eq!(request["caCert"], json!(cp.ca_pem));
     assert_eq!(
         request["features"],
-        json!(["feature-delta-grpc", "feature-tcp-accesslog-via-named-pipe", "feature-strict-inbound-ports", "feature-reuse-port"])
+        json!([
+            "feature-delta-grpc",
+            "feature-tcp-accesslog-via-named-pipe",
+            "feature-strict-inbound-ports",
+            "feature-reuse-port",
+            "feature-otel-via-ikada-dp",
+            "feature-embedded-dns"
+        ])
     );
     assert_eq!(request["version"]["envoy"], json!({"version": "1.40.0", "build": "abc/1.40.0/Clean/RELEASE/BoringSSL", "kumaDpCompatible": true}));
     let resource: Value = serde_json::from_str(request["dataplaneResource"].as_str().unwrap()).unwrap();
@@ -381,4 +388,37 @@ fn a_real_envoy_gets_ready_drains_and_starts_again() {
     dp.wait_for_line("the proxy is ready");
     dp.signal(nix::sys::signal::Signal::SIGINT);
     assert_eq!(dp.exit_code(), 0, "{}", dp.log());
+}
+
+#[test]
+fn an_envoy_that_hangs_is_killed() {
+    let Some(envoy) = real_envoy() else { return };
+    let scratch = tempfile::tempdir().unwrap();
+    let wrapper = fake_envoy(scratch.path(), true);
+    fs::write(&wrapper, fs::read_to_string(&wrapper).unwrap().replace("sleep 60", &format!("'{}' \"$@\"", envoy.display()))).unwrap();
+    let (cp, port) = (control_plane(free(), vec![Box::new(ok)]), free_port().to_string());
+    let mut dp =
+        Launcher::start(scratch.path(), &cp, &["--binary-path", wrapper.to_str().unwrap(), "--readiness-port", &port, "--envoy-hang-timeout=4s"]);
+    dp.wait_for_line("the proxy is ready");
+    let (pid, _) = started(scratch.path());
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGSTOP).unwrap();
+    dp.wait_for_line("Envoy was killed");
+    assert_eq!(dp.exit_code(), 1);
+    eventually("the end of Envoy", || (!runs(pid)).then_some(()));
+}
+
+#[test]
+fn a_taken_port_of_dns_is_waited_for() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (envoy, taken) = (fake_envoy(scratch.path(), true).display().to_string(), free());
+    let (cp, port) = (control_plane(free(), vec![Box::new(ok)]), taken.local_addr().unwrap().port());
+    let flags = format!("--readiness-port {} --transparent-proxy --dns-coredns-port {port} --dns-coredns-path coredns --binary-path", free_port());
+    let dp = Launcher::start(scratch.path(), &cp, &flags.split(' ').chain([envoy.as_str()]).collect::<Vec<_>>());
+    dp.wait_for_line("--dns-coredns-path has no effect");
+    dp.wait_for_line(&format!("no DNS on 127.0.0.1:{port}"));
+    started(scratch.path());
+    let request = cp.requests.lock().unwrap()[0].clone();
+    assert_eq!((&request["dnsPort"], &request["dataplaneConfig"]["redirect"]["inbound"]["port"]), (&json!(port), &json!(15006)));
+    drop(taken);
+    dp.wait_for_line(&format!("serving DNS address=127.0.0.1:{port}"));
 }

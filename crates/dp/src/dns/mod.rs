@@ -1,0 +1,152 @@
+//! The DNS server (reference: §3.5): names of the mesh are answered here, other questions are handed on.
+
+mod records;
+#[cfg(test)]
+mod tests;
+mod upstream;
+
+pub use records::Records;
+pub use upstream::Upstream;
+
+use crate::{dynamic::Latest, logging::Complaint, net::accept_all};
+use hickory_proto::op::{Message, OpCode, ResponseCode};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use upstream::{Transport, read_message, write_message};
+
+/// Questions that wait for the machine's name servers; more get SERVFAIL.
+const MAX_HANDED_ON: usize = 256;
+/// Longest question over UDP, in bytes.
+const MAX_QUESTION: usize = 4096;
+/// A client over TCP may be silent this long.
+const IDLE: Duration = Duration::from_secs(10);
+/// Pause before a taken port is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Questions by who answered them.
+#[derive(Debug, Default)]
+pub struct Counters {
+    pub local: AtomicU64,
+    pub upstream: AtomicU64,
+    pub failed: AtomicU64,
+}
+
+/// What all sockets share.
+pub struct Server {
+    addresses: Vec<SocketAddr>,
+    records: Latest<Records>,
+    upstream: Upstream,
+    counters: Arc<Counters>,
+    logs_questions: bool,
+    handed_on: Semaphore,
+}
+
+impl Server {
+    pub fn new(
+        addresses: Vec<SocketAddr>,
+        records: Latest<Records>,
+        upstream: Upstream,
+        counters: Arc<Counters>,
+        logs_questions: bool,
+    ) -> Arc<Server> {
+        Arc::new(Server { addresses, records, upstream, counters, logs_questions, handed_on: Semaphore::new(MAX_HANDED_ON) })
+    }
+
+    /// Serves until dropped. Unless `at_once`, no port is taken before there are records, which only a proxy with virtual addresses gets.
+    pub async fn run(self: Arc<Self>, at_once: bool) {
+        if at_once || self.records.clone().wait_for(Option::is_some).await.is_ok() {
+            futures::future::join_all(self.addresses.iter().map(|address| self.listen(*address))).await;
+        }
+    }
+
+    async fn listen(self: &Arc<Self>, address: SocketAddr) {
+        let complaint = Complaint::default();
+        let (udp, tcp) = loop {
+            match bind(address).await {
+                Ok(sockets) => break sockets,
+                Err(e) => complaint.make(format_args!("no DNS on {address}: {e}; give another --dns-proxy-port, or --dns-enabled=false")),
+            }
+            sleep(RETRY).await;
+        };
+        tracing::info!(%address, "serving DNS");
+        self.clone().serve(udp, tcp).await;
+    }
+
+    async fn serve(self: Arc<Self>, udp: UdpSocket, tcp: TcpListener) {
+        tokio::join!(self.serve_udp(Arc::new(udp)), accept_all(|| tcp.accept(), |stream| self.clone().serve_tcp(stream)));
+    }
+
+    async fn serve_udp(self: &Arc<Self>, socket: Arc<UdpSocket>) {
+        let mut buffer = vec![0; MAX_QUESTION];
+        // More than can be handed on, so that names of the mesh are answered while the name servers are silent.
+        let slots = Arc::new(Semaphore::new(2 * MAX_HANDED_ON));
+        while let Ok(slot) = slots.clone().acquire_owned().await {
+            let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+            let (server, socket, question) = (self.clone(), socket.clone(), buffer[..length].to_vec());
+            tokio::spawn(async move {
+                if let Some(answer) = server.answer(&question, Transport::Udp).await {
+                    // A client that gets nothing asks again.
+                    let _ = socket.send_to(&answer, client).await;
+                }
+                drop(slot);
+            });
+        }
+    }
+
+    async fn serve_tcp(self: Arc<Self>, mut stream: TcpStream) -> anyhow::Result<()> {
+        while let Ok(question) = timeout(IDLE, read_message(&mut stream)).await? {
+            let Some(answer) = self.answer(&question, Transport::Tcp).await else { break };
+            timeout(IDLE, write_message(&mut stream, &answer)).await??;
+        }
+        Ok(())
+    }
+
+    async fn answer(&self, bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        if !records::is_question(bytes) {
+            return None;
+        }
+        let Ok(question) = Message::from_vec(bytes) else {
+            return Message::error_msg(u16::from_be_bytes([bytes[0], bytes[1]]), OpCode::Query, ResponseCode::FormErr).to_vec().ok();
+        };
+        let room = if transport == Transport::Udp { question.max_payload() } else { u16::MAX };
+        let local = self.records.borrow().as_ref().and_then(|records| records.answer(&question, room));
+        let (source, counter, answer) = match local {
+            Some(answer) => ("local", &self.counters.local, answer),
+            None => match self.hand_on(bytes, transport).await {
+                Some(answer) => ("upstream", &self.counters.upstream, answer),
+                None => ("failed", &self.counters.failed, records::reply(&question, ResponseCode::ServFail).to_vec().ok()?),
+            },
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+        if let Some(query) = question.query().filter(|_| self.logs_questions) {
+            tracing::info!(name = query.name().to_ascii(), kind = %query.query_type(), source, "DNS question");
+        }
+        Some(answer)
+    }
+
+    async fn hand_on(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let _slot = self.handed_on.try_acquire().ok()?;
+        let mut servers = self.upstream.servers();
+        // On port 53 this server may be in the machine's list.
+        servers.retain(|server| !self.addresses.contains(server));
+        upstream::ask(&servers, question, transport).await
+    }
+}
+
+async fn bind(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
+    let udp = UdpSocket::bind(address).await?;
+    let tcp = TcpListener::bind(udp.local_addr()?).await?;
+    Ok((udp, tcp))
+}

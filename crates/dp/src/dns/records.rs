@@ -1,0 +1,86 @@
+//! The names of the mesh, and what a question gets. Pure.
+
+use hickory_proto::{
+    op::{Edns, Message, MessageType, OpCode, ResponseCode},
+    rr::{DNSClass, RData, Record, RecordType},
+};
+use serde::Deserialize;
+use std::{collections::HashMap, net::IpAddr};
+
+/// Length of a message's header, in bytes.
+pub const HEADER: usize = 12;
+/// Largest datagram that clients are invited to send.
+const PAYLOAD: u16 = 1232;
+
+/// `/dns` of the dynamic configuration.
+#[derive(Debug, Default, Deserialize)]
+#[serde(from = "Published")]
+pub struct Records {
+    addresses: HashMap<String, Vec<IpAddr>>,
+    ttl: u32,
+}
+
+#[derive(Deserialize)]
+struct Published {
+    records: Option<Vec<PublishedName>>,
+    #[serde(default)]
+    ttl: u32,
+}
+
+#[derive(Deserialize)]
+struct PublishedName {
+    name: String,
+    ips: Option<Vec<IpAddr>>,
+}
+
+fn key(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+impl From<Published> for Records {
+    fn from(published: Published) -> Records {
+        let mut addresses: HashMap<String, Vec<IpAddr>> = HashMap::new();
+        for record in published.records.into_iter().flatten() {
+            addresses.entry(key(&record.name)).or_default().extend(record.ips.into_iter().flatten());
+        }
+        Records { addresses, ttl: published.ttl }
+    }
+}
+
+/// Whether bytes begin as a question does. Nothing else is answered: two servers would answer each other for ever.
+pub fn is_question(bytes: &[u8]) -> bool {
+    bytes.len() >= HEADER && bytes[2] & 0x80 == 0
+}
+
+/// An answer without records.
+pub fn reply(question: &Message, code: ResponseCode) -> Message {
+    let mut answer = Message::error_msg(question.id(), question.op_code(), code);
+    answer.set_message_type(MessageType::Response).set_recursion_desired(question.recursion_desired()).set_recursion_available(true);
+    answer.add_queries(question.query().cloned());
+    if question.extensions().is_some() {
+        let mut edns = Edns::new();
+        edns.set_max_payload(PAYLOAD);
+        answer.set_edns(edns);
+    }
+    answer
+}
+
+impl Records {
+    /// The answer in at most `room` bytes; `None` when the name is not the mesh's.
+    pub fn answer(&self, question: &Message, room: u16) -> Option<Vec<u8>> {
+        let [query] = question.queries() else { return None };
+        if question.op_code() != OpCode::Query || query.query_class() != DNSClass::IN {
+            return None;
+        }
+        let name = key(&query.name().to_ascii());
+        let wildcards = || name.match_indices('.').find_map(|(at, _)| self.addresses.get(&format!("*{}", &name[at..])));
+        let data = self.addresses.get(&name).or_else(wildcards)?.iter().filter_map(|ip| match (*ip, query.query_type()) {
+            (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(ip.into())),
+            (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(ip.into())),
+            _ => None,
+        });
+        let mut answer = reply(question, ResponseCode::NoError);
+        answer.set_authoritative(true).add_answers(data.map(|data| Record::from_rdata(query.name().clone(), self.ttl, data)));
+        answer.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(room)).or_else(|| answer.truncate().to_vec().ok())
+    }
+}

@@ -1,0 +1,74 @@
+use super::*;
+use hickory_proto::{
+    op::Query,
+    rr::{Name, RecordType},
+};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+fn server(records: Value, upstream: &[SocketAddr]) -> Arc<Server> {
+    let records = serde_json::from_value(json!({"records": records, "ttl": 30})).unwrap();
+    let upstream = Upstream::new(upstream.to_vec(), "/dev/null".into());
+    Server::new(Vec::new(), tokio::sync::watch::channel(Some(Arc::new(records))).1, upstream, Arc::default(), false)
+}
+
+async fn start(records: Value, upstream: &[SocketAddr]) -> SocketAddr {
+    loop {
+        // The port that UDP gets may be taken for TCP.
+        let Ok((udp, tcp)) = bind(([127, 0, 0, 1], 0).into()).await else { continue };
+        let address = udp.local_addr().unwrap();
+        tokio::spawn(server(records, upstream).serve(udp, tcp));
+        return address;
+    }
+}
+
+fn question(name: &str, kind: RecordType) -> Vec<u8> {
+    Message::new().set_id(7).add_query(Query::query(Name::from_ascii(name).unwrap(), kind)).to_vec().unwrap()
+}
+
+async fn ask(server: SocketAddr, name: &str, kind: RecordType, transport: Transport) -> Message {
+    Message::from_vec(&upstream::ask(&[server], &question(name, kind), transport).await.unwrap()).unwrap()
+}
+
+fn addresses(answer: &Message) -> Vec<String> {
+    assert_eq!(answer.response_code(), ResponseCode::NoError);
+    answer.answers().iter().map(|record| record.data().to_string()).collect()
+}
+
+#[tokio::test]
+async fn names_of_the_mesh_are_answered_and_others_handed_on() {
+    let broken = start(Value::Null, &[]).await;
+    let outside = start(json!([{"name": "*.example", "ips": ["192.0.2.1"]}]), &[]).await;
+    let own = start(json!([{"name": "web.mesh", "ips": ["241.0.0.1", "::ffff:f100:1"]}]), &[broken, outside]).await;
+    for transport in [Transport::Udp, Transport::Tcp] {
+        let answer = ask(own, "WeB.mesh.", RecordType::A, transport).await;
+        assert_eq!(addresses(&answer), ["241.0.0.1"]);
+        assert!(answer.authoritative() && answer.answers()[0].ttl() == 30 && answer.queries()[0].name().to_ascii() == "WeB.mesh.");
+        assert_eq!(addresses(&ask(own, "web.mesh.", RecordType::AAAA, transport).await), ["::ffff:241.0.0.1"]);
+        assert!(addresses(&ask(own, "web.mesh.", RecordType::MX, transport).await).is_empty());
+        assert_eq!(addresses(&ask(own, "a.b.example.", RecordType::A, transport).await), ["192.0.2.1"]);
+        assert_eq!(ask(own, "nobody.", RecordType::A, transport).await.response_code(), ResponseCode::ServFail);
+    }
+}
+
+#[tokio::test]
+async fn a_long_answer_needs_tcp() {
+    let ips: Vec<String> = (0..100).map(|n| format!("241.0.0.{n}")).collect();
+    let own = start(json!([{"name": "many.mesh", "ips": ips}]), &[]).await;
+    assert!(ask(own, "many.mesh.", RecordType::A, Transport::Udp).await.truncated());
+    assert_eq!(addresses(&ask(own, "many.mesh.", RecordType::A, Transport::Tcp).await), ips);
+}
+
+proptest! {
+    #![proptest_config(crate::seeded())]
+    #[test]
+    fn damaged_questions_get_an_answer_and_nothing_else_does(edits in prop::collection::vec((0..26usize, any::<u8>()), 0..4), length in 0..60usize) {
+        let mut bytes = question("web.mesh.", RecordType::A);
+        edits.into_iter().for_each(|(at, byte)| bytes[at] = byte);
+        bytes.truncate(length);
+        let server = server(json!([{"name": "web.mesh", "ips": ["241.0.0.1"]}]), &[]);
+        let answer = futures::executor::block_on(server.answer(&bytes, Transport::Udp));
+        prop_assert_eq!(answer.is_some(), records::is_question(&bytes));
+        prop_assert!(answer.is_none_or(|answer| answer[..2] == bytes[..2] && !records::is_question(&answer)));
+    }
+}

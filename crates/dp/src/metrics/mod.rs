@@ -1,0 +1,214 @@
+//! The metrics of Envoy and of applications as one (reference: §3.5): for Prometheus, which asks by way of Envoy, and for OpenTelemetry.
+
+mod messages;
+mod otlp;
+mod scrape;
+mod selection;
+mod text;
+
+pub use scrape::{Application, Scraper};
+
+use crate::{
+    dynamic::Latest,
+    net::{accept_all, serve_http},
+    otel::Exporter,
+};
+use anyhow::Context;
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, request::Parts};
+use http_body_util::Full;
+use ikada_model::GoDuration;
+use scrape::{Scope, Wanted};
+use selection::Selection;
+use serde::Deserialize;
+use std::{
+    collections::btree_map::Entry,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use text::{Families, Kind, Labels};
+use tokio::{net::UnixListener, sync::Semaphore, task::spawn_blocking, time::MissedTickBehavior};
+
+/// Longest wait for a source. Envoy waits 15 s for the whole answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Scrapes at a time; each has all metrics in memory.
+const MAX_SCRAPES: usize = 4;
+
+/// `/meshmetric` of the dynamic configuration.
+#[derive(Debug, Deserialize)]
+pub struct Document {
+    observability: Observability,
+}
+
+#[derive(Debug, Deserialize)]
+struct Observability {
+    metrics: Conf,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Conf {
+    applications: Option<Vec<Application>>,
+    backends: Option<Vec<Backend>>,
+    sidecar: Selection,
+    extra_labels: Option<Labels>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Backend {
+    open_telemetry: Option<Collector>,
+}
+
+/// A collector that is reached by way of Envoy.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Collector {
+    /// Envoy's socket.
+    pub endpoint: PathBuf,
+    pub refresh_interval: Option<GoDuration>,
+}
+
+impl Document {
+    pub fn collectors(&self) -> impl Iterator<Item = &Collector> {
+        self.observability.metrics.backends.iter().flatten().filter_map(|backend| backend.open_telemetry.as_ref())
+    }
+}
+
+/// What answering and sending share.
+pub struct Metrics {
+    scraper: Scraper,
+    policy: Latest<Document>,
+    /// The applications of `Mesh.metrics`.
+    aggregate: Vec<Application>,
+    name: String,
+    start: u64,
+    scrapes: Semaphore,
+}
+
+fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64
+}
+
+impl Metrics {
+    /// Of the proxy with this name.
+    pub fn new(name: &str, scraper: Scraper, policy: Latest<Document>, aggregate: Vec<Application>) -> Arc<Metrics> {
+        Arc::new(Metrics { scraper, policy, aggregate, name: name.to_owned(), start: now(), scrapes: Semaphore::new(MAX_SCRAPES) })
+    }
+
+    /// What the MeshMetric asks for, and the labels that it adds.
+    async fn of_policy(&self, timeout: Duration) -> Option<(Vec<Scope>, Labels)> {
+        let document = self.policy.borrow().clone()?;
+        let conf = &document.observability.metrics;
+        let query = if conf.sidecar.include_unused { "" } else { "&usedonly" };
+        let wanted = Wanted { applications: conf.applications.as_deref().unwrap_or_default(), query, selection: Some(&conf.sidecar), timeout };
+        Some((self.scraper.scrape(&wanted).await, conf.extra_labels.clone().unwrap_or_default()))
+    }
+
+    /// Answers Envoy until dropped.
+    pub async fn serve(self: Arc<Self>, listener: UnixListener) {
+        let serve = |stream| {
+            let metrics = self.clone();
+            serve_http(stream, move |request| metrics.clone().answer(request.into_parts().0))
+        };
+        accept_all(|| listener.accept(), serve).await;
+    }
+
+    async fn answer(self: Arc<Self>, request: Parts) -> Response<Full<Bytes>> {
+        let (status, text) = match self.exposition(&request).await {
+            Ok(text) => (StatusCode::OK, text),
+            Err(e) => (StatusCode::SERVICE_UNAVAILABLE, format!("{e:#}\n")),
+        };
+        let mut response = Response::new(Full::from(text));
+        *response.status_mut() = status;
+        response.headers_mut().insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"));
+        response
+    }
+
+    async fn exposition(&self, request: &Parts) -> anyhow::Result<String> {
+        let _slot = self.scrapes.acquire().await?;
+        let patience = request.headers.get("x-prometheus-scrape-timeout-seconds").and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
+        // Less than Prometheus waits: a silent application must not cost it the other metrics.
+        let timeout = patience.and_then(|seconds| Duration::try_from_secs_f64(seconds * 0.8).ok()).unwrap_or(TIMEOUT).min(TIMEOUT);
+        let (scopes, labels) = if request.uri.path().starts_with("/meshmetric") {
+            self.of_policy(timeout).await.context("the MeshMetric has not arrived yet")?
+        } else {
+            let query = envoy_query(request.uri.query().unwrap_or_default());
+            (self.scraper.scrape(&Wanted { applications: &self.aggregate, query: &query, selection: None, timeout }).await, Labels::new())
+        };
+        let write = move || {
+            let labels = labels.into_iter().map(|(name, value)| (text::label_name(&name), value)).collect();
+            let mut out = String::new();
+            text::write(&mut out, &merged(scopes), &labels).map(|()| out)
+        };
+        Ok(spawn_blocking(write).await??)
+    }
+
+    /// Sends the metrics to a collector again and again, until dropped.
+    pub async fn push(self: Arc<Self>, exporter: Exporter, interval: Option<GoDuration>) {
+        let interval = interval.and_then(GoDuration::to_std).filter(|interval| !interval.is_zero()).unwrap_or(Duration::from_secs(60));
+        let mut ticks = tokio::time::interval(interval.max(Duration::from_millis(100)));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.policy.clone().wait_for(Option::is_some).await.is_ok() {
+            ticks.tick().await;
+            let Some((scopes, labels)) = self.of_policy(TIMEOUT).await else { continue };
+            let own = self.clone();
+            let encode = move || otlp::Export { labels: &labels, instance: &own.name, start: own.start, time: now() }.requests(scopes);
+            for request in spawn_blocking(encode).await.unwrap_or_default() {
+                // The exporter logs it, and the next round has the sums.
+                let _ = exporter.send(request.into()).await;
+            }
+        }
+    }
+}
+
+/// The parameters that Envoy's admin may see. Those of the client follow those of the route after a second `?`.
+fn envoy_query(query: &str) -> String {
+    let parameters = query.split('&').map(|p| p.trim_start_matches('?')).map(|p| if p.starts_with("usedonly") { "usedonly" } else { p });
+    parameters.filter(|p| *p == "usedonly" || p.starts_with("filter=")).map(|p| format!("&{p}")).collect()
+}
+
+/// One family for each name. A label tells the series of applications apart.
+fn merged(scopes: Vec<Scope>) -> Families {
+    let mut all = Families::new();
+    for scope in scopes {
+        for (name, mut family) in scope.families {
+            for (sample, application) in family.samples.iter_mut().zip(scope.name.iter().cycle()) {
+                sample.labels.entry("otel_scope_name".to_owned()).or_insert_with(|| application.clone());
+            }
+            match all.entry(name) {
+                Entry::Vacant(place) => drop(place.insert(family)),
+                Entry::Occupied(place) => {
+                    let first = place.into_mut();
+                    first.kind = if first.kind == family.kind { first.kind } else { Kind::Untyped };
+                    first.samples.append(&mut family.samples);
+                }
+            }
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_applications_may_have_the_same_metric() {
+        let scope = |name: &str| Scope { name: Some(name.to_owned()), families: text::parse("# TYPE up gauge\nup 1").unwrap() };
+        let expected = text::parse("# TYPE up gauge\nup{otel_scope_name=\"a\"} 1\nup{otel_scope_name=\"b\"} 1");
+        assert_eq!(Ok(merged(vec![scope("a"), scope("b")])), expected);
+    }
+
+    #[test]
+    fn envoy_sees_two_parameters() {
+        assert_eq!(envoy_query("filter=a?b&usedonly?format=json&hidden=only"), "&filter=a?b&usedonly");
+    }
+
+    #[test]
+    fn a_document_may_say_little() {
+        let document: Document = serde_json::from_str(r#"{"observability":{"metrics":{"applications":null,"backends":[{"name":null}]}}}"#).unwrap();
+        assert!(document.collectors().next().is_none() && !document.observability.metrics.sidecar.include_unused);
+    }
+}

@@ -1,0 +1,72 @@
+//! What flags, files and the machine say of the proxy, before the control plane is asked.
+
+use crate::{
+    cli::Run,
+    host,
+    otel::Environment,
+    redirect::{
+        self,
+        config::{self, Config, DNS_PORT},
+    },
+    resource::{self, Identity},
+};
+use anyhow::{Context, ensure};
+use ikada_model::ProxyKind;
+use std::{path::PathBuf, sync::Arc};
+
+pub struct Proxy {
+    pub identity: Identity,
+    /// Where the flags, and not the Dataplane, say that traffic is redirected.
+    pub redirect: Option<Config>,
+    /// `None`: no DNS is served.
+    pub dns_port: Option<u16>,
+    /// `None`: Envoy speaks to collectors itself.
+    pub otel: Option<Arc<Environment>>,
+    pub system_ca: Option<PathBuf>,
+}
+
+impl Proxy {
+    /// Blocks: it may read standard input and resolve a name.
+    pub fn read(args: &Run) -> anyhow::Result<Proxy> {
+        args.unused.warn();
+        let from_stdin = args.transparent_proxy_config.iter().chain(&args.dataplane_file).filter(|path| path.as_os_str() == "-");
+        ensure!(from_stdin.count() <= 1, "only one file can come from standard input");
+        let is_sidecar = args.proxy_type == ProxyKind::Dataplane;
+        let redirect = if is_sidecar { redirection(args)? } else { None };
+        let given = [args.dns.dns_proxy_port, args.dns.dns_coredns_port].into_iter().flatten().find(|port| *port != 0);
+        let dns = redirect.as_ref().map(|config| &config.redirect.dns);
+        let dns_port = (is_sidecar && args.dns.dns_enabled).then(|| given.or(dns.map(|dns| dns.port)).unwrap_or(DNS_PORT));
+        if let Some(dns) = dns.filter(|dns| dns.enabled && Some(dns.port) != dns_port) {
+            tracing::warn!("DNS is redirected to port {}, where this program does not answer: see --dns-enabled and --dns-proxy-port", dns.port);
+        }
+        Ok(Proxy {
+            identity: resource::identity(args)?,
+            redirect,
+            dns_port,
+            otel: (is_sidecar && args.otel_pipe).then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),
+            system_ca: args.system_ca_path.clone().or_else(host::system_ca_path),
+        })
+    }
+
+    /// Whether its traffic is known to be redirected.
+    pub fn is_transparent(&self) -> bool {
+        let port = self.identity.resource.as_ref().and_then(|r| r.pointer("/networking/transparentProxying/redirectPortOutbound"));
+        self.redirect.is_some() || port.is_some_and(|port| port != 0)
+    }
+}
+
+fn redirection(args: &Run) -> anyhow::Result<Option<Config>> {
+    let mut layers = config::layers(&args.transparent_proxy_config)?;
+    match args.transparent_proxy.as_deref().map(|given| (given.to_lowercase(), given)) {
+        Some((word, _)) if word == "true" || word == "1" => {}
+        Some((word, settings)) if word != "false" && word != "0" => layers.push(config::layer(settings).context("--transparent-proxy")?),
+        _ if layers.is_empty() => return Ok(None),
+        _ => {}
+    }
+    let config = Config::of(layers)?;
+    let own = nix::unistd::geteuid().as_raw();
+    if let Some(user) = redirect::proxy_user(&config).ok().filter(|user| *user != own) {
+        tracing::warn!("this program runs as user {own}: with rules for user {user} its own connections are redirected, and reach nobody");
+    }
+    Ok(Some(config))
+}

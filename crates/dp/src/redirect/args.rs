@@ -1,0 +1,114 @@
+//! Flags of `install transparent-proxy` and `uninstall transparent-proxy`; they are named as kumactl's.
+
+use super::{
+    config::{self, Config},
+    firewall::Firewall,
+};
+use crate::flags::Switch;
+use anyhow::Context;
+use clap::Args;
+use serde_json::json;
+use std::path::PathBuf;
+
+/// `install transparent-proxy`.
+#[derive(Debug, Args)]
+#[command(after_help = "Flags win over the environment, and that over files. The rules last until the machine restarts; a second call replaces them.
+
+Examples:
+  ikada-dp install transparent-proxy --kuma-dp-user ikada-dp --redirect-dns --exclude-inbound-ports 22
+  ikada-dp install transparent-proxy --config-file redirect.yaml --firewall iptables --dry-run")]
+pub struct Install {
+    /// File with the settings in YAML or JSON, - for standard input; of several the last wins
+    #[arg(long, alias = "transparent-proxy-config", value_name = "FILE")]
+    config_file: Vec<PathBuf>,
+    /// The settings themselves
+    #[arg(long, value_name = "YAML")]
+    config: Option<String>,
+    /// Which firewall gets the rules [default: the first of these that works]
+    #[arg(long, value_enum)]
+    pub firewall: Option<Firewall>,
+    /// Print the commands and change nothing
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_DRY_RUN", switch = None)]
+    dry_run: Option<bool>,
+    /// Print the commands that are run
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_VERBOSE", switch = None)]
+    verbose: Option<bool>,
+    /// Name or number of the user who runs ikada-dp and nothing else [default: ikada-dp, kuma-dp or 5678, if there is one]
+    #[arg(long, visible_alias = "user", alias = "kuma-dp-uid", env = "KUMA_TRANSPARENT_PROXY_KUMA_DP_USER", value_name = "USER")]
+    kuma_dp_user: Option<String>,
+    /// Whether IPv6 is redirected too [default: dualstack]
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_IP_FAMILY_MODE", value_parser = ["dualstack", "ipv4"], value_name = "MODE")]
+    ip_family_mode: Option<String>,
+    /// Redirect connections that come in; a gateway does not [default: true]
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_ENABLED", switch = None)]
+    redirect_inbound: Option<bool>,
+    /// Where Envoy takes them [default: 15006]
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_PORT", value_name = "PORT")]
+    redirect_inbound_port: Option<u16>,
+    /// Where Envoy takes connections that go out [default: 15001]
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_PORT", value_name = "PORT")]
+    redirect_outbound_port: Option<u16>,
+    /// Redirect questions to the name servers of /etc/resolv.conf
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_ENABLED", switch = None)]
+    redirect_dns: Option<bool>,
+    /// Redirect questions to any name server
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_CAPTURE_ALL", switch = None)]
+    redirect_all_dns_traffic: Option<bool>,
+    /// Where ikada-dp takes them [default: 15053]
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_PORT", value_name = "PORT")]
+    redirect_dns_port: Option<u16>,
+    /// For kernels without zones of connection tracking
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_SKIP_CONNTRACK_ZONE_SPLIT", switch = None)]
+    skip_dns_conntrack_zone_split: Option<bool>,
+    /// Ports of this machine that are reached without the proxy, e.g. 22,9000-9100
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_EXCLUDE_PORTS", value_name = "PORTS")]
+    exclude_inbound_ports: Option<Vec<String>>,
+    /// Clients that reach this machine without the proxy, e.g. 10.0.0.5,fd00::/64
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_EXCLUDE_PORTS_FOR_IPS", value_name = "NETWORKS")]
+    exclude_inbound_ips: Option<Vec<String>>,
+    /// Ports of other machines that are reached without the proxy
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_EXCLUDE_PORTS", value_name = "PORTS")]
+    exclude_outbound_ports: Option<Vec<String>>,
+    /// Machines that are reached without the proxy
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_EXCLUDE_PORTS_FOR_IPS", value_name = "NETWORKS")]
+    exclude_outbound_ips: Option<Vec<String>>,
+    /// Users who go out without the proxy, e.g. 0 or tcp:443:1000-1010 (repeatable)
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_EXCLUDE_PORTS_FOR_UIDS", value_name = "[[PROTOCOL:]PORTS:]UIDS")]
+    exclude_outbound_ports_for_uids: Option<Vec<String>>,
+    /// Containers whose connections go out as this machine's do, e.g. docker0:172.17.0.0/16
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_VNET_NETWORKS", value_name = "INTERFACE:NETWORK")]
+    vnet: Option<Vec<String>>,
+    /// Drop packets that belong to no known connection; they may reset a redirected one
+    #[arg(long, env = "KUMA_TRANSPARENT_PROXY_DROP_INVALID_PACKETS", switch = None)]
+    drop_invalid_packets: Option<bool>,
+}
+
+impl Install {
+    /// Files and flags together.
+    pub fn config(&self) -> anyhow::Result<Config> {
+        let mut layers = config::layers(&self.config_file)?;
+        layers.extend(self.config.as_deref().map(config::layer).transpose().context("--config")?);
+        let inbound = json!({"enabled": self.redirect_inbound, "port": self.redirect_inbound_port,
+            "excludePorts": self.exclude_inbound_ports, "excludePortsForIPs": self.exclude_inbound_ips});
+        let outbound = json!({"port": self.redirect_outbound_port, "excludePorts": self.exclude_outbound_ports,
+            "excludePortsForIPs": self.exclude_outbound_ips, "excludePortsForUIDs": self.exclude_outbound_ports_for_uids});
+        let dns = json!({"enabled": self.redirect_dns, "captureAll": self.redirect_all_dns_traffic, "port": self.redirect_dns_port,
+            "skipConntrackZoneSplit": self.skip_dns_conntrack_zone_split});
+        layers.push(json!({"kumaDPUser": self.kuma_dp_user, "ipFamilyMode": self.ip_family_mode, "dryRun": self.dry_run, "verbose": self.verbose,
+            "dropInvalidPackets": self.drop_invalid_packets,
+            "redirect": {"inbound": inbound, "outbound": outbound, "dns": dns, "vnet": {"networks": self.vnet}}}));
+        Config::of(layers)
+    }
+}
+
+/// `uninstall transparent-proxy`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  ikada-dp uninstall transparent-proxy --dry-run")]
+pub struct Uninstall {
+    /// Print the commands and change nothing
+    #[arg(long, switch = false)]
+    pub dry_run: bool,
+    /// Print the commands that are run
+    #[arg(long, switch = false)]
+    pub verbose: bool,
+}

@@ -1,0 +1,198 @@
+//! What is redirected where: the file that `install transparent-proxy` and `run` both read. Its keys are those of Kuma's.
+
+use super::values::{self, List, Span, UserPorts, VirtualNetwork};
+use crate::input::read_file_or_stdin;
+use anyhow::{Context, anyhow, bail, ensure};
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// Where DNS is served unless something else is said.
+pub const DNS_PORT: u16 = 15053;
+/// The file with the machine's name servers.
+pub const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// Keys of Kuma's file that do not change what is redirected.
+const WITHOUT_EFFECT: [&str; 10] =
+    ["ebpf", "storeFirewalld", "cniMode", "retry", "iptablesExecutables", "log", "comments", "wait", "waitInterval", "namePrefix"];
+
+/// The whole file, with defaults.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Config {
+    /// Name or number of the user whose traffic is the proxy's own.
+    #[serde(rename = "kumaDPUser", deserialize_with = "values::text")]
+    pub user: String,
+    pub ip_family_mode: FamilyMode,
+    pub redirect: Redirect,
+    pub drop_invalid_packets: bool,
+    pub dry_run: bool,
+    pub verbose: bool,
+}
+
+/// Whether IPv6 is redirected too.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FamilyMode {
+    #[serde(alias = "DualStack")]
+    Dualstack,
+    #[serde(alias = "IPv4")]
+    Ipv4,
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Redirect {
+    pub inbound: Flow,
+    pub outbound: Flow,
+    pub dns: Dns,
+    pub vnet: VirtualNetworks,
+}
+
+/// Connections of one direction.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Flow {
+    pub enabled: bool,
+    #[serde(deserialize_with = "values::port")]
+    pub port: u16,
+    pub exclude_ports: List<Span<u16>>,
+    /// Where there are any, only these are redirected.
+    pub include_ports: List<Span<u16>>,
+    /// Addresses of the other side.
+    #[serde(rename = "excludePortsForIPs")]
+    pub exclude_networks: List<IpNet>,
+    #[serde(rename = "excludePortsForUIDs")]
+    pub exclude_users: List<UserPorts>,
+    /// The rules come before those that the machine has. Outbound ones always do.
+    pub insert_redirect_instead_of_append: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Dns {
+    pub enabled: bool,
+    #[serde(deserialize_with = "values::port")]
+    pub port: u16,
+    /// Also questions to servers that `resolv_config_path` does not name.
+    pub capture_all: bool,
+    pub skip_conntrack_zone_split: bool,
+    pub resolv_config_path: PathBuf,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct VirtualNetworks {
+    pub networks: List<VirtualNetwork>,
+}
+
+impl Flow {
+    /// Whether connections to a port are redirected.
+    pub fn takes(&self, port: u16) -> bool {
+        let has = |list: &List<Span<u16>>| list.0.iter().any(|span| span.contains(port));
+        self.enabled && !has(&self.exclude_ports) && (self.include_ports.0.is_empty() || has(&self.include_ports))
+    }
+}
+
+/// One layer from YAML or JSON.
+pub fn layer(text: &str) -> anyhow::Result<Value> {
+    let layer = match ikada_cli::documents(text).as_slice() {
+        [] => bail!("it is empty: write {{}} for the defaults"),
+        [one] => one.parse().map_err(|e| anyhow!("it is no YAML or JSON: {e}"))?,
+        [_, second, ..] => bail!("it must be one document: a second begins in line {}", second.first_line()),
+    };
+    ensure!(layer.is_object(), "it must be an object with keys like kumaDPUser and redirect");
+    Ok(layer)
+}
+
+/// A layer of each file.
+pub fn layers(files: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
+    let read = |path: &PathBuf| layer(&read_file_or_stdin(path, "transparent proxy configuration")?).with_context(|| path.display().to_string());
+    files.iter().map(read).collect()
+}
+
+/// Objects are merged, null says nothing, everything else replaces.
+fn overlay(base: &mut Value, top: Value) {
+    match (base, top) {
+        (Value::Object(base), Value::Object(top)) => {
+            top.into_iter().filter(|(_, value)| !value.is_null()).for_each(|(key, value)| overlay(base.entry(key).or_insert(Value::Null), value));
+        }
+        (base, top) => *base = top,
+    }
+}
+
+impl Config {
+    /// The defaults with layers over them, the last on top. Errors name the key.
+    pub fn of(layers: Vec<Value>) -> anyhow::Result<Config> {
+        let mut all = json!({"kumaDPUser": "", "ipFamilyMode": "dualstack", "dropInvalidPackets": false, "dryRun": false, "verbose": false, "redirect": {
+            "inbound": {"enabled": true, "port": 15006},
+            "outbound": {"enabled": true, "port": 15001},
+            "dns": {"port": DNS_PORT, "resolvConfigPath": RESOLV_CONF},
+            "vnet": {},
+        }});
+        layers.into_iter().for_each(|layer| overlay(&mut all, layer));
+        for key in WITHOUT_EFFECT {
+            let parent = if key == "namePrefix" { "/redirect" } else { "" };
+            if all.pointer_mut(parent).and_then(|fields| fields.as_object_mut()?.remove(key)).is_some() {
+                tracing::warn!("{key} of the transparent proxy configuration has no effect");
+            }
+        }
+        let mut config: Config =
+            serde_path_to_error::deserialize(all).map_err(|e| anyhow!("the transparent proxy configuration is not valid: {e}"))?;
+        let Redirect { inbound, outbound, dns, .. } = &mut config.redirect;
+        dns.enabled |= dns.capture_all;
+        ensure!(inbound.exclude_users.0.is_empty(), "redirect.inbound.excludePortsForUIDs: connections that come in have no user");
+        let ports = [inbound.port, outbound.port, dns.port];
+        ensure!(ports[0] != ports[1] && !ports[..2].contains(&ports[2]), "inbound, outbound and DNS need a port each, they have {ports:?}");
+        Ok(config)
+    }
+
+    /// What the control plane is told.
+    pub fn for_control_plane(&self, has_ipv6: bool) -> Value {
+        let Redirect { inbound, outbound, dns, vnet } = &self.redirect;
+        let networks: Vec<String> = vnet.networks.0.iter().map(|v| format!("{}:{}", v.interface, v.network)).collect();
+        json!({"ipFamilyMode": if has_ipv6 { self.ip_family_mode } else { FamilyMode::Ipv4 }, "redirect": {
+            "inbound": {"enabled": inbound.enabled, "port": inbound.port},
+            "outbound": {"enabled": outbound.enabled, "port": outbound.port},
+            "dns": {"enabled": dns.enabled, "port": dns.port},
+            "vnet": {"networks": networks},
+        }})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(texts: &[&str]) -> anyhow::Result<Config> {
+        Config::of(texts.iter().map(|text| layer(text)).collect::<anyhow::Result<_>>()?)
+    }
+
+    #[test]
+    fn later_layers_win_key_by_key() {
+        let config = read(&[
+            "kumaDPUser: 5678\nwait: 5\nredirect: {inbound: {port: 1, excludePorts: [22, '80, 90-99']}}",
+            "redirect: {dns: , inbound: {port: '2'}}",
+        ])
+        .unwrap();
+        let inbound = &config.redirect.inbound;
+        assert_eq!((config.user.as_str(), inbound.port, config.redirect.dns.port), ("5678", 2, DNS_PORT));
+        assert_eq!([22, 80, 95, 100].map(|port| inbound.takes(port)), [false, false, false, true]);
+        assert_eq!(config.for_control_plane(false)["ipFamilyMode"], "ipv4");
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (text, expected) in [
+            ("redirect: {inbound: {excludePort: 22}}", "unknown field `excludePort`"),
+            ("redirect: {inbound: {excludePorts: [ssh]}}", "redirect.inbound.excludePorts: \"ssh\""),
+            ("redirect: {dns: {port: 70000}}", "redirect.dns.port"),
+            ("redirect: {outbound: {port: 15006}}", "a port each"),
+            ("- a", "an object"),
+            ("", "empty"),
+        ] {
+            let error = read(&[text]).unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The programs that change a machine's firewall.
+
+use super::{iptables, nftables, rules::Chain};
+use crate::host::Family;
+use anyhow::{Context, bail};
+use clap::ValueEnum;
+use std::{
+    io::Write,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+/// In the order in which they are preferred.
+#[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
+pub enum Firewall {
+    Nftables,
+    Iptables,
+    IptablesLegacy,
+}
+
+/// A program, its arguments and its input.
+#[derive(Debug)]
+pub struct Step {
+    pub command: String,
+    pub input: String,
+}
+
+/// The `PATH` of users and of cron lacks the directories of these programs.
+fn find(command: &str) -> Option<PathBuf> {
+    let (program, path) = (command.split(' ').next()?, std::env::var_os("PATH").unwrap_or_default());
+    let directories = std::env::split_paths(&path).filter(|dir| dir.is_absolute()).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    directories.map(|dir| dir.join(program)).find(|file| file.is_file())
+}
+
+impl Step {
+    /// Without input.
+    pub fn new(command: impl Into<String>) -> Step {
+        Step { command: command.into(), input: String::new() }
+    }
+
+    /// Gives its output; the error has its complaint.
+    pub fn run(&self) -> anyhow::Result<String> {
+        let failed = || format!("cannot run `{}`", self.command);
+        let mut command = Command::new(find(&self.command).context("the program is not installed").with_context(failed)?);
+        command.args(self.command.split(' ').skip(1)).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().with_context(failed)?;
+        let stdin = child.stdin.take();
+        let output = std::thread::scope(|scope| {
+            // A program that stops reading says why itself.
+            scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(self.input.as_bytes())));
+            child.wait_with_output().with_context(failed)
+        })?;
+        if !output.status.success() {
+            let advice = if nix::unistd::geteuid().is_root() { "" } else { " (run this as root)" };
+            bail!("`{}` failed{advice}: {}", self.command, String::from_utf8_lossy(&output.stderr).trim());
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// As a shell reads it.
+    pub fn text(&self) -> String {
+        if self.input.is_empty() { format!("{}\n", self.command) } else { format!("{} <<'RULES'\n{}RULES\n", self.command, self.input) }
+    }
+}
+
+impl Firewall {
+    /// Those whose programs this machine has.
+    pub fn installed() -> Vec<Firewall> {
+        Firewall::value_variants().iter().copied().filter(|firewall| find(&firewall.commands(Family::V4).0).is_some()).collect()
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Firewall::Nftables => "nftables",
+            Firewall::Iptables => "iptables",
+            Firewall::IptablesLegacy => "iptables-legacy",
+        }
+    }
+
+    /// The one that reads, and the one that writes.
+    fn commands(self, family: Family) -> (String, String) {
+        if self == Firewall::Nftables {
+            return ("nft list tables".to_owned(), "nft -f -".to_owned());
+        }
+        let program = if family == Family::V6 { self.name().replace("ip", "ip6") } else { self.name().to_owned() };
+        (format!("{program}-save"), format!("{program}-restore --noflush --wait=10"))
+    }
+
+    /// Whether both names lead to the same rules: `iptables` may be the legacy one.
+    pub fn is_same_as(self, other: Firewall) -> bool {
+        let program = |firewall: Firewall| find(&firewall.commands(Family::V4).0)?.canonicalize().ok();
+        self == other || program(self) == program(other)
+    }
+
+    /// What it has now.
+    pub fn present(self, family: Family) -> anyhow::Result<String> {
+        Step::new(self.commands(family).0).run()
+    }
+
+    /// What makes these chains all that it has of ours; `None` when there is nothing to do.
+    pub fn replacement(self, family: Family, present: &str, chains: &[Chain]) -> Option<Step> {
+        let input = if self == Firewall::Nftables { nftables::script(family, present, chains) } else { iptables::script(present, chains) };
+        (!input.is_empty()).then(|| Step { command: self.commands(family).1, input })
+    }
+}

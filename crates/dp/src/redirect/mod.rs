@@ -1,0 +1,127 @@
+//! Transparent proxying: firewall rules that lead a machine's traffic through its proxy.
+
+pub mod args;
+pub mod config;
+mod firewall;
+mod iptables;
+mod nftables;
+mod rules;
+mod values;
+
+use crate::host::{self, Family};
+use anyhow::{Context, ensure};
+use args::{Install, Uninstall};
+use config::{Config, FamilyMode};
+use firewall::{Firewall, Step};
+use nix::unistd::{Uid, User};
+use rules::Machine;
+use std::io::Write;
+
+const SSH: u16 = 22;
+const NO_FIREWALL: &str = "this machine has neither nft nor iptables: install the package nftables";
+
+/// Installs the rules in place of earlier ones, in whichever firewall those are.
+pub fn install(args: &Install) -> anyhow::Result<()> {
+    let config = args.config()?;
+    let machine = machine(&config)?;
+    let installed = Firewall::installed();
+    let working = || installed.iter().find(|firewall| firewall.present(Family::V4).is_ok()).or(installed.first()).copied();
+    let firewall = args.firewall.or_else(working).or(config.dry_run.then_some(Firewall::Nftables)).context(NO_FIREWALL)?;
+    let ipv6 = config.ip_family_mode == FamilyMode::Dualstack && host::has_ipv6();
+    let mut steps = Vec::from_iter(ipv6.then(|| passing_address("replace")));
+    // IPv6 is the one that a kernel may lack: its failure leaves IPv4 as it was.
+    for family in [Family::V6, Family::V4] {
+        let chains = if family == Family::V4 || ipv6 { rules::chains(&config, &machine, family) } else { Vec::new() };
+        let present = if config.dry_run || chains.is_empty() { firewall.present(family).unwrap_or_default() } else { firewall.present(family)? };
+        steps.extend(firewall.replacement(family, &present, &chains));
+    }
+    steps.extend(removals(installed.into_iter().filter(|other| !other.is_same_as(firewall)).collect()));
+    if config.redirect.inbound.takes(SSH) {
+        tracing::warn!("new SSH connections go to the proxy, which may refuse them: --exclude-inbound-ports {SSH} keeps them out of the mesh");
+    }
+    if has_rules_of_kuma() {
+        tracing::warn!("this machine has the rules of kumactl too: remove them with `kumactl uninstall transparent-proxy`");
+    }
+    let families = if ipv6 { "IPv4 and IPv6" } else { "IPv4" };
+    let done = format!("{} redirects {families} to the proxy. Run ikada-dp as user {}, with the same settings.", firewall.name(), machine.proxy_user);
+    perform(&steps, config.dry_run, config.verbose, &done)
+}
+
+/// Removes the rules from every firewall.
+pub fn uninstall(args: &Uninstall) -> anyhow::Result<()> {
+    let installed = Firewall::installed();
+    // Who may not read the rules must not be told that there are none.
+    if !nix::unistd::geteuid().is_root() || installed.iter().all(|firewall| firewall.present(Family::V4).is_err()) {
+        installed.first().context(NO_FIREWALL)?.present(Family::V4)?;
+    }
+    let mut steps = removals(installed);
+    let done = if steps.is_empty() { "There were no rules to remove." } else { "The rules are removed." };
+    if host::addresses().contains(&Family::V6.passing_source()) && !has_rules_of_kuma() {
+        steps.push(passing_address("del"));
+    }
+    perform(&steps, args.dry_run, args.verbose, done)
+}
+
+fn has_rules_of_kuma() -> bool {
+    Firewall::installed().into_iter().any(|firewall| firewall.present(Family::V4).is_ok_and(|rules| rules.contains(":KUMA_MESH")))
+}
+
+/// IPv6 has only one loopback address by itself.
+fn passing_address(verb: &str) -> Step {
+    Step::new(format!("ip -6 address {verb} {}/128 dev lo", Family::V6.passing_source()))
+}
+
+/// A firewall that cannot be read is one that the kernel lacks.
+fn removals(mut firewalls: Vec<Firewall>) -> Vec<Step> {
+    firewalls.dedup_by(|a, b| a.is_same_as(*b));
+    let all = firewalls.into_iter().flat_map(|firewall| [(firewall, Family::V4), (firewall, Family::V6)]);
+    all.filter_map(|(firewall, family)| firewall.replacement(family, &firewall.present(family).ok()?, &[])).collect()
+}
+
+fn perform(steps: &[Step], dry_run: bool, verbose: bool, done: &str) -> anyhow::Result<()> {
+    let mut out = std::io::stdout();
+    if dry_run || verbose {
+        write!(out, "{}", steps.iter().map(Step::text).collect::<String>())?;
+    }
+    if dry_run {
+        return Ok(());
+    }
+    for (made, step) in steps.iter().enumerate() {
+        match step.run() {
+            Err(e) if made > 0 => return Err(e.context("the change is half made (`ikada-dp uninstall transparent-proxy` removes every rule)")),
+            result => result?,
+        };
+    }
+    Ok(writeln!(out, "{done}")?)
+}
+
+fn user_named(name: &str) -> Option<u32> {
+    Some(User::from_name(name).ok()??.uid.as_raw())
+}
+
+/// The number of the user whose traffic the rules leave alone.
+pub fn proxy_user(config: &Config) -> anyhow::Result<u32> {
+    let given = config.user.trim();
+    if !given.is_empty() {
+        return given
+            .parse()
+            .ok()
+            .or_else(|| user_named(given))
+            .with_context(|| format!("there is no user {given:?}: add it with `useradd --system`"));
+    }
+    let usual = user_named("ikada-dp").or_else(|| user_named("kuma-dp")).or_else(|| Some(User::from_uid(Uid::from_raw(5678)).ok()??.uid.as_raw()));
+    usual.context("which user runs the proxy? Add one with `useradd --system ikada-dp`, or name one with --kuma-dp-user")
+}
+
+fn machine(config: &Config) -> anyhow::Result<Machine> {
+    let (dns, proxy_user) = (&config.redirect.dns, proxy_user(config)?);
+    if proxy_user == 0 {
+        tracing::warn!("the proxy's user is root: nothing that root sends goes through the mesh");
+    }
+    let mut name_servers = Vec::new();
+    if dns.enabled && !dns.capture_all {
+        name_servers.extend(host::name_servers(&dns.resolv_config_path)?.iter().map(|server| server.ip()));
+        ensure!(!name_servers.is_empty(), "{} names no name server: use --redirect-all-dns-traffic", dns.resolv_config_path.display());
+    }
+    Ok(Machine { proxy_user, resolver_user: user_named("systemd-resolve"), name_servers })
+}

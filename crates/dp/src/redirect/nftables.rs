@@ -1,0 +1,54 @@
+//! The rules as `nft -f` reads them: one table for each address family.
+
+use super::rules::{Action, Chain, DNS_ZONE, Rule, Stage, Test};
+use crate::host::Family;
+
+fn word(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "ip",
+        Family::V6 => "ip6",
+    }
+}
+
+/// Replaces our table with these chains, or removes it where there are none. `present` is what `nft list tables` says.
+pub fn script(family: Family, present: &str, chains: &[Chain]) -> String {
+    let table = format!("table {} ikada", word(family));
+    let mut text = if present.lines().any(|line| line.trim() == table) { format!("delete {table}\n") } else { String::new() };
+    if !chains.is_empty() {
+        text += &format!("{table} {{\n{}}}\n", chains.iter().map(|c| chain(family, c)).collect::<String>());
+    }
+    text
+}
+
+fn chain(family: Family, chain: &Chain) -> String {
+    let (kind, priority) = match chain.stage {
+        Stage::Raw => ("filter", -300),
+        Stage::Mangle => ("filter", -150),
+        Stage::Nat => ("nat", -100),
+    };
+    let priority = if chain.first { priority - 1 } else { priority + 1 };
+    let head = chain.hook.map(|hook| format!("type {kind} hook {hook} priority {priority};"));
+    let lines: String = head.into_iter().chain(chain.rules.iter().map(|r| rule(word(family), r))).map(|line| format!("    {line}\n")).collect();
+    format!("  chain {} {{\n{lines}  }}\n", chain.name)
+}
+
+fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
+    let tests = tests.iter().map(|test| match test {
+        Test::Ports(protocol, ports) => format!("{} dport {}", protocol.name(), ports.text('-')),
+        Test::From(network) => format!("{ip} saddr {network}"),
+        Test::To(network) => format!("{ip} daddr {network}"),
+        Test::NotTo(network) => format!("{ip} daddr != {network}"),
+        Test::User(users) => format!("meta skuid {}", users.text('-')),
+        Test::ComesBy(interface) => format!("iifname \"{}\"", interface.replace('+', "*")),
+        Test::StaysHere => "oifname \"lo\"".to_owned(),
+        Test::Invalid => "ct state invalid".to_owned(),
+    });
+    let action = match action {
+        Action::Leave => "return".to_owned(),
+        Action::Redirect(port) => format!("redirect to :{port}"),
+        Action::Jump(chain) => format!("jump {chain}"),
+        Action::OwnZone => format!("ct original zone set {DNS_ZONE}"),
+        Action::Drop => "drop".to_owned(),
+    };
+    tests.chain([action]).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,207 @@
+//! The rules that redirect a machine's traffic, in no firewall's language. Pure.
+
+use super::{
+    config::{Config, Flow},
+    values::{Protocol, Span},
+};
+use crate::host::Family;
+use ipnet::IpNet;
+use std::net::IpAddr;
+
+/// Connection tracking keeps the proxy's own DNS questions in this zone.
+pub const DNS_ZONE: u16 = 15053;
+/// Takes connections to this machine's ports.
+const INBOUND: &str = "inbound";
+const DNS: Span<u16> = Span(53, 53);
+const EVERY_PORT: Span<u16> = Span(1, u16::MAX);
+
+/// What a packet must be like.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Test {
+    Ports(Protocol, Span<u16>),
+    From(IpNet),
+    To(IpNet),
+    NotTo(IpNet),
+    User(Span<u32>),
+    ComesBy(String),
+    /// It goes to an address of this machine.
+    StaysHere,
+    /// Connection tracking cannot place it.
+    Invalid,
+}
+
+/// What becomes of it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Action {
+    Leave,
+    Redirect(u16),
+    Jump(&'static str),
+    OwnZone,
+    Drop,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Rule(pub Vec<Test>, pub Action);
+
+/// When the kernel looks at a chain.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Stage {
+    Raw,
+    Mangle,
+    Nat,
+}
+
+#[derive(Debug)]
+pub struct Chain {
+    pub name: &'static str,
+    pub stage: Stage,
+    /// `prerouting` or `output`; `None`: other chains jump to it.
+    pub hook: Option<&'static str>,
+    /// Before the rules of others.
+    pub first: bool,
+    pub rules: Vec<Rule>,
+}
+
+/// What the rules need to know of the machine.
+#[derive(Debug)]
+pub struct Machine {
+    pub proxy_user: u32,
+    /// The user of a local resolver: the proxy hands questions to it, so its own must not come back.
+    pub resolver_user: Option<u32>,
+    pub name_servers: Vec<IpAddr>,
+}
+
+fn user(id: u32) -> Test {
+    Test::User(Span(id, id))
+}
+
+/// The chains of one address family; one that is jumped to comes first.
+pub fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<Chain> {
+    let (inbound, dns) = (&config.redirect.inbound, &config.redirect.dns);
+    let nat = |name, hook, first, rules| Chain { name, stage: Stage::Nat, hook, first, rules };
+    let mut all = vec![
+        nat(INBOUND, None, false, inbound_rules(inbound)),
+        nat("arriving", Some("prerouting"), inbound.insert_redirect_instead_of_append, arriving_rules(config)),
+        nat("leaving", Some("output"), true, leaving_rules(config, machine, family)),
+    ];
+    // An application that takes the port of an earlier question of the proxy would pass for that connection, and not be redirected.
+    if dns.enabled && !dns.skip_conntrack_zone_split {
+        let rules = vec![Rule(vec![Test::Ports(Protocol::Udp, DNS), user(machine.proxy_user)], Action::OwnZone)];
+        all.push(Chain { name: "own_dns", stage: Stage::Raw, hook: Some("output"), first: true, rules });
+    }
+    if config.drop_invalid_packets {
+        let rules = vec![Rule(vec![Test::Invalid], Action::Drop)];
+        all.push(Chain { name: "strays", stage: Stage::Mangle, hook: Some("prerouting"), first: false, rules });
+    }
+    let is_foreign = |test: &Test| matches!(test, Test::From(n) | Test::To(n) | Test::NotTo(n) if Family::of(n.addr()) != family);
+    all.iter_mut().for_each(|chain| chain.rules.retain(|rule| !rule.0.iter().any(is_foreign)));
+    all
+}
+
+/// Redirects the ports of a flow, of packets that pass the `tests`.
+fn port_rules(flow: &Flow, tests: &[Test]) -> Vec<Rule> {
+    if !flow.enabled {
+        return Vec::new();
+    }
+    let rule = |ports: &Span<u16>, action| Rule([tests, &[Test::Ports(Protocol::Tcp, *ports)]].concat(), action);
+    let taken = if flow.include_ports.0.is_empty() { &[EVERY_PORT][..] } else { &flow.include_ports.0 };
+    let left = flow.exclude_ports.0.iter().map(|ports| rule(ports, Action::Leave));
+    left.chain(taken.iter().map(|ports| rule(ports, Action::Redirect(flow.port)))).collect()
+}
+
+fn inbound_rules(flow: &Flow) -> Vec<Rule> {
+    flow.exclude_networks.0.iter().map(|network| Rule(vec![Test::From(*network)], Action::Leave)).chain(port_rules(flow, &[])).collect()
+}
+
+fn arriving_rules(config: &Config) -> Vec<Rule> {
+    let (outbound, dns) = (&config.redirect.outbound, &config.redirect.dns);
+    let mut rules = Vec::new();
+    for guests in &config.redirect.vnet.networks.0 {
+        let with = |test| vec![Test::ComesBy(guests.interface.clone()), Test::From(guests.network), test];
+        if dns.enabled {
+            rules.extend(Protocol::BOTH.map(|protocol| Rule(with(Test::Ports(protocol, DNS)), Action::Redirect(dns.port))));
+        }
+        rules.extend(outbound.exclude_networks.0.iter().map(|network| Rule(with(Test::To(*network)), Action::Leave)));
+        rules.extend(port_rules(outbound, &with(Test::NotTo(guests.network))));
+    }
+    rules.extend(config.redirect.vnet.networks.0.iter().map(|guests| Rule(vec![Test::ComesBy(guests.interface.clone())], Action::Leave)));
+    rules.push(Rule(Vec::new(), Action::Jump(INBOUND)));
+    rules
+}
+
+fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule> {
+    let (outbound, proxy) = (&config.redirect.outbound, user(machine.proxy_user));
+    let mut rules = vec![
+        // The proxy hands a connection to its application.
+        Rule(vec![Test::StaysHere, Test::From(family.passing_source().into())], Action::Leave),
+        Rule(vec![Test::Ports(Protocol::Tcp, DNS), proxy.clone()], Action::Leave),
+        // The proxy has chosen the instance beside it: that connection has to go through the inbound listener like any other.
+        Rule(vec![Test::StaysHere, Test::NotTo(family.loopback()), proxy.clone()], Action::Jump(INBOUND)),
+        Rule(vec![proxy], Action::Leave),
+    ];
+    for excluded in &outbound.exclude_users.0 {
+        for ports in excluded.protocols.iter().flat_map(|protocol| excluded.ports.iter().map(|ports| Test::Ports(*protocol, *ports))) {
+            rules.extend(excluded.users.iter().map(|users| Rule(vec![ports.clone(), Test::User(*users)], Action::Leave)));
+        }
+    }
+    // Before the excluded networks: the name server is often in one of them.
+    rules.extend(dns_rules(config, machine));
+    rules.push(Rule(vec![Test::StaysHere], Action::Leave));
+    rules.extend(outbound.exclude_networks.0.iter().map(|network| Rule(vec![Test::To(*network)], Action::Leave)));
+    rules.extend(port_rules(outbound, &[]));
+    rules
+}
+
+fn dns_rules(config: &Config, machine: &Machine) -> Vec<Rule> {
+    let dns = &config.redirect.dns;
+    let mut rules = Vec::new();
+    for question in Protocol::BOTH.map(|protocol| Test::Ports(protocol, DNS)).into_iter().filter(|_| dns.enabled) {
+        rules.extend(machine.resolver_user.map(|id| Rule(vec![question.clone(), user(id)], Action::Leave)));
+        match dns.capture_all {
+            true => rules.push(Rule(vec![question], Action::Redirect(dns.port))),
+            false => {
+                rules.extend(machine.name_servers.iter().map(|ip| Rule(vec![question.clone(), Test::To((*ip).into())], Action::Redirect(dns.port))))
+            }
+        }
+    }
+    rules
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// The port that a packet of a user to another machine is redirected to.
+    fn fate(rules: &[Rule], (uid, protocol, to, port): (u32, Protocol, &str, u16)) -> Option<u16> {
+        let to: IpAddr = to.parse().unwrap();
+        let passes = |test: &Test| match test {
+            Test::Ports(wanted, ports) => *wanted == protocol && ports.contains(port),
+            Test::To(network) => network.contains(&to),
+            Test::User(users) => users.contains(uid),
+            _ => false,
+        };
+        match rules.iter().find(|rule| rule.0.iter().all(passes))?.1 {
+            Action::Redirect(port) => Some(port),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn what_leaves_is_redirected_unless_it_is_excluded() {
+        let outbound =
+            json!({"excludePorts": "25", "includePorts": "1-999", "excludePortsForIPs": "10.0.0.0/8,fd00::/8", "excludePortsForUIDs": "tcp:443:9"});
+        let config = Config::of(vec![json!({"redirect": {"outbound": outbound, "dns": {"enabled": true}}})]).unwrap();
+        let machine = Machine { proxy_user: 5, resolver_user: Some(6), name_servers: vec![[10, 0, 0, 2].into()] };
+        let rules = chains(&config, &machine, Family::V4).remove(2).rules;
+        assert!(!format!("{rules:?}").contains("fd00"));
+        let ([tcp, udp], far) = (Protocol::BOTH, "192.0.2.1");
+        for packet in [(1, tcp, far, 443), (9, tcp, far, 80)] {
+            assert_eq!(fate(&rules, packet), Some(15001), "{packet:?}");
+        }
+        for packet in [(5, tcp, far, 80), (9, tcp, far, 443), (1, tcp, far, 25), (1, tcp, far, 1000), (1, tcp, "10.1.1.1", 80), (1, udp, far, 53)] {
+            assert_eq!(fate(&rules, packet), None, "{packet:?}");
+        }
+        assert_eq!([1, 5, 6].map(|uid| fate(&rules, (uid, udp, "10.0.0.2", 53))), [Some(15053), None, None]);
+    }
+}

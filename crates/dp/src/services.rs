@@ -1,0 +1,135 @@
+//! What runs beside Envoy, and how the parts are joined.
+
+use crate::{
+    access_log::Streamer,
+    bootstrap::Bootstrap,
+    cli::Run,
+    dns::{self, Records, Upstream},
+    dynamic::{self, Latest, Source},
+    host,
+    metrics::{self, Metrics, Scraper},
+    net::listen_at,
+    otel::{self, Environment, Exporter, Signal},
+    proxy::Proxy,
+    redirect::config::RESOLV_CONF,
+    workdir::WorkDir,
+};
+use anyhow::ensure;
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::task::JoinSet;
+
+/// The tasks beside Envoy; they end with this value.
+pub struct Services {
+    pub tasks: JoinSet<()>,
+    /// The names of the mesh, where applications cannot do without them.
+    pub needed_records: Option<Latest<Records>>,
+    source: Source,
+    dns_counters: Arc<dns::Counters>,
+}
+
+impl Services {
+    /// Starts what needs no control plane: a machine whose DNS is redirected must resolve other names while that is away.
+    pub fn start(args: &Run, proxy: &Proxy, dir: &WorkDir) -> Services {
+        let source = Source { socket: dir.socket("kuma-mesh-metric-config"), interval: args.dynamic_configuration_interval };
+        let mut services = Services { tasks: JoinSet::new(), needed_records: None, source, dns_counters: Arc::default() };
+        if let Some(port) = proxy.dns_port {
+            services.start_dns(args, proxy, port);
+        }
+        services
+    }
+
+    fn start_dns(&mut self, args: &Run, proxy: &Proxy, port: u16) {
+        let redirect = proxy.redirect.as_ref().map(|config| &config.redirect);
+        let serves_guests = |ip: &IpAddr| redirect.is_some_and(|r| r.vnet.networks.0.iter().any(|guests| guests.network.contains(ip)));
+        let others = host::addresses().into_iter().filter(|ip| *ip == Ipv6Addr::LOCALHOST || serves_guests(ip));
+        let addresses = [Ipv4Addr::LOCALHOST.into()].into_iter().chain(others).map(|ip| SocketAddr::new(ip, port)).collect();
+        let upstream = Upstream::new(args.dns.dns_upstream.clone(), redirect.map_or(RESOLV_CONF.into(), |r| r.dns.resolv_config_path.clone()));
+        let records = self.source.follow("/dns", &mut self.tasks);
+        self.needed_records = proxy.is_transparent().then(|| records.clone());
+        let server = dns::Server::new(addresses, records, upstream, self.dns_counters.clone(), args.dns.dns_enable_logging);
+        self.tasks.spawn(server.run(proxy.is_transparent()));
+    }
+
+    /// Starts access logs, metrics and OpenTelemetry.
+    pub fn start_reporting(&mut self, args: &Run, proxy: &Proxy, bootstrap: &Bootstrap, dir: &WorkDir) -> anyhow::Result<()> {
+        let (name, mesh) = (&proxy.identity.name, &proxy.identity.mesh);
+        self.tasks.spawn(Streamer::create(&dir.socket(&format!("kuma-al-{name}-{mesh}")))?.run());
+        let policy = self.source.follow::<metrics::Document>("/meshmetric", &mut self.tasks);
+        let scraper = Scraper {
+            admin: bootstrap.admin.clone(),
+            address: bootstrap.address.clone(),
+            dns: self.dns_counters.clone(),
+            complaint: Default::default(),
+        };
+        let metrics = Metrics::new(name, scraper, policy.clone(), bootstrap.aggregate.clone());
+        match listen_at(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {
+            Ok(listener) => drop(self.tasks.spawn(metrics.clone().serve(listener))),
+            Err(e) => tracing::warn!("Prometheus gets no metrics: {e:#}"),
+        }
+        let collectors = Arc::new(Collectors {
+            metrics,
+            environment: proxy.otel.clone().unwrap_or_default(),
+            here: args.host_ip.clone().unwrap_or_else(|| Ipv4Addr::LOCALHOST.to_string()),
+            system_ca: proxy.system_ca.clone(),
+            dir: dir.path().to_owned(),
+        });
+        if proxy.otel.is_some() {
+            let (backends, collectors) = (self.source.follow("/otel", &mut self.tasks), collectors.clone());
+            self.tasks.spawn(dynamic::for_each(backends, move |document, tasks| collectors.start_backends(document, tasks)));
+        }
+        self.tasks.spawn(dynamic::for_each(policy, move |document, tasks| collectors.start_behind_envoy(document, tasks)));
+        Ok(())
+    }
+}
+
+/// What is needed to send to the collectors that policies name.
+struct Collectors {
+    metrics: Arc<Metrics>,
+    environment: Arc<Environment>,
+    here: String,
+    system_ca: Option<PathBuf>,
+    dir: PathBuf,
+}
+
+impl Collectors {
+    /// The control plane names sockets, but none of other programs.
+    fn own_socket<'p>(&self, path: &'p Path) -> anyhow::Result<&'p Path> {
+        let is_ours = path.parent() == Some(&self.dir) && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("kuma-otel-"));
+        ensure!(is_ours, "{} is no socket for OpenTelemetry in the work directory", path.display());
+        Ok(path)
+    }
+
+    fn start_behind_envoy(&self, document: &metrics::Document, tasks: &mut JoinSet<()>) {
+        for collector in document.collectors() {
+            match self.own_socket(&collector.endpoint).map(|socket| Exporter::through_envoy(Signal::Metrics, socket.to_owned())) {
+                Ok(exporter) => drop(tasks.spawn(self.metrics.clone().push(exporter, collector.refresh_interval))),
+                Err(e) => tracing::warn!("a collector gets no metrics: {e:#}"),
+            }
+        }
+    }
+
+    fn start_backends(&self, document: &otel::Document, tasks: &mut JoinSet<()>) {
+        for backend in document.backends.iter().flatten() {
+            if let Some((plan, exporter)) = backend.plan(Signal::Metrics).zip(self.exporter(backend, Signal::Metrics)) {
+                tasks.spawn(self.metrics.clone().push(exporter, plan.refresh_interval));
+            }
+            let exporters = [Signal::Traces, Signal::Logs].into_iter().filter_map(|signal| self.exporter(backend, signal)).collect();
+            match self.own_socket(&backend.socket_path).and_then(listen_at) {
+                Ok(listener) => drop(tasks.spawn(otel::relay(listener, exporters))),
+                Err(e) => tracing::warn!(backend = backend.name, "no traces and logs are sent: {e:#}"),
+            }
+        }
+    }
+
+    fn exporter(&self, backend: &otel::Backend, signal: Signal) -> Option<Exporter> {
+        backend.plan(signal)?;
+        let found = backend.destination(signal, &self.environment, &self.here);
+        let mut destination = found.inspect_err(|e| tracing::warn!(backend = backend.name, "no {} are sent: {e:#}", signal.name())).ok()?;
+        destination.ca_file = destination.ca_file.or_else(|| self.system_ca.clone());
+        Some(Exporter::new(signal, destination))
+    }
+}
