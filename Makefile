@@ -28,6 +28,15 @@ $(VENV)/.done: tests/requirements.txt
 	@$(VENV)/envoy --version | grep version
 	@touch $@
 
+.PHONY: test-tools
+test-tools: $(VENV)/.collector ## Install what only the tests need: a collector of telemetry and, as root, firewalls.
+	@type ip nft iptables curl >/dev/null 2>&1 || [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null || \
+	  { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends iproute2 nftables iptables curl; }
+
+$(VENV)/.collector: tests/requirements-collector.txt $(VENV)/.done
+	$(VENV)/bin/pip install --quiet --disable-pip-version-check -r $<
+	@touch $@
+
 .PHONY: build
 build: ## Build everything.
 	cargo build --workspace --locked
@@ -49,7 +58,7 @@ demo-zones: setup programs ## A global and two zones: traffic between them, a po
 	@target/debug/demo-zones
 
 .PHONY: test
-test: lint ## Linters and all tests, those with real Envoys and the conformance corpus among them.
+test: lint test-tools ## Linters and all tests, those with real Envoys and the conformance corpus among them.
 	cargo build --workspace --all-targets --locked
 	cargo test --workspace --locked
 	@$(VENV)/bin/python tests/conformance.py

@@ -15,4 +15,6 @@ mod policies;
 mod probes;
 mod recordings;
 mod rotation;
+mod telemetry;
 mod thirty;
+mod transparent;

@@ -1,0 +1,153 @@
+//! Machines whose traffic `ikada-dp` redirects, with applications that know nothing of it.
+
+use crate::mesh::{mesh, permission};
+use anyhow::Result;
+use ikada_tests::{
+    machines::{Machine, OUTSIDE, PROXY_USER, in_own_network, shared_directory},
+    process::{ControlPlane, envoy_or_skip},
+};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+const INSTALL: &str = "ikada-dp install transparent-proxy";
+/// The rules of all firewalls.
+const RULES: &str =
+    "(nft list tables | grep ikada; for t in iptables ip6tables; do $t-save; $t-legacy-save; done) | grep -E '^-|ikada|IKADA' || true";
+/// How curl begins a complaint.
+const NO_ANSWER: &str = "curl: (";
+
+/// Envoy, in the process that is to run the test.
+fn envoy_in_own_network() -> Option<PathBuf> {
+    envoy_or_skip("transparent").filter(|_| in_own_network().unwrap())
+}
+
+/// Name and address are the machine's.
+fn dataplane(service: &str) -> Value {
+    json!({"type": "Dataplane", "networking": {"inbound": [{"port": 80, "tags": {"kuma.io/service": service, "kuma.io/protocol": "http"}}]}})
+}
+
+/// `web_address` is given where it is not the machine's IPv4 address.
+async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> {
+    let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
+    let shared = shared_directory(&envoy)?;
+    let dir = shared.path();
+    let (cli, web, outside) =
+        (Machine::start(dir, "cli-1", 2).await?, Machine::start(dir, "web-1", 3).await?, Machine::start(dir, "outside", 9).await?);
+    let guest = cli.guest().await?;
+    let cp = ControlPlane::start(dir, &[], &[]).await?;
+    let mut mesh = mesh("default");
+    mesh["metrics"] =
+        json!({"enabledBackend": "p", "backends": [{"name": "p", "type": "prometheus", "conf": {"aggregate": [{"name": "app", "port": 80}]}}]});
+    cp.api.apply(&mesh).await?;
+    cp.api.apply(&permission("Allow")).await?;
+
+    let redirect = json!({"dns": {"enabled": true, "port": 5300}, "outbound": {"port": 16001, "excludePorts": [2222]}, "vnet": {"networks": ["gue+:10.78.0.0/24"]}});
+    std::fs::write(dir.join("redirect.yaml"), json!({"kumaDPUser": PROXY_USER, "redirect": redirect}).to_string())?;
+    cli.run(&format!("{INSTALL} --firewall {firewall} --config-file redirect.yaml"))?;
+    web.run(&format!("{INSTALL} --firewall {firewall} --user {PROXY_USER} --redirect-all-dns-traffic --exclude-inbound-ports 22,2222"))?;
+    let (mut client, mut server) = (dataplane("cli"), dataplane("web"));
+    client["networking"]["transparentProxying"] = json!({"directAccessServices": ["dataplane-metrics"]});
+    if let Some(address) = web_address {
+        server["networking"]["address"] = address.into();
+    }
+    let _sidecars =
+        [cli.sidecar(&cp, &client, "--transparent-proxy-config redirect.yaml").await?, web.sidecar(&cp, &server, "--transparent-proxy").await?];
+
+    for (caller, identity) in [(&cli, "cli"), (&guest, "cli"), (&web, "web")] {
+        let answer = caller.gets("http://web.svc.mesh.local", "web-1 answers").await.unwrap();
+        assert!(answer.contains(&format!("URI=spiffe://default/{identity}")), "{answer}");
+    }
+    assert_eq!(cp.api.get("/meshes/default/dataplanes/cli-1").await?.json()?["networking"]["address"], "10.77.0.2");
+    let web_host = web_address.map_or("10.77.0.3".to_owned(), |ip| format!("[{ip}]"));
+    cli.gets(&format!("http://{web_host}:5670/metrics"), "jobs_total{otel_scope_name=\"app\"} 3").await.unwrap();
+    // Who is not in the mesh reaches only what is excluded.
+    outside.gets(&format!("http://{web_host}:2222"), "web-1 answers").await.unwrap();
+    for url in [format!("http://{web_host}"), format!("http://{web_host}:5670/metrics"), "http://10.77.0.3:81".into(), "http://[fd77::3]:81".into()] {
+        assert!(outside.get(&url)?.starts_with(NO_ANSWER), "{url}");
+    }
+    passes_through_as_allowed(&cp, &cli).await.unwrap();
+
+    cli.run("ikada-dp uninstall transparent-proxy")?;
+    cli.gets("http://outside.test:81", "outside answers").await?;
+    cli.gets("http://web.svc.mesh.local", "Could not resolve").await?;
+    Ok(())
+}
+
+async fn passes_through_as_allowed(cp: &ControlPlane, cli: &Machine) -> Result<()> {
+    let policy =
+        async |conf: Value| cp.api.apply(&json!({"type": "MeshPassthrough", "mesh": "default", "name": "p", "spec": {"default": conf}})).await;
+    for (mode, expected) in [("All", "outside answers"), ("None", NO_ANSWER)] {
+        policy(json!({"passthroughMode": mode})).await?;
+        cli.gets("http://outside.test", expected).await?;
+        cli.gets("http://[fd77::9]", expected).await?;
+        cli.gets("http://outside.test:2222", "outside answers").await?;
+    }
+    policy(json!({"appendMatch": [{"type": "Domain", "value": "outside.test", "protocol": "http", "port": 80}]})).await?;
+    cli.gets("http://outside.test", "outside answers").await?;
+    assert!(cli.get(&format!("http://{OUTSIDE}"))?.contains("MeshPassthrough"));
+    assert!(cli.get("http://outside.test:81")?.starts_with(NO_ANSWER));
+    Ok(())
+}
+
+#[tokio::test]
+async fn nftables_leads_applications_through_the_mesh() -> Result<()> {
+    redirected_by("nftables", None).await
+}
+
+#[tokio::test]
+async fn iptables_leads_applications_through_the_mesh() -> Result<()> {
+    redirected_by("iptables", None).await
+}
+
+#[tokio::test]
+async fn legacy_iptables_leads_them_to_a_server_with_ipv6() -> Result<()> {
+    redirected_by("iptables-legacy", Some("fd77::3")).await
+}
+
+#[tokio::test]
+async fn rules_replace_each_other_and_leave_those_of_others() -> Result<()> {
+    let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
+    let dir = shared_directory(&envoy)?;
+    let machine = Machine::start(dir.path(), "web-1", 2).await?;
+    machine.run("iptables -t nat -A OUTPUT -p tcp --dport 7 -j ACCEPT")?;
+    let before = machine.run(RULES)?;
+    let install = format!(
+        "{INSTALL} --user 5 --redirect-dns --drop-invalid-packets --exclude-inbound-ips 10.1.2.3/8,fd00::1 --exclude-outbound-ips 10.0.0.1 \
+         --exclude-outbound-ports-for-uids tcp:80-90,443:7-9 --exclude-outbound-ports-for-uids 0"
+    );
+    for firewall in ["nftables", "iptables", "iptables-legacy"] {
+        let script = machine.run(&format!("{install} --firewall {firewall} --dry-run"))?;
+        assert_eq!(machine.run(RULES)?, before, "a dry run changes nothing");
+        machine.run(&script)?;
+        let once = machine.run(RULES)?;
+        assert_ne!(once, before);
+        for next in ["iptables --ip-family-mode ipv4", "nftables", firewall, firewall] {
+            machine.run(&format!("{install} --firewall {next}"))?;
+        }
+        let refusal = machine.run("setpriv --reuid 5 ikada-dp uninstall transparent-proxy").unwrap_err().to_string();
+        assert!(refusal.contains("run this as root"), "{refusal}");
+        assert_eq!(machine.run(RULES)?, once, "{firewall}");
+        assert_eq!(machine.run("ikada-dp uninstall transparent-proxy")?, "The rules are removed.\n");
+    }
+    assert_eq!(machine.run(RULES)?, before);
+    assert!(!machine.run("ip address show lo")?.contains("::6"));
+    assert_eq!(machine.run("ikada-dp uninstall transparent-proxy")?, "There were no rules to remove.\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn bound_outbounds_need_no_firewall() -> Result<()> {
+    let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
+    let dir = shared_directory(&envoy)?;
+    let machine = Machine::start(dir.path(), "web-1", 2).await?;
+    let cp = ControlPlane::start(dir.path(), &[("KUMA_IPAM_MESH_SERVICE_CIDR", "127.1.0.0/16")], &[]).await?;
+    cp.api.apply(&mesh("default")).await?;
+    cp.api.apply(&permission("Allow")).await?;
+    let mut web = dataplane("web");
+    (web["networking"]["inbound"][0]["port"], web["networking"]["inbound"][0]["servicePort"]) = (8080.into(), 80.into());
+    let _sidecar = machine.sidecar(&cp, &web, "--bind-outbounds --unified-resource-naming --work-dir work").await?;
+    machine.gets("http://127.1.0.0:8080", "URI=spiffe://default/web").await.unwrap();
+    let listeners = machine.run("curl -sS --unix-socket work/kuma-envoy-admin.sock http://localhost/listeners")?;
+    assert!(listeners.contains("kri_msvc_default_default__web_8080::127.1.0.0:8080"), "{listeners}");
+    Ok(())
+}
