@@ -166,7 +166,8 @@ impl Zone {
         self.proxy(global, envoy, "egress", &json!({"type": "ZoneEgress", "name": name, "networking": networking})).await
     }
 
-    async fn proxy(&self, global: &Global, envoy: &Path, kind: &str, resource: &Value) -> Result<Dataplane> {
+    /// Starts the `ingress` or `egress` of a resource.
+    pub async fn proxy(&self, global: &Global, envoy: &Path, kind: &str, resource: &Value) -> Result<Dataplane> {
         let name = resource["name"].as_str().context("a proxy has a name")?;
         let file = |ending: &str| self.dir.join(format!("{name}.{ending}"));
         fs::write(file("yaml"), resource.to_string())?;

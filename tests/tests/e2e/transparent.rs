@@ -3,8 +3,9 @@
 use crate::mesh::{mesh, permission};
 use anyhow::Result;
 use ikada_tests::{
-    machines::{Machine, OUTSIDE, PROXY_USER, in_own_network, shared_directory},
+    machines::{HUB, Machine, OUTSIDE, PROXY_USER, in_own_network, shared_directory},
     process::{ControlPlane, envoy_or_skip},
+    zones::{Global, shows},
 };
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -149,5 +150,29 @@ async fn bound_outbounds_need_no_firewall() -> Result<()> {
     machine.gets("http://127.1.0.0:8080", "URI=spiffe://default/web").await.unwrap();
     let listeners = machine.run("curl -sS --unix-socket work/kuma-envoy-admin.sock http://localhost/listeners")?;
     assert!(listeners.contains("kri_msvc_default_default__web_8080::127.1.0.0:8080"), "{listeners}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_service_of_another_zone_is_called_by_its_name() -> Result<()> {
+    let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
+    let shared = shared_directory(&envoy)?;
+    let dir = shared.path();
+    let (cli, web, _outside) =
+        (Machine::start(dir, "cli-1", 2).await?, Machine::start(dir, "web-1", 3).await?, Machine::start(dir, "outside", 9).await?);
+    let global = Global::start(dir, &[]).await?;
+    global.cp.api.apply(&mesh("default")).await?;
+    global.cp.api.apply(&permission("Allow")).await?;
+    let (east, west) = tokio::try_join!(global.zone(dir, "east", &[]), global.zone(dir, "west", &[]))?;
+    let networking = json!({"address": HUB, "port": 9000, "advertisedAddress": HUB, "advertisedPort": 9000});
+    let _ingress = west.proxy(&global, &envoy, "ingress", &json!({"type": "ZoneIngress", "name": "ingress", "networking": networking})).await?;
+    let mut sidecars = Vec::new();
+    for (machine, zone, service) in [(&cli, &east, "cli"), (&web, &west, "web")] {
+        shows(&zone.cp, "/meshes/default/secrets/dataplane-token-signing-key-default-1", |_| true).await?;
+        machine.run(&format!("{INSTALL} --user {PROXY_USER} --redirect-dns"))?;
+        sidecars.push(machine.sidecar(&zone.cp, &dataplane(service), "--transparent-proxy").await?);
+    }
+    let answer = cli.gets("http://web.svc.west.mesh.local", "web-1 answers").await.unwrap();
+    assert!(answer.contains("URI=spiffe://default/cli"), "{answer}");
     Ok(())
 }
