@@ -70,6 +70,7 @@ impl Interest {
             // Matching looks at most kinds; insights do not matter to it.
             Route::Kri(_) => Interest::new(Kind::all().filter(|k| !k.descriptor().insight), None),
             Route::Dataplanes { mesh, .. }
+            | Route::Effect(_, mesh, _)
             | Route::Matched { mesh, .. }
             | Route::MatchedRules { mesh, .. }
             | Route::Attached { mesh, .. }

@@ -9,6 +9,7 @@ pub mod cluster;
 mod consistency;
 mod counted;
 mod destinations;
+mod effect;
 mod envoy_admin;
 mod error;
 mod feed;

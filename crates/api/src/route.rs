@@ -153,6 +153,8 @@ pub enum Route {
         /// What of it.
         part: InspectedPart,
     },
+    /// `/meshes/{mesh}/{policies}/{name}/_effect`, by kind, mesh and name: not in Kuma
+    Effect(Kind, String, String),
     /// `/meshes/{mesh}/dataplanes/{name}/_layout`
     Layout {
         /// Mesh.
@@ -371,6 +373,9 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["meshes", mesh, "dataplanes" | "meshgateways", name, "_config"] => Some(Route::Config { mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, plural @ ("dataplanes" | "meshgateways"), name, "_rules"] => {
             Some(Route::Rules { kind: Kind::by_path(plural)?, mesh: own(mesh), name: own(name) })
+        }
+        ["meshes", mesh, plural, name, "_effect"] => {
+            Some(Route::Effect(Kind::by_path(plural).filter(|k| k.is_target_ref_policy())?, own(mesh), own(name)))
         }
         ["meshes", mesh, "dataplanes", name, "_layout"] => Some(Route::Layout { mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, segment, name, "_hostnames"] => Some(Route::Hostnames { segment: own(segment), mesh: own(mesh), name: own(name) }),

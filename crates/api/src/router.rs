@@ -200,6 +200,9 @@ async fn show(state: &ApiState, parts: &Parts, user: &User, query: Query, route:
         Route::Dataplanes { kind, mesh, name } => {
             computed(on, move |state, world, user| inspect::dataplanes(state, world, user, &query, (kind, &mesh, &name))).await
         }
+        Route::Effect(kind, mesh, name) => {
+            computed(on, move |state, world, user| crate::effect::of_policy(state, world, user, (kind, &mesh, &name))).await
+        }
         Route::Matched { mesh, name } => computed(on, move |state, world, user| attachments::of_dataplane(state, world, user, &mesh, &name)).await,
         Route::MatchedRules { mesh, name } => computed(on, move |state, world, user| attachments::rules(state, world, user, &mesh, &name)).await,
         Route::Attached { kind: Kind::MeshGateway, mesh, name } => {
@@ -266,6 +269,7 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
         | Route::List { .. }
         | Route::Overview { .. }
         | Route::Dataplanes { .. }
+        | Route::Effect(..)
         | Route::Matched { .. }
         | Route::MatchedRules { .. }
         | Route::Attached { .. }

@@ -5,6 +5,7 @@ mod sources;
 use crate::{
     cli::{Apply, Root},
     client::{Client, item},
+    effect::warn_if_idle,
     output::{self, warn},
 };
 use anyhow::{anyhow, bail};
@@ -182,6 +183,10 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
             }
             return Err(e);
         }
+    }
+    // Only now: what a policy is about may come after it.
+    for Ready { kind, mesh, name, .. } in &ready {
+        warn_if_idle(&client, *kind, name, &item(*kind, mesh, name)).await;
     }
     Ok(())
 }

@@ -62,6 +62,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
                 }
             }
         }
+        Inspected::IdlePolicies { mesh, output } => crate::effect::list(client, mesh, output.output).await,
         Inspected::Meshes(o) => show(client, &collection(Kind::MeshInsight, ""), o.output, insights::meshes).await,
         Inspected::Services { mesh, output } => show(client, &collection(Kind::ServiceInsight, mesh), output.output, insights::services).await,
         Inspected::Zones(o) => show(client, &overview(Kind::Zone), o.output, |items| zones::zones(items, now) + &links(items)).await,

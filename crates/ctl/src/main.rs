@@ -7,6 +7,7 @@ mod client;
 mod cluster;
 mod config;
 mod config_command;
+mod effect;
 mod generate;
 mod get;
 mod inspect;

@@ -293,6 +293,32 @@ async fn a_tour() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_policy_that_does_nothing_says_so() {
+    let (server, dir) = (serve(App::started(ApiOptions::default()).await).await, tempfile::tempdir().unwrap());
+    let run = async |line: &str| {
+        let args: Vec<String> = line.split(' ').chain(["--address", &server.url]).map(str::to_owned).collect();
+        let output = ikadactl(dir.path(), &args).await;
+        assert!(output.status.success(), "{output:?}");
+        text(&output.stdout) + &text(&output.stderr)
+    };
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1s"}}]);
+    let policy =
+        |name: &str, on: &str| json!({"type": "MeshTimeout", "name": name, "spec": {"targetRef": {"kind": "Dataplane", "name": on}, "to": to}});
+    let networking = json!({"address": "10.0.0.1", "inbound": [{"port": 80, "tags": {"kuma.io/service": "web"}}]});
+    let all = json!([policy("first", "web"), policy("second", "web"), policy("typo", "wbe"), {"type": "Dataplane", "name": "web", "networking": networking}]);
+    fs::write(dir.path().join("all.json"), all.to_string()).unwrap();
+    let lost = "MeshTimeout \"second\" has no effect now: each of its fields is overridden by first";
+    let applied = run("apply -f all.json").await;
+    assert!(applied.contains(lost) && applied.contains("\"typo\" has no effect now: its targetRef selects no proxy"), "{applied}");
+    assert_eq!(applied.matches("has no effect").count(), 2, "{applied}");
+    assert!(run("inspect meshtimeout second").await.contains(lost));
+    let listed = run("inspect idle-policies").await;
+    assert!(listed.contains("second") && listed.contains("typo"), "{listed}");
+    run("delete meshtimeout first").await;
+    assert!(!run("inspect idle-policies").await.contains("second"));
+}
+
 /// What kumactl says and does of a kind follows from the registry, so it is tried for all of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_has_every_command() {

@@ -51,6 +51,15 @@ pub enum Inspected {
         #[arg(long, value_name = "WHAT", value_parser = ["diff"], value_delimiter = ',')]
         include: Vec<String>,
     },
+    /// Policies that do nothing: they select nobody, name no destination, or lose every field to others
+    #[command(after_help = "Examples:\n  ikadactl inspect idle-policies\n  ikadactl inspect idle-policies -m demo -o json")]
+    IdlePolicies {
+        /// Mesh
+        #[arg(short, long, default_value = "default")]
+        mesh: String,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Meshes with the numbers of their proxies and policies
     Meshes(Output),
     /// Services that are known by the tag kuma.io/service, with the numbers of their proxies

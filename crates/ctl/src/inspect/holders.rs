@@ -7,6 +7,7 @@ use super::{
 use crate::{
     cli::Format,
     client::Client,
+    effect::warn_if_idle,
     get::{all_items, locate, print_list},
     output, table,
 };
@@ -84,6 +85,7 @@ fn whole_proxies(items: &[Value]) -> Value {
 pub async fn run(client: &Client, Holders { kind, holder }: &Holders) -> anyhow::Result<()> {
     let Holder { name, mesh, new_api, output } = holder;
     let resource = locate(client, *kind, mesh, name).await?;
+    warn_if_idle(client, *kind, name, &resource).await;
     let proxies = format!("{resource}/_resources/dataplanes");
     if *new_api {
         let (total, items) = all_items(client, &proxies).await?;
