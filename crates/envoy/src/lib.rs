@@ -29,7 +29,7 @@ pub use memo::{
     reach::{Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
-pub use policies::{POLICIES, Policy, proxy_patch::apply_modifications};
+pub use policies::{POLICIES, Policy, older::OLDER_POLICIES, proxy_patch::apply_modifications};
 pub use sidecar::{
     context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls},
     generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared},

@@ -176,6 +176,7 @@ impl Planner {
             // Where logs and traces go.
             Kind::MeshOpenTelemetryBackend => self.mesh(wake, &key.mesh),
             Kind::ServiceInsight => self.service_insight(wake, key, change),
+            kind if ikada_envoy::OLDER_POLICIES.contains(&kind) => self.mesh(wake, &key.mesh),
             kind => {
                 if let Some(policy) = Policy::of(kind) {
                     self.policy(wake, policy, key, change);

@@ -48,12 +48,12 @@ use envoy_types::pb::{
     },
 };
 use ikada_model::{
-    Kri, Match,
+    Kind, Kri, Match,
     kinds::mesh_fault_injection::{Conf, Fault},
 };
 use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch};
 
-const FILTER: &str = "envoy.filters.http.fault";
+pub(super) const FILTER: &str = "envoy.filters.http.fault";
 /// Statuses that Envoy answers with.
 const STATUSES: std::ops::Range<u32> = 200..600;
 
@@ -61,6 +61,9 @@ const STATUSES: std::ops::Range<u32> = 200..600;
 pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
     for item in set.listeners.values_mut() {
         let ProxyPart::Inbound(key, _) = &item.part else { continue };
+        if set.older.contains(&(Kind::FaultInjection, key.clone())) {
+            continue;
+        }
         let by_match = rules.inbound.get(key).map_or(&[][..], |r| r.as_slice());
         let filters = match rules.from.get(key) {
             Some(from) if by_match.is_empty() => by_tags(from),
@@ -74,7 +77,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
     }
 }
 
-fn add(item: &mut ListenerItem, faults: &[HttpFilter]) {
+pub(super) fn add(item: &mut ListenerItem, faults: &[HttpFilter]) {
     for hcm in item.chains.iter_mut().flat_map(|c| c.hcms_mut()) {
         let filters = &mut hcm.manager.http_filters;
         let router = filters.len().saturating_sub(1);
@@ -82,7 +85,7 @@ fn add(item: &mut ListenerItem, faults: &[HttpFilter]) {
     }
 }
 
-fn faults(conf: &serde_json::Value) -> Vec<HttpFault> {
+pub(super) fn faults(conf: &serde_json::Value) -> Vec<HttpFault> {
     conf::read::<Conf>(conf).http.iter().flatten().filter_map(fault).collect()
 }
 
@@ -173,7 +176,7 @@ fn headers(subset: &[SubsetTag]) -> Vec<HeaderMatcher> {
     positive.into_iter().chain(subset.iter().filter(|t| t.not).map(|t| header(&[t], true))).collect()
 }
 
-fn regex(tags: &[&SubsetTag]) -> String {
+pub(super) fn regex(tags: &[&SubsetTag]) -> String {
     let tag = |t: &&SubsetTag| match t.value.as_str() {
         "*" => format!("&{}=.*", t.key),
         value => format!("&{}=[^&]*{}[,&].*", t.key, value.replace('.', "\\.")),

@@ -161,7 +161,10 @@ fn add_collector(sidecar: &SidecarView<'_>, to: &mut Added<'_>, given: &OpenTele
     let mut hcm = manager(&name, &loopback(sidecar), "", &name, vec![prefix_route("/", to_cluster(&name))]);
     let stats = GrpcStats { emit_filter_state: true, ..Default::default() };
     hcm.manager.http_filters.insert(0, http_filter("envoy.filters.http.grpc_stats", &stats));
-    to.set.add_cluster(target.otlp_cluster(sidecar, &name));
+    let mut collector = target.otlp_cluster(sidecar, &name);
+    // This kind comes after MeshCircuitBreaker.
+    collector.cluster.circuit_breakers = None;
+    to.set.add_cluster(collector);
     to.set.add_listener(ListenerItem {
         listener: Listener { name, address: pipe(&endpoint), ..Default::default() },
         chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }],

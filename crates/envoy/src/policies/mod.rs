@@ -15,6 +15,7 @@ pub(crate) mod http_route;
 mod load_balancing;
 pub(crate) mod matching;
 mod metric;
+pub(crate) mod older;
 pub(crate) mod outbound_rules;
 mod passthrough;
 pub(crate) mod proxy_patch;

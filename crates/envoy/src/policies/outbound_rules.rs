@@ -3,7 +3,7 @@
 use crate::{
     destination::{Destination, MeshView, SidecarView, spread::Spread},
     memo::{ByPtr, Interned, MANY, Memo, Remembered},
-    policies::{POLICIES, Policy, Reporter, conf, http_route::service_of, routed::RouteRules, tls},
+    policies::{POLICIES, Reporter, conf, http_route::service_of, older, routed::RouteRules, tls},
     wire::tls::Limits,
 };
 use ikada_model::{Kind, Kri, kinds::mesh_load_balancing_strategy};
@@ -111,8 +111,9 @@ impl OutboundPolicies {
     pub(crate) fn of(sidecar: &SidecarView<'_>, matched: &Matched) -> Self {
         let lists = Arc::new(Lists::of(matched));
         let tags = || sidecar.dataplane.tag_set().into_iter().map(|(k, v)| format!("&{k}={}&", v.into_iter().collect::<Vec<_>>().join(",")));
-        let marked = |p: &Policy| p.marks_requests && sidecar.world.list_in(p.kind, sidecar.mesh_name).next().is_some();
-        let (to_destinations, in_requests) = (lists.names_client(), POLICIES.iter().any(marked));
+        let marked = |kind| sidecar.world.list_in(kind, sidecar.mesh_name).next().is_some();
+        let (to_destinations, in_requests) =
+            (lists.names_client(), POLICIES.iter().filter(|p| p.marks_requests).map(|p| p.kind).chain(older::MARKING).any(marked));
         let tags: Arc<str> = if to_destinations || in_requests { tags().collect::<String>().into() } else { Arc::default() };
         let [client, sender] = [to_destinations, in_requests].map(|said| if said { tags.clone() } else { Arc::default() });
         let rules = sidecar.memo.intern(lists.clone(), || Arc::new(OutboundRules::new(lists)));

@@ -17,10 +17,13 @@ use envoy_types::pb::envoy::{
     extensions::filters::{http::local_ratelimit::v3::LocalRateLimit as HttpLimit, network::local_ratelimit::v3::LocalRateLimit as TcpLimit},
     r#type::v3::{FractionalPercent, HttpStatus, StatusCode, TokenBucket},
 };
-use ikada_model::kinds::mesh_rate_limit::{Conf, Rate};
+use ikada_model::{
+    Kind,
+    kinds::mesh_rate_limit::{Conf, Rate},
+};
 use ikada_policy::{InboundRule, TypedMatch};
 
-const HTTP_FILTER: &str = "envoy.filters.http.local_ratelimit";
+pub(super) const HTTP_FILTER: &str = "envoy.filters.http.local_ratelimit";
 const TCP_FILTER: &str = "envoy.extensions.filters.network.local_ratelimit.v3.LocalRateLimit";
 const STAT_PREFIX: &str = "rate_limit";
 /// Envoy takes no more headers for an answer.
@@ -42,6 +45,9 @@ const BY_CLIENT: ByClient<Conf> = ByClient {
 pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
     for item in set.listeners.values_mut() {
         let ProxyPart::Inbound(key, _) = &item.part else { continue };
+        if set.older.contains(&(Kind::RateLimit, key.clone())) {
+            continue;
+        }
         let Some(rules) = rules.inbound.get(key) else { continue };
         let common = InboundRule::all_traffic(rules);
         let conf: Conf = common.as_deref().map(conf::read).unwrap_or_default();
@@ -64,7 +70,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
 }
 
 /// Without this filter a limit of a route has no effect; by itself it limits nothing.
-fn count_requests(chain: &mut Chain) {
+pub(super) fn count_requests(chain: &mut Chain) {
     for hcm in chain.hcms_mut() {
         let filters = &mut hcm.manager.http_filters;
         if filters.iter().all(|f| f.name != HTTP_FILTER) {
@@ -94,7 +100,7 @@ fn always(runtime_key: &str) -> Option<RuntimeFractionalPercent> {
 }
 
 /// What a conf says about requests; `None` when it limits none.
-fn http_limit(conf: &Conf) -> Option<HttpLimit> {
+pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
     let http = conf.local.as_ref()?.http.as_ref().filter(|http| http.disabled != Some(true))?;
     let token_bucket = bucket(http.request_rate.as_ref()?)?;
     let answer = http.on_rate_limit.clone().unwrap_or_default();

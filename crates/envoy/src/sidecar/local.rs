@@ -80,11 +80,13 @@ fn key(sidecar: &SidecarView<'_>, transparent: bool, matched: &Matched) -> Local
     }
 }
 
-/// Adds admin and inbounds, without policies.
+/// Adds admin and inbounds, without targetRef policies.
 pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transparent: bool) -> Result<(), GenerateError> {
     admin::generate(sidecar, set)?;
     probes::generate(sidecar, set, transparent)?;
-    inbound::generate(sidecar, set, transparent)
+    inbound::generate(sidecar, set, transparent)?;
+    policies::older::edit_inbounds(sidecar, set);
+    Ok(())
 }
 
 /// Adds admin and inbounds as policies want them.

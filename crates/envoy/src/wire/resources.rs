@@ -31,9 +31,13 @@ use envoy_types::pb::envoy::{
         },
     },
 };
+use ikada_model::Kind;
 use ikada_policy::InboundKey;
 use prost::{Message, Name};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Network filter names.
 pub(crate) const HCM: &str = "envoy.filters.network.http_connection_manager";
@@ -287,6 +291,8 @@ pub(crate) struct ResourceSet {
     pub(crate) endpoints: BTreeMap<Arc<str>, Generated>,
     pub(crate) listeners: BTreeMap<String, ListenerItem>,
     pub(crate) secrets: BTreeMap<String, Secret>,
+    /// Inbounds that an older policy of a kind has edited.
+    pub(crate) older: BTreeSet<(Kind, InboundKey)>,
     /// Clusters and listeners of outbounds, shared with other proxies.
     ready_clusters: BTreeMap<Arc<str>, Generated>,
     ready_listeners: BTreeMap<Arc<str>, Generated>,

@@ -90,9 +90,8 @@ fn settings(spec: &Value) -> Settings {
     Settings { known_internal_cidrs: cidrs.unwrap_or(defaults.known_internal_cidrs.clone()), ..defaults }
 }
 
-/// Generates what the case's generator makes and compares the resources that the case expects by type and name. `skip` names resources
-/// that need policies of the old model.
-fn check_part(case: &Path, world: Filler, skip: &[&str]) {
+/// Generates what the case's generator makes and compares the resources that the case expects by type and name.
+fn check_part(case: &Path, world: Filler) {
     let spec = one(&case.join("case.yaml"));
     let title = spec["title"].as_str().unwrap_or_default();
     let body = dataplane(case);
@@ -112,9 +111,6 @@ fn check_part(case: &Path, world: Filler, skip: &[&str]) {
     let mut wrong = Vec::new();
     for want in expected["resources"].as_array().into_iter().flatten() {
         let (name, type_url) = (want["name"].as_str().unwrap(), want["resource"]["@type"].as_str().unwrap());
-        if skip.contains(&name) {
-            continue;
-        }
         let mut resource = want["resource"].clone();
         resource.as_object_mut().unwrap().remove("@type");
         let found: Option<&Generated> = got.iter().find(|g| &*g.name == name && g.type_url == type_url);
@@ -127,21 +123,7 @@ fn check_part(case: &Path, world: Filler, skip: &[&str]) {
 #[test]
 fn xds_admin() {
     for case in cases("xds-admin") {
-        check_part(&case, Filler::default(), &[]);
-    }
-}
-
-#[test]
-fn xds_inbound() {
-    for case in cases("xds-inbound") {
-        let name = case.file_name().unwrap().to_string_lossy().into_owned();
-        if name.starts_with("09-") {
-            println!("left out: {name} needs MeshTrust");
-            continue;
-        }
-        // Policies of the old model are attached to this inbound.
-        let skip: &[&str] = if name.starts_with("08-") { &[] } else { &["inbound:192.168.0.1:80"] };
-        check_part(&case, Filler::default(), skip);
+        check_part(&case, Filler::default());
     }
 }
 
@@ -159,7 +141,7 @@ fn xds_dns() {
             world.put(&json!({"type": "MeshService", "mesh": "default", "name": format!("s{i}"), "spec": {"ports": [{"port": 80}]},
                 "status": {"vips": [{"ip": vip["address"]}], "addresses": addresses}}));
         }
-        check_part(&case, world, &[]);
+        check_part(&case, world);
     }
 }
 
@@ -170,7 +152,7 @@ fn xds_direct_access() {
         for body in yaml(&case.join("resources.yaml")).iter().filter(|d| d["type"] == "Dataplane") {
             world.put(body);
         }
-        check_part(&case, world, &[]);
+        check_part(&case, world);
     }
 }
 

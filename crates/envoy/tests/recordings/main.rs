@@ -7,6 +7,7 @@ mod live_zones;
 mod passthrough;
 mod patches;
 mod real_envoy;
+mod remade;
 mod robust;
 mod routes;
 mod shared;

@@ -1,7 +1,7 @@
 //! FaultInjection: requests that a service delays, fails or answers slowly, on purpose (reference: legacy contract §12).
 
 use super::{
-    KindSpec, NO_EFFECT,
+    KindSpec,
     selectors::{self, Needs},
 };
 use crate::{
@@ -49,7 +49,6 @@ pub static KIND: KindSpec = KindSpec {
         selectors::check(spec, "destinations", Needs::HttpProtocol, out);
         conf(&Path::of("conf"), spec.get("conf").unwrap_or(&Value::Null), out);
     },
-    inert: Some(NO_EFFECT),
     ..KindSpec::flat(Kind::FaultInjection, &FAULT_INJECTION)
 };
 

@@ -1,7 +1,7 @@
 //! RateLimit: how many requests a service takes from its clients (reference: legacy contract §13).
 
 use super::{
-    KindSpec, NO_EFFECT,
+    KindSpec,
     selectors::{self, Needs},
 };
 use crate::{
@@ -44,7 +44,6 @@ pub static KIND: KindSpec = KindSpec {
             None => out.add("conf", "must have conf"),
         }
     },
-    inert: Some(NO_EFFECT),
     ..KindSpec::flat(Kind::RateLimit, &RATE_LIMIT)
 };
 

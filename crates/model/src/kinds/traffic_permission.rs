@@ -1,7 +1,7 @@
 //! TrafficPermission: who may connect to whom (reference: legacy contract §6).
 
 use super::{
-    KindSpec, NO_EFFECT,
+    KindSpec,
     selectors::{self, Needs, SELECTORS},
 };
 use crate::{
@@ -17,6 +17,5 @@ pub static KIND: KindSpec = KindSpec {
         selectors::check(spec, "sources", Needs::Tag, out);
         selectors::check(spec, "destinations", Needs::Tag, out);
     },
-    inert: Some(NO_EFFECT),
     ..KindSpec::flat(Kind::TrafficPermission, &TRAFFIC_PERMISSION)
 };

@@ -142,5 +142,8 @@ fn incremental_equals_full() {
     row("all", [sum(|p| p.changes), sum(|p| p.wakes), sum(|p| p.in_vain), sum(|p| p.failing), sum(|p| p.renewed)]);
     // Else one way of two was not looked at.
     assert!(!many || sum(|p| p.renewed) > 0, "nobody's endpoints were made alone");
+    for kind in ikada_envoy::POLICIES.iter().map(|p| p.kind).chain(ikada_envoy::OLDER_POLICIES).filter(|_| many) {
+        assert!(precision.get(kind.name()).is_some_and(|p| p.wakes > p.in_vain + p.failing), "no {kind} changed a proxy");
+    }
     println!("{} of {} proxies were configured", sum(|p| p.proxies[1]), sum(|p| p.proxies[0]));
 }

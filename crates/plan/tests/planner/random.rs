@@ -352,6 +352,14 @@ impl Random<'_> {
         labelled(kind, mesh, &name, &labels, spec)
     }
 
+    fn older_policy(&mut self, mesh: &str) -> Op {
+        let kind = ikada_envoy::OLDER_POLICIES[self.number(3)];
+        let conf = json!({"abort": {"httpStatus": 500, "percentage": 5}, "http": {"requests": 1, "interval": "1s"}});
+        let spec =
+            json!({"sources": [{"match": self.tags()}], "destinations": [{"match": {"kuma.io/service": self.one(&["*", "web"])}}], "conf": conf});
+        if self.chance(25) { delete(kind, mesh, "p") } else { labelled(kind, mesh, "p", &[], spec) }
+    }
+
     /// Identities, whom their certificates are accepted by, and their CAs.
     fn identity(&mut self, mesh: &str) -> Op {
         let (name, domain, n) = (self.one(&["i", "j"]), self.one(&["one", "two"]), self.number(3));
@@ -430,7 +438,8 @@ impl Random<'_> {
                 let mesh = MESHES[usize::from(n >= PROXIES - 2)];
                 if self.chance(12) { delete(Kind::Dataplane, mesh, &format!("d{n}")) } else { self.dataplane(mesh, n) }
             }
-            26..55 => self.policy(mesh),
+            26 => self.older_policy(mesh),
+            27..55 => self.policy(mesh),
             55..60 | 87 => self.identity(mesh),
             60..72 => {
                 let name = self.service();

@@ -39,11 +39,11 @@ const LUA: &str = "envoy.filters.http.lua";
 /// Where requests carry the identifier of their route, and under which key.
 const ROUTES: &str = "kuma.routes";
 const ROUTE: &str = "route_kri";
-/// Routes have the identifier in their metadata, which loggers cannot read.
-const SCRIPT: &str = "function envoy_on_request(request)
-  local route = request:metadata():get(\"route_kri\")
-  if route ~= nil then
-    request:streamInfo():dynamicMetadata():set(\"kuma.routes\", \"route_kri\", route)
+/// Routes have the identifier in their metadata, which loggers cannot read. The text is part of what is compared with Kuma's listeners.
+const SCRIPT: &str = "function envoy_on_request(handle)
+  local meta = handle:metadata():get(\"route_kri\")
+  if meta ~= nil then
+    handle:streamInfo():dynamicMetadata():set(\"kuma.routes\", \"route_kri\", meta)
   end
 end
 ";

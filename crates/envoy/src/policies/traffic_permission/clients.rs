@@ -29,6 +29,17 @@ fn rules(action: Action, name: &str, principals: Vec<Principal>) -> Rules {
     Rules { action: action as i32, policies: [(name.to_owned(), policy)].into(), ..Default::default() }
 }
 
+/// Whom a TrafficPermission lets in.
+pub(super) fn of_sources(mesh: &str, name: &str, sources: impl Iterator<Item = Vec<SubsetTag>>) -> Rules {
+    let of_source = |mut tags: Vec<SubsetTag>| {
+        tags.retain(|t| t.value != "*");
+        tags.sort_by_key(|t| t.key == TAG_SERVICE);
+        client(mesh, &tags)
+    };
+    let allowed: Vec<Principal> = sources.map(of_source).collect();
+    if allowed.is_empty() { Rules::default() } else { rules(Action::Allow, name, allowed) }
+}
+
 fn nobody() -> Rules {
     rules(Action::Deny, TOO_MANY, vec![identified(principal::Identifier::Any(true))])
 }

@@ -17,7 +17,8 @@ use envoy_types::pb::{
     },
     xds::r#type::matcher::v3::Matcher,
 };
-use ikada_policy::{ClientRules, InboundRule, TypedMatch};
+use ikada_model::Kind;
+use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch};
 
 const POLICY: &str = "MeshTrafficPermission";
 
@@ -32,11 +33,25 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
     for item in set.listeners.values_mut() {
         let ProxyPart::Inbound(key, _) = &item.part else { continue };
         let by_match = rules.inbound.get(key).map_or(&[][..], |r| r.as_slice());
-        let access = access(sidecar, by_match, rules.from.get(key).map_or(&nothing, |r| r), room);
+        let from = rules.from.get(key).map_or(&nothing, |r| r);
+        // Where none of these speaks, the older kind decides on a proxy that has one.
+        if set.older.iter().any(|(kind, _)| *kind == Kind::TrafficPermission) && by_match.is_empty() && from.items().next().is_none() {
+            continue;
+        }
+        let access = access(sidecar, by_match, from, room);
         control(item, &access);
         if access.needs_sni {
             item.inspect_tls();
         }
+    }
+}
+
+/// Opens an inbound, which denies everybody so far, to the sources of the TrafficPermission with this name.
+pub(super) fn allow_only(item: &mut ListenerItem, mesh: &str, name: &str, sources: impl Iterator<Item = Vec<SubsetTag>>) {
+    let stat_prefix = format!("{}.", sanitize(&item.listener.name));
+    let rbac = NetworkRbac { rules: Some(clients::of_sources(mesh, name, sources)), stat_prefix, ..Default::default() };
+    for filter in item.chains.iter_mut().flat_map(|c| &mut c.filters).filter(|f| matches!(f, NetworkFilter::Other(f) if f.name == NETWORK_RBAC)) {
+        *filter = NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &rbac)));
     }
 }
 
