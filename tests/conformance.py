@@ -5,11 +5,11 @@
 
 Functions are evaluated by conformance-eval. REST cases run against `ikada-cp run --load BUNDLE --api-only`: one process for each bundle,
 mode and configuration, started anew after a case that changed the store. Cases of kumactl run `ikadactl` against such a process, or against
-a server that gives the recorded reply. Cases are compared by the corpus's own run.py.
+a server that gives the recorded reply. Cases with proxies: conformance_proxies.py. Cases are compared by the corpus's own run.py.
 
   passed   as expected
   failed   anything else
-  skipped  needs what is not given (connected proxies, several control planes) or a function that is not built yet
+  skipped  needs what is not given (network namespaces, several control planes) or a function that is not built yet
   left     answered 501, or failed with resources of a kind in its bundle that is not built yet (listed below the table)
 
 Exit status: 0 nothing failed, and every suite named in tests/conformance.toml passed completely; 1 otherwise; 2 could not run.
@@ -41,6 +41,7 @@ import tomllib
 import urllib.parse
 
 import conformance_nodes
+import conformance_proxies
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 # A group of cases that share a process is cut into pieces of this size, so that the workers stay busy until the end.
@@ -265,6 +266,8 @@ class Worker:
         try:
             if case["kind"] == "kumactl-response":
                 self.inspection(case)
+            elif case["kind"] == "rest" and case["drivable"] == "function":
+                self.semantic_check(case)
             else:
                 self.runner.run(self.prepared(case))
             result, message = "passed", ""
@@ -283,6 +286,12 @@ class Worker:
         if changed:
             self.runner.cp.stop_for_good()
         return result, message
+
+    def semantic_check(self, case):
+        """a valid body that the schema refuses first: the rules of its kind alone have to take it"""
+        done = subprocess.run([self.options.eval, case["_dir"]], check=False, capture_output=True, text=True, timeout=30)
+        if done.returncode or json.loads(done.stdout)["violations"]:
+            raise self.run.Fail(done.stderr or done.stdout)
 
     def prepared(self, case):
         """kumactl's cases without resources want what run.py adds to those with some: the mesh"""
@@ -347,12 +356,12 @@ def read_cases(run, corpus, options):
         with open(os.path.join(d, "case.yaml"), encoding="utf-8") as f:
             c = run.yload(f)
         c["_dir"] = d
-        if options.suite and not any(fnmatch.fnmatch(c["suite"], p) for p in options.suite):
-            continue
-        if options.case and not any(fnmatch.fnmatch(c["id"], p) for p in options.case):
-            continue
-        cases.append(c)
-    return cases
+        cases += [c] if options.nodes else [c, *conformance_proxies.derived(c)]
+
+    def wanted(name, patterns):
+        return not patterns or any(fnmatch.fnmatch(name, p) for p in patterns)
+
+    return [c for c in cases if wanted(c["suite"], options.suite) and wanted(c["id"], options.case)]
 
 
 def table(results, complete):
@@ -382,6 +391,8 @@ def main():
         "--kumactl", default=str(ROOT / "target/debug/ikadactl"), metavar="FILE", help="runs the suites kumactl-*; may be stock kumactl [%(default)s]"
     )
     a.add_argument("--nodes", type=int, metavar="N", help="only REST cases, against a cluster of N nodes that take requests in turn")
+    a.add_argument("--envoy", default=os.environ.get("IKADA_ENVOY") or str(ROOT / ".venv/envoy"), metavar="FILE", help="[%(default)s]")
+    a.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     a.add_argument("--keep", action="store_true", help="keep data directories and logs")
     a.add_argument("--json", metavar="FILE", help="write the result of every case")
     a.add_argument("-v", "--verbose", action="store_true", help="say why cases were skipped or left")
@@ -390,6 +401,8 @@ def main():
     corpus = pathlib.Path(os.environ.get("IKADA_CONFORMANCE_DIR") or ROOT.parent / "shared/conformance")
     if not (corpus / "run.py").is_file():
         die(f"no corpus in {corpus}: set IKADA_CONFORMANCE_DIR")
+    if o.in_namespace:
+        return conformance_proxies.inside(load_runner(corpus), corpus)
     for binary in (o.cp, o.eval, o.kumactl):
         if not os.access(binary, os.X_OK):
             die(f"{binary} is missing: cargo build --workspace")
@@ -414,7 +427,11 @@ def main():
     results, started = [], time.monotonic()
     pool = concurrent.futures.ThreadPoolExecutor(o.jobs)
     try:
-        todo = [pool.submit(lambda p=p: Worker(run, o, scratch).piece(p)) for p in pieces(run, cases)]
+        groups = collections.defaultdict(list)
+        for case in cases:
+            groups[conformance_proxies.group_of(case)].append(case)
+        todo = [pool.submit(conformance_proxies.run_group, __file__, o, group, scratch) for name, group in groups.items() if name]
+        todo += [pool.submit(lambda p=p: Worker(run, o, scratch).piece(p)) for p in pieces(run, groups[None])]
         for done in concurrent.futures.as_completed(todo):
             for case, result, message in done.result():
                 results.append((case, result, message))
@@ -445,6 +462,9 @@ def main():
     if o.json:
         out = [{"id": c["id"], "result": r, "message": m} for c, r, m in sorted(results, key=lambda x: x[0]["id"])]
         pathlib.Path(o.json).write_text(json.dumps(out, indent=1) + "\n")
+    if why := conformance_proxies.obstacle(o.envoy):
+        print(f"cases with proxies cannot run on this machine: {why}")
+        complete = [s for s in complete if s not in (*conformance_proxies.SUITES, conformance_proxies.ACCEPTS)]
     broken = [s for s in complete if s in rows and rows[s]["passed"] != sum(rows[s].values())]
     for suite in broken:
         print(f"{suite} is not complete any more")

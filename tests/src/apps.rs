@@ -3,8 +3,8 @@
 use anyhow::{Context, Result};
 use std::{
     sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
+        Arc, LazyLock,
+        atomic::{AtomicU16, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -22,6 +22,7 @@ pub struct App {
     /// Port on 127.0.0.1.
     pub port: u16,
     requests: Arc<AtomicU64>,
+    status: Arc<AtomicU16>,
     task: JoinHandle<()>,
 }
 
@@ -31,14 +32,19 @@ impl App {
         let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot listen")?;
         let port = listener.local_addr()?.port();
         let requests = Arc::new(AtomicU64::new(0));
-        let (counter, name) = (requests.clone(), name.to_owned());
+        let status = Arc::new(AtomicU16::new(200));
+        let (counter, answer, name) = (requests.clone(), status.clone(), name.to_owned());
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (counter, name) = (counter.clone(), name.clone());
-                tokio::spawn(async move { connection(stream, &name, &counter).await });
+                let (counter, answer, name) = (counter.clone(), answer.clone(), name.clone());
+                tokio::spawn(async move { connection(stream, &name, &counter, &answer).await });
             }
         });
-        Ok(App { port, requests, task })
+        Ok(App { port, requests, status, task })
+    }
+    /// Answers with this status from now on.
+    pub fn answer_with(&self, status: u16) {
+        self.status.store(status, Ordering::Relaxed);
     }
     /// Requests answered so far.
     pub fn requests(&self) -> u64 {
@@ -52,7 +58,7 @@ impl Drop for App {
     }
 }
 
-async fn connection(mut stream: TcpStream, name: &str, counter: &AtomicU64) {
+async fn connection(mut stream: TcpStream, name: &str, counter: &AtomicU64, status: &AtomicU16) {
     let mut buffer = Vec::new();
     let mut chunk = [0; 4096];
     loop {
@@ -68,7 +74,8 @@ async fn connection(mut stream: TcpStream, name: &str, counter: &AtomicU64) {
         let head: Vec<u8> = buffer.drain(..end).collect();
         counter.fetch_add(1, Ordering::Relaxed);
         let body = format!("{name}\n{}", String::from_utf8_lossy(&head));
-        let response = format!("HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\nx-app: {name}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let status = status.load(Ordering::Relaxed);
+        let response = format!("HTTP/1.1 {status} OK\r\ncontent-type: text/plain\r\nx-app: {name}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         if stream.write_all(response.as_bytes()).await.is_err() {
             return;
         }
@@ -93,7 +100,10 @@ pub async fn get(port: u16, path: &str) -> Result<Answer> {
 
 /// The same with further headers.
 pub async fn get_with(port: u16, path: &str, headers: &[(&str, &str)]) -> Result<Answer> {
-    let client = reqwest::Client::builder().timeout(Duration::from_secs(5)).pool_max_idle_per_host(0).build()?;
+    // Making one reads all CAs of the machine.
+    static CLIENT: LazyLock<reqwest::Result<reqwest::Client>> =
+        LazyLock::new(|| reqwest::Client::builder().timeout(Duration::from_secs(5)).pool_max_idle_per_host(0).build());
+    let client = CLIENT.as_ref()?;
     let mut request = client.get(format!("http://127.0.0.1:{port}{path}"));
     for (k, v) in headers {
         request = request.header(*k, *v);

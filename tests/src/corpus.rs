@@ -115,14 +115,20 @@ pub fn suites(corpus: &Path) -> Result<Vec<String>> {
 
 /// A world of resources as they are; a later one with the same key replaces an earlier one.
 pub fn world(resources: &[Resource]) -> Result<World> {
+    written(&World::empty(), resources)
+}
+
+/// A world after these resources were written.
+pub fn written(world: &World, resources: &[Resource]) -> Result<World> {
+    let index = world.index() + 1;
     let put = |r: &Resource| {
         let mut put = Put::new(r.key.clone(), r.labels.clone(), r.spec.clone());
         put.times = Some((r.creation_time, r.modification_time));
         put.status = (!r.status.is_empty()).then(|| r.status.clone());
         Op::Put(put)
     };
-    let command = Command { id: [1; 16], ops: resources.iter().map(put).collect() };
-    let (world, _, outcome) = World::empty().apply(EntryMeta { index: 1, time: Default::default() }, &command);
+    let command = Command { id: u128::from(index).to_be_bytes(), ops: resources.iter().map(put).collect() };
+    let (world, _, outcome) = world.apply(EntryMeta { index, time: Default::default() }, &command);
     outcome.map_err(|e| anyhow::anyhow!("{}: {:?}", e.key, e.reason))?;
     Ok(world)
 }

@@ -10,7 +10,7 @@ use ikada_tests::{
 fn is_complete(suite: &str) -> bool {
     suite.starts_with("rules-")
         || suite.starts_with("match-")
-        || ["proxypatch", "xds-admin", "xds-diff", "xds-direct-access", "xds-dns"].contains(&suite)
+        || ["context-hash", "proxypatch", "xds-admin", "xds-diff", "xds-direct-access", "xds-dns", "xds-inbound"].contains(&suite)
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Cases of kind `function`: data in, data out.
 
+mod context;
 mod dump;
 mod patch;
 mod rules;
+mod semantic;
 mod xds;
 
 use crate::corpus::Case;
@@ -33,6 +35,8 @@ fn redacted_dump(case: &Case) -> anyhow::Result<Value> {
 pub fn evaluate(case: &Case) -> Result<Value, EvalError> {
     let function = case.field("function");
     let rules: fn(&Case) -> anyhow::Result<Value> = match function {
+        "context-changed" => context::changed,
+        "" if case.field("kind") == "rest" => semantic::violations,
         "from-rules" => rules::from_rules,
         "to-rules" => rules::to_rules,
         "single-item-rules" => rules::single_item_rules,

@@ -5,7 +5,7 @@ use super::EvalError;
 use crate::corpus::{self, Case};
 use anyhow::Context;
 use ikada_envoy::{GenerateError, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_base, json};
-use ikada_model::{Kind, Resource, kinds::spec_of, rest::from_value_verbatim};
+use ikada_model::{Json, Key, Kind, Resource, kinds::spec_of, rest::from_value_verbatim};
 use serde_json::{Map, Value, json};
 
 /// `json-patch-diff`. The corpus names the two sides the other way round: the expected patch removes what is in `after` and adds what is
@@ -20,12 +20,13 @@ pub fn part(case: &Case) -> Result<Value, EvalError> {
     let dataplane = from_value_verbatim(&dataplane(case)?).map_err(anyhow::Error::msg)?;
     let mut resources = vec![mesh(case)?];
     if !case.field("resources").is_empty() {
-        resources.extend(case.resources("resources")?.into_iter().filter(|r| r.kind() != Kind::Mesh));
+        resources.extend(case.resources("resources")?.into_iter().filter(|r| r.kind() != Kind::Mesh).map(|r| attached(r, &dataplane)));
     }
     if let Some(r) = resources.iter().find(|r| spec_of(r.kind()).is_none_or(|kind| kind.inert.is_some())) {
         return Err(EvalError::Unsupported(format!("the case needs {}, which is not built yet", r.kind())));
     }
     resources.extend(services(case, &dataplane)?);
+    resources.extend(trusts(case)?);
     resources.push(dataplane.clone());
     let world = corpus::world(&resources)?;
     let admin = case.spec.pointer("/context/envoy_admin_mtls").unwrap_or(&Value::Null);
@@ -50,6 +51,25 @@ pub fn part(case: &Case) -> Result<Value, EvalError> {
         found.push(json!({ "name": &*g.name, "resource": resource }));
     }
     Ok(json!({ "resources": found }))
+}
+
+/// Cases attach older policies to the first inbound of port 80, whatever their destinations say.
+fn attached(resource: Resource, dataplane: &Resource) -> Resource {
+    let mut spec = resource.spec.parsed();
+    let Some(destinations) = spec.get_mut("destinations") else { return resource };
+    let inbounds = dataplane.spec.value()["networking"]["inbound"].as_array().into_iter().flatten();
+    *destinations = inbounds.filter(|i| i["port"] == 80).take(1).map(|i| json!({"match": i["tags"]})).collect();
+    Resource::new(resource.key, Json::from_value(&spec))
+}
+
+/// MeshTrusts for the domains of `params`. Their CAs there are no certificates, and would not count.
+fn trusts(case: &Case) -> anyhow::Result<Vec<Resource>> {
+    let trust = |(domain, _): (&String, &Value)| {
+        let ca = ikada_pki::identity_ca(domain, std::time::SystemTime::now())?;
+        let spec = json!({"trustDomain": domain, "caBundles": [{"type": "Pem", "pem": {"value": ca.cert_pem}}]});
+        Ok(Resource::new(Key::new(Kind::MeshTrust, "default", domain), Json::from_value(&spec)))
+    };
+    case.spec["params"]["casByTrustDomain"].as_object().into_iter().flatten().map(trust).collect()
 }
 
 /// The Dataplane of a case, possibly only its `networking` there.

@@ -14,6 +14,7 @@ mod observability;
 mod policies;
 mod probes;
 mod recordings;
+mod resilience;
 mod rotation;
 mod telemetry;
 mod thirty;

@@ -16,18 +16,18 @@ use std::{
 };
 
 /// A control plane, and a client that reaches a server by way of both their sidecars.
-struct Pair {
-    cp: ControlPlane,
+pub struct Pair {
+    pub cp: ControlPlane,
     app: App,
     /// Port of the server's sidecar.
-    server: u16,
+    pub server: u16,
     /// Where the client sends its requests.
-    out: u16,
+    pub out: u16,
     _sidecars: [StockEnvoy; 2],
 }
 
 impl Pair {
-    async fn start(dir: &Path, envoy: &Path) -> Pair {
+    pub async fn start(dir: &Path, envoy: &Path) -> Pair {
         let cp = ControlPlane::start(dir, &[], &[]).await.unwrap();
         cp.api.apply(&mesh("default")).await.unwrap();
         cp.api.apply(&permission("Allow")).await.unwrap();
@@ -43,10 +43,10 @@ impl Pair {
         pair.answers("a request through the mesh", |status| status == 200).await;
         pair
     }
-    async fn answers(&self, what: &str, expected: impl Fn(u16) -> bool) {
+    pub async fn answers(&self, what: &str, expected: impl Fn(u16) -> bool) {
         eventually(what, LIMIT, || async { apps::get(self.out, "/").await.is_ok_and(|a| expected(a.status)) }).await.unwrap();
     }
-    async fn apply(&self, kind: &str, spec: Value) {
+    pub async fn apply(&self, kind: &str, spec: Value) {
         self.cp.api.apply(&json!({"type": kind, "mesh": "default", "name": "p", "spec": spec})).await.unwrap();
     }
 }

@@ -1,0 +1,240 @@
+"""Runs cases with connected proxies: a real control plane and real Envoys, each in a network namespace of its own, without a way out.
+
+A case passes when `_config` is what the corpus expects and every Envoy has accepted that over ADS. The suite `envoy-accepts` is made of other
+suites: their valid policies and their Dataplanes are given to Envoy too.
+"""
+
+import argparse
+import contextlib
+import fnmatch
+import json
+import os
+import pathlib
+import subprocess
+import sys
+import time
+
+SUITES = ["envoyconfig-sidecars"]
+ACCEPTS = "envoy-accepts"
+UNSHARE = ["unshare", *(["--map-root-user"] if os.geteuid() else []), "--net", "--pid", "--kill-child", "--mount-proc"]
+PATIENCE = 60
+# These exist only inside the namespaces.
+API, DP, DIAGNOSTICS = "http://127.0.0.1:5681", "https://localhost:5678", "http://127.0.0.1:5680"
+CONTROL_PLANE = "192.0.2.1"
+FEATURES = ["tcp-accesslog-via-named-pipe", "otel-via-kuma-dp", "strict-inbound-ports"]
+SETTINGS = {
+    "KUMA_MULTIZONE_ZONE_NAME": "kuma-3",
+    "KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL": "1s",
+    "KUMA_MESH_SERVICE_LABEL_PROPAGATION_ENABLED": "true",
+    "KUMA_DP_SERVER_HDS_ENABLED": "false",
+}
+# The configurations name files in /tmp and addresses of other machines.
+MACHINE = """set -e; echo; read _; mount -t tmpfs own /tmp; cd /tmp; ip link set lo up; ip link set eth0 up; ip address add $1 peer $2 dev eth0
+for v in 4 6; do echo 1 > /proc/sys/net/ipv$v/ip_nonlocal_bind || true; done; shift 2; exec "$@" """
+
+
+def derived(case):
+    """the case of `envoy-accepts` that is made of this one, if any"""
+    # A patch is whatever its author wrote.
+    is_policy = fnmatch.fnmatch(case["id"], "validation-policies/*.valid.*") and case["drivable"] == "rest" and "/meshproxypatch." not in case["id"]
+    if is_policy:
+        spec = json.loads(pathlib.Path(case["_dir"], "request.json").read_text()).get("spec") or {}
+        is_policy = {"to", "from", "rules", "default"} & set(spec)
+    if is_policy or case.get("function") == "xds-part":
+        return [dict(case, suite=ACCEPTS, id=f"{ACCEPTS}/{case['id']}")]
+    return []
+
+
+def group_of(case):
+    """cases of one group share a control plane; None for those without proxies"""
+    if case["suite"] == ACCEPTS:
+        return case["kind"]
+    return case["suite"] if case["suite"] in SUITES else None
+
+
+def obstacle(envoy):
+    if not os.access(envoy, os.X_OK):
+        return "needs Envoy: make setup"
+    with contextlib.suppress(OSError):
+        if subprocess.run([*UNSHARE, "ip", "link", "add", "type", "veth"], capture_output=True, check=False).returncode == 0:
+            return None
+    return "needs network namespaces (unshare and ip)"
+
+
+def run_group(program, options, cases, scratch):
+    """runs `program --in-namespace`, which calls `inside`"""
+    if why := obstacle(options.envoy):
+        return [(case, "skipped", why) for case in cases]
+    task = {"cases": cases, "cp": options.cp, "envoy": options.envoy, "dir": os.path.join(scratch, group_of(cases[0]))}
+    done = subprocess.run([*UNSHARE, sys.executable, program, "--in-namespace"], input=json.dumps(task), capture_output=True, text=True, check=False)
+    if done.returncode:
+        return [(case, "failed", done.stderr[-900:]) for case in cases]
+    return [(case, *result) for case, result in zip(cases, json.loads(done.stdout), strict=True)]
+
+
+class Bed:
+    """a control plane and its proxies; all end with the namespace of this process"""
+
+    def __init__(self, run, task):
+        self.run, self.envoy, self.dir = run, task["envoy"], pathlib.Path(task["dir"])
+        self.proxies, self.links = {}, 0
+        self.dir.mkdir()
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        with open(self.dir / "log", "wb") as log:
+            subprocess.Popen([task["cp"], "run"], env=SETTINGS | {"IKADA_DATA_DIR": str(self.dir / "data")}, stdout=log, stderr=log)
+        self.until(lambda: self.call("GET", DIAGNOSTICS + "/ready"))
+        self.runner = run.Runner(argparse.Namespace(api=API, dp=DP, zone="kuma-3", proxies=True, timeout=PATIENCE, no_diff=False))
+        self.cp = self.runner.cp
+
+    def until(self, attempt):
+        end = time.monotonic() + PATIENCE
+        while True:
+            try:
+                return attempt()
+            except (OSError, self.run.Fail):
+                if time.monotonic() > end:
+                    raise
+                time.sleep(0.05)
+
+    def call(self, method, url, body=None):
+        status, text = self.run.http(method, url, body and json.dumps(body).encode())
+        if status != 200:
+            raise self.run.Fail(f"{method} {url}: {status} {text}")
+        return text
+
+    def documents(self, case, field):
+        return self.run.yload_all(self.runner.read(case, case[field])) if case.get(field) else []
+
+    def bootstrap(self, dataplane, features):
+        who = {"mesh": dataplane["mesh"], "name": dataplane["name"]}
+        workload = dataplane.get("labels", {}).get("kuma.io/workload", "")
+        request = who | {
+            "dataplaneToken": self.call("POST", API + "/tokens/dataplane", who | {"validFor": "24h", "workload": workload}),
+            "features": features,
+            "workdir": "/tmp",
+            "readinessPort": 9902,
+            "dnsPort": 15054,
+            "ipv6Enabled": False,
+            "systemCaPath": "/etc/ssl/certs/ca-certificates.crt",
+            "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}},
+        }
+        config = self.run.yload(self.call("POST", DP + "/bootstrap", request))
+        self.run.walk(config, lambda d, k: d.update(address=CONTROL_PLANE) if k == "portValue" and d[k] == 5678 else None)
+        return json.dumps(config)
+
+    def connect(self, dataplane, features):
+        self.links += 1
+        link, address, log = f"p{self.links}", f"192.0.2.{self.links + 1}", self.dir / f"{dataplane['mesh']}.{dataplane['name']}.log"
+        flags = ["--concurrency", "1", "--disable-hot-restart", "--drain-time-s", "1", "-l", "warning", "--config-yaml"]
+        # By its descriptor, as its path may be below /tmp.
+        with open(self.envoy, "rb") as envoy, open(log, "wb") as errors:
+            argv = ["unshare", "--net", "--mount", "sh", "-c", MACHINE, "sh", address, CONTROL_PLANE, f"/proc/self/fd/{envoy.fileno()}", *flags]
+            argv.append(self.bootstrap(dataplane, features))
+            proxy = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, pass_fds=[envoy.fileno()], bufsize=0)
+        proxy.stdout.readline()
+        wire = f"link add {link} up type veth peer eth0 netns {proxy.pid}\naddress add {CONTROL_PLANE} peer {address} dev {link}\n"
+        subprocess.run(["ip", "-batch", "-"], input=wire, text=True, check=True)
+        proxy.stdin.write(b"\n")
+        self.proxies[proxy] = log.open()
+
+    def disconnect(self):
+        while self.proxies:
+            proxy, log = self.proxies.popitem()
+            proxy.kill()
+            proxy.wait()
+            log.close()
+        self.accepted()
+
+    def start_mesh(self, case):
+        """the resources of a case of kind xds-config, with the proxies that its README describes"""
+        documents = self.documents(case, "resources")
+        self.cp.put_docs(documents)
+        for dataplane in (d for d in documents if d["type"] == "Dataplane"):
+            dns = [] if "listeners" in dataplane["networking"] else ["embedded-dns"]
+            reuse = [] if dataplane["name"].endswith("no-reusable-ports") else ["reuse-port"]
+            self.connect(dataplane, ["feature-" + f for f in FEATURES + dns + reuse])
+        self.accepted()
+
+    def accepted(self):
+        """waits until every Envoy has acknowledged what the store holds now"""
+        with self.run.urllib.request.urlopen(API + "/meshes") as answer:
+            revision = answer.headers["ikada-revision"]
+
+        def refusals():
+            report = json.loads(self.call("GET", f"{DIAGNOSTICS}/propagation?revision={revision}&wait=1s"))
+            lines = [line for proxy, log in self.proxies.items() for line in log if "rejected" in line or proxy.poll() is not None]
+            if not lines and not (report["synced"] and len(report["proxies"]) == len(self.proxies)):
+                raise self.run.Fail(f"not acknowledged: {report}")
+            return lines
+
+        if lines := self.until(refusals):
+            raise self.run.Fail("Envoy: " + lines[-1])
+
+    def in_force(self, policies):
+        for policy in policies:
+            (policy.get("labels") or {}).pop("kuma.io/effect", None)
+        try:
+            self.cp.put_docs(policies)
+            self.accepted()
+        finally:
+            for policy in policies:
+                self.run.http("DELETE", API + self.cp.path(policy))
+
+    def configuration(self, case):
+        self.runner.xds_config(case)
+        # Some formats of logs have every % doubled. What the corpus expects of them is no format to Envoy.
+        self.in_force(self.run.yload_all(self.runner.read(case, case["policies"]).replace("%%", "%")))
+
+    def policy(self, case):
+        """a valid policy of any target, turned towards the proxies and services that are here"""
+        policy = json.loads(self.runner.read(case, "request.json")) | {"mesh": "envoyconfig"}
+        if policy["spec"].get("targetRef", {}).get("kind", "Mesh") not in ("Mesh", "MeshGateway", "MeshHTTPRoute"):
+            policy["spec"]["targetRef"] = {"kind": "Dataplane"}
+        for item in policy["spec"].get("to") or []:
+            if item["targetRef"]["kind"] == "MeshService":
+                item["targetRef"] = {"kind": "MeshService", "name": "test-server"}
+        self.run.walk(policy, lambda d, k: d[k].update(path="/tmp/access.log") if k == "file" else None)
+        self.in_force([policy])
+
+    def dataplane(self, case):
+        """the Dataplane of a case that shows one generator, completed to a valid one, in a mesh of its own"""
+        name, params, documents = f"mesh-{time.monotonic_ns()}", case.get("params") or {}, self.documents(case, "resources")
+        mesh = next((d for d in documents if d["type"] == "Mesh"), {"type": "Mesh"}) | {"name": name}
+        mesh["meshServices"] = {"mode": params.get("meshServiceMode") or params.get("meshServicesMode") or "Disabled"}
+        if "mode" in params:
+            mesh["mtls"]["backends"][0]["mode"] = params["mode"]
+        own = {"type": "Dataplane", "name": "web-1"} | next(iter(self.documents(case, "dataplane")), {}) | {"mesh": name}
+        own["networking"] = {"address": "192.168.0.1", "inbound": [{"port": 1, "tags": {"kuma.io/service": "web"}}]} | own.get("networking", {})
+        for tags in (i["tags"] for i in own["networking"]["inbound"] if i.get("tags")):
+            tags.setdefault("kuma.io/service", "web")
+        others = [d | {"mesh": name} for d in documents if d["type"] != "Mesh"]
+        for selector in (s for d in others for s in d.get("destinations", [])):
+            selector["match"] = {"kuma.io/service": "*", "kuma.io/protocol": "http"}
+        features = params.get("features") or params.get("dataplaneMeta", {}).get("Features") or {}
+        self.cp.put_docs([mesh, *others, own])
+        try:
+            self.connect(own, [f for f, on in features.items() if on])
+            self.accepted()
+        finally:
+            self.disconnect()
+
+
+def inside(run, corpus):
+    """runs the cases on standard input and prints their results"""
+    if os.getpid() != 1:
+        sys.exit("--in-namespace is for the namespace that this program makes itself")
+    task = json.load(sys.stdin)
+    bed, first, results = Bed(run, task), task["cases"][0], []
+    if first["kind"] == "xds-config":
+        bed.start_mesh(first)
+    elif first["kind"] == "rest":
+        bed.start_mesh({"_dir": min((corpus / "envoyconfig-sidecars").iterdir()), "resources": "resources.yaml"})
+    for case in task["cases"]:
+        try:
+            {"xds-config": bed.configuration, "rest": bed.policy, "function": bed.dataplane}[case["kind"]](case)
+            results.append(("passed", ""))
+        except run.Fail as e:
+            results.append(("failed", str(e)))
+            # The rest is only of interest to who mends this one.
+            bed.runner.o.timeout = 2
+    json.dump(results, sys.stdout)
