@@ -6,7 +6,7 @@ use crate::{
     zones::zone_proxies,
 };
 use ikada_world::Op;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
 
 const SEEDS: u64 = 60;
@@ -41,6 +41,10 @@ fn subject(ops: &[Op]) -> String {
 
 fn proxy(n: usize) -> ikada_model::ProxyId {
     id(MESHES[usize::from(n >= PROXIES - 2)], &format!("d{n}"))
+}
+
+fn policy_kinds() -> impl Iterator<Item = ikada_model::Kind> {
+    ikada_envoy::POLICIES.iter().map(|p| p.kind).chain(ikada_envoy::OLDER_POLICIES)
 }
 
 /// One world and its changes, up to `steps`.
@@ -84,6 +88,16 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
                     eprintln!("step {step}: {ops:#?}");
                 }
                 node.apply(ops);
+                node.settle()
+            }
+            86.. => {
+                let kind = policy_kinds().choose(&mut rng).unwrap();
+                what = kind.to_string();
+                let op = Random(&mut rng).wide_policy(kind);
+                if env::var("IKADA_SHOW").is_ok() {
+                    eprintln!("step {step}: {op:#?}");
+                }
+                node.apply(vec![op]);
                 node.settle()
             }
             kind => {
@@ -142,7 +156,7 @@ fn incremental_equals_full() {
     row("all", [sum(|p| p.changes), sum(|p| p.wakes), sum(|p| p.in_vain), sum(|p| p.failing), sum(|p| p.renewed)]);
     // Else one way of two was not looked at.
     assert!(!many || sum(|p| p.renewed) > 0, "nobody's endpoints were made alone");
-    for kind in ikada_envoy::POLICIES.iter().map(|p| p.kind).chain(ikada_envoy::OLDER_POLICIES).filter(|_| many) {
+    for kind in policy_kinds().filter(|_| many) {
         assert!(precision.get(kind.name()).is_some_and(|p| p.wakes > p.in_vain + p.failing), "no {kind} changed a proxy");
     }
     println!("{} of {} proxies were configured", sum(|p| p.proxies[1]), sum(|p| p.proxies[0]));

@@ -293,6 +293,23 @@ impl Random<'_> {
             _ if self.chance(50) => Kind::MeshTrace,
             _ => Kind::MeshMetric,
         };
+        self.policy_of(kind, mesh)
+    }
+
+    /// A policy of this kind for all proxies and destinations: by chance alone some kinds would never meet a proxy.
+    pub fn wide_policy(&mut self, kind: Kind) -> Op {
+        let mut op = if kind.is_target_ref_policy() { self.policy_of(kind, MESHES[0]) } else { self.older_policy(kind) };
+        if let Op::Put(put) = &mut op {
+            let mut spec = put.spec.parsed();
+            for target in ["/targetRef", "/to/0/targetRef"] {
+                spec.pointer_mut(target).into_iter().for_each(|t| *t = json!({"kind": "Mesh"}));
+            }
+            put.spec = Json::from_value(&spec);
+        }
+        op
+    }
+
+    fn policy_of(&mut self, kind: Kind, mesh: &str) -> Op {
         let name = if kind == Kind::MeshHTTPRoute { format!("r{}", self.number(3)) } else { format!("p{}", self.number(3)) };
         if self.chance(25) {
             return delete(kind, mesh, &name);
@@ -352,8 +369,8 @@ impl Random<'_> {
         labelled(kind, mesh, &name, &labels, spec)
     }
 
-    fn older_policy(&mut self, mesh: &str) -> Op {
-        let kind = ikada_envoy::OLDER_POLICIES[self.number(3)];
+    fn older_policy(&mut self, kind: Kind) -> Op {
+        let mesh = MESHES[0];
         let conf = json!({"abort": {"httpStatus": 500, "percentage": 5}, "http": {"requests": 1, "interval": "1s"}});
         let spec =
             json!({"sources": [{"match": self.tags()}], "destinations": [{"match": {"kuma.io/service": self.one(&["*", "web"])}}], "conf": conf});
@@ -438,8 +455,7 @@ impl Random<'_> {
                 let mesh = MESHES[usize::from(n >= PROXIES - 2)];
                 if self.chance(12) { delete(Kind::Dataplane, mesh, &format!("d{n}")) } else { self.dataplane(mesh, n) }
             }
-            26 => self.older_policy(mesh),
-            27..55 => self.policy(mesh),
+            26..55 => self.policy(mesh),
             55..60 | 87 => self.identity(mesh),
             60..72 => {
                 let name = self.service();
