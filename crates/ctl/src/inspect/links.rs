@@ -14,16 +14,21 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or("")
 }
 
+/// A time of an insight, in whole seconds.
+fn time(text: &str) -> String {
+    text.split_once('.').map_or_else(|| text.to_owned(), |(seconds, _)| format!("{seconds}Z"))
+}
+
 fn row(zone: &Value) -> Vec<String> {
     let (connections, sync) = (Connections::of(&zone["zoneInsight"]), &zone["zoneInsight"]["sync"]);
     let behind = match (number(&sync["behind"]), text(&sync["behindSince"])) {
         _ if !connections.online() => "-".to_owned(),
         (count, "") | (count @ 0, _) => count.to_string(),
-        (count, since) => format!("{count} since {since}"),
+        (count, since) => format!("{count} since {}", time(since)),
     };
     vec![
         text(&zone["name"]).to_owned(),
-        if connections.online() { text(&connections.last()["connectTime"]) } else { "-" }.to_owned(),
+        if connections.online() { time(text(&connections.last()["connectTime"])) } else { "-".to_owned() },
         behind,
         (list(sync, "refused").len() + list(sync, "refusedByPeer").len()).to_string(),
         number(&sync["held"]["count"]).saturating_add(number(&sync["heldByPeer"]["count"])).to_string(),
