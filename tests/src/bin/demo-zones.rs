@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use ikada_tests::{
     apps::{Answer, App},
     demo::{self, fact, step},
-    process::free_port,
+    process::{eventually, free_port},
     zones::{self, Global, Traffic, answers, dataplane, ikadactl, outbound, permission, shows},
 };
 use serde_json::json;
@@ -96,11 +96,13 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     outage(&mut global, to_west).await?;
 
     step("5. web lives in both zones, dies in east, and west takes over");
-    let spec = json!({"selector": {"meshService": {"matchLabels": web}}, "ports": [{"port": port, "appProtocol": "http"}]});
-    global.cp.api.apply(&json!({"type": "MeshMultiZoneService", "mesh": "default", "name": "web", "spec": spec})).await?;
     let mut second = dataplane("web", port, in_east.port, &[])?;
     second["networking"]["address"] = json!("127.0.0.3");
     let mut second = east.sidecar(envoy, &second).await?;
+    // Clients avoid for a while an instance that they have called before it listened.
+    eventually("web listens in east", zones::PATIENCE, || async { tokio::net::TcpStream::connect(("127.0.0.3", port)).await.is_ok() }).await?;
+    let spec = json!({"selector": {"meshService": {"matchLabels": web}}, "ports": [{"port": port, "appProtocol": "http"}]});
+    global.cp.api.apply(&json!({"type": "MeshMultiZoneService", "mesh": "default", "name": "web", "spec": spec})).await?;
     answers(to_nearest, SETTLED, from("east")).await?;
     fact(&format!("a MeshMultiZoneService joins the two; {SETTLED} of {SETTLED} requests stay in the client's own zone"));
     let (traffic, start) = (Traffic::to(to_nearest), Instant::now());

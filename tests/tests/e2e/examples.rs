@@ -1,8 +1,8 @@
 //! What people are shown of zones works: the demo, and the example with its commands.
 
 use ikada_tests::{
-    process::{ControlPlane, envoy_or_skip, free_port, program, workspace},
-    zones::{api_url, permission, shows},
+    process::{ControlPlane, envoy_or_skip, eventually, free_port, program, workspace},
+    zones::{PATIENCE, api_url, permission, shows},
 };
 use std::{collections::BTreeMap, fs, path::PathBuf};
 use tokio::process::Command;
@@ -46,7 +46,7 @@ impl Machines {
 
     async fn start(&mut self, name: &str) {
         let (home, (peer, kds)) = (self.home(name), self.ports[name]);
-        let mut config = example(&format!("{name}.yaml")).replace("grpcPort: 5685", &format!("grpcPort: {kds}"));
+        let mut config = example(&format!("{name}.yaml"));
         for (host, (peer, kds)) in &self.ports {
             config = config.replace(&format!("{host}.example.org:5690"), &format!("127.0.0.1:{peer}"));
             config = config.replace(&format!("{host}.example.org:5685"), &format!("127.0.0.1:{kds}"));
@@ -54,7 +54,11 @@ impl Machines {
         assert!(!config.contains("example.org"), "{config}");
         let file = home.join("etc/ikada/cp.yaml");
         fs::write(&file, config.replace("/etc/", &format!("{}/etc/", home.display()))).unwrap();
-        let env = [("IKADA_RAFT_LISTEN", &*format!("127.0.0.1:{peer}")), ("IKADA_RAFT_NAME", name)];
+        let env = [
+            ("IKADA_RAFT_LISTEN", &*format!("127.0.0.1:{peer}")),
+            ("IKADA_RAFT_NAME", name),
+            ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &kds.to_string()),
+        ];
         self.running.insert(name.to_owned(), ControlPlane::start(&home, &env, &["--config-file", file.to_str().unwrap()]).await.unwrap());
     }
 
@@ -95,8 +99,7 @@ async fn on_prem_and_cloud_works_as_written() {
         machines.running.remove(first).unwrap().process.kill();
     }
     let global = &machines.running["global-3"];
-    shows(global, "/meshes", |_| true).await.unwrap();
-    global.api.apply(&permission("Allow")).await.unwrap();
+    eventually("the global takes a write", PATIENCE, || async { global.api.apply(&permission("Allow")).await.is_ok() }).await.unwrap();
     for cp in machines.running.values() {
         shows(cp, "/meshtrafficpermissions", |all| all["total"] == 1).await.unwrap();
     }
