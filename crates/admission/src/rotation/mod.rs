@@ -6,7 +6,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use progress::Status;
+pub use progress::{EGRESS_RECEIPTS, Status};
 pub use record::{Authority, Rotation};
 
 use crate::{Refusal, create, mesh::builtin_pair, mesh_ca, secrets, system_time};

@@ -2,11 +2,13 @@
 
 use super::record::Rotation;
 use crate::{mesh_ca, zone_state::zone_online};
-use ikada_model::{DataplaneInsight, Kind, Mode, Resource, Timestamp, mesh::CaBackend};
+use ikada_model::{DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight, mesh::CaBackend};
 use ikada_world::World;
 use serde::Serialize;
 use std::time::UNIX_EPOCH;
 
+/// Key in `metadata` of a ZoneEgressInsight, which has no `mTLS`, for the steps that it has acknowledged.
+pub const EGRESS_RECEIPTS: &str = "ikada.caRotations";
 /// So many are named of those that are waited for.
 const NAMED: usize = 20;
 
@@ -88,6 +90,30 @@ impl Status {
     }
 }
 
+/// A proxy that has, or may have, a certificate of the mesh.
+struct Holder<'w> {
+    proxy: &'w Resource,
+    is_online: bool,
+    has_acknowledged: bool,
+}
+
+fn holders<'w>(world: &'w World, mesh: &'w str, receipt: &'w str) -> impl Iterator<Item = Holder<'w>> {
+    let dataplanes = world.list_in(Kind::Dataplane, mesh).map(move |proxy| {
+        let insight = world.find(Kind::DataplaneInsight, mesh, proxy.name()).and_then(|r| r.view::<DataplaneInsight>());
+        let has_acknowledged = insight.and_then(|i| i.mtls.as_ref()).is_some_and(|m| m.supported_backends.iter().any(|b| **b == *receipt));
+        Holder { proxy, is_online: insight.is_some_and(DataplaneInsight::is_online), has_acknowledged }
+    });
+    dataplanes.chain(world.list(Kind::ZoneEgress).map(move |proxy| {
+        let insight = world.find(Kind::ZoneEgressInsight, "", proxy.name());
+        let mut receipts = insight.and_then(|r| r.spec.value()["metadata"][EGRESS_RECEIPTS].as_array()).into_iter().flatten();
+        Holder {
+            proxy,
+            is_online: insight.and_then(|r| r.view()).is_some_and(ZoneProxyInsight::is_online),
+            has_acknowledged: receipts.any(|r| r == receipt),
+        }
+    }))
+}
+
 impl Progress {
     pub(super) fn of(world: &World, mode: Mode, mesh: &str, rotation: &Rotation, issuer: &str) -> Progress {
         let (old, new, receipt) = (rotation.old.name.clone(), rotation.new.name.clone(), rotation.receipt(issuer));
@@ -96,14 +122,13 @@ impl Progress {
         let away: Vec<&str> = zones.filter(|zone| mode == Mode::Global && !zone_online(world, zone)).collect();
         away.iter().for_each(|zone| progress.offline.add(|| format!("zone {zone}")));
         let shown = |r: &Resource| if mode == Mode::Global { format!("{}/{}", r.zone(), r.display_name()) } else { r.name().to_owned() };
-        for dataplane in world.list_in(Kind::Dataplane, mesh) {
-            let insight = world.find(Kind::DataplaneInsight, mesh, dataplane.name()).and_then(|r| r.view::<DataplaneInsight>());
-            if insight.and_then(|i| i.mtls.as_ref()).is_some_and(|m| m.supported_backends.iter().any(|b| **b == *receipt)) {
+        for Holder { proxy, is_online, has_acknowledged } in holders(world, mesh, &receipt) {
+            if has_acknowledged {
                 progress.acknowledged += 1;
-            } else if insight.is_some_and(DataplaneInsight::is_online) && !away.contains(&dataplane.zone()) {
-                progress.behind.add(|| shown(dataplane));
+            } else if is_online && !away.contains(&proxy.zone()) {
+                progress.behind.add(|| shown(proxy));
             } else {
-                progress.offline.add(|| shown(dataplane));
+                progress.offline.add(|| shown(proxy));
             }
         }
         progress

@@ -4,6 +4,7 @@
 use crate::proxies::{
     Proxies, Proxy,
     configure::identity::{RENEWAL_RETRY, expiry, renew_at},
+    progress::insight::{MtlsInsight, Trust},
 };
 use ikada_envoy::{EGRESS_SERVICE, ProxySecrets};
 use ikada_model::{Kind, Mesh, ProxyKind, labels::TAG_SERVICE, mesh::CaBackend};
@@ -42,6 +43,7 @@ impl Proxies {
             secrets.meshes = all.0.iter().map(|(mesh, c)| (mesh.clone(), c.secrets.clone())).collect();
             let due = all.renew_at();
             proxy.state.lock().egress = all;
+            self.note_rotations(world, proxy);
             due.into_iter().for_each(|at| self.configure.renewals.add(at, proxy));
         }
         if proxy.metadata().admin_port != 0 {
@@ -49,6 +51,15 @@ impl Proxies {
             secrets.admin_ca = Some(self.configure.cas.admin(world)?.cert_pem.clone());
         }
         Ok(secrets)
+    }
+
+    /// When an egress has acknowledged its next configuration, its insight tells which steps of rotations that has.
+    fn note_rotations(&self, world: &World, proxy: &Proxy) {
+        let accepted = world.list(Kind::Mesh).filter_map(|m| self.configure.cas.accepted(world, m.name(), m.view::<Mesh>()?.enabled_backend()?).ok());
+        let trust = Trust { accepts: accepted.flat_map(|a| a.of_rotation.clone()).collect(), ..Trust::default() };
+        let mut state = proxy.state.lock();
+        let is_news = state.mtls.get_or_insert_with(|| MtlsInsight::new(None)).trust != trust;
+        state.trust = is_news.then_some((None, trust));
     }
 
     /// In a mesh whose CA is out of order it keeps what it has.

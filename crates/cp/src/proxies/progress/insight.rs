@@ -3,6 +3,7 @@
 //! Kept in memory per stream and written in batches: one command for many proxies.
 
 use crate::proxies::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, now, subscriptions};
+use ikada_admission::rotation::EGRESS_RECEIPTS;
 use ikada_model::{Json, Labels, ProxyKind, Timestamp, kinds::dataplane_insight::Certificate};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
@@ -308,10 +309,12 @@ impl Proxies {
             }
             return rest;
         }
-        if let Some(mtls) = &state.mtls {
-            spec["mTLS"] = mtls.to_json();
+        let mut metadata = state.node_metadata.to_json();
+        match &state.mtls {
+            Some(mtls) if id.kind == ProxyKind::Dataplane => spec["mTLS"] = mtls.to_json(),
+            Some(mtls) if !mtls.trust.accepts.is_empty() => metadata[EGRESS_RECEIPTS] = mtls.trust.accepts.clone().into(),
+            _ => {}
         }
-        let metadata = state.node_metadata.to_json();
         if !metadata.is_null() {
             spec["metadata"] = metadata;
         }
