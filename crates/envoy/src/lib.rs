@@ -21,6 +21,7 @@ pub mod native;
 mod policies;
 mod sidecar;
 mod wire;
+mod zone_listeners;
 mod zone_proxy;
 
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};

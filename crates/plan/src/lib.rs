@@ -10,6 +10,7 @@ mod dataplane;
 mod destination;
 mod index;
 mod mesh;
+mod mesh_gates;
 mod policy;
 mod proxy;
 mod zones;
@@ -148,6 +149,7 @@ impl Planner {
             }
             if i < changes.policy.len() {
                 self.zones(&mut wake, key, change);
+                self.mesh_gates(&mut wake, key, change);
             }
             if !wake.slots.is_empty() {
                 woken.push((key.clone(), self.ids(&wake)));
@@ -192,6 +194,7 @@ impl Planner {
             wake.add(self.index.of(&Fact::Host(name.as_str().into())));
         }
         self.zones_resolved(&mut wake, names);
+        self.mesh_gates_resolved(&mut wake);
         for dataplane in self.world.list(Kind::Dataplane) {
             self.addresses(&mut wake, dataplane, names);
         }

@@ -19,3 +19,4 @@ mod rotation;
 mod telemetry;
 mod thirty;
 mod transparent;
+mod zone_trust;

@@ -206,7 +206,7 @@ async fn envoy_reports_to_a_collector() -> Result<()> {
     service.reports_to(&collector, json!({"endpoint": format!("127.0.0.1:{}", collector.grpc)}), "by-envoy").await;
     let backend = json!({"type": "Datadog", "datadog": {"url": format!("http://127.0.0.1:{}", collector.datadog), "splitService": true}});
     service.apply("MeshTrace", json!({"default": {"backends": [backend]}})).await;
-    collector.finds("datadog", |span| span["service"] == "web_OUTBOUND_web").await.unwrap();
+    collector.finds("datadog", |span| span["service"].as_str().is_some_and(|s| s.starts_with("web_OUTBOUND_default_web_"))).await.unwrap();
     Ok(())
 }
 

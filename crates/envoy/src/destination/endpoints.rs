@@ -40,7 +40,10 @@ impl Destination {
     pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         let mut out = Localities::new();
         match &self.target {
-            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => add_egresses(&mut out, mesh_view, &resource.labels),
+            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => match self.mesh_egresses(mesh_view) {
+                Some(own) => own.listeners.iter().for_each(|(ip, port)| add_gate(&mut out, mesh_view, (ip, *port), &resource.labels, 1)),
+                None => add_egresses(&mut out, mesh_view, &resource.labels),
+            },
             Target::Resource { resource, port } => {
                 add_local_members(&mut out, mesh_view, resource, port);
                 add_remote_members(&mut out, mesh_view, resource, port);

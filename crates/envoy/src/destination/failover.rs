@@ -29,7 +29,7 @@ impl Destination {
     /// One way to it leads through a zone proxy, and there is another way.
     pub(crate) fn has_way_around(&self, mesh_view: &MeshView<'_>) -> bool {
         if self.is_external(mesh_view) {
-            return gates::egresses(mesh_view).len() > 1;
+            return self.mesh_egresses(mesh_view).map_or_else(|| gates::egresses(mesh_view).len(), |own| own.listeners.len()) > 1;
         }
         match &self.target {
             Target::Resource { resource, .. } => {

@@ -1,7 +1,7 @@
 //! The proxies by which traffic leaves this zone and enters others, and the legacy services behind them (legacy contract §20.4).
 
 use crate::{
-    destination::MeshView,
+    destination::{MeshView, mesh_gates},
     memo::{inputs::Input, reach::Read},
 };
 use ikada_model::{
@@ -39,6 +39,10 @@ pub(crate) fn ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Ga
     note_gates(mesh_view);
     if mesh_view.mtls().is_none() && mesh_view.world.list_in(Kind::MeshIdentity, mesh_view.mesh_name).next().is_none() {
         return BTreeSet::new();
+    }
+    let of_mesh = mesh_gates::addresses(mesh_view, zone);
+    if !of_mesh.is_empty() {
+        return of_mesh;
     }
     remote_ingresses(mesh_view).into_iter().filter(|(_, ingress)| ingress.zone == zone).map(|(gate, _)| gate).collect()
 }

@@ -4,6 +4,7 @@ pub(crate) mod assignments;
 pub(crate) mod endpoints;
 pub(crate) mod failover;
 pub(crate) mod gates;
+pub(crate) mod mesh_gates;
 pub(crate) mod resource;
 pub(crate) mod security;
 pub(crate) mod spread;

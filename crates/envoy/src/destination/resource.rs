@@ -7,7 +7,7 @@ use ikada_model::{
         mesh_external_service::{MeshExternalService, Protocol},
         mesh_multi_zone_service::MeshMultiZoneService,
     },
-    labels,
+    kri, labels,
     mesh_service::Port,
 };
 use std::{borrow::Cow, sync::Arc};
@@ -54,6 +54,11 @@ pub(crate) fn members<'a>(mesh_view: &MeshView<'a>, resource: &'a Arc<Resource>)
     world.reader.read(crate::Read::Labelled(Kind::MeshService, selector.match_labels.clone()));
     let selected = world.list_in(Kind::MeshService, resource.mesh()).filter(|r| selector.selects(&r.labels));
     selected.inspect(|r| world.reader.found(r)).filter_map(with_spec).collect()
+}
+
+/// The SNI by which Dataplanes know the port with this name or number.
+pub(crate) fn kri_form(resource: &Resource, section: &str) -> String {
+    kri::sni(resource.kind(), resource.mesh(), resource.display_name(), &resource.labels, section)
 }
 
 /// The SNI by which a ZoneIngress or ZoneEgress knows a port. Both zones must compute the same, so the owner of a MeshService uses its resource

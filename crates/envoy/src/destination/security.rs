@@ -2,18 +2,18 @@
 
 use crate::{
     destination::{
-        Destination, MeshView, Target, endpoints, gates,
-        resource::{is_remote, members, resource_form},
+        Destination, MeshView, Target, endpoints, gates, mesh_gates,
+        resource::{is_remote, kri_form, members, resource_form},
     },
     wire::{naming::legacy_sni, tls::Servers},
 };
 use ikada_model::{
     Kind, MeshService, Resource, Tags,
     kinds::service_insight::{Service, ServiceInsight},
-    kri,
     labels::TAG_SERVICE,
     mesh::TlsMode,
 };
+use std::{collections::BTreeMap, sync::Arc};
 
 /// What the certificates of a ZoneEgress call it, in every mesh.
 pub const EGRESS_SERVICE: &str = "zone-egress";
@@ -34,23 +34,40 @@ impl Destination {
             Target::Resource { resource, port } if mesh_view.membership.has_identity() && is_local_service(resource) => {
                 // With the port as it was referred to.
                 let section = self.kri.as_ref().map_or_else(|| port.section(), |kri| kri.section.clone());
-                kri::sni(resource.kind(), resource.mesh(), resource.display_name(), &resource.labels, &section)
+                kri_form(resource, &section)
             }
+            Target::Resource { resource, port } if self.meets_dataplane(mesh_view, resource) => kri_form(resource, &port.section()),
             Target::Resource { resource, port } => resource_form(resource, port.port),
             Target::Legacy { tags } => legacy_sni(tags, mesh_view.mesh_name),
         }
     }
 
+    /// One way to it begins at a Dataplane that knows it by its KRI.
+    fn meets_dataplane(&self, mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> bool {
+        let by_kri =
+            |r: &Resource| if is_remote(r) { !mesh_gates::addresses(mesh_view, r.zone()).is_empty() } else { mesh_view.membership.has_identity() };
+        self.mesh_egresses(mesh_view).is_some() || members(mesh_view, resource).into_iter().any(|(r, _)| by_kri(r))
+    }
+
+    /// Zones of a MeshMultiZoneService that need another SNI than [`Destination::sni`], as they have ZoneIngresses only; each with that SNI.
+    pub(crate) fn older_snis(&self, mesh_view: &MeshView<'_>) -> BTreeMap<String, String> {
+        let Target::Resource { resource, port } = &self.target else { return BTreeMap::new() };
+        let zones = members(mesh_view, resource).into_iter().filter(|(r, _)| is_remote(r)).map(|(r, _)| r.zone());
+        let older = zones.filter(|zone| mesh_gates::addresses(mesh_view, zone).is_empty() && self.meets_dataplane(mesh_view, resource));
+        older.map(|zone| (zone.to_owned(), resource_form(resource, port.port))).collect()
+    }
+
     /// Whom a client takes for its instances.
     pub(crate) fn servers(&self, mesh_view: &MeshView<'_>) -> Servers {
+        if let Some(own) = self.mesh_egresses(mesh_view) {
+            return Servers::Named(own.names.iter().cloned().collect());
+        }
         match &self.target {
             _ if self.is_external(mesh_view) => Servers::Named(vec![of_service(mesh_view, EGRESS_SERVICE)]),
             Target::Resource { resource, .. } => {
                 let mut ids: Vec<String> = members(mesh_view, resource).into_iter().flat_map(|(r, spec)| identities(mesh_view, r, spec)).collect();
-                if resource.kind() == Kind::MeshMultiZoneService {
-                    ids.sort_unstable();
-                    ids.dedup();
-                }
+                ids.sort_unstable();
+                ids.dedup();
                 Servers::Named(ids)
             }
             Target::Legacy { tags } => match tags.get(TAG_SERVICE) {

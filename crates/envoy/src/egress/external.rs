@@ -30,7 +30,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 /// Tag by which an endpoint finds its TLS settings.
 const TLS_TAG: &str = "kuma.io/external-service-name";
 /// Envoy takes no higher one.
-const MAX_PRIORITY: u32 = 128;
+pub(crate) const MAX_PRIORITY: u32 = 128;
 
 /// What the parts of a chain are called.
 pub(crate) struct Names<'a> {

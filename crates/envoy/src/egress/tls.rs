@@ -101,11 +101,16 @@ fn system_ca(proxy: &SidecarView<'_>) -> core::DataSource {
 
 /// `None` when it is missing or no PEM. Files of the control plane are not read.
 fn load(proxy: &SidecarView<'_>, source: &DataSource) -> Option<core::DataSource> {
+    source.secret.iter().for_each(|name| proxy.world.reader.read(crate::Read::Secret(name.as_str().into())));
     let decoded = |text: &str| String::from_utf8(STANDARD.decode(text).ok()?).ok();
     let text = match source {
         DataSource { secret: Some(name), .. } => decoded(proxy.world.find(Kind::Secret, proxy.mesh_name, name)?.spec.value().get("data")?.as_str()?),
         DataSource { inline: Some(text), .. } => decoded(text),
         DataSource { inline_string, .. } => inline_string.clone(),
     };
-    inline(&text.filter(|text| text.contains("-----BEGIN "))?)
+    let text = text.filter(|text| text.contains("-----BEGIN "))?;
+    if proxy.context.secrets.redacted {
+        return Some(core::DataSource { specifier: Some(Specifier::InlineString("[redacted]".to_owned())), ..Default::default() });
+    }
+    inline(&text)
 }

@@ -45,6 +45,10 @@ pub enum Read {
     VirtualAddresses,
     /// Where the egresses of this zone and the ingresses of the others are.
     ZoneProxies,
+    /// The MeshZoneAddresses of the mesh, and its Dataplanes that are egresses with their identities.
+    MeshGates,
+    /// A Secret by name.
+    Secret(Arc<str>),
 }
 
 /// Looks, of which most were left by what many proxies share: they are put together when somebody asks.

@@ -99,7 +99,7 @@ pub(super) fn add(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMa
         port: a.port,
         address: a.address.unwrap_or_default(),
     };
-    let applications = conf.applications.map(|all| all.into_iter().map(application).collect());
+    let applications = conf.applications.filter(|_| !is_only_zone_proxy(sidecar)).map(|all| all.into_iter().map(application).collect());
     let metrics = Metrics { applications, backends, sidecar: conf.sidecar, extra_labels: extra_labels(sidecar) };
     if let Ok(body) = serde_json::to_string(&Body { observability: Observability { metrics } }) {
         to.dynamic.add(PATH, body);
@@ -192,10 +192,26 @@ fn extra_labels(sidecar: &SidecarView<'_>) -> BTreeMap<String, String> {
     let workload = resource.label(labels::WORKLOAD).unwrap_or_default();
     put("mesh", sidecar.mesh_name);
     put("zone", resource.label(labels::ZONE).unwrap_or_default());
-    put("kuma.proxy_role", if sidecar.dataplane.is_gateway() { "gateway" } else { "sidecar" });
-    put("kuma.workload", workload);
+    put("kuma.proxy_role", role(sidecar));
+    put("kuma.workload", if is_only_zone_proxy(sidecar) { "" } else { workload });
     put("dataplane", resource.name());
     let service = sidecar.dataplane.services().into_iter().next();
     put("service", service.as_deref().filter(|_| workload.is_empty()).unwrap_or_default());
     all
+}
+
+/// There is no application beside it.
+fn is_only_zone_proxy(sidecar: &SidecarView<'_>) -> bool {
+    let networking = &sidecar.dataplane.networking;
+    !networking.listeners.is_empty() && networking.inbound.is_empty() && networking.gateway.is_none()
+}
+
+fn role(sidecar: &SidecarView<'_>) -> &'static str {
+    match ["ZoneIngress", "ZoneEgress"].map(|kind| sidecar.dataplane.networking.listeners.iter().any(|l| l.kind == kind)) {
+        _ if sidecar.dataplane.is_gateway() => "gateway",
+        [true, true] => "zone-proxy",
+        [true, false] => "zone-ingress",
+        [false, true] => "zone-egress",
+        [false, false] => "sidecar",
+    }
 }

@@ -28,6 +28,7 @@ mod timeout;
 pub(crate) mod tls;
 mod trace;
 mod traffic_permission;
+pub(crate) mod zone_listener;
 
 use crate::{
     destination::{Destination, MeshView, SidecarView},

@@ -28,7 +28,7 @@ use envoy_types::pb::{
 };
 use ikada_model::{
     kinds::mesh_trace::{Backend, BackendType, Conf, ZipkinVersion},
-    labels::TAG_SERVICE,
+    labels::WORKLOAD,
     policy::common::IntOrString,
     url::RequestUri,
 };
@@ -98,6 +98,16 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
     }
 }
 
+/// Requests through a zone proxy. One without a service goes by its workload or its name.
+pub(super) fn zone_listener(proxy: &SidecarView<'_>, chains: &mut [Chain], rules: &TypedMatch) {
+    let (mut reporter, resource) = (Reporter::new(proxy, &TypedMatch::default(), rules), proxy.context.dataplane);
+    if proxy.dataplane.networking.inbound.is_empty() {
+        reporter.service = resource.label(WORKLOAD).unwrap_or(resource.name()).to_owned();
+    }
+    let tracing = tracing_of(&reporter, str::to_owned);
+    chains.iter_mut().flat_map(Chain::hcms_mut).for_each(|hcm| hcm.manager.tracing.clone_from(&tracing));
+}
+
 /// The cluster of the collector.
 pub(super) fn clusters(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
     let Some(Tracer { conf, cluster, target: Some(target) }) = Tracer::new(sidecar, rules) else { return };
@@ -112,8 +122,7 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let Some(reporter) = outbound.reporter else { return };
     let destination = match &outbound.destination.target {
         destination::Target::Resource { resource, .. } if resource.kind() == ikada_model::Kind::MeshExternalService => return,
-        destination::Target::Resource { resource, .. } => resource.name(),
-        destination::Target::Legacy { tags } => tags.get(TAG_SERVICE).map_or("", String::as_str),
+        _ => outbound.destination.label(),
     };
     let Some(tracing) = tracing_of(reporter, |service| format!("{service}_OUTBOUND_{destination}")) else { return };
     chain.hcms_mut().for_each(|hcm| hcm.manager.tracing = Some(tracing.clone()));

@@ -204,6 +204,8 @@ pub struct ProxySecrets {
     pub admin_ca: Option<String>,
     /// Its token does not say which workload the proxy is: its certificate does not either.
     pub unbound: bool,
+    /// The configuration is for people: certificates and keys of external services are left out.
+    pub redacted: bool,
     /// Of a ZoneEgress: its identity and the CA in each mesh.
     pub meshes: BTreeMap<String, ProxySecrets>,
 }
@@ -218,6 +220,7 @@ impl ProxySecrets {
             admin_server: Some(Default::default()),
             admin_ca: Some(String::new()),
             unbound: false,
+            redacted: false,
             meshes: BTreeMap::new(),
         }
     }

@@ -21,7 +21,7 @@ use crate::{
         resources::ResourceSet,
         tls::{self, Membership},
     },
-    zone_proxy,
+    zone_listeners, zone_proxy,
 };
 use ikada_model::{Dataplane, Kind, Mesh, Resource, mesh::MeshServicesMode};
 use ikada_policy::{MatchOptions, Matched};
@@ -97,6 +97,7 @@ fn generate_in(sidecar: &SidecarView<'_>, protocols: &mut Vec<Made>, assigned: &
     for o in &outbounds {
         outbound::add(sidecar, &mut set, &said, o, assigned)?;
     }
+    zone_listeners::add(sidecar, &mut set, &matched, &said)?;
     policies::add_own(sidecar, &mut Added { set: &mut set, dynamic: &mut dynamic }, &matched);
     dynamic.generate(sidecar, &mut set);
     tls::add_secrets(&mut set, sidecar.membership, context.secrets, || identity::trusted(sidecar, context.secrets.mesh_ca.as_ref()))?;
@@ -185,12 +186,8 @@ fn base(sidecar: &SidecarView<'_>) -> Result<Base, GenerateError> {
 
 /// Refuses what would come out silently wrong.
 fn supported(sidecar: &SidecarView<'_>) -> Result<(), GenerateError> {
-    let networking = &sidecar.dataplane.networking;
     if sidecar.dataplane.is_builtin_gateway() {
         return Err(sidecar.unsupported("a builtin gateway"));
-    }
-    if !networking.listeners.is_empty() {
-        return Err(sidecar.unsupported("a zone proxy listener"));
     }
     Ok(())
 }

@@ -264,9 +264,14 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
         let uses_mesh_secrets = destination.uses_tls(mesh_view);
         if uses_mesh_secrets {
             let servers = destination.servers(mesh_view);
-            let mut socket = tls::upstream(mesh_view.membership, &servers, &destination.sni(mesh_view));
-            said.tls.apply(&mut socket);
-            item.cluster.transport_socket = Some(socket);
+            let socket = |sni: &str| {
+                let mut socket = tls::upstream(mesh_view.membership, &servers, sni);
+                said.tls.apply(&mut socket);
+                socket
+            };
+            item.cluster.transport_socket = Some(socket(&destination.sni(mesh_view)));
+            item.cluster.transport_socket_matches =
+                destination.older_snis(mesh_view).into_iter().map(|(zone, sni)| tls::for_zone(zone, socket(&sni))).collect();
         }
         policies::edit_cluster(mesh_view, &mut item, destination, &effective, &client);
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());

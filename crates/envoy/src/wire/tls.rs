@@ -5,11 +5,12 @@ use crate::{
     wire::{
         encode::{pack, unpack},
         naming::Naming,
-        proto::{ads, boolv, exact, grpc, inline, prefix, transport_socket},
+        proto::{ads, boolv, exact, grpc, inline, prefix, string_struct, transport_socket},
         resources::{ResourceSet, TLS},
     },
 };
 use envoy_types::pb::envoy::{
+    config::cluster::v3::cluster::TransportSocketMatch,
     config::core::v3::{DataSource, TransportSocket, TypedExtensionConfig, data_source, transport_socket::ConfigType},
     extensions::transport_sockets::tls::v3::{
         CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, SpiffeCertValidatorConfig,
@@ -21,7 +22,7 @@ use envoy_types::pb::envoy::{
     },
     r#type::matcher::v3::StringMatcher,
 };
-use ikada_model::Kri;
+use ikada_model::{Kri, labels::ZONE};
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// Sent by mesh clients, so that a PERMISSIVE server tells mesh traffic from the application's own TLS.
@@ -138,6 +139,15 @@ pub(crate) fn downstream(membership: &Membership) -> TransportSocket {
         Issuer::Mesh | Issuer::Identity => membership.members().collect(),
         Issuer::Agent => Vec::new(),
     };
+    server(membership, sans)
+}
+
+/// The same where the bundle of trust domains alone says who is a member.
+pub(crate) fn downstream_by_bundle(membership: &Membership) -> TransportSocket {
+    server(membership, Vec::new())
+}
+
+fn server(membership: &Membership, sans: Vec<SubjectAltNameMatcher>) -> TransportSocket {
     let context =
         DownstreamTlsContext { common_tls_context: Some(membership.context(sans)), require_client_certificate: boolv(true), ..Default::default() };
     transport_socket(TLS, &context)
@@ -163,6 +173,12 @@ pub(crate) fn upstream(membership: &Membership, servers: &Servers, sni: &str) ->
     common_context.alpn_protocols = vec![ALPN.to_owned()];
     let context = UpstreamTlsContext { common_tls_context: Some(common_context), sni: sni.to_owned(), ..Default::default() };
     transport_socket(TLS, &context)
+}
+
+/// Has a cluster speak so to its endpoints in one zone.
+pub(crate) fn for_zone(zone: String, socket: TransportSocket) -> TransportSocketMatch {
+    let tags = BTreeMap::from([(ZONE.to_owned(), zone.clone())]);
+    TransportSocketMatch { name: zone, r#match: Some(string_struct(&tags)), transport_socket: Some(socket) }
 }
 
 /// TLS versions and ciphers; what is not said is Envoy's to choose.

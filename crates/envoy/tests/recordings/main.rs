@@ -11,3 +11,4 @@ mod remade;
 mod robust;
 mod routes;
 mod shared;
+mod zone_listeners;

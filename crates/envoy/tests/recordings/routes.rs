@@ -107,10 +107,8 @@ fn what_is_not_built_is_refused_and_named() {
         error(json!({"address": "10.0.0.1", "gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "x"}}}), None),
         format!("{begin}a builtin gateway is not supported")
     );
-    assert_eq!(
-        error(json!({"address": "10.0.0.1", "listeners": [{"type": "ZoneIngress", "port": 1}]}), None),
-        format!("{begin}a zone proxy listener is not supported")
-    );
+    let zone_proxy = json!({"address": "10.0.0.1", "listeners": [{"type": "ZoneIngress", "port": 1}]});
+    assert!(error(zone_proxy, None).contains("need meshServices.mode Exclusive"));
     let identity = |label: &str| {
         let provider = json!({"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}});
         json!({"type": "MeshIdentity", "mesh": "default", "name": "i",

@@ -5,7 +5,7 @@ use crate::{
     random::{HOSTS, PROXIES, Random},
 };
 use ikada_model::{Json, Key, Kind, ProxyId, ProxyKind};
-use ikada_world::Op;
+use ikada_world::{Op, Put};
 use serde_json::{Value, json};
 
 /// Those that are connected.
@@ -40,6 +40,27 @@ impl Random<'_> {
         put(Kind::Dataplane, "default", &format!("d{}", self.number(PROXIES - 2)), json!({ "networking": networking }))
     }
 
+    /// A Dataplane that is a zone proxy, the address of one in another zone, or what they need.
+    fn mesh_gate(&mut self) -> Op {
+        match self.number(6) {
+            0 | 1 => {
+                let zone = self.one(&["east", "west"]);
+                labelled(Kind::MeshZoneAddress, "default", zone, &[("kuma.io/zone", zone)], json!({"address": self.gate_address(), "port": 9}))
+            }
+            2 => {
+                let names = json!({"trustDomain": "t", "path": self.one(&["/a", "/b"])});
+                let terms = json!({"selector": {"dataplane": {}}, "spiffeID": names, "provider": {"type": "Bundled"}, "ca": "CA"});
+                let status = Some(Json::from_value(&json!({ "inUse": terms })));
+                Op::Put(Put { status, ..Put::new(Key::new(Kind::MeshIdentity, "default", "gates"), Default::default(), Json::from_value(&terms)) })
+            }
+            _ => {
+                let listeners = json!([{"type": "ZoneIngress", "port": 1}, {"type": "ZoneEgress", "port": 2, "state": self.one(&["Ready", "Ready", "NotReady"])}]);
+                let spec = json!({"networking": {"address": self.gate_address(), "listeners": listeners}});
+                labelled(Kind::Dataplane, "default", &format!("d{}", self.number(2)), &[("kuma.io/listener-zoneegress", "enabled")], spec)
+            }
+        }
+    }
+
     fn outside(&mut self, mesh: &str, name: &str, app: (&str, &str)) -> Op {
         let (ca, enabled) = (json!({"secret": "outside"}), self.chance(50));
         let selector = |r: &mut Self| json!([{"match": {"kuma.io/service": r.one(&["*", "web", "db"])}}]);
@@ -62,7 +83,8 @@ impl Random<'_> {
     pub fn zone_operation(&mut self) -> Op {
         let (mesh, name, app) = (self.mesh_name(), self.one(&["web", "db"]), ("app", self.one(&["a", "b"])));
         let ports: Value = json!([{"port": 80, "appProtocol": "http"}]);
-        let op = match self.number(20) {
+        let op = match self.number(25) {
+            20.. => self.mesh_gate(),
             0..5 => self.ingress(),
             5 | 6 => put(
                 Kind::ZoneEgress,

@@ -5,7 +5,7 @@
 
 use crate::proxies::Proxies;
 use ikada_envoy::{Settings, zone_proxy_addresses};
-use ikada_model::{Dataplane, ProxyId, ProxyKind, Resource};
+use ikada_model::{Dataplane, Kind, Resource, kinds::mesh_zone_address::MeshZoneAddress};
 use ikada_world::{ChangeSet, World};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,11 +20,15 @@ use tokio_util::sync::CancellationToken;
 const LOOKUP: Duration = Duration::from_secs(5);
 /// Lookups at a time.
 const PARALLEL: usize = 32;
+const WITH_ADDRESSES: [Kind; 4] = [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress, Kind::MeshZoneAddress];
 
 /// The names in a proxy's addresses.
 fn names(r: &Resource) -> impl Iterator<Item = &String> {
     let addresses = r.view::<Dataplane>().into_iter().flat_map(|dp| [&dp.networking.address, &dp.networking.advertised_address]);
-    addresses.chain(zone_proxy_addresses(r)).filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err())
+    addresses
+        .chain(zone_proxy_addresses(r))
+        .chain(r.view::<MeshZoneAddress>().map(|a| &a.address))
+        .filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err())
 }
 
 /// Names with the number of addresses that are one. Kept in step by changes, so that one of them does not cost a look at all dataplanes.
@@ -34,7 +38,7 @@ struct Names(BTreeMap<String, usize>);
 impl Names {
     fn of(world: &World) -> Names {
         let mut all = Names::default();
-        ProxyKind::ALL.into_iter().flat_map(|kind| world.list(kind.resource())).flat_map(|r| names(r)).for_each(|n| all.add(n));
+        WITH_ADDRESSES.into_iter().flat_map(|kind| world.list(kind)).flat_map(|r| names(r)).for_each(|n| all.add(n));
         all
     }
     fn add(&mut self, name: &str) {
@@ -51,7 +55,7 @@ impl Names {
     /// True when other names are there than before.
     fn follow(&mut self, changes: &ChangeSet) -> bool {
         let mut other = false;
-        for change in changes.policy.iter().filter(|c| c.key().and_then(ProxyId::of).is_some()) {
+        for change in changes.policy.iter().filter(|c| c.key().is_some_and(|key| WITH_ADDRESSES.contains(&key.kind))) {
             let of = |r: &Option<Arc<Resource>>| r.as_ref().map(|r| names(r).cloned().collect::<Vec<_>>()).unwrap_or_default();
             let (before, after) = (of(&change.before), of(&change.after));
             if before != after {

@@ -28,7 +28,7 @@ use envoy_types::pb::{
     google::protobuf::{Struct, Value, value},
 };
 use ikada_model::{Kri, Match, MatchType, kinds::mesh_access_log::Conf, labels::TAG_SERVICE};
-use ikada_policy::TypedMatch;
+use ikada_policy::{InboundKey, TypedMatch};
 use std::collections::BTreeMap;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: None };
@@ -75,6 +75,19 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
             let entries = entries(&conf::read(&rule.conf), &traffic, || None);
             item.chains.iter_mut().for_each(|chain| add(chain, &entries));
         }
+    }
+}
+
+/// Connections through a zone proxy are logged when they begin, too: they last long.
+pub(super) fn zone_listener(proxy: &SidecarView<'_>, chains: &mut [Chain], key: &InboundKey, matched: &TypedMatch) {
+    let Some(rules) = matched.inbound.get(key).filter(|rules| !rules.is_empty()) else { return };
+    let reporter = Reporter::new(proxy, matched, &TypedMatch::default());
+    let traffic = Traffic { reporter: &reporter, source: "unknown", destination: "unknown", direction: "UNSPECIFIED", http: false };
+    let all: Vec<_> =
+        rules.iter().flat_map(|rule| entries(&conf::read(&rule.conf), &traffic, || rule.r#match.as_ref().and_then(of_client))).collect();
+    for chain in chains {
+        add(chain, &all);
+        chain.tcp_proxies_mut().for_each(|tcp| tcp.access_log_options.get_or_insert_default().flush_access_log_on_connected = true);
     }
 }
 

@@ -1,0 +1,49 @@
+//! Connections from other zones go unread to instances in this one.
+
+use super::{Way, ways};
+use crate::{
+    destination::{Destination, MeshView, SidecarView, resource::is_remote},
+    memo::{ByPtr, Remembered},
+    policies,
+    sidecar::context::{Generated, type_urls},
+    wire::resources::{Chain, ResourceSet, encoded},
+    zone_proxy::{eds_cluster, pass},
+};
+use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
+use ikada_model::{Kind, Tags};
+
+/// The instances in this zone of a destination, under the name of a cluster.
+#[derive(PartialEq, Eq, Hash)]
+struct InstancesKey(ByPtr<Destination>, String);
+
+impl Remembered for InstancesKey {
+    /// Cluster and endpoints.
+    type Value = [Generated; 2];
+    const LIMIT: usize = 64 << 20;
+
+    fn weight(both: &[Generated; 2]) -> usize {
+        both.iter().map(|g| 256 + g.bytes.len()).sum()
+    }
+}
+
+fn instances(mesh_view: &MeshView<'_>, way: &Way<'_>) -> [Generated; 2] {
+    let mut cluster = eds_cluster(&way.cluster);
+    policies::egress::track(&mut cluster);
+    let endpoints = ClusterLoadAssignment { cluster_name: way.cluster.clone(), ..way.destination.local_endpoints(mesh_view) };
+    [encoded(type_urls::CLUSTER, &way.cluster, &cluster.finish()), encoded(type_urls::ENDPOINT, &way.cluster, &endpoints)]
+}
+
+/// Adds clusters and endpoints, and gives the chains that lead to them.
+pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet) -> Vec<Chain> {
+    let mut all = ways(proxy, set, Kind::MeshService, |r| !is_remote(r));
+    all.extend(ways(proxy, set, Kind::MeshMultiZoneService, |_| true));
+    all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
+    let chain = |way: Way<'_>| {
+        let key = InstancesKey(ByPtr(way.destination.clone()), way.cluster.clone());
+        let [cluster, endpoints] = proxy.remembered(key, |mesh_view| Ok(instances(mesh_view, &way))).ok()?;
+        set.put_ready_cluster(cluster);
+        set.endpoints.insert(endpoints.name.clone(), endpoints);
+        Some(pass(way.sni, &way.cluster, &Tags::new()))
+    };
+    all.into_iter().filter_map(chain).collect()
+}

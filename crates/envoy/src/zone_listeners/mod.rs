@@ -1,0 +1,92 @@
+//! Zone proxies of one mesh: Dataplanes with `networking.listeners` (data-plane contract §7.5). They are sidecars in all else, so policies select
+//! them as they select those.
+
+mod egress;
+mod ingress;
+
+use crate::{
+    destination::{
+        Destination, SidecarView,
+        resource::{kri_form, ports},
+    },
+    memo::reach::Read,
+    policies::{self, outbound_rules::OutboundPolicies},
+    sidecar::context::GenerateError,
+    wire::{
+        proto::{boolv, socket},
+        resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
+    },
+};
+use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
+use ikada_model::{Kind, Kri, Resource, Tags, dataplane::ZoneListener, mesh::MeshServicesMode};
+use ikada_policy::{InboundKey, Matched};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// A port of a destination that a listener leads to.
+struct Way<'a> {
+    resource: &'a Arc<Resource>,
+    destination: Arc<Destination>,
+    sni: String,
+    cluster: String,
+}
+
+/// Adds the listeners with what they lead to. It comes after the outbounds.
+pub(crate) fn add(proxy: &SidecarView<'_>, set: &mut ResourceSet, matched: &Matched, said: &OutboundPolicies) -> Result<(), GenerateError> {
+    let listeners = &proxy.dataplane.networking.listeners;
+    if listeners.is_empty() {
+        return Ok(());
+    }
+    if proxy.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
+        return Err(proxy.invalid("networking.listeners need meshServices.mode Exclusive of the mesh"));
+    }
+    set.uses_mesh_secrets |= proxy.membership.has_identity();
+    for kind in [Kind::ZoneIngress, Kind::ZoneEgress] {
+        let mut chains = None;
+        for listener in listeners.iter().filter(|l| l.kind == kind.name()) {
+            let make = || if kind == Kind::ZoneIngress { ingress::chains(proxy, set) } else { egress::chains(proxy, set, said) };
+            let chains = chains.get_or_insert_with(make).clone();
+            // Envoy takes no listener without any.
+            if !chains.is_empty() {
+                set.add_listener(listen(proxy, listener, chains, matched)?);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn listen(proxy: &SidecarView<'_>, spec: &ZoneListener, chains: Vec<Chain>, matched: &Matched) -> Result<ListenerItem, GenerateError> {
+    let address = if spec.address.is_empty() { &proxy.dataplane.networking.address } else { &spec.address };
+    let unknown = || proxy.invalid(format!("listener address {address:?} is not an IP address and could not be resolved"));
+    let section = if spec.name.is_empty() { spec.port.to_string() } else { spec.name.clone() };
+    let name = format!("self_{}_dp_{section}", spec.kind.to_ascii_lowercase());
+    let listener = Listener {
+        address: socket(proxy.world.resolve(address).ok_or_else(unknown)?, spec.port),
+        stat_prefix: name.clone(),
+        name,
+        traffic_direction: TrafficDirection::Inbound as i32,
+        enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
+        ..Default::default()
+    };
+    let mut item = ListenerItem { listener, chains, part: ProxyPart::System };
+    item.inspect_tls();
+    policies::zone_listener::edit(proxy, &mut item, &InboundKey { address: address.clone(), port: spec.port }, matched);
+    Ok(item)
+}
+
+/// The ports of the destinations of a kind that are `served`. Envoy refuses two chains with one SNI: the first has it.
+fn ways<'a>(proxy: &SidecarView<'a>, set: &ResourceSet, kind: Kind, served: impl Fn(&Resource) -> bool) -> Vec<Way<'a>> {
+    proxy.world.reader.read(Read::Labelled(kind, Tags::new()));
+    let (mut all, mut taken) = (Vec::new(), BTreeSet::new());
+    for resource in proxy.world.list_in(kind, proxy.mesh_name).filter(|r| served(r)) {
+        proxy.world.reader.found(resource);
+        for port in ports(resource).unwrap_or_default().iter() {
+            let (sni, kri) = (kri_form(resource, &port.section()), Kri::of(resource).with_section(port.section()).to_string());
+            // With unified naming an outbound of this proxy may have the name, for a cluster that speaks mTLS.
+            let cluster = if set.endpoints.contains_key(kri.as_str()) { format!("self_zone_{kri}") } else { kri };
+            if taken.insert(sni.clone()) {
+                all.push(Way { resource, destination: Destination::of_port(proxy, resource, port), sni, cluster });
+            }
+        }
+    }
+    all
+}
