@@ -85,7 +85,7 @@ impl Machine {
 
     /// A container of this machine, behind its interface `guests` in `10.78.0.0/24`.
     pub async fn guest(&self) -> Result<Machine> {
-        let guest = Machine::unplugged(&self.dir, "guest").await?;
+        let guest = Machine::unplugged(&self.dir, &format!("guest-of-{}", self.name)).await?;
         self.run(&format!("ip link add guests up type veth peer name eth0 netns {}; ip address add 10.78.0.1/24 dev guests", guest.app.id()))?;
         guest.run("ip address add 10.78.0.2/24 dev eth0; ip link set eth0 up; ip route add default via 10.78.0.1")?;
         Ok(guest)

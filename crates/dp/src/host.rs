@@ -1,5 +1,6 @@
 //! What this machine is like.
 
+use crate::logging::Complaint;
 use anyhow::{Context, bail};
 use ikada_pki::tls::SYSTEM_CA_PATHS;
 use ipnet::IpNet;
@@ -9,6 +10,7 @@ use std::{
     io::Read,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket},
     path::{Path, PathBuf},
+    time::{Duration, Instant},
 };
 
 /// Some interface has an IPv6 address.
@@ -73,16 +75,36 @@ pub fn name() -> anyhow::Result<String> {
     Ok(nix::unistd::gethostname().context("the host's name cannot be read")?.to_string_lossy().trim_end_matches('.').to_lowercase())
 }
 
-/// The address from which this machine reaches a URL. Where that says nothing, its only address.
-pub fn address_towards(url: &str) -> anyhow::Result<IpAddr> {
+/// Whether something takes TCP connections on a port.
+pub fn listens_on(port: u16) -> bool {
+    let end = format!(":{port:04X}");
+    let listens = |line: &str| matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, local, _, "0A", ..] if local.ends_with(&end));
+    ["/proc/net/tcp", "/proc/net/tcp6"].iter().any(|table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(listens)))
+}
+
+/// The address from which this machine reaches a URL; where that is loopback, its only other address. Blocks for up to `patience` while the name
+/// or the route is missing.
+pub fn address_towards(url: &str, patience: Duration) -> anyhow::Result<IpAddr> {
+    let url = reqwest::Url::parse(url).with_context(|| format!("{url} is no URL"))?;
+    let (start, complaint) = (Instant::now(), Complaint::default());
+    loop {
+        match source_towards(&url).with_context(|| format!("networking.address is left out, and there is no way to {url} to take it from")) {
+            Ok(ip) if ip.is_loopback() => return only_address(addresses()),
+            Err(e) if start.elapsed() < patience => complaint.make(format_args!("waiting: {e:#}")),
+            result => return result,
+        }
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
+
+fn source_towards(url: &reqwest::Url) -> anyhow::Result<IpAddr> {
     let source = |server: SocketAddr| {
         // This sends nothing: it has the kernel choose a route.
-        let socket = UdpSocket::bind(Family::of(server.ip()).anywhere()).ok()?;
-        socket.connect(server).ok()?;
-        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback())
+        let socket = UdpSocket::bind(Family::of(server.ip()).anywhere())?;
+        socket.connect(server)?;
+        Ok(socket.local_addr()?.ip())
     };
-    let servers = reqwest::Url::parse(url).ok().and_then(|url| url.socket_addrs(|| None).ok());
-    servers.into_iter().flatten().find_map(source).map_or_else(|| only_address(addresses()), Ok)
+    url.socket_addrs(|| None)?.into_iter().map(source).reduce(Result::or).context("its name has no address")?
 }
 
 fn only_address(mut all: Vec<IpAddr>) -> anyhow::Result<IpAddr> {
@@ -129,6 +151,12 @@ mod tests {
         assert_eq!(of("::1 ::6 fe80::1 fd00::1"), "fd00::1");
         assert!(of("10.0.0.7 172.17.0.1").contains("[10.0.0.7, 172.17.0.1]"));
         assert!(of("127.0.0.1").contains("no address"));
+    }
+
+    #[test]
+    fn a_listener_is_seen() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(listens_on(listener.local_addr().unwrap().port()) && !listens_on(0));
     }
 
     #[test]

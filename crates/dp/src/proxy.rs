@@ -48,6 +48,15 @@ impl Proxy {
         })
     }
 
+    /// A hint where the firewall's rules are probably for another user; an error where they are said to be.
+    pub fn check_user(&self) -> anyhow::Result<Option<String>> {
+        let (named, own) = (self.redirect.as_ref().map_or("", |config| &config.user), nix::unistd::geteuid().as_raw());
+        let Some(user) = redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && *user != own) else { return Ok(None) };
+        let hint = format!("this program runs as user {own}: with rules for user {user} its own connections are redirected, and reach nobody");
+        ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
+        Ok(Some(hint))
+    }
+
     /// Whether its traffic is known to be redirected.
     pub fn is_transparent(&self) -> bool {
         let port = self.identity.resource.as_ref().and_then(|r| r.pointer("/networking/transparentProxying/redirectPortOutbound"));
@@ -63,10 +72,5 @@ fn redirection(args: &Run) -> anyhow::Result<Option<Config>> {
         _ if layers.is_empty() => return Ok(None),
         _ => {}
     }
-    let config = Config::of(layers)?;
-    let own = nix::unistd::geteuid().as_raw();
-    if let Some(user) = redirect::proxy_user(&config).ok().filter(|user| *user != own) {
-        tracing::warn!("this program runs as user {own}: with rules for user {user} its own connections are redirected, and reach nobody");
-    }
-    Ok(Some(config))
+    Config::of(layers).map(Some)
 }

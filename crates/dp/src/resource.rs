@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use ikada_cli::{Pairs, documents, render, text_field, variables};
 use ikada_model::{DecodeError, Kind, ProxyKind, decode, ident};
 use serde_json::{Map, Value};
-use std::path::Path;
+use std::{net::IpAddr, path::Path};
 
 /// Who the proxy is.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,7 +44,8 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
                      dataplane definition."
                 );
             }
-            let read = from_definition(&text, &args.dataplane_var, args.proxy_type, &args.cp_address);
+            let read =
+                from_definition(&text, &args.dataplane_var, args.proxy_type, || host::address_towards(&args.cp_address, args.retry_max_duration));
             match args.dataplane_file.as_deref().filter(|path| *path != Path::new("-")) {
                 Some(path) => read.with_context(|| path.display().to_string()),
                 None => read,
@@ -64,7 +65,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
     }
 }
 
-fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, cp_address: &str) -> anyhow::Result<Identity> {
+fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_address: impl Fn() -> anyhow::Result<IpAddr>) -> anyhow::Result<Identity> {
     vars.iter().filter_map(|v| v.split_note("--dataplane-var")).for_each(|note| tracing::warn!("{note}"));
     let vars = variables(Pairs::all(vars));
     let text = render(text, &vars).context("the dataplane definition cannot be rendered")?;
@@ -87,7 +88,7 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, cp_address
     if given != kind.name() {
         bail!("invalid proxy type: the definition's type is {given:?}, a proxy of type {:?} needs {:?}", proxy_type.as_str(), kind.name());
     }
-    fill_from_host(fields, cp_address)?;
+    fill_from_host(fields, host_address)?;
     let name = text_of(fields, "name")?;
     let mut mesh = String::new();
     if kind == Kind::Dataplane {
@@ -111,7 +112,7 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, cp_address
 }
 
 /// Only keys that are left out are filled: an empty one is a variable that somebody forgot to give.
-fn fill_from_host(fields: &mut Map<String, Value>, cp_address: &str) -> anyhow::Result<()> {
+fn fill_from_host(fields: &mut Map<String, Value>, host_address: impl Fn() -> anyhow::Result<IpAddr>) -> anyhow::Result<()> {
     if !fields.contains_key("name") {
         let name = host::name()?;
         // Every machine that nobody has named would be the same proxy.
@@ -122,7 +123,7 @@ fn fill_from_host(fields: &mut Map<String, Value>, cp_address: &str) -> anyhow::
         fields.insert("name".to_owned(), name.into());
     }
     if let Some(networking) = fields.get_mut("networking").and_then(Value::as_object_mut).filter(|n| !n.contains_key("address")) {
-        let address = host::address_towards(cp_address)?;
+        let address = host_address()?;
         tracing::info!(%address, "the proxy has the address of its host");
         networking.insert("address".to_owned(), address.to_string().into());
     }
@@ -156,33 +157,44 @@ mod tests {
     const WEB: &str =
         "type: Dataplane\nname: {{ name }}\nnetworking:\n  address: {{ address }}\n  inbound:\n  - port: 80\n    tags: {kuma.io/service: web}\n";
 
+    fn host_address() -> anyhow::Result<IpAddr> {
+        Ok([10, 0, 0, 9].into())
+    }
+
+    #[test]
+    fn only_an_address_that_is_left_out_is_the_hosts() {
+        let read = |text: &str| from_definition(text, &vars(&[("name", "web-1")]), ProxyKind::Dataplane, host_address);
+        assert_eq!(read(&WEB.replace("  address: {{ address }}\n", "")).unwrap().address.unwrap(), "10.0.0.9");
+        assert!(read(WEB).is_err());
+    }
+
     fn vars(pairs: &[(&str, &str)]) -> [Pairs; 1] {
         [Pairs(pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())]
     }
 
     #[test]
     fn definitions_are_templates() {
-        let id = from_definition(WEB, &vars(&[("name", "web-1"), ("address", "10.0.0.7")]), ProxyKind::Dataplane, "").unwrap();
+        let id = from_definition(WEB, &vars(&[("name", "web-1"), ("address", "10.0.0.7")]), ProxyKind::Dataplane, host_address).unwrap();
         assert_eq!((id.name.as_str(), id.mesh.as_str(), id.address.as_deref()), ("web-1", "default", Some("10.0.0.7")));
         assert_eq!(id.resource.unwrap()["mesh"], "default");
-        let missing = from_definition(WEB, &[], ProxyKind::Dataplane, "").unwrap_err().to_string();
+        let missing = from_definition(WEB, &[], ProxyKind::Dataplane, host_address).unwrap_err().to_string();
         assert!(missing.starts_with("the dataplane definition is not valid\n* "), "{missing}");
-        let other = from_definition(&WEB.replace("Dataplane", "Mesh"), &[], ProxyKind::Dataplane, "").unwrap_err().to_string();
+        let other = from_definition(&WEB.replace("Dataplane", "Mesh"), &[], ProxyKind::Dataplane, host_address).unwrap_err().to_string();
         assert!(other.contains("type is \"Mesh\""), "{other}");
-        assert!(from_definition("{{", &[], ProxyKind::Dataplane, "").is_err());
-        assert!(from_definition("- a", &[], ProxyKind::Dataplane, "").is_err());
-        assert!(from_definition("a: [", &[], ProxyKind::Dataplane, "").is_err());
+        assert!(from_definition("{{", &[], ProxyKind::Dataplane, host_address).is_err());
+        assert!(from_definition("- a", &[], ProxyKind::Dataplane, host_address).is_err());
+        assert!(from_definition("a: [", &[], ProxyKind::Dataplane, host_address).is_err());
     }
 
     #[test]
     fn definitions_are_read_as_people_save_them() {
         let clean = WEB.replace("{{ name }}", "web-1").replace("{{ address }}", "10.0.0.7");
-        let expected = from_definition(&clean, &[], ProxyKind::Dataplane, "").unwrap();
+        let expected = from_definition(&clean, &[], ProxyKind::Dataplane, host_address).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("web.YML");
         let read = |bytes: &[u8]| {
             std::fs::write(&file, bytes).unwrap();
-            from_definition(&read_file(&file, "dataplane definition")?, &[], ProxyKind::Dataplane, "")
+            from_definition(&read_file(&file, "dataplane definition")?, &[], ProxyKind::Dataplane, host_address)
         };
         let wide: Vec<u8> = [0xfe, 0xff].into_iter().chain(clean.encode_utf16().flat_map(u16::to_be_bytes)).collect();
         let json = r#"{"type": "Dataplane", "name": "web-1", "networking": {"address": "10.0.0.7",

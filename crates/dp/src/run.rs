@@ -114,6 +114,9 @@ async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow:
         let args = args.clone();
         tokio::task::spawn_blocking(move || Proxy::read(&args)).await.context("cannot read the dataplane definition")??
     };
+    let hint = proxy.check_user()?;
+    let give_hint = || hint.iter().for_each(|hint| tracing::warn!("{hint}"));
+    give_hint();
     let (identity, mut services) = (&proxy.identity, Services::start(args, &proxy, dir));
     let version = envoy::version(binary).await?;
     if !version.kuma_dp_compatible {
@@ -127,7 +130,7 @@ async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow:
     let request = Request::new(args, &proxy, token, version, ca_pem.as_deref(), dir.path());
     let trust = ServerTrust { ca_pem, skip_verify: args.skip_verify };
     let start = Instant::now();
-    let bootstrap = bootstrap::fetch(args, &trust, &request).await?;
+    let bootstrap = bootstrap::fetch(args, &trust, &request).await.inspect_err(|_| give_hint())?;
     let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
     let listener = readiness::bind(readiness_address(&bootstrap, address, args.readiness_port)).await?;
     tracing::info!(

@@ -308,6 +308,7 @@ fn refusals_end_at_once_and_say_why() {
     assert!(refused(200, "{}", &[]).contains("answer cannot be read"));
     assert!(refused(200, "", &["--name", "x"]).contains("--name and --mesh cannot be specified"));
     assert!(refused(200, "", &["-v", "name=Not Valid"]).contains("the dataplane definition is not valid"));
+    assert!(refused(200, "", &["--transparent-proxy=kumaDPUser: 54321"]).contains("run it as 54321"));
     let other = self_signed_server(&["localhost".to_owned()], &[], SystemTime::now()).unwrap();
     fs::write(scratch.path().join("other.pem"), other.cert_pem).unwrap();
     // A later flag cannot be given twice, so the wrong CA goes through a control plane that claims it.

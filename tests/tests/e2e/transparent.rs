@@ -66,6 +66,10 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     for url in [format!("http://{web_host}"), format!("http://{web_host}:5670/metrics"), "http://10.77.0.3:81".into(), "http://[fd77::3]:81".into()] {
         assert!(outside.get(&url)?.starts_with(NO_ANSWER), "{url}");
     }
+    // What a machine only forwards is not the proxy's business.
+    web.run("echo 1 > /proc/sys/net/ipv4/ip_forward")?;
+    outside.run("ip route add 10.78.0.0/24 via 10.77.0.3")?;
+    web.guest().await?.gets("http://outside.test:81", "outside answers ::ffff:10.78.0.2").await.unwrap();
     passes_through_as_allowed(&cp, &cli).await.unwrap();
 
     cli.run("ikada-dp uninstall transparent-proxy")?;

@@ -121,7 +121,7 @@ impl Server {
             return Message::error_msg(u16::from_be_bytes([bytes[0], bytes[1]]), OpCode::Query, ResponseCode::FormErr).to_vec().ok();
         };
         let room = if transport == Transport::Udp { question.max_payload() } else { u16::MAX };
-        let local = self.records.borrow().as_ref().and_then(|records| records.answer(&question, room));
+        let local = self.records.borrow().as_ref().map_or_else(|| records::not_yet(&question), |records| records.answer(&question, room));
         let (source, counter, answer) = match local {
             Some(answer) => ("local", &self.counters.local, answer),
             None => match self.hand_on(bytes, transport).await {

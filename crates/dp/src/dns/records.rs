@@ -65,6 +65,12 @@ pub fn reply(question: &Message, code: ResponseCode) -> Message {
     answer
 }
 
+/// SERVFAIL for the usual names of a mesh, while there are no records: clients would remember the NXDOMAIN of another server.
+pub fn not_yet(question: &Message) -> Option<Vec<u8>> {
+    let name = key(&question.query()?.name().to_ascii());
+    (name.ends_with(".mesh") || name.ends_with(".mesh.local")).then(|| reply(question, ResponseCode::ServFail).to_vec().ok())?
+}
+
 impl Records {
     /// The answer in at most `room` bytes; `None` when the name is not the mesh's.
     pub fn answer(&self, question: &Message, room: u16) -> Option<Vec<u8>> {

@@ -59,6 +59,16 @@ async fn a_long_answer_needs_tcp() {
     assert_eq!(addresses(&ask(own, "many.mesh.", RecordType::A, Transport::Tcp).await), ips);
 }
 
+#[tokio::test]
+async fn names_of_the_mesh_are_not_handed_on_before_there_are_records() {
+    let outside = start(json!([{"name": "*.local", "ips": ["192.0.2.1"]}]), &[]).await;
+    let own = Server::new(Vec::new(), tokio::sync::watch::channel(None).1, Upstream::new(vec![outside], "/dev/null".into()), Arc::default(), false);
+    for (name, code) in [("web.svc.mesh.local.", ResponseCode::ServFail), ("printer.local.", ResponseCode::NoError)] {
+        let answer = own.answer(&question(name, RecordType::A), Transport::Udp).await.unwrap();
+        assert_eq!(Message::from_vec(&answer).unwrap().response_code(), code);
+    }
+}
+
 proptest! {
     #![proptest_config(crate::seeded())]
     #[test]

@@ -77,9 +77,12 @@ impl Backend {
         let variable = |field: &str| own.get(field).or(shared.get(field)).map(String::as_str);
         let names_host = !self.endpoint.is_empty() && !self.endpoint.starts_with(':');
         let winning = |field: &str| variable(field).filter(|_| policy.precedence == EnvPrecedence::EnvFirst || !names_host);
+        // Credentials that stand beside an endpoint are for that one.
+        let names_endpoint = [&environment.shared, environment.of(signal)].iter().any(|layer| layer.contains_key("endpoint"));
+        let credential = |field: &str| variable(field).filter(|_| !names_endpoint || winning("endpoint").is_some());
 
         let grpc = winning("protocol").map_or(!self.use_http, |protocol| protocol == "grpc");
-        let usual = self.use_https || winning("endpoint").or(variable("certificate")).or(variable("client_certificate")).is_some();
+        let usual = self.use_https || winning("endpoint").or(credential("certificate")).or(credential("client_certificate")).is_some();
         let scheme = if winning("insecure").map_or(usual, |insecure| insecure.eq_ignore_ascii_case("false")) { "https" } else { "http" };
         let base = match winning("endpoint") {
             Some(url) if url.contains("://") => url.to_owned(),
@@ -97,12 +100,12 @@ impl Backend {
             url: url.parse().with_context(|| format!("{url} is no URL"))?,
             socket: None,
             grpc,
-            headers: variable("headers").and_then(environment::headers).unwrap_or_default(),
+            headers: credential("headers").and_then(environment::headers).unwrap_or_default(),
             gzip: variable("compression") == Some("gzip"),
             timeout: variable("timeout").and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0).map(Duration::from_millis),
-            ca_file: variable("certificate").map(PathBuf::from),
-            client_certificate: variable("client_certificate").map(PathBuf::from),
-            client_key: variable("client_key").map(PathBuf::from),
+            ca_file: credential("certificate").map(PathBuf::from),
+            client_certificate: credential("client_certificate").map(PathBuf::from),
+            client_key: credential("client_key").map(PathBuf::from),
         })
     }
 }
@@ -126,10 +129,11 @@ mod tests {
         let blocked = |reason: &str| json!({"logs": {"enabled": true, "blockedReasons": [reason]}});
         assert_eq!(logs_go_to(json!({"endpoint": ":9"}), &[]), "http://[::1]:9/base/v1/logs 0");
         assert_eq!(logs_go_to(json!({}), &[("ENDPOINT", "bare:1"), ("PROTOCOL", "grpc")]), "https://bare:1/base 0");
+        assert_eq!(logs_go_to(json!({}), &[("HEADERS", "k=v")]), "http://given:4318/base/v1/logs 1");
         for (changes, expected) in [
             (json!({}), "http://own/in 1"),
             (json!({"envPolicy": {"mode": "Optional"}}), "https://shared/a/v1/logs 1"),
-            (json!({"envPolicy": {"precedence": "ExplicitFirst"}}), "http://given:4318/base/v1/logs 1"),
+            (json!({"envPolicy": {"precedence": "ExplicitFirst"}}), "http://given:4318/base/v1/logs 0"),
             (json!({"envPolicy": {"precedence": "ExplicitFirst"}, "endpoint": ":4317"}), "https://shared/a/v1/logs 1"),
             (json!({"envPolicy": {"mode": "Disabled"}}), "http://given:4318/base/v1/logs 0"),
             (blocked("MultipleBackendsForSignal"), "http://given:4318/base/v1/logs 0"),

@@ -42,7 +42,10 @@ pub struct Install {
     /// Redirect connections that come in; a gateway does not [default: true]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_ENABLED", switch = None)]
     redirect_inbound: Option<bool>,
-    /// Where Envoy takes them [default: 15006]
+    /// Go on although port 22 is in use and not excluded; that may lock you out
+    #[arg(long, switch = false)]
+    pub redirect_ssh: bool,
+    /// Where Envoy takes connections that come in [default: 15006]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_PORT", value_name = "PORT")]
     redirect_inbound_port: Option<u16>,
     /// Where Envoy takes connections that go out [default: 15001]

@@ -49,6 +49,7 @@ fn rule(Rule(tests, action): &Rule) -> String {
         Test::User(users) => format!("-m owner --uid-owner {}", users.text('-')),
         Test::ComesBy(interface) => format!("-i {interface}"),
         Test::StaysHere => "-o lo".to_owned(),
+        Test::EndsHere => "-m addrtype --dst-type LOCAL".to_owned(),
         Test::Invalid => "-m conntrack --ctstate INVALID".to_owned(),
     });
     let target = match action {

@@ -36,14 +36,21 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
         steps.extend(firewall.replacement(family, &present, &chains));
     }
     steps.extend(removals(installed.into_iter().filter(|other| !other.is_same_as(firewall)).collect()));
-    if config.redirect.inbound.takes(SSH) {
-        tracing::warn!("new SSH connections go to the proxy, which may refuse them: --exclude-inbound-ports {SSH} keeps them out of the mesh");
+    if config.redirect.inbound.takes(SSH) && !args.redirect_ssh {
+        let advice =
+            format!("new SSH connections would go to the proxy: keep them out of the mesh with --exclude-inbound-ports {SSH}, or say --redirect-ssh");
+        ensure!(config.dry_run || !host::listens_on(SSH), advice);
+        tracing::warn!("{advice}");
     }
     if has_rules_of_kuma() {
         tracing::warn!("this machine has the rules of kumactl too: remove them with `kumactl uninstall transparent-proxy`");
     }
     let families = if ipv6 { "IPv4 and IPv6" } else { "IPv4" };
-    let done = format!("{} redirects {families} to the proxy. Run ikada-dp as user {}, with the same settings.", firewall.name(), machine.proxy_user);
+    let done = format!(
+        "{} redirects {families} to the proxy until the machine restarts. Run ikada-dp as user {}, with the same settings.",
+        firewall.name(),
+        machine.proxy_user
+    );
     perform(&steps, config.dry_run, config.verbose, &done)
 }
 
@@ -100,8 +107,8 @@ fn user_named(name: &str) -> Option<u32> {
 }
 
 /// The number of the user whose traffic the rules leave alone.
-pub fn proxy_user(config: &Config) -> anyhow::Result<u32> {
-    let given = config.user.trim();
+pub fn proxy_user(given: &str) -> anyhow::Result<u32> {
+    let given = given.trim();
     if !given.is_empty() {
         return given
             .parse()
@@ -114,7 +121,7 @@ pub fn proxy_user(config: &Config) -> anyhow::Result<u32> {
 }
 
 fn machine(config: &Config) -> anyhow::Result<Machine> {
-    let (dns, proxy_user) = (&config.redirect.dns, proxy_user(config)?);
+    let (dns, proxy_user) = (&config.redirect.dns, proxy_user(&config.user)?);
     if proxy_user == 0 {
         tracing::warn!("the proxy's user is root: nothing that root sends goes through the mesh");
     }

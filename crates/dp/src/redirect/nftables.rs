@@ -41,6 +41,7 @@ fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
         Test::User(users) => format!("meta skuid {}", users.text('-')),
         Test::ComesBy(interface) => format!("iifname \"{}\"", interface.replace('+', "*")),
         Test::StaysHere => "oifname \"lo\"".to_owned(),
+        Test::EndsHere => "fib daddr type local".to_owned(),
         Test::Invalid => "ct state invalid".to_owned(),
     });
     let action = match action {

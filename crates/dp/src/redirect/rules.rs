@@ -26,6 +26,8 @@ pub enum Test {
     ComesBy(String),
     /// It goes to an address of this machine.
     StaysHere,
+    /// It has arrived, and is not just passing through.
+    EndsHere,
     /// Connection tracking cannot place it.
     Invalid,
 }
@@ -125,7 +127,7 @@ fn arriving_rules(config: &Config) -> Vec<Rule> {
         rules.extend(port_rules(outbound, &with(Test::NotTo(guests.network))));
     }
     rules.extend(config.redirect.vnet.networks.0.iter().map(|guests| Rule(vec![Test::ComesBy(guests.interface.clone())], Action::Leave)));
-    rules.push(Rule(Vec::new(), Action::Jump(INBOUND)));
+    rules.push(Rule(vec![Test::EndsHere], Action::Jump(INBOUND)));
     rules
 }
 
