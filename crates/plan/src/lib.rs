@@ -11,6 +11,7 @@ mod destination;
 mod index;
 mod mesh;
 mod mesh_gates;
+mod older;
 mod policy;
 mod proxy;
 mod zones;
@@ -178,7 +179,7 @@ impl Planner {
             // Where logs and traces go.
             Kind::MeshOpenTelemetryBackend => self.mesh(wake, &key.mesh),
             Kind::ServiceInsight => self.service_insight(wake, key, change),
-            kind if ikada_envoy::OLDER_POLICIES.contains(&kind) => self.mesh(wake, &key.mesh),
+            kind if ikada_envoy::OLDER_POLICIES.contains(&kind) => self.older_policy(wake, key, change),
             kind => {
                 if let Some(policy) = Policy::of(kind) {
                     self.policy(wake, policy, key, change);

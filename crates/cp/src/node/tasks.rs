@@ -15,6 +15,7 @@ use std::sync::Arc;
 impl Node {
     /// Every node looks after the proxies that are connected to it.
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
+        self.name_older_policies();
         let (reconcile, lost) = (proxies.clone().run_reconcile(self.stop.clone()), self.lost.clone().drop_guard());
         self.tracker.spawn(tasks.named("reconcile", async move {
             reconcile.await;
@@ -23,6 +24,15 @@ impl Node {
         self.tracker.spawn(tasks.named("DNS names in dataplanes", proxies.clone().run_hosts(self.config.dns_cache_ttl, self.stop.clone())));
         if self.config.bootstrap.hds_enabled {
             self.tracker.spawn(tasks.named("health discovery", proxies.clone().run_health(self.stop.clone())));
+        }
+    }
+
+    /// Earlier versions stored them without an effect, so they may be forgotten.
+    fn name_older_policies(&self) {
+        let world = self.store.world();
+        let some: Vec<String> = ikada_envoy::OLDER_POLICIES.iter().flat_map(|kind| world.list(*kind).take(5)).map(|r| r.key.to_string()).collect();
+        if !some.is_empty() {
+            tracing::warn!("older policies act on inbounds (docs/policies.md), among them {}", some.join(", "));
         }
     }
 

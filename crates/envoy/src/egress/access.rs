@@ -14,9 +14,8 @@ use envoy_types::pb::envoy::{
     },
     extensions::filters::{http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac},
 };
-use ikada_model::{Kind, Resource, Tags, kinds::external_service::ExternalService, labels::TAG_SERVICE};
-use serde::Deserialize;
-use serde_json::Value;
+use ikada_model::{Kind, Tags, kinds::external_service::ExternalService, labels::TAG_SERVICE};
+use ikada_policy::legacy::{best_for_inbound, sources};
 
 /// A MeshExternalService is for all members of its mesh, or for none.
 pub(super) fn by_mesh(proxy: &SidecarView<'_>, chain: &mut Chain) {
@@ -30,21 +29,9 @@ pub(super) fn by_mesh(proxy: &SidecarView<'_>, chain: &mut Chain) {
 
 /// An ExternalService is for the sources of the TrafficPermission that fits it best, the newest of equals; without one for nobody.
 pub(super) fn by_traffic_permission(proxy: &SidecarView<'_>, chain: &mut Chain, service: &ExternalService) {
-    let fit = |r: &Resource| selectors(r, "destinations").filter_map(|selector| rank(&selector, &service.tags)).max();
-    let fitting = proxy.world.list_in(Kind::TrafficPermission, proxy.mesh_name).filter_map(|r| Some((fit(r)?, r)));
-    let best = fitting.max_by_key(|(rank, r)| (*rank, r.creation_time, std::cmp::Reverse(&r.key)));
-    let rules = best.map(|(_, r)| allow(r.name(), selectors(r, "sources").map(|tags| client(proxy.mesh_name, &tags)).collect()));
+    let best = best_for_inbound(proxy.world.list_in(Kind::TrafficPermission, proxy.mesh_name).map(|r| &**r), &service.tags);
+    let rules = best.map(|r| allow(r.name(), sources(r).map(|tags| client(proxy.mesh_name, tags)).collect()));
     chain.filters.insert(0, for_connections(service.service(), rules.unwrap_or_default()));
-}
-
-fn selectors(permission: &Resource, field: &str) -> impl Iterator<Item = Tags> {
-    let all = permission.spec.value().get(field).and_then(Value::as_array).into_iter().flatten();
-    all.filter_map(|selector| Tags::deserialize(selector.get("match")?).ok())
-}
-
-/// How many tags a selector names, and how many of them by value; `None` when it does not select these.
-fn rank(selector: &Tags, tags: &Tags) -> Option<(usize, usize)> {
-    crate::destination::endpoints::has_tags(tags, selector).then(|| (selector.len(), selector.values().filter(|v| *v != "*").count()))
 }
 
 fn client(mesh: &str, tags: &Tags) -> Principal {

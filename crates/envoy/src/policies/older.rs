@@ -21,7 +21,7 @@ use ikada_policy::{
 };
 use serde_json::{Value, json};
 
-/// Older kinds that a generation reads. A change of one concerns its whole mesh.
+/// Older kinds that a generation reads.
 pub const OLDER_POLICIES: [Kind; 3] = [Kind::TrafficPermission, Kind::FaultInjection, Kind::RateLimit];
 /// Those that tell clients apart by what their requests say.
 pub(super) const MARKING: [Kind; 2] = [Kind::FaultInjection, Kind::RateLimit];
@@ -38,7 +38,7 @@ pub(crate) fn edit_inbounds(sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
         let Some(inbound) = networking.inbound.iter().rfind(|i| i.port == key.port && networking.inbound_address(i) == key.address) else { continue };
         // It speaks of tags, as `from` does, which lets nobody in to a proxy with a MeshIdentity.
         if let Some(policy) = best_for_inbound(all(Kind::TrafficPermission), &inbound.tags).filter(|_| !sidecar.membership.has_identity()) {
-            traffic_permission::allow_only(item, sidecar.mesh_name, policy.name(), sources(policy).iter().map(subset));
+            traffic_permission::allow_only(item, sidecar.mesh_name, policy.name(), sources(policy).map(subset));
             set.older.insert((Kind::TrafficPermission, key.clone()));
         }
         for (kind, edit) in [(Kind::FaultInjection, add_fault as fn(&mut ListenerItem, &Resource)), (Kind::RateLimit, add_limit)] {
@@ -57,7 +57,7 @@ fn subset(tags: &Tags) -> Vec<SubsetTag> {
 /// Requests of any of its sources.
 #[expect(deprecated, reason = "the field that Kuma writes")]
 fn sent_by(policy: &Resource) -> Vec<HeaderMatcher> {
-    let each: Vec<String> = sources(policy).iter().map(|tags| fault_injection::regex(&subset(tags).iter().collect::<Vec<_>>())).collect();
+    let each: Vec<String> = sources(policy).map(|tags| fault_injection::regex(&subset(tags).iter().collect::<Vec<_>>())).collect();
     let regex = if each.len() == 1 { each.concat() } else { format!("({})", each.join("|")) };
     let specifier = HeaderMatchSpecifier::SafeRegexMatch(RegexMatcher { regex, ..Default::default() });
     vec![HeaderMatcher { name: SENDER.to_owned(), header_match_specifier: Some(specifier), ..Default::default() }]
