@@ -30,12 +30,17 @@ fn check_meta(key: &Key, all: &Labels, out: &mut Violations) {
     }
 }
 
-fn canonical(kind: Kind, spec: Value) -> Result<Value, String> {
-    if kind.descriptor().is_plugin() {
-        let body = json!({"type": kind.name(), "name": "synced", "spec": spec});
-        return decode::decode(kind, &body).map(|decoded| decoded.spec.parsed()).map_err(|e| e.to_string());
+/// The form in which both sides have a spec.
+///
+/// # Errors
+/// It cannot be read as one of this kind.
+pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, String> {
+    let mut canonical = kinds::spec_of(kind).filter(|_| spec.is_object()).ok_or("the spec must be an object")?.canonical(spec)?;
+    // Its zone has not looked yet: the default would say that the service is down.
+    if let (Kind::MeshService, None, Some(fields)) = (kind, spec.get("state"), canonical.as_object_mut()) {
+        fields.remove("state");
     }
-    kinds::spec_of(kind).filter(|_| spec.is_object()).ok_or("the spec must be an object")?.canonical(&spec)
+    Ok(canonical)
 }
 
 /// The spec as it is stored. May take long: Envoy's types are loaded for the first resource that has some.
@@ -43,7 +48,10 @@ fn canonical(kind: Kind, spec: Value) -> Result<Value, String> {
 /// # Errors
 /// The rules that it breaks.
 pub fn check(key: &Key, labels: &Labels, spec: Value) -> Result<Value, String> {
-    let spec = canonical(key.kind, spec)?;
+    if key.kind.descriptor().is_plugin() {
+        decode::decode(key.kind, &json!({"type": key.kind.name(), "name": "synced", "spec": spec})).map_err(|e| e.to_string())?;
+    }
+    let spec = canonical(key.kind, &spec)?;
     let mut out = Violations::new();
     check_meta(key, labels, &mut out);
     out.extend(decode::validate(key.kind, &key.mesh, &key.name, labels, &spec));

@@ -166,8 +166,8 @@ impl Service {
     }
 }
 
-/// The services of a mesh that are known by tags; `None` where there are none by its settings. Without proxies, what somebody else counted.
-pub fn services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Service>> {
+/// The services of a mesh that are known by tags; `None` where there are none by its settings.
+fn count_services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Service>> {
     if mesh.view::<Mesh>().is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive) {
         return None;
     }
@@ -206,6 +206,22 @@ pub fn services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Servi
         s.address = spec.pointer("/networking/address").and_then(Value::as_str).unwrap_or_default().to_owned();
         s.zones.extend(tag(ZONE).map(str::to_owned));
     }
+    Some(all)
+}
+
+/// The spec of the ServiceInsight of a mesh, as a global sends it to its zones; `None` without services.
+pub fn service_insight(world: &World, mesh: &Resource) -> Option<Value> {
+    let stored = |s: &Service| {
+        json!({"status": s.status(), "dataplanes": {"online": s.online, "offline": s.offline}, "issuedBackends": s.issued,
+            "serviceType": s.kind, "addressPort": s.address, "zones": s.zones})
+    };
+    let all = count_services(world, mesh).filter(|all| !all.is_empty())?;
+    Some(json!({"services": all.iter().map(|(name, service)| (name, stored(service))).collect::<Value>()}))
+}
+
+/// Those that are counted here; without proxies, what somebody else counted.
+pub fn services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Service>> {
+    let all = count_services(world, mesh)?;
     if !all.is_empty() {
         return Some(all);
     }

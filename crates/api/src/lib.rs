@@ -38,6 +38,7 @@ mod write;
 pub use consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ};
 pub use error::{ApiError, Parameter};
 pub use headers::{IDEMPOTENCY_KEY, REVISION};
+pub use insights::service_insight;
 pub use origin::OverSocket;
 pub use route::EnvoyPage;
 pub use router::{OverTls, router};

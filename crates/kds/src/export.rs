@@ -5,8 +5,8 @@ use crate::{
     rules::{Direction, attribute, has_flags, hashed_name, keeps_name, may_cross},
 };
 use bytes::Bytes;
-use ikada_admission::secrets;
-use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, kinds, labels};
+use ikada_admission::{secrets, synced};
+use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_pki::token::{KeyScope, public_key_pem};
 use ikada_world::World;
 use serde_json::Value;
@@ -46,6 +46,8 @@ pub(crate) struct Entry {
     pub item: Item,
     /// Of what the receiver stores.
     pub fingerprint: u64,
+    /// The entry of the log that wrote it.
+    pub version: u64,
     pub audience: Audience,
     /// Encoded when the first receiver of that protocol needs it.
     pub for_kuma: OnceLock<Result<Bytes, String>>,
@@ -158,7 +160,7 @@ impl Exporter {
         }
         let (mut key, spec) = public_half(r).or_else(|| may_cross(&r.key).then(|| (r.key.clone(), r.spec.parsed())))?;
         // What cannot be read goes as it is: the receiver refuses it, says why, and keeps what it has.
-        let mut spec = kinds::spec_of(kind)?.canonical(&spec).unwrap_or(spec);
+        let mut spec = synced::canonical(kind, &spec).unwrap_or(spec);
         if kind.descriptor().insight {
             drop_generations(&mut spec);
         }
@@ -177,6 +179,6 @@ impl Exporter {
         let item = Item { key, labels, spec: Json::from_value(&spec), status };
         let is_rewritten = is_zone && (attribute(kind, &mut spec, &self.zone) || matches!(kind, Kind::ZoneIngress | Kind::ZoneEgress));
         let fingerprint = if is_rewritten { Item { spec: Json::from_value(&spec), ..item.clone() }.fingerprint() } else { item.fingerprint() };
-        Some(Entry { item, fingerprint, audience, for_kuma: OnceLock::new(), for_ikada: OnceLock::new() })
+        Some(Entry { item, fingerprint, version: r.version, audience, for_kuma: OnceLock::new(), for_ikada: OnceLock::new() })
     }
 }

@@ -1,8 +1,8 @@
 //! Whether the other side has deleted what it lacks when it comes back, or has lost it.
 
-use crate::proto::ikada::Position;
+use crate::{proto::ikada::Position, rules::Direction};
 use ikada_admission::zones::Peer;
-use ikada_model::{Json, Key, Kind};
+use ikada_model::{Json, Key, Kind, labels};
 use ikada_world::{Op, World};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -32,6 +32,15 @@ pub(crate) fn write_position(record: Key, position: Position) -> Op {
 /// it has written under the old numbers at later times.
 pub(crate) fn has_diverged(world: &World, position: Position) -> bool {
     world.index() < position.index || world.iter().any(|(_, r)| r.version <= position.index && r.modification_time.0 > position.newest)
+}
+
+/// A copy that somebody else than the link has deleted or changed in a zone. REST allows that for the older kinds, as Kuma's does.
+pub(crate) fn tampered(before: &World, world: &World, written: &BTreeSet<Key>) -> Option<Key> {
+    world.changes_since(before).policy.iter().find_map(|change| {
+        let copy = change.before.as_ref().filter(|r| !r.kind().descriptor().is_plugin() && r.label(labels::ORIGIN) == Some("global"))?;
+        let is_other = change.after.as_ref().is_none_or(|after| after.spec != copy.spec);
+        (is_other && Direction::ToZone.carries(copy.kind()) && !written.contains(&copy.key)).then(|| copy.key.clone())
+    })
 }
 
 impl Source {

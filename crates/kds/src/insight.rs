@@ -6,13 +6,16 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
-use ikada_model::{Json, Key, Kind, Labels, Timestamp};
+use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
 use ikada_world::{Expect, Op, Put, World};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// Bytes of the configuration of a zone that is kept.
 const MAX_CONFIG: usize = 64 * 1024;
+
+/// In nanoseconds.
+const MINUTE: i64 = 60_000_000_000;
 
 /// Responses of each kind: sent, acknowledged, rejected.
 #[derive(Clone, Default, PartialEq)]
@@ -73,6 +76,18 @@ fn is_open(subscription: &Value) -> bool {
 /// The subscription of a zone that is connected.
 pub(crate) fn open_subscription<'a>(world: &'a World, zone: &str) -> Option<&'a Value> {
     world.find(Kind::ZoneInsight, "", zone)?.spec.value()["subscriptions"].as_array()?.iter().rfind(|s| is_open(s))
+}
+
+/// Fields of `sync` that are not true any more: the namesake has given up, the Zone of the former name is deleted.
+pub(crate) fn outdated(world: &World, insight: &Resource, now: Timestamp) -> &'static [&'static str] {
+    let text = |name: &str| insight.spec.value()["sync"][name].as_str();
+    if text("namesakeSeen").and_then(|at| Timestamp::parse(at).ok()).is_some_and(|at| now.0 - at.0 > 3 * MINUTE) {
+        &["namesake", "namesakeSeen"]
+    } else if text("formerName").is_some_and(|former| world.find(Kind::Zone, "", former).is_none()) {
+        &["formerName"]
+    } else {
+        &[]
+    }
 }
 
 /// The insight of one zone, to be changed.
@@ -144,7 +159,7 @@ impl Insight {
     }
 
     /// Whether a cluster (Kuma: "") may have this name: nobody else is connected under it. The error is noted.
-    pub(crate) fn admit(&mut self, cluster: &str, address: &str) -> Result<(), String> {
+    pub(crate) fn admit(&mut self, cluster: &str, address: &str, now: Timestamp) -> Result<(), String> {
         let holder = self.fields.get("sync").and_then(|sync| sync["cluster"].as_str()).unwrap_or_default();
         let Some(open) = self.subscriptions.iter().rfind(|s| is_open(s)).filter(|_| holder != cluster) else { return Ok(()) };
         let shown = |cluster: &str| if cluster.is_empty() { "a Kuma".to_owned() } else { format!("cluster {cluster}") };
@@ -155,8 +170,14 @@ impl Insight {
             open["zoneInstanceId"].as_str().unwrap_or_default(),
             shown(cluster)
         );
-        self.note("namesake", text.as_str());
+        self.note_namesake(&text, now);
         Err(text)
+    }
+
+    /// The time is cut to the minute: who tries again and again does not cause a write each time.
+    pub(crate) fn note_namesake(&mut self, text: &str, now: Timestamp) {
+        self.note("namesake", text);
+        self.note("namesakeSeen", json!(Timestamp(now.0 - now.0 % MINUTE)));
     }
 
     /// Kuma names no cluster. Two of them show by taking turns: each comes back while the other is still connected.

@@ -54,6 +54,7 @@ fn turn(kind: Kind) -> Turn {
 #[derive(Default)]
 struct Proposed {
     queued: usize,
+    written: BTreeSet<Key>,
     stored: usize,
 }
 
@@ -65,6 +66,8 @@ pub(crate) struct Intake {
     queued_bytes: usize,
     stored_bytes: Option<usize>,
     proposed: Proposed,
+    /// In a zone: the world of the last plan.
+    planned: Option<World>,
     /// Written with the next command.
     position: Option<Position>,
     source: Option<Source>,
@@ -90,6 +93,7 @@ impl Intake {
             queued_bytes: 0,
             stored_bytes: None,
             proposed: Proposed::default(),
+            planned: None,
             position: None,
             source: None,
             lacking: BTreeSet::new(),
@@ -304,7 +308,7 @@ impl Intake {
     fn changes(&mut self, world: &World) -> Vec<Op> {
         let End { direction, zone, .. } = &self.end;
         let count = || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction)).sum();
-        self.proposed = Proposed { queued: 0, stored: *self.stored_bytes.get_or_insert_with(count) };
+        self.proposed = Proposed { queued: 0, written: BTreeSet::new(), stored: *self.stored_bytes.get_or_insert_with(count) };
         let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
         for ((_, key), item) in &queue {
             let size = item.as_ref().map_or_else(|| key_size(key), Item::size);
@@ -316,8 +320,11 @@ impl Intake {
                 Some(item) => self.write(world, item),
                 None => self.delete(world, key),
             };
-            bytes += op.as_ref().map_or(0, |_| size);
-            ops.extend(op);
+            if let Some(op) = op {
+                bytes += size;
+                self.proposed.written.insert(key.clone());
+                ops.push(op);
+            }
         }
         self.queue = queue;
         ops
@@ -335,6 +342,11 @@ impl Intake {
         let (known, stored) = Peer::read(world, self.sender()).zip(world.get(&record)).ok_or("the zone was deleted, or has joined anew")?;
         if known.session != self.end.session {
             return Err("a newer connection of this zone has taken over".into());
+        }
+        if self.sender().is_none()
+            && let Some(key) = self.planned.replace(world.clone()).and_then(|before| guard::tampered(&before, world, &self.proposed.written))
+        {
+            return Err(LinkError(format!("{key} is the global's, and was changed in this zone: a new link brings it back")));
         }
         let next = self.review(world, &known);
         self.unblock(world);

@@ -5,6 +5,7 @@ mod dump;
 mod patch;
 mod rules;
 mod semantic;
+mod sync;
 mod xds;
 
 use crate::corpus::Case;
@@ -37,6 +38,7 @@ pub fn evaluate(case: &Case) -> Result<Value, EvalError> {
     let rules: fn(&Case) -> anyhow::Result<Value> = match function {
         "context-changed" => context::changed,
         "" if case.field("kind") == "rest" => semantic::violations,
+        "" if case.field("kind") == "kds" => sync::full_sync,
         "from-rules" => rules::from_rules,
         "to-rules" => rules::to_rules,
         "single-item-rules" => rules::single_item_rules,

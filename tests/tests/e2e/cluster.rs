@@ -44,7 +44,7 @@ async fn status(cp: &ControlPlane) -> Value {
 }
 
 /// Slower than `lan`: many of these run at a time, not optimised.
-const TIMES: [(&str, &str); 4] =
+pub(super) const TIMES: [(&str, &str); 4] =
     [("IKADA_RAFT_PROFILE", "custom"), ("IKADA_RAFT_HEARTBEAT", "250ms"), ("IKADA_RAFT_ELECTION_MIN", "1s"), ("IKADA_RAFT_ELECTION_MAX", "1500ms")];
 
 pub(super) struct Cluster {

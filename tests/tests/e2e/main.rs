@@ -16,6 +16,7 @@ mod probes;
 mod recordings;
 mod resilience;
 mod rotation;
+mod sync;
 mod telemetry;
 mod thirty;
 mod transparent;

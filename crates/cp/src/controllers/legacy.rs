@@ -150,7 +150,7 @@ struct Count {
 }
 
 /// Only where a client has to know whether a service can terminate mTLS.
-fn wants_insight(mesh: &Mesh) -> bool {
+pub fn wants_insight(mesh: &Mesh) -> bool {
     mesh.mesh_services.mode != MeshServicesMode::Exclusive && mesh.enabled_backend().is_some_and(|b| b.mode == TlsMode::Permissive)
 }
 

@@ -10,6 +10,7 @@ mod ingresses;
 mod legacy;
 mod mesh_services;
 mod multi_zone;
+pub mod service_insights;
 mod synced_services;
 mod vips;
 mod workloads;

@@ -43,7 +43,7 @@ fn filter(level: &str, more: Option<&str>) -> anyhow::Result<EnvFilter> {
         "info" => "warn",
         other => other,
     };
-    let own = ["cp", "api", "xds", "raft", "cluster", "store", "envoy", "policy", "world", "model", "pki"];
+    let own = ["cp", "api", "xds", "kds", "raft", "cluster", "store", "envoy", "policy", "world", "model", "pki"];
     let mut filter = libraries.to_owned();
     for name in own {
         filter.push_str(&format!(",ikada_{name}={level}"));

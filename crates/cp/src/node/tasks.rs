@@ -4,7 +4,7 @@
 use super::Node;
 use crate::{
     cluster::{self, Instances},
-    controllers::{ServiceOptions, run_ingresses, run_services, zone_trusts},
+    controllers::{ServiceOptions, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts},
     debug::Tasks,
     proxies::Proxies,
 };
@@ -47,6 +47,7 @@ impl Node {
             Mode::Zone { .. } => self.run_zone_tasks(tasks, proxies),
             // Dataplanes and insights there belong to the zones, which look after them.
             Mode::Global => {
+                self.tracker.spawn(tasks.named("service insights", run_service_insights(self.store.clone(), self.stop.clone())));
                 self.tracker.spawn(tasks.named("trust between zones", zone_trusts::run(self.store.clone(), self.stop.clone())));
                 let left = self.store.world().list(Kind::Dataplane).filter(|r| r.owner.as_ref().is_none_or(|o| o.kind != Kind::Zone)).count();
                 if left > 0 {

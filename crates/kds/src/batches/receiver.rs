@@ -70,9 +70,11 @@ impl BatchReceiver {
         let copies = kinds.into_iter().flat_map(|kind| direction.copies(zone, world, kind));
         // One without its owner counts as another, so that it comes again.
         let own: Vec<(u64, &Key)> = copies.map(|r| (fingerprint_of(r, *direction) ^ u64::from(self.intake.lacks_owner(r)), &r.key)).collect();
-        let sums = buckets::sums(own.iter().map(|(fingerprint, _)| *fingerprint), count);
+        let recent: BTreeSet<u64> = offer.recent.iter().copied().collect();
+        let is_recent = |key: &Key| recent.contains(&buckets::hash_of(key));
+        let sums = buckets::sums(own.iter().filter(|(_, key)| !is_recent(key)).map(|(fingerprint, _)| *fingerprint), count);
         let differing: BTreeSet<u32> = (0..).zip(sums.iter().zip(&offer.sums)).filter(|(_, (a, b))| a != b).map(|(bucket, _)| bucket).collect();
-        let listed = own.iter().filter(|(fingerprint, _)| differing.contains(&buckets::bucket_of(*fingerprint, count)));
+        let listed = own.iter().filter(|(fingerprint, key)| is_recent(key) || differing.contains(&buckets::bucket_of(*fingerprint, count)));
         let keys: BTreeMap<u64, Key> = listed.map(|(fingerprint, key)| (*fingerprint, (*key).clone())).collect();
         let inventory = Inventory { buckets: differing.into_iter().collect(), fingerprints: keys.keys().copied().collect() };
         self.intake.lacks([], own.len());

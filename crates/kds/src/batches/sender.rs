@@ -25,7 +25,8 @@ const PIECE: usize = 256 * 1024;
 
 enum State {
     AwaitsHello,
-    Offers(Offer),
+    /// With the index that the receiver has applied.
+    Offers(Offer, u64),
     /// With the number of buckets.
     AwaitsInventory(usize),
     /// The kinds and the number of resources in the batch, and a name for them.
@@ -41,6 +42,8 @@ pub(crate) struct BatchSender {
     /// What the receiver has once it has answered.
     sent: Snapshot,
     latest: Snapshot,
+    /// Hashes of the keys that are compared one by one.
+    recent: BTreeSet<u64>,
     batches: u64,
     pieces: VecDeque<Batch>,
     report: Report,
@@ -73,6 +76,7 @@ impl BatchSender {
             peer: None,
             sent: Snapshot::default(),
             latest: Snapshot::default(),
+            recent: BTreeSet::new(),
             batches: 0,
             pieces: VecDeque::new(),
             report: Report::default(),
@@ -91,20 +95,36 @@ impl BatchSender {
     fn on_hello(&mut self, hello: Hello, world: &World) {
         self.kinds = hello.kinds.iter().filter_map(|name| self.end.direction.kind(name)).collect();
         self.peer = Some(Introduction { instance: hello.instance, version: json!({"version": hello.version}), config: hello.config });
-        self.state = State::Offers(Offer {
+        let offer = Offer {
             kinds: self.kinds.iter().map(|kind| kind.name().to_owned()).collect(),
             cluster: self.end.cluster.clone(),
             deployment: if self.end.direction == Direction::ToZone { rules::deployment(world) } else { String::new() },
             diverged: hello.position.is_some_and(|position| guard::has_diverged(world, position)),
-            sums: Vec::new(),
-        });
+            ..Offer::default()
+        };
+        self.state = State::Offers(offer, hello.position.map_or(u64::MAX, |position| position.index));
+    }
+
+    fn is_recent(&self, entry: &Entry) -> bool {
+        self.recent.contains(&buckets::hash_of(&entry.item.key))
+    }
+
+    fn offer(&mut self, offer: Offer, applied: u64) -> Bytes {
+        self.sent = self.latest.clone();
+        self.recent = self.offered().filter(|entry| entry.version > applied).map(|entry| buckets::hash_of(&entry.item.key)).collect();
+        let count = buckets::count_for(self.offered().count());
+        let sums = buckets::sums(self.offered().filter(|entry| !self.is_recent(entry)).map(|entry| entry.fingerprint), count);
+        self.state = State::AwaitsInventory(count);
+        message(from_sender::Said::Offer(Offer { sums, recent: self.recent.iter().copied().collect(), ..offer }))
     }
 
     fn on_inventory(&mut self, inventory: Inventory, count: usize) {
         let differing: BTreeSet<u32> = inventory.buckets.into_iter().take(count).collect();
         let mut theirs: BTreeSet<u64> = inventory.fingerprints.into_iter().collect();
-        let lacking = self.offered().filter(|e| differing.contains(&buckets::bucket_of(e.fingerprint, count)) && !theirs.remove(&e.fingerprint));
+        let is_listed = |entry: &Entry| self.is_recent(entry) || differing.contains(&buckets::bucket_of(entry.fingerprint, count));
+        let lacking = self.offered().filter(|entry| is_listed(entry) && !theirs.remove(&entry.fingerprint));
         let changes: Vec<_> = lacking.map(|entry| (entry.item.key.clone(), Some(entry.clone()))).collect();
+        self.recent.clear();
         self.begin(&changes, theirs.into_iter().collect());
     }
 
@@ -159,13 +179,9 @@ impl Sender for BatchSender {
     fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes> {
         self.latest = snapshot.clone();
         match &mut self.state {
-            State::Offers(offer) => {
-                let offer = std::mem::take(offer);
-                self.sent = snapshot.clone();
-                let count = buckets::count_for(self.offered().count());
-                self.state = State::AwaitsInventory(count);
-                let sums = buckets::sums(self.offered().map(|entry| entry.fingerprint), count);
-                return Some(message(from_sender::Said::Offer(Offer { sums, ..offer })));
+            State::Offers(offer, applied) => {
+                let (offer, applied) = (std::mem::take(offer), *applied);
+                return Some(self.offer(offer, applied));
             }
             State::Idle => {
                 let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));

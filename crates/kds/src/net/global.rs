@@ -137,6 +137,18 @@ impl Global {
                 self.node.edit_insight(zone, false, |insight| insight.close(id, why, now())).await.ok();
             }
             suspects = orphans;
+            if leads {
+                self.drop_outdated(&world).await;
+            }
+        }
+    }
+
+    async fn drop_outdated(&self, world: &World) {
+        let all: Vec<_> = world.list(Kind::ZoneInsight).map(|r| (r.name(), insight::outdated(world, r, now()))).collect();
+        for (zone, fields) in all {
+            for field in fields {
+                self.node.edit_insight(zone, false, |insight| insight.note(field, "")).await.ok();
+            }
         }
     }
 
@@ -180,7 +192,7 @@ impl Global {
             tracing::warn!(zone, "this zone was named {former} before; other zones get what it had then until `ikadactl delete zone {former}`");
         }
         let note = |insight: &mut Insight| {
-            insight.admit(&caller.cluster, &caller.address).map(|()| match method {
+            insight.admit(&caller.cluster, &caller.address, now()).map(|()| match method {
                 Some(method) => insight.stream(method.name(), matches!(method, Method::Admin(_)), &introduction.instance, now()),
                 None => {
                     insight.checked(now());

@@ -62,10 +62,15 @@ impl<'a> Sending<'a> {
     fn subscribe(&self, insight: &mut Insight, peer: &Introduction) -> Result<(), String> {
         let End { direction, introduction, zone, .. } = &self.end;
         if !self.caller.address.is_empty() {
-            insight.admit(&self.caller.cluster, &self.caller.address)?;
+            insight.admit(&self.caller.cluster, &self.caller.address, now())?;
         }
-        let rivalry = insight.rivalry(&peer.instance).filter(|_| self.caller.cluster.is_empty());
-        insight.note("namesake", rivalry.inspect(|text| tracing::warn!(zone, "{text}")));
+        match insight.rivalry(&peer.instance).filter(|_| self.caller.cluster.is_empty()) {
+            Some(text) => {
+                tracing::warn!(zone, "{text}");
+                insight.note_namesake(&text, now());
+            }
+            None => insight.note("namesake", ""),
+        }
         let mut subscription = insight::subscription(self.id(), *direction, introduction, peer, now());
         if self.caller.has_token {
             subscription["authTokenProvided"] = true.into();

@@ -1,0 +1,48 @@
+//! The leader of a global counts the instances of `kuma.io/service` services over all zones, and sync brings the numbers to the zones. Clients in a
+//! PERMISSIVE mesh speak mTLS by them, and zones of Kuma show them. Where neither is the case nothing is counted.
+
+use super::legacy::wants_insight;
+use ikada_model::{Json, Key, Kind, Labels, Mesh, Resource};
+use ikada_world::{Command, Expect, Op, Put, Replicator, World};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio_util::sync::CancellationToken;
+
+/// Least time between two counts. Counting looks at whole meshes: it also rests twenty times as long as it took.
+const REST: Duration = Duration::from_secs(1);
+const REST_FACTOR: u32 = 20;
+
+fn plan(world: &World) -> Vec<Op> {
+    let has_kuma = world.list(Kind::ZoneInsight).any(|zone| zone.spec.value()["sync"]["protocol"] == "kuma");
+    let of_mesh = |mesh: &Arc<Resource>| {
+        let key = Key::new(Kind::ServiceInsight, mesh.name(), &format!("all-services-{}", mesh.name()));
+        let is_wanted = has_kuma || mesh.view::<Mesh>().is_some_and(wants_insight);
+        let counted = is_wanted.then(|| ikada_api::service_insight(world, mesh)).flatten().map(|spec| Json::from_value(&spec));
+        (counted.as_ref() != world.get(&key).map(|stored| &stored.spec)).then(|| match counted {
+            Some(spec) => Op::Put(Put { owner: Some(mesh.key.clone()), ..Put::new(key, Labels::new(), spec) }),
+            None => Op::Delete { key, expect: Expect::Any },
+        })
+    };
+    world.list(Kind::Mesh).filter_map(of_mesh).collect()
+}
+
+/// Acts while this node leads.
+pub async fn run_service_insights(store: Arc<dyn Replicator>, stop: CancellationToken) {
+    let (mut counted, mut rest) = (None, REST);
+    while stop.run_until_cancelled(tokio::time::sleep(rest)).await.is_some() {
+        let (world, began) = (store.world(), Instant::now());
+        if !*store.leadership().borrow() || counted.replace(world.index()) == Some(world.index()) {
+            continue;
+        }
+        let ops = tokio::task::spawn_blocking(move || plan(&world)).await.unwrap_or_default();
+        rest = REST.max(began.elapsed() * REST_FACTOR);
+        for op in ops {
+            if let Err(error) = store.propose(Command { id: store.new_id(), ops: vec![op] }).await {
+                tracing::warn!(%error, "a ServiceInsight is not written");
+                counted = None;
+            }
+        }
+    }
+}

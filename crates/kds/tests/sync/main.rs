@@ -1,0 +1,7 @@
+//! The real state machines on real worlds, with queues for a network.
+
+mod cases;
+mod hostile;
+mod recordings;
+mod simulation;
+mod site;

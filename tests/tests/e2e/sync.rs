@@ -1,0 +1,211 @@
+//! Links between real control planes.
+
+use anyhow::Result;
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
+};
+use hyper::{Request, body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_tests::{
+    process::{ControlPlane, eventually, free_port},
+    zones::{Global, PATIENCE, Zone, dataplane, ikadactl, mesh, permission, shows},
+};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::{fs, path::Path, time::Duration};
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{body::Body, transport::Endpoint};
+use tower::ServiceExt;
+
+const ADDRESS: &str = "KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS";
+const OPEN: [(&str, &str); 2] = [("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false"), ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "none")];
+const SERVICES: &str = "/meshes/default/meshservices";
+
+fn plain(port: u16) -> String {
+    format!("grpc://127.0.0.1:{port}")
+}
+
+/// Waits until a field of `sync` in a ZoneInsight has this in it.
+async fn tells(cp: &ControlPlane, zone: &str, field: &str, text: &str) -> Result<Duration> {
+    shows(cp, &format!("/zone-insights/{zone}"), |insight| insight["sync"][field].to_string().contains(text)).await
+}
+
+async fn has(cp: &ControlPlane, path: &str, total: u64) -> Result<Duration> {
+    shows(cp, path, |list| list["total"] == total).await
+}
+
+/// A permission that is written on the global arrives.
+async fn follows(global: &ControlPlane, zone: &ControlPlane, action: &str) -> Result<Duration> {
+    eventually("the global writes", PATIENCE, || async { global.api.apply(&permission(action)).await.is_ok() }).await?;
+    shows(zone, "/meshes/default/meshtrafficpermissions", |list| list["items"][0]["spec"]["from"][0]["default"]["action"] == action).await
+}
+
+async fn metrics(cp: &ControlPlane) -> Result<String> {
+    Ok(reqwest::get(format!("http://127.0.0.1:{}/metrics", cp.diagnostics_port)).await?.text().await?)
+}
+
+/// Passes calls on without the headers by which Ikadas know each other: each takes the other for Kuma.
+async fn as_kuma(global: &Global) -> Result<(String, AbortOnDropHandle<()>)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let (address, channel) = (plain(listener.local_addr()?.port()), Endpoint::new(format!("http://127.0.0.1:{}", global.kds_port))?.connect_lazy());
+    let pass = move |mut request: Request<Incoming>| {
+        assert_eq!(request.headers()["grpc-encoding"], "gzip");
+        request.headers_mut().remove("ikada-cluster");
+        let answered = channel.clone().oneshot(request.map(Body::new));
+        async {
+            let mut response = answered.await?;
+            response.headers_mut().remove("features");
+            Ok::<_, tonic::transport::Error>(response)
+        }
+    };
+    let relay = tokio::spawn(async move {
+        while let Ok((tcp, _)) = listener.accept().await {
+            tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(tcp), service_fn(pass.clone())));
+        }
+    });
+    Ok((address, AbortOnDropHandle::new(relay)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (dir, second) = (dir.path(), dir.path().join("second"));
+    let global = Global::start(dir, &[]).await?;
+    global.cp.api.apply(&mesh()).await?;
+    let (east, mut west) = tokio::try_join!(global.zone(dir, "east", &[]), global.zone(dir, "west", &[]))?;
+    west.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
+    has(&east.cp, SERVICES, 1).await?;
+    for enabled in [false, true] {
+        global.cp.api.apply(&json!({"type": "Zone", "name": "west", "enabled": enabled})).await?;
+        has(&east.cp, SERVICES, enabled.into()).await?;
+    }
+    assert!(global.cp.api.request("DELETE", "/zones/west", None).await?.text.contains("still connected"));
+
+    let link = global.link(dir, "west").await?;
+    let namesake = Zone::start(&second, "west", &link.iter().map(|(key, value)| (*key, value.as_str())).collect::<Vec<_>>()).await?;
+    tells(&global.cp, "west", "namesake", "two clusters have the name").await?;
+    tells(&namesake.cp, "west", "error", "two clusters have the name").await?;
+    west.cp.process.kill();
+    tells(&global.cp, "west", "held", "replaced or restored").await?;
+    tells(&namesake.cp, "west", "heldByPeer", "MeshService").await?;
+    assert_eq!(east.cp.api.get(SERVICES).await?.json()?["total"], 1);
+
+    drop(namesake);
+    fs::rename(second.join("west"), second.join("north"))?;
+    let _north = global.zone(&second, "north", &[]).await?;
+    tells(&global.cp, "north", "formerName", "west").await?;
+    shows(&global.cp, "/zone-insights/west", |insight| insight["sync"]["error"].is_string()).await?;
+    ikadactl(&global.cp, &["delete", "zone", "west"]).await?;
+    has(&east.cp, SERVICES, 0).await?;
+    has(&global.cp, "/dataplanes", 0).await?;
+    tells(&global.cp, "north", "formerName", "null").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (global, file) = (Global::start(dir.path(), &[]).await?, dir.path().join("east.token"));
+    let east = global.zone(dir.path(), "east", &[]).await?;
+    let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(fs::read_to_string(&file)?.split('.').nth(1).unwrap())?)?;
+    let data = STANDARD.encode(claims["jti"].as_str().unwrap());
+    global.cp.api.apply(&json!({"type": "GlobalSecret", "name": "zone-token-revocations", "data": data})).await?;
+    tells(&east.cp, "east", "error", "token is revoked").await?;
+    for (token, error) in [
+        (String::new(), "a token is required"),
+        (global.token("west", "cp").await?, "is different than in token"),
+        (global.token("east", "ingress").await?, "out of token's scope"),
+    ] {
+        fs::write(&file, token)?;
+        tells(&east.cp, "east", "error", error).await?;
+    }
+    fs::write(&file, global.token("east", "cp").await?)?;
+    follows(&global.cp, &east.cp, "Allow").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_zone_with_a_mesh_does_not_sync_for_an_address_alone() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (global, alone) = tokio::try_join!(Global::start(dir.path(), &OPEN), Zone::start(dir.path(), "east", &[]))?;
+    alone.cp.api.apply(&json!({"type": "Mesh", "name": "own"})).await?;
+    drop(alone);
+    let east = Zone::start(dir.path(), "east", &[(ADDRESS, &plain(global.kds_port))]).await?;
+    tells(&east.cp, "east", "error", "ikadactl zone join").await?;
+    has(&east.cp, "/meshes", 2).await?;
+    has(&global.cp, "/zones", 0).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn over_the_protocol_of_kuma_a_stall_is_named_and_mends_itself() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let global = Global::start(dir.path(), &[OPEN[0], OPEN[1], ("KUMA_MULTIZONE_GLOBAL_KDS_MSG_SEND_TIMEOUT", "3s")]).await?;
+    let (address, _relay) = as_kuma(&global).await?;
+    let east = Zone::start(dir.path(), "east", &[(ADDRESS, &address)]).await?;
+    tells(&global.cp, "east", "protocol", "kuma").await?;
+    has(&east.cp, "/meshes", 1).await?;
+    east.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
+    has(&global.cp, "/dataplanes", 1).await?;
+    // A zone of Kuma counts no services itself: after the first, empty response it gets what the global has counted.
+    let is_counted = |all: String| all.lines().any(|l| l.contains("\"ServiceInsight\",confirmation=\"ACK\"") && !l.ends_with(" 1"));
+    eventually("a ServiceInsight", PATIENCE, || async { metrics(&global.cp).await.is_ok_and(is_counted) }).await?;
+
+    east.cp.process.signal(Signal::SIGSTOP)?;
+    global.cp.api.apply(&permission("Deny")).await?;
+    tells(&global.cp, "east", "error", "no answer to MeshTrafficPermission \\\"all-").await?;
+    assert!(metrics(&global.cp).await?.contains("ikada_kds_stalls_total{"));
+    east.cp.process.signal(Signal::SIGCONT)?;
+    follows(&global.cp, &east.cp, "Deny").await?;
+
+    let _namesake = Zone::start(&dir.path().join("second"), "east", &[(ADDRESS, &address)]).await?;
+    tells(&global.cp, "east", "namesake", "take turns").await.map(drop)
+}
+
+/// A cluster of three, each node with these settings and its own port for zones.
+async fn three(dir: &Path, env: &[(&str, &str)], ports: [u16; 3]) -> Result<Vec<ControlPlane>> {
+    let mut nodes: Vec<ControlPlane> = Vec::new();
+    for (n, port) in ports.iter().enumerate() {
+        let (name, port) = (format!("cp-{n}"), port.to_string());
+        fs::create_dir_all(dir.join(&name))?;
+        let (mut token, mut first) = (String::new(), String::new());
+        if let Some(node) = nodes.first() {
+            (token, first) = (ikadactl(node, &["cluster", "join-token", "create"]).await?, format!("127.0.0.1:{}", node.peer_port));
+        }
+        let own = [("IKADA_RAFT_NAME", name.as_str()), ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &port)];
+        let args: &[&str] = if nodes.is_empty() { &[] } else { &["--join", &first, "--join-token", token.trim()] };
+        nodes.push(ControlPlane::start(&dir.join(&name), &[env, &own, &super::cluster::TIMES].concat(), args).await?);
+    }
+    shows(&nodes[0], "/cluster", |status| status["health"]["voters"] == 3).await?;
+    Ok(nodes)
+}
+
+/// Takes out the node that holds the link.
+async fn holder(nodes: &mut Vec<ControlPlane>) -> Result<ControlPlane> {
+    let found = async {
+        for at in (0..nodes.len()).cycle() {
+            if metrics(&nodes[at]).await?.lines().any(|line| line.starts_with("kds_zone_active_connections") && line.ends_with(" 2")) {
+                return Ok(nodes.remove(at));
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        anyhow::bail!("there is no node")
+    };
+    tokio::time::timeout(PATIENCE, found).await?
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
+    let (dirs, ports) = ([tempfile::tempdir()?, tempfile::tempdir()?], [free_port()?, free_port()?, free_port()?]);
+    let addresses = ports.map(plain).join(",");
+    let (of_global, of_zone) = ([("KUMA_MODE", "global"), OPEN[0]], [(ADDRESS, addresses.as_str())]);
+    let (mut global, mut zone) = tokio::try_join!(three(dirs[0].path(), &of_global, ports), three(dirs[1].path(), &of_zone, [0; 3]))?;
+    follows(&global[0], &zone[0], "Allow").await?;
+    holder(&mut zone).await?.process.kill();
+    println!("after the zone's leader: {:?}", follows(&global[0], &zone[0], "Deny").await?);
+    // Its connection stays open, and nothing comes.
+    let mut frozen = holder(&mut global).await?;
+    frozen.process.signal(Signal::SIGSTOP)?;
+    println!("after the global's node: {:?}", follows(&global[0], &zone[0], "Allow").await?);
+    frozen.process.kill();
+    Ok(())
+}
