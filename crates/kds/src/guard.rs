@@ -1,6 +1,6 @@
 //! Whether the other side has deleted what it lacks when it comes back, or has lost it.
 
-use crate::{proto::ikada::Position, rules::Direction};
+use crate::{item::Item, proto::ikada::Position, rules::Direction};
 use ikada_admission::zones::Peer;
 use ikada_model::{Json, Key, Kind, labels};
 use ikada_world::{Op, World};
@@ -41,6 +41,12 @@ pub(crate) fn tampered(before: &World, world: &World, written: &BTreeSet<Key>) -
         let is_other = change.after.as_ref().is_none_or(|after| after.spec != copy.spec);
         (is_other && Direction::ToZone.carries(copy.kind()) && !written.contains(&copy.key)).then(|| copy.key.clone())
     })
+}
+
+/// Whether it changes what decides about who is trusted and let in. An older version could turn mTLS off, or bring back a retired key.
+pub(crate) fn replaces_guarded(world: &World, item: &Item) -> bool {
+    matches!(item.key.kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::MeshTrafficPermission | Kind::TrafficPermission)
+        && world.get(&item.key).is_some_and(|r| r.label(labels::ORIGIN) == Some("global") && r.spec != item.spec)
 }
 
 impl Source {

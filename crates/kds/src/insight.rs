@@ -16,6 +16,8 @@ const MAX_CONFIG: usize = 64 * 1024;
 
 /// In nanoseconds.
 const MINUTE: i64 = 60_000_000_000;
+/// How long a name that two want stays with the one that had it: a change of its leader must not give it to the other.
+const RESERVED: i64 = MINUTE / 4;
 
 /// Responses of each kind: sent, acknowledged, rejected.
 #[derive(Clone, Default, PartialEq)]
@@ -161,7 +163,12 @@ impl Insight {
     /// Whether a cluster (Kuma: "") may have this name: nobody else is connected under it. The error is noted.
     pub(crate) fn admit(&mut self, cluster: &str, address: &str, now: Timestamp) -> Result<(), String> {
         let holder = self.fields.get("sync").and_then(|sync| sync["cluster"].as_str()).unwrap_or_default();
-        let Some(open) = self.subscriptions.iter().rfind(|s| is_open(s)).filter(|_| holder != cluster) else { return Ok(()) };
+        let is_contested = self.fields.get("sync").is_some_and(|sync| sync.get("namesakeSeen").is_some());
+        let has_just_left =
+            |s: &Value| s["disconnectTime"].as_str().and_then(|at| Timestamp::parse(at).ok()).is_some_and(|at| now.0 - at.0 < RESERVED);
+        let Some(open) = self.subscriptions.last().filter(|s| is_open(s) || (is_contested && has_just_left(s))).filter(|_| holder != cluster) else {
+            return Ok(());
+        };
         let shown = |cluster: &str| if cluster.is_empty() { "a Kuma".to_owned() } else { format!("cluster {cluster}") };
         let text = format!(
             "two clusters have the name {:?}: {} (instance {}) is connected, {} at {address} is refused; give one of them another multizone.zone.name",
@@ -180,7 +187,7 @@ impl Insight {
         self.note("namesakeSeen", json!(Timestamp(now.0 - now.0 % MINUTE)));
     }
 
-    /// Kuma names no cluster. Two of them show by taking turns: each comes back while the other is still connected.
+    /// Kuma names no cluster, and a cloned machine names that of its original. Two of them show by taking turns: each comes back while the other is still connected.
     pub(crate) fn rivalry(&self, instance: &str) -> Option<String> {
         let [before, last] = self.subscriptions.last_chunk()?;
         let other = last["zoneInstanceId"].as_str().filter(|other| *other != instance)?;

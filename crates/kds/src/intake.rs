@@ -8,21 +8,24 @@ use crate::{
     item::{Item, key_size, size_of},
     machine::{EXAMPLES, End, Event, LinkError, Report, shortened},
     proto::ikada::{Held, Position},
-    rules::{Direction, attribute, hashed_name, may_cross},
+    rules::{Direction, attribute, has_flags, hashed_name, may_cross},
 };
 use ikada_admission::{
     synced,
     zones::{self, Membership, Peer},
 };
-use ikada_model::{Json, Key, Kind, Labels, Resource, ident, labels};
+use ikada_model::{Json, Key, Kind, Labels, Resource, ident, kind::kds, labels};
 use ikada_world::{Expect, Op, Put, Reason, Rejection, World};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of a command, and so of one resource: below the limit of the store. What is more is applied in several.
 pub(crate) const MAX_COMMAND: usize = 1900 * 1024;
-/// Bytes of all that one peer has here, and of all that waits to be applied.
+/// Bytes of all that one zone has on the global. What goes on to all other zones counts several times.
 const MAX_STORED: usize = 256 * 1024 * 1024;
+const SHARED_WEIGHT: usize = 8;
+/// Bytes that a zone takes from its global at once.
+const MAX_FROM_GLOBAL: usize = 4 * MAX_STORED;
 /// Refusals that are remembered.
 const MAX_REFUSALS: usize = 1000;
 
@@ -50,6 +53,10 @@ fn turn(kind: Kind) -> Turn {
     }
 }
 
+fn weight(kind: Kind) -> usize {
+    if has_flags(kind, kds::SYNCED_ACROSS_ZONES) { SHARED_WEIGHT } else { 1 }
+}
+
 /// What holds once the last proposal has taken effect.
 #[derive(Default)]
 struct Proposed {
@@ -73,6 +80,8 @@ pub(crate) struct Intake {
     source: Option<Source>,
     /// Here, and not among what the peer had at the start.
     lacking: BTreeSet<Key>,
+    /// What it had at the start in place of a guarded resource here. It waits with those.
+    replacing: BTreeMap<Key, Item>,
     had: usize,
     is_complete: bool,
     doubt: String,
@@ -97,6 +106,7 @@ impl Intake {
             position: None,
             source: None,
             lacking: BTreeSet::new(),
+            replacing: BTreeMap::new(),
             had: 0,
             is_complete: false,
             doubt: String::new(),
@@ -143,14 +153,16 @@ impl Intake {
 
     fn forget(&mut self, key: &Key) {
         self.lacking.remove(key);
+        self.replacing.remove(key);
         self.blocked.remove(key);
         self.refused.remove(key);
     }
 
     fn enqueue(&mut self, place: (Turn, Key), item: Option<Item>) -> Result<(), LinkError> {
         self.queued_bytes += item.as_ref().map_or_else(|| key_size(&place.1), Item::size);
-        if self.queued_bytes > MAX_STORED {
-            return Err(LinkError(format!("the other side sends more than {MAX_STORED} bytes at once")));
+        let limit = if self.sender().is_some() { MAX_STORED } else { MAX_FROM_GLOBAL };
+        if self.queued_bytes > limit {
+            return Err(LinkError(format!("the other side sends more than {limit} bytes at once")));
         }
         self.queue.insert(place, item);
         Ok(())
@@ -210,11 +222,16 @@ impl Intake {
         std::mem::take(&mut self.newly_refused)
     }
 
+    fn waiting(&self) -> usize {
+        self.lacking.len() + self.replacing.len()
+    }
+
     pub fn report(&self) -> Report {
-        let held = (self.is_complete && !self.lacking.is_empty()).then(|| Held {
-            count: self.lacking.len() as u64,
+        let replaced = self.replacing.keys().map(|key| format!("{key} (would be replaced)"));
+        let held = (self.is_complete && self.waiting() > 0).then(|| Held {
+            count: self.waiting() as u64,
             reason: self.doubt.clone(),
-            examples: self.lacking.iter().take(EXAMPLES).map(Key::to_string).collect(),
+            examples: replaced.chain(self.lacking.iter().map(Key::to_string)).take(EXAMPLES).collect(),
         });
         Report { refused: self.refused.values().take(EXAMPLES).cloned().collect(), held }
     }
@@ -242,14 +259,25 @@ impl Intake {
     /// The record as it has to be now. Lets deletions go that need not wait.
     fn review(&mut self, world: &World, known: &Peer) -> Peer {
         let mut next = known.clone();
+        let is_first = guard::position(world, &Peer::key(self.sender())).is_none();
+        if self.sender().is_none() && !is_first && (!self.is_complete || self.source.is_some()) {
+            let guarded = self.queue.extract_if(.., |_, item| item.as_ref().is_some_and(|item| guard::replaces_guarded(world, item)));
+            self.replacing.extend(guarded.filter_map(|((_, key), item)| Some((key, item?))));
+        }
         if let Some(source) = &self.source {
-            let is_first = guard::position(world, &Peer::key(self.sender())).is_none();
+            if is_first && self.sender().is_none() && zones::membership(world).is_some() {
+                // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
+                let agreed = self.lacking.extract_if(.., |key| has_flags(key.kind, kds::G2Z));
+                self.queue.extend(agreed.map(|key| ((Turn::Deletions, key), None)));
+                "the zones of these have not joined it yet".clone_into(&mut next.doubt);
+            }
             if let Some(doubt) = source.doubt(known, &self.lacking, self.had).filter(|_| !is_first) {
                 (next.doubt, next.confirmed) = (doubt, false);
             }
             (next.cluster, next.deployment, next.stranger) = (source.cluster.clone(), source.deployment.clone(), String::new());
         }
-        if self.is_complete && (next.confirmed || next.doubt.is_empty() || self.lacking.is_empty()) {
+        if self.is_complete && (next.confirmed || next.doubt.is_empty() || self.waiting() == 0) {
+            self.queue.extend(std::mem::take(&mut self.replacing).into_iter().map(|(key, item)| ((turn(key.kind), key), Some(item))));
             self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Turn::Deletions, key), None)));
             (next.doubt, next.confirmed) = (String::new(), false);
         }
@@ -277,9 +305,10 @@ impl Intake {
         if stored.is_some_and(|r| item.is_stored_as(r) && !self.lacks_owner(r)) {
             return None;
         }
-        let total = (self.proposed.stored + item.size()).saturating_sub(stored.map_or(0, |r| size_of(r, self.end.direction)));
-        if total > MAX_STORED.max(self.proposed.stored) {
-            self.refuse(key, &format!("{key}: all resources of one control plane may have {MAX_STORED} bytes"));
+        let total = (self.proposed.stored + item.size() * weight(key.kind))
+            .saturating_sub(stored.map_or(0, |r| size_of(r, self.end.direction) * weight(key.kind)));
+        if self.sender().is_some() && total > MAX_STORED.max(self.proposed.stored) {
+            self.refuse(key, &format!("{key}: the zone has used up its room on the global (docs/bounds.md)"));
             return None;
         }
         self.proposed.stored = total;
@@ -300,14 +329,15 @@ impl Intake {
 
     fn delete(&mut self, world: &World, key: &Key) -> Option<Op> {
         let stored = world.get(key).filter(|r| self.owns(r))?;
-        self.proposed.stored = self.proposed.stored.saturating_sub(size_of(stored, self.end.direction));
+        self.proposed.stored = self.proposed.stored.saturating_sub(size_of(stored, self.end.direction) * weight(key.kind));
         Some(Op::Delete { key: key.clone(), expect: Expect::Any })
     }
 
     /// As much of the queue as one command takes.
     fn changes(&mut self, world: &World) -> Vec<Op> {
         let End { direction, zone, .. } = &self.end;
-        let count = || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction)).sum();
+        let count =
+            || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction) * weight(r.kind())).sum();
         self.proposed = Proposed { queued: 0, written: BTreeSet::new(), stored: *self.stored_bytes.get_or_insert_with(count) };
         let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
         for ((_, key), item) in &queue {
@@ -330,6 +360,13 @@ impl Intake {
         ops
     }
 
+    /// The record of the peer and its version, for as long as this stream is the one that may write.
+    pub fn record(&self, world: &World) -> Result<(Peer, u64), LinkError> {
+        let version = world.get(&Peer::key(self.sender())).map(|r| r.version);
+        let (known, version) = Peer::read(world, self.sender()).zip(version).ok_or("the zone was deleted, or has joined anew")?;
+        if known.session == self.end.session { Ok((known, version)) } else { Err("a newer connection of this zone has taken over".into()) }
+    }
+
     /// The next command; `None` when all that has come is stored.
     pub fn plan(&mut self, world: &World) -> Result<Option<Vec<Op>>, LinkError> {
         if self.sender().is_none() && zones::membership(world) == Some(Membership::Left) {
@@ -339,10 +376,7 @@ impl Intake {
             return Ok(Some(self.claim(world)));
         }
         let record = Peer::key(self.sender());
-        let (known, stored) = Peer::read(world, self.sender()).zip(world.get(&record)).ok_or("the zone was deleted, or has joined anew")?;
-        if known.session != self.end.session {
-            return Err("a newer connection of this zone has taken over".into());
-        }
+        let (known, version) = self.record(world)?;
         if self.sender().is_none()
             && let Some(key) = self.planned.replace(world.clone()).and_then(|before| guard::tampered(&before, world, &self.proposed.written))
         {
@@ -355,11 +389,8 @@ impl Intake {
             self.committed();
             return Ok(None);
         }
-        let fence = if next == known {
-            Op::Require { key: record.clone(), expect: Expect::Version(stored.version) }
-        } else {
-            next.write(world, self.sender())
-        };
+        let fence =
+            if next == known { Op::Require { key: record.clone(), expect: Expect::Version(version) } } else { next.write(world, self.sender()) };
         Ok(Some([fence].into_iter().chain(self.position.map(|at| guard::write_position(record, at))).chain(changes).collect()))
     }
 

@@ -107,6 +107,8 @@ pub struct Progress {
     pub behind: usize,
     /// The oldest message without an answer: its number, and what is in it.
     pub waiting: Option<(u64, String)>,
+    /// Grows while the pieces of a long message get through.
+    pub steps: u64,
     /// What the receiver has said.
     pub report: Report,
 }

@@ -23,6 +23,8 @@ enum State {
     Answers(Inventory),
     /// Within a batch, or before the first.
     Collects,
+    /// A piece has come: on a slow line the sender has to hear that.
+    HasPiece,
     Applies,
     Idle,
 }
@@ -101,7 +103,7 @@ impl BatchReceiver {
             self.intake.put(key, sent)?;
         }
         if batch.more {
-            return Ok(State::Collects);
+            return Ok(State::HasPiece);
         }
         if let Some((source, _)) = self.start.take() {
             self.intake.complete(source);
@@ -110,10 +112,14 @@ impl BatchReceiver {
         Ok(State::Applies)
     }
 
+    fn last_told(&self) -> Ack {
+        Ack { refused: self.told.refused.clone(), held: self.told.held.clone(), ..Ack::default() }
+    }
+
     fn ack(&mut self, applied: bool) -> Step {
         self.told = self.intake.report();
         let refused_kinds = self.intake.take_refusals().keys().map(|kind| kind.name().to_owned()).collect();
-        send(Said::Ack(Ack { applied, refused_kinds, refused: self.told.refused.clone(), held: self.told.held.clone() }))
+        send(Said::Ack(Ack { applied, refused_kinds, ..self.last_told() }))
     }
 }
 
@@ -150,9 +156,10 @@ impl Receiver for BatchReceiver {
             State::Greets => (State::AwaitsOffer, send(Said::Hello(self.hello(world)))),
             State::Refuses(stranger) => return refuse(world, stranger),
             State::Answers(inventory) => (State::Collects, send(Said::Inventory(std::mem::take(inventory)))),
+            State::HasPiece => (State::Collects, send(Said::Ack(self.last_told()))),
             State::Applies => (State::Idle, self.ack(true)),
             State::Idle if self.intake.report() != self.told => (State::Idle, self.ack(false)),
-            _ => return Ok(Step::Idle),
+            _ => return self.intake.record(world).map(|_| Step::Idle),
         };
         self.state = next;
         Ok(step)

@@ -45,6 +45,7 @@ pub(crate) struct BatchSender {
     /// Hashes of the keys that are compared one by one.
     recent: BTreeSet<u64>,
     batches: u64,
+    steps: u64,
     pieces: VecDeque<Batch>,
     report: Report,
     events: Vec<Event>,
@@ -78,6 +79,7 @@ impl BatchSender {
             latest: Snapshot::default(),
             recent: BTreeSet::new(),
             batches: 0,
+            steps: 0,
             pieces: VecDeque::new(),
             report: Report::default(),
             events: Vec::new(),
@@ -129,6 +131,7 @@ impl BatchSender {
     }
 
     fn on_ack(&mut self, ack: Ack) {
+        self.steps += 1;
         let texts = |all: &[String]| all.iter().take(EXAMPLES).map(|text| shortened(text)).collect();
         let held = ack.held.map(|held| Held { count: held.count, reason: shortened(&held.reason), examples: texts(&held.examples) });
         self.report = Report { refused: texts(&ack.refused), held };
@@ -192,7 +195,9 @@ impl Sender for BatchSender {
             }
             _ => {}
         }
-        self.pieces.pop_front().map(|piece| message(from_sender::Said::Batch(piece)))
+        let piece = self.pieces.pop_front()?;
+        self.steps += 1;
+        Some(message(from_sender::Said::Batch(piece)))
     }
 
     fn peer(&self) -> Option<&Introduction> {
@@ -205,7 +210,7 @@ impl Sender for BatchSender {
             State::Idle => (0, None),
             _ => (0, Some("the comparison of both sides".to_owned())),
         };
-        Progress { behind, waiting: what.map(|what| (self.batches, what)), report: self.report.clone() }
+        Progress { behind, steps: self.steps, waiting: what.map(|what| (self.batches, what)), report: self.report.clone() }
     }
 
     fn events(&mut self) -> Vec<Event> {

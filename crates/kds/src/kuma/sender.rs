@@ -177,6 +177,7 @@ impl Sender for DeltaSender {
         let all = || self.subscriptions.values();
         let oldest = self.subscriptions.iter().filter_map(|(kind, s)| Some((kind, s.awaited.as_ref()?))).min_by_key(|(_, (nonce, _))| *nonce);
         Progress {
+            steps: 0,
             behind: all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum(),
             waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
             report: Report { refused: all().filter_map(|s| s.obstacle.as_ref()).chain(self.refused.values()).cloned().collect(), held: None },

@@ -55,7 +55,10 @@ async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) 
     }
     if let Some(held) = report.held.as_ref().filter(|_| before.is_none_or(|before| before.held.is_none())) {
         let (count, reason) = (held.count, &held.reason);
-        tracing::warn!(zone, "{count} resources that the {sender} lacks are kept, as {reason}; `ikadactl zone confirm` here deletes them");
+        tracing::warn!(
+            zone,
+            "{count} resources that the {sender} lacks or has otherwise are kept, as {reason}; `ikadactl zone confirm` here gives them up"
+        );
     }
     node.observe(zone, Event::Held(report.held.as_ref().map_or(0, |held| held.count)));
     node.edit_insight(zone, false, |insight| insight.note_report(report, "")).await

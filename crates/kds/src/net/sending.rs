@@ -33,6 +33,8 @@ struct Ledger {
     progress: Progress,
     /// Since when the oldest message waits for its answer.
     since: Option<(Instant, Timestamp)>,
+    /// When a piece of it last got through.
+    stepped: Option<Instant>,
 }
 
 /// What an insight tells at once.
@@ -64,7 +66,7 @@ impl<'a> Sending<'a> {
         if !self.caller.address.is_empty() {
             insight.admit(&self.caller.cluster, &self.caller.address, now())?;
         }
-        match insight.rivalry(&peer.instance).filter(|_| self.caller.cluster.is_empty()) {
+        match insight.rivalry(&peer.instance).filter(|_| !self.caller.address.is_empty()) {
             Some(text) => {
                 tracing::warn!(zone, "{text}");
                 insight.note_namesake(&text, now());
@@ -93,6 +95,9 @@ impl<'a> Sending<'a> {
                 self.node.observe(&self.end.zone, Event::Delivered(since.elapsed()));
             }
             ledger.since = progress.waiting.as_ref().map(|_| (Instant::now(), now()));
+        }
+        if progress.steps != ledger.progress.steps {
+            ledger.stepped = Some(Instant::now());
         }
         ledger.progress = progress;
     }
@@ -140,10 +145,10 @@ impl<'a> Sending<'a> {
             if insight::open_subscription(&node.options.store.world(), zone).is_none_or(|open| open["id"] != self.id()) {
                 return Err("a newer connection of this zone has taken over, or the zone was deleted".into());
             }
-            let Ledger { counts, progress, since } = self.ledger.lock().clone();
+            let Ledger { counts, progress, since, stepped } = self.ledger.lock().clone();
             let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
             node.observe(zone, Event::Behind(progress.behind, lag));
-            if let Some((_, what)) = progress.waiting.filter(|_| lag > node.options.patience) {
+            if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > node.options.patience) {
                 return Err(node.stalled(zone, &what));
             }
             let trouble = Trouble { behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)), report: progress.report };

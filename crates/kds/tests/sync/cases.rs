@@ -118,15 +118,37 @@ fn a_copy_that_is_deleted_in_a_zone_comes_back() {
 }
 
 #[test]
+fn a_global_in_doubt_brings_back_no_old_key() {
+    for protocol in PROTOCOLS {
+        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut old = if protocol == Ikada { global.copy() } else { Site::global() };
+        global.put([secret("key", 2)]);
+        old.put([secret("key", 1)]);
+        Stream::open(protocol, &mut global, &mut zone);
+        let key = |zone: &Site| zone.world.list(Kind::Secret).next().unwrap().spec.value()["data"].clone();
+        Stream::open(protocol, &mut old, &mut zone);
+        let mut stream = Stream::open(protocol, &mut old, &mut zone);
+        assert_eq!((stream.held(), key(&zone)), (1, json!("00000002")));
+        assert!(zone.confirm(GLOBAL));
+        stream.settle(&mut old, &mut zone).unwrap();
+        assert_eq!((stream.held(), key(&zone)), (0, json!("00000001")));
+    }
+}
+
+#[test]
 fn joining_and_leaving() {
     for protocol in PROTOCOLS {
         let (mut global, mut zone) = (Site::global(), Site::new("east"));
         assert!(zones::may_sync(&zone.world));
         zone.put([json!({"type": "Mesh", "name": "own"}), policy("own", 1), secret("equal", 1), secret("other", 1)]);
+        let mut remote = service("web", 80);
+        remote["labels"] = json!({"kuma.io/origin": "global", "kuma.io/zone": "west"});
+        zone.put([remote]);
         global.put([secret("equal", 1), secret("other", 2)]);
         assert!(!zones::may_sync(&zone.world));
         zone.apply(zones::join(GlobalAccess::default()));
         let mut stream = Stream::open(protocol, &mut global, &mut zone);
+        assert_eq!((stream.held(), zone.names(Kind::MeshService)), (1, vec!["web"]), "west has not joined yet");
         let synced = |zone: &Site| zone.world.list(Kind::Secret).map(|r| r.label("kuma.io/origin").is_some()).collect::<Vec<_>>();
         assert_eq!((zone.names(Kind::Mesh), zone.names(Kind::MeshTimeout), synced(&zone)), (vec!["default"], vec!["own"], vec![true, false]));
         assert!(stream.sender.progress().report.refused[0].contains("already exists: type=\"Secret\" name=\"other\""));
