@@ -2,6 +2,7 @@
 
 use crate::process::{ControlPlane, Process, free_port, init};
 use anyhow::{Context, Result, bail};
+use ikada_model::ProxyKind;
 use serde_json::{Value, json};
 use std::{
     fs,
@@ -39,7 +40,7 @@ pub struct StockEnvoy {
 }
 
 impl StockEnvoy {
-    /// Starts Envoy for a dataplane in its own directory.
+    /// Starts Envoy for a Dataplane, ZoneIngress or ZoneEgress in its own directory.
     pub async fn start(cp: &ControlPlane, envoy: &Path, dir: &Path, dataplane: &Value, token: &str, features: Features) -> Result<StockEnvoy> {
         Self::start_with_readiness(cp, envoy, dir, dataplane, token, features, free_port()?).await
     }
@@ -58,8 +59,9 @@ impl StockEnvoy {
         if features == Features::Delta {
             flags.push("feature-delta-grpc");
         }
+        let kind = ProxyKind::ALL.into_iter().find(|kind| dataplane["type"] == kind.resource().to_string()).unwrap_or_default();
         let request = json!({
-            "mesh": dataplane["mesh"], "name": dataplane["name"], "proxyType": "dataplane", "dataplaneToken": token,
+            "mesh": dataplane["mesh"].as_str().unwrap_or_default(), "name": dataplane["name"], "proxyType": kind, "dataplaneToken": token,
             "dataplaneResource": dataplane.to_string(), "workdir": dir, "readinessPort": readiness_port, "ipv6Enabled": true, "features": flags,
             "version": {"kumaDp": {"version": "2.14.3", "gitTag": "unknown", "gitCommit": "unknown", "buildDate": "unknown"},
                 "envoy": {"version": "1.40.0", "build": "hash/1.40.0/Clean/RELEASE/BoringSSL"}},

@@ -20,4 +20,5 @@ mod sync;
 mod telemetry;
 mod thirty;
 mod transparent;
+mod zone_traffic;
 mod zone_trust;

@@ -210,6 +210,19 @@ mod tests {
     }
 
     #[test]
+    fn services_of_other_zones_and_behind_an_egress_have_addresses() {
+        let ingress = |name, zone: &str| {
+            put(Kind::ZoneIngress, "", name, json!({"zone": zone, "availableServices": [{"mesh": "m", "tags": {TAG_SERVICE: name}}]}))
+        };
+        let db = put(Kind::ExternalService, "m", "db", json!({"networking": {"address": "db.example:5432"}, "tags": {TAG_SERVICE: "db"}}));
+        let mesh = put(Kind::Mesh, "", "m", json!({"routing": {"zoneEgress": true}}));
+        let w = apply(&World::empty(), vec![mesh, db, ingress("far", "west"), ingress("gone", "")]);
+        let view = view(&apply(&w, vec![plan(&mut LegacyVips::new("240.0.0.0/4").unwrap(), &w).unwrap()]));
+        let ports: Value = view.as_object().unwrap().iter().map(|(key, entry)| json!([key, entry["outbounds"][0]["Port"]])).collect();
+        assert_eq!(ports, json!([["0:db", 5432], ["0:far", 0]]));
+    }
+
+    #[test]
     fn every_service_has_an_address_and_keeps_it() {
         let mut vips = LegacyVips::new("240.0.0.0/4").unwrap();
         let w = apply(

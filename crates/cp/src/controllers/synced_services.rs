@@ -36,3 +36,50 @@ pub fn plan(service: &Resource, names: &Names, vips: &mut Allocator, notes: &mut
         Op::Put(Put { status: Some(Json::from_value(&status)), expect: Expect::Version(service.version), ..unchanged })
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{
+            Touched,
+            mesh_services::{self, Context},
+            testing::{apply, dataplane, labelled, put},
+        },
+        *,
+    };
+    use ikada_model::Timestamp;
+    use std::time::Duration;
+
+    fn planned(world: &World, zone: &str) -> Vec<Op> {
+        let mut vips = Allocator::new("241.0.0.0/8").unwrap();
+        vips.start_over(mesh_services::stored_vips(world));
+        mesh_services::plan(world, "m", &Touched::Whole, &Context { zone, now: Timestamp::from_millis(2_000_000), grace: Duration::ZERO }, &mut vips)
+            .ops
+    }
+
+    #[test]
+    fn a_service_of_another_zone_gets_a_status_and_nothing_else() {
+        let marks =
+            [(labels::ORIGIN, "global"), (labels::ZONE, "west"), (labels::DISPLAY_NAME, "web"), (labels::MANAGED_BY, "meshservice-generator")];
+        let spec = json!({"state": "Unavailable", "selector": {"dataplaneTags": {"kuma.io/service": "web"}}});
+        let generator = json!({"selector": {"meshService": {"matchLabels": {}}}, "template": "{{ .DisplayName }}.{{ .Zone }}"});
+        let mut world = apply(
+            &World::empty(),
+            vec![
+                put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})),
+                put(Kind::HostnameGenerator, "", "g", generator),
+                labelled(put(Kind::MeshService, "m", "web-x", spec.clone()), &marks),
+                dataplane("a", "web", 80),
+            ],
+        );
+        // Addresses stay when the zone is renamed.
+        for zone in ["default", "east"] {
+            world = apply(&world, planned(&world, zone));
+            assert!(planned(&world, zone).is_empty());
+            let [far, near] = ["web-x", "web"].map(|name| world.find(Kind::MeshService, "m", name).unwrap());
+            assert_eq!((far.spec.value(), far.labels.len()), (&spec, marks.len()));
+            let found = [far, near].map(|r| r.status.value()).map(|s| [&s["vips"][0]["ip"], &s["addresses"][0]["hostname"]]);
+            assert_eq!(json!(found), json!([["241.0.0.0", "web.west"], ["241.0.0.1", format!("web.{zone}")]]));
+        }
+    }
+}

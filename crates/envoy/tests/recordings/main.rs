@@ -12,3 +12,4 @@ mod robust;
 mod routes;
 mod shared;
 mod zone_listeners;
+mod zones;
