@@ -3,7 +3,7 @@
 //! They are few and serve everything in all meshes, so they are woken by the kind of a change. What it leaves as it was is not made again.
 
 use crate::{Planner, Wake, index::Fact};
-use ikada_envoy::{Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses};
+use ikada_envoy::{OLDER_POLICIES, Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses};
 use ikada_model::{Key, Kind, ProxyId, ProxyKind};
 use ikada_policy::matching::EGRESS_KINDS;
 use ikada_world::Change;
@@ -18,7 +18,8 @@ fn concerns_ingress(kind: Kind) -> bool {
 }
 
 fn concerns_egress(kind: Kind) -> bool {
-    matches!(kind, Kind::MeshExternalService | Kind::Secret | Kind::MeshTrust | Kind::MeshIdentity | Kind::TrafficPermission)
+    matches!(kind, Kind::MeshExternalService | Kind::Secret | Kind::MeshTrust | Kind::MeshIdentity)
+        || OLDER_POLICIES.contains(&kind)
         || EGRESS_KINDS.contains(&kind)
         || Policy::of(kind).is_some_and(|policy| policy.guards)
 }

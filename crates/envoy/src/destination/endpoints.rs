@@ -130,7 +130,7 @@ pub(crate) fn identities(mesh_view: &MeshView<'_>, service: &Resource, spec: &Me
 }
 
 /// `*` stands for any value.
-pub(crate) fn has_tags(tags: &Tags, wanted: &Tags) -> bool {
+fn has_tags(tags: &Tags, wanted: &Tags) -> bool {
     wanted.iter().all(|(k, v)| tags.get(k).is_some_and(|has| v == "*" || has == v))
 }
 

@@ -89,7 +89,7 @@ fn to_external_service(proxy: &SidecarView<'_>, service: &str) -> Passage {
     let mut chains: Vec<_> = subsets.into_iter().map(|(sni, subset)| external::terminate(proxy, sni, &names, protocol, &subset)).collect();
     // Policies are for the service as a whole: of its instances the last one says which.
     if let Some((_, last)) = instances.last() {
-        chains.iter_mut().for_each(|chain| access::by_traffic_permission(proxy, chain, last));
+        chains.iter_mut().for_each(|chain| access::close(chain, service));
         chains = policies::edit_chains(proxy, last, protocol, chains);
     }
     Passage::new(chains, cluster, None)

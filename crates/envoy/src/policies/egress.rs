@@ -1,6 +1,6 @@
 //! What policies do on a ZoneEgress (policy contract §1.13). They are matched against the service that is called, not against the proxy.
 
-use super::{OnOutbounds, POLICIES, circuit_breaker, conf, matching, outbound_rules::OutboundPolicies, outgoing};
+use super::{OnOutbounds, POLICIES, circuit_breaker, conf, matching, older, outbound_rules::OutboundPolicies, outgoing};
 use crate::{
     destination::{Destination, SidecarView, spread::Spread},
     memo::inputs::Input,
@@ -54,6 +54,7 @@ pub(crate) fn edit_chains(proxy: &SidecarView<'_>, service: &ExternalService, pr
     let mut set = ResourceSet::default();
     let listener = Listener { name: service.service().to_owned(), ..Default::default() };
     set.add_listener(ListenerItem { listener, chains, part: ProxyPart::Inbound(InboundKey::default(), protocol) });
+    older::edit_servers(proxy, &mut set, |_| Some(&service.tags));
     for policy in POLICIES.iter().filter(|p| AS_SERVER.contains(&p.kind)) {
         let rules = matched(proxy, policy.kind, &service.tags);
         if let Some(edit) = policy.own.filter(|_| !rules.policies.is_empty()) {

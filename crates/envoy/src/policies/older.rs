@@ -16,7 +16,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{Kind, Resource, Tags};
 use ikada_policy::{
-    SubsetTag,
+    InboundKey, SubsetTag,
     legacy::{all_for_inbound, best_for_inbound, sources},
 };
 use serde_json::{Value, json};
@@ -32,17 +32,25 @@ pub(crate) fn edit_inbounds(sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
         return;
     }
     let networking = &sidecar.dataplane.networking;
+    edit_servers(sidecar, set, |key| {
+        let inbound = networking.inbound.iter().rfind(|i| i.port == key.port && networking.inbound_address(i) == key.address)?;
+        Some(&inbound.tags)
+    });
+}
+
+/// The same of whatever takes traffic for a server with tags: an inbound, or an ExternalService on an egress.
+pub(super) fn edit_servers<'t>(sidecar: &SidecarView<'_>, set: &mut ResourceSet, tags_of: impl Fn(&InboundKey) -> Option<&'t Tags>) {
     let all = |kind| sidecar.world.list_in(kind, sidecar.mesh_name).map(|policy| &**policy);
     for item in set.listeners.values_mut() {
         let ProxyPart::Inbound(key, _) = item.part.clone() else { continue };
-        let Some(inbound) = networking.inbound.iter().rfind(|i| i.port == key.port && networking.inbound_address(i) == key.address) else { continue };
+        let Some(tags) = tags_of(&key) else { continue };
         // It speaks of tags, as `from` does, which lets nobody in to a proxy with a MeshIdentity.
-        if let Some(policy) = best_for_inbound(all(Kind::TrafficPermission), &inbound.tags).filter(|_| !sidecar.membership.has_identity()) {
+        if let Some(policy) = best_for_inbound(all(Kind::TrafficPermission), tags).filter(|_| !sidecar.membership.has_identity()) {
             traffic_permission::allow_only(item, sidecar.mesh_name, policy.name(), sources(policy).map(subset));
             set.older.insert((Kind::TrafficPermission, key.clone()));
         }
         for (kind, edit) in [(Kind::FaultInjection, add_fault as fn(&mut ListenerItem, &Resource)), (Kind::RateLimit, add_limit)] {
-            for policy in all_for_inbound(all(kind), &inbound.tags) {
+            for policy in all_for_inbound(all(kind), tags) {
                 edit(item, policy);
                 set.older.insert((kind, key.clone()));
             }
