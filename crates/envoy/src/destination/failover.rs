@@ -24,6 +24,8 @@ use std::collections::BTreeSet;
 const PROBE: u32 = 5;
 /// Failures in a row, without any answer, after which an endpoint is left.
 const FAILURES: u32 = 3;
+/// Seconds for which it is left the first time. Short, since a new instance is called a moment before it listens.
+const FIRST_PAUSE: i64 = 10;
 
 impl Destination {
     /// One way to it leads through a zone proxy, and there is another way.
@@ -58,6 +60,7 @@ pub(crate) fn watch(item: &mut ClusterItem) {
         enforcing_consecutive_5xx: u32v(0),
         enforcing_success_rate: u32v(0),
         enforcing_local_origin_success_rate: u32v(0),
+        base_ejection_time: seconds(FIRST_PAUSE),
         max_ejection_percent: u32v(100),
         ..Default::default()
     });
