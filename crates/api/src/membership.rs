@@ -4,7 +4,7 @@ use crate::{body, error::ApiError, route::ZoneRoute, state::ApiState};
 use axum::response::Response;
 use http::{StatusCode, Uri};
 use ikada_admission::{
-    secrets,
+    hidden, secrets,
     zones::{self, GlobalAccess, Membership, Peer},
 };
 use ikada_model::{Key, Kind, Labels, Mode, Resource, kind::kds, labels::ORIGIN, rest};
@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 const TITLE: &str = "Could not administer the zone";
 const SIGNING_KEY: &str = "zone-token-signing-key-";
+const REVOCATIONS: &str = "zone-token-revocations";
 const PUBLIC_KEY: &str = "zone-token-signing-public-key-";
 
 #[derive(Deserialize)]
@@ -24,9 +25,11 @@ const PUBLIC_KEY: &str = "zone-token-signing-public-key-";
 struct JoinRequest {
     /// `digest` of the export from which the operator learnt what joining does.
     digest: String,
+    /// Of the global with which it was compared: nothing is taken of another.
+    global_cluster_id: String,
     #[serde(default)]
     global: GlobalAccess,
-    /// Mesh and name of Secrets that give way to the global's.
+    /// Mesh and name of Secrets that give way to the global's; without a mesh, of GlobalSecrets.
     #[serde(default)]
     replace_secrets: Vec<(String, String)>,
 }
@@ -35,6 +38,8 @@ struct JoinRequest {
 #[serde(deny_unknown_fields)]
 struct ConfirmRequest {
     zone: Option<String>,
+    /// `sync.held` of the ZoneInsight, as the operator has seen it.
+    held: Option<Value>,
 }
 
 fn invalid(why: impl Into<String>) -> ApiError {
@@ -86,7 +91,8 @@ fn status(state: &ApiState, world: &World) -> Value {
         None => "waiting",
     };
     let insight = world.find(Kind::ZoneInsight, "", &state.options.zone).map(|i| i.spec.parsed());
-    let global = Peer::read(world, None).map(|peer| peer.deployment);
+    // The record has a status from the first sync on.
+    let global = Peer::read(world, None).filter(|_| world.status_overlay(&Peer::key(None)).is_some()).map(|peer| peer.deployment);
     json!({"name": state.options.zone, "state": standing, "globalClusterId": global, "zoneInsight": insight})
 }
 
@@ -96,7 +102,7 @@ fn concerned(world: &World) -> impl Iterator<Item = &Arc<Resource>> {
         let d = kind.descriptor();
         d.has(kds::CONSUMED_BY_ZONE) && !d.read_only && !matches!(kind, Kind::Config | Kind::GlobalSecret)
     });
-    kinds.flat_map(|kind| world.list(kind))
+    kinds.flat_map(|kind| world.list(kind)).chain(world.find(Kind::GlobalSecret, "", REVOCATIONS))
 }
 
 fn digest(world: &World) -> String {
@@ -107,7 +113,13 @@ fn digest(world: &World) -> String {
 /// With the keys that are written into resources, which no other path shows: they have to move to the global.
 fn export(world: &World) -> Value {
     let items: Vec<Value> = concerned(world).map(|r| rest::to_value(r, &Value::Null)).collect();
-    json!({"digest": digest(world), "items": items})
+    let hide = |(r, item): (&Arc<Resource>, &Value)| {
+        let mut shown = item.clone();
+        hidden::hide(r.kind(), r.spec.text(), &mut shown);
+        (shown != *item).then_some(shown)
+    };
+    let without_keys: Vec<Value> = concerned(world).zip(&items).filter_map(hide).collect();
+    json!({"digest": digest(world), "items": items, "withoutKeys": without_keys})
 }
 
 fn relabelled(r: &Resource, change: impl FnOnce(&mut Labels)) -> Op {
@@ -137,8 +149,13 @@ fn join(state: &ApiState, world: &World, request: JoinRequest) -> Result<Vec<Op>
         return Err(conflict("meshes, secrets or policies of the zone have changed since they were compared with the global's: join again"));
     }
     let mut ops = zones::join(request.global);
+    // The former record is gone by then.
+    ops.push(Peer { deployment: request.global_cluster_id, ..Peer::default() }.write(&World::empty(), None));
     for (mesh, name) in &request.replace_secrets {
-        let secret = world.find(Kind::Secret, mesh, name).ok_or_else(|| invalid(format!("there is no Secret {name:?} in mesh {mesh:?}")))?;
+        let kind = if mesh.is_empty() { Kind::GlobalSecret } else { Kind::Secret };
+        let secret = concerned(world)
+            .find(|r| r.key == Key::new(kind, mesh, name))
+            .ok_or_else(|| invalid(format!("there is no Secret {name:?} in mesh {mesh:?}")))?;
         // It serves until the global's arrives.
         ops.push(relabelled(secret, |labels| drop(labels.insert(ORIGIN.to_owned(), "global".to_owned()))));
     }
@@ -180,5 +197,9 @@ fn confirm(state: &ApiState, world: &World, request: ConfirmRequest) -> Result<V
         (_, Some(other)) if other != state.options.zone => return Err(invalid(format!("this is the zone {:?}", state.options.zone))),
         _ => None,
     };
+    let insight = world.find(Kind::ZoneInsight, "", zone.unwrap_or(&state.options.zone)).map(|i| i.spec.parsed()).unwrap_or_default();
+    if request.held.is_some_and(|seen| seen != insight["sync"]["held"]) {
+        return Err(conflict("what is held back has changed since it was shown: look again"));
+    }
     zones::confirm(world, zone).ok_or_else(|| conflict("this control plane holds nothing back"))
 }

@@ -118,6 +118,22 @@ async fn a_join_that_does_not_reach_the_global_says_why_and_can_be_repeated() {
 }
 
 #[tokio::test]
+async fn a_zone_takes_nothing_of_another_global_than_it_was_compared_with() {
+    let dir = tempfile::tempdir().unwrap();
+    let second = dir.path().join("second");
+    let (global, other, mut zone) =
+        tokio::try_join!(Global::start(dir.path(), &[]), Global::start(&second, &[]), Zone::start(dir.path(), "west", &[])).unwrap();
+    zone.cp.api.apply(&json!({"type": "Mesh", "name": "own"})).await.unwrap();
+    zone.cp.process.kill();
+    other.link(dir.path(), "west").await.unwrap().iter().for_each(|(key, value)| zone.cp.set(key, value));
+    zone.cp.restart().await.unwrap();
+    let failed = join(&zone, &global, &["--wait", "1s"]).await.unwrap_err().to_string();
+    assert!(failed.contains("its configuration wins") && failed.contains("has not synced"), "{failed}");
+    shows(&zone.cp, "/zone", |zone| zone["zoneInsight"]["sync"]["error"].as_str().is_some_and(|why| why.contains("another global"))).await.unwrap();
+    get(&zone.cp, "/meshes/own").await;
+}
+
+#[tokio::test]
 async fn what_a_replaced_zone_lacks_goes_when_it_is_confirmed() {
     let dir = tempfile::tempdir().unwrap();
     let global = Global::start(dir.path(), &[]).await.unwrap();

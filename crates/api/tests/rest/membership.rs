@@ -14,7 +14,7 @@ async fn what_may_be_written_follows_the_membership() {
     let app = App::new(ApiOptions::default());
     let mesh = json!({"type": "Mesh", "name": "m"});
     let digest = || async { app.get("/zone/export").await.json()["digest"].clone() };
-    let join = |digest: Value, global: Value| post(&app, "/zone/join", json!({"digest": digest, "global": global}));
+    let join = |digest: Value, global: Value| post(&app, "/zone/join", json!({"digest": digest, "globalClusterId": "a", "global": global}));
     let global = json!({"addresses": ["grpcs://localhost:1"], "token": "hush"});
     let outdated = digest().await;
     app.store("/meshes/m", &mesh).await;

@@ -75,12 +75,17 @@ fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<St
 }
 
 /// Compares what the zone has with what the global would send it.
-async fn compare(own: &[Item], global: &Client) -> Result<Plan> {
+async fn compare(own: &[Item], without_keys: &[Item], global: &Client) -> Result<Plan> {
     let (mut theirs, mut in_use) = (Vec::new(), BTreeSet::new());
     let sent = |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
     for kind in Kind::all().filter(sent).filter(|kind| !matches!(kind, Kind::Config | Kind::GlobalSecret)) {
         theirs.extend(list(global, &format!("/{}", kind.descriptor().path)).await?.into_iter().filter_map(Item::of));
     }
+    let revocations = global.get(&item(Kind::GlobalSecret, "", "zone-token-revocations")).await?;
+    if !revocations.is_absent() {
+        theirs.extend(Item::of(revocations.ok()?.json()?));
+    }
+    theirs.iter_mut().for_each(|item| item.unhide(own, without_keys));
     for mesh in theirs.iter().filter(|item| item.kind == Kind::Mesh) {
         if get(global, &format!("{}?size=1", collection(Kind::Dataplane, &mesh.name))).await?["total"] != 0 {
             in_use.insert(mesh.name.clone());
@@ -105,8 +110,22 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
     Ok(risks)
 }
 
+/// `config` is the zone's.
+fn notes_on_access(args: &Join, addresses: &[String], config: &Value) -> Vec<String> {
+    let mut notes = Vec::new();
+    match (config["multizone"]["zone"]["globalAddress"].as_str().unwrap_or(""), addresses) {
+        ("", [only]) => notes.push(format!("the zone will know only {only}: if the global has several nodes, name all with --sync-address")),
+        ("", _) => {}
+        (configured, _) => notes.push(format!("the zone connects to {configured}: its configuration wins, also with a CA or a token")),
+    }
+    if args.zone_token_file.is_none() {
+        notes.push(format!("the token that the zone gets ends in {} days: join again to renew it", args.valid_for.as_secs() / 86_400));
+    }
+    notes
+}
+
 fn print(plan: &Plan) -> Result<()> {
-    for (title, lines) in [("Moves to the global:", &plan.moves), ("Stays as it is:", &plan.notes), ("Needs your consent:", &plan.risks)] {
+    for (title, lines) in [("Moves to the global:", &plan.moves), ("Good to know:", &plan.notes), ("Needs your consent:", &plan.risks)] {
         if !lines.is_empty() {
             output::line(&lines.iter().fold(title.to_owned(), |text, line| format!("{text}\n  {}", escape(line))))?;
         }
@@ -131,7 +150,7 @@ async fn first_sync(zone: &Client, global_id: &Value, patience: Duration) -> Res
         }
         if start.elapsed() > patience {
             bail!(
-                "the zone has not synced with the global yet, and goes on trying; its proxies are served as before. Mend the cause and join again, \
+                "the zone has not synced with the global yet, and goes on trying; until then its meshes cannot be written. Mend the cause and join again, \
                  or undo it with `ikadactl zone leave`\n{}",
                 links(&[status])
             );
@@ -152,11 +171,16 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let ca = if api.ca_cert_file.is_empty() { String::new() } else { read(api.ca_cert_file.as_ref())? };
 
     let export = get(zone, "/zone/export").await?;
-    let own: Vec<Item> = export["items"].as_array().into_iter().flatten().cloned().filter_map(Item::of).collect();
+    let [own, without_keys] =
+        ["items", "withoutKeys"].map(|list| Vec::from_iter(export[list].as_array().into_iter().flatten().cloned().filter_map(Item::of)));
     if let Some(rotation) = own.iter().find(|item| item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)) {
         bail!("the CA of mesh {:?} is being rotated: bring that to its end first (`ikadactl ca --help`)", rotation.mesh);
     }
-    let mut plan = compare(&own, global).await?;
+    let mut plan = compare(&own, &without_keys, global).await?;
+    if list(global, "/zones").await?.iter().any(|other| other["name"] != name) {
+        plan.risks.extend(plan.overwritten.iter().map(|secret| format!("{secret} is replaced for the other zones too: what it has signed is void")));
+    }
+    plan.notes.extend(notes_on_access(args, &addresses, &get(zone, "/config").await?));
     let global_id = get(global, "/").await?["clusterId"].clone();
     if before["globalClusterId"] != global_id {
         plan.risks.extend(risks_of_a_newcomer(name, zone, global).await?);
@@ -177,7 +201,10 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         let answer = global.call(Method::PUT, &item(write.kind, &write.mesh, &write.name), Some(&write.for_global())).await?;
         answer.ok().with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
     }
-    let request = json!({"digest": export["digest"], "global": access, "replaceSecrets": plan.replaced_secrets});
+    let now = compare(&own, &without_keys, global).await?;
+    let keys_as_planned = now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
+    ensure!(keys_as_planned, "somebody else has changed the keys on the global meanwhile; the zone is unchanged, join again");
+    let request = json!({"digest": export["digest"], "globalClusterId": global_id, "global": access, "replaceSecrets": plan.replaced_secrets});
     zone.call(Method::POST, "/zone/join", Some(&request)).await?.ok()?;
     first_sync(zone, &global_id, args.wait).await?;
     output::line(&format!("Zone {name:?} is a member. Meshes are written on the global from now on."))

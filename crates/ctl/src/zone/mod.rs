@@ -13,7 +13,7 @@ use crate::{
     inspect::links,
     output,
 };
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use args::{Consent, What};
 use ikada_model::Kind;
 use reqwest::Method;
@@ -65,11 +65,11 @@ async fn leave(client: &Client, consent: Consent) -> Result<()> {
 async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Result<()> {
     let path = zone.map_or_else(|| "/zone".to_owned(), |zone| format!("{}/_overview", item(Kind::Zone, "", zone)));
     let shown = client.get(&path).await?;
-    // A global has no /zone; the request below says what it lacks.
-    if shown.status != reqwest::StatusCode::BAD_REQUEST {
-        output::write(links(&[shown.ok()?.json()?]).trim_start().as_bytes())?;
-        consent.ask("Take the other side as it is, and delete here what it no longer has?")?;
-    }
-    client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone}))).await?.ok()?;
+    ensure!(shown.status != reqwest::StatusCode::BAD_REQUEST, "on a global control plane the zone has to be named: ikadactl zone confirm ZONE");
+    let shown = shown.ok()?.json()?;
+    let held = &shown["zoneInsight"]["sync"]["held"];
+    output::write(links(std::slice::from_ref(&shown)).trim_start().as_bytes())?;
+    consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes and keys replace the zone's.")?;
+    client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone, "held": held}))).await?.ok()?;
     output::line("Confirmed: what the other side no longer has is deleted here.")
 }

@@ -1,5 +1,6 @@
 //! What joining a global does to the resources of a zone, and what has to be written on the global before, so that nothing is lost.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Kind, Labels, kind::kds, labels};
 use serde_json::{Map, Value, json};
 use std::{
@@ -31,7 +32,7 @@ impl Item {
         let mut take = |field: &str| content.remove(field)?.as_str().map(str::to_owned);
         let (kind, mesh, name) = (Kind::by_name(&take("type")?)?, take("mesh").unwrap_or_default(), take("name")?);
         content.retain(|field, _| !["creationTime", "modificationTime", "kri", "snis", "status", SKIP_POLICIES].contains(&field.as_str()));
-        let display_name = labels.get(labels::DISPLAY_NAME).filter(|_| !matches!(kind, Kind::Mesh | Kind::Secret)).cloned();
+        let display_name = labels.get(labels::DISPLAY_NAME).filter(|_| !matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret)).cloned();
         Some(Item { kind, mesh: if kind == Kind::Mesh { name.clone() } else { mesh }, name: display_name.unwrap_or(name), labels, content })
     }
 
@@ -49,6 +50,22 @@ impl Item {
         body
     }
 
+    /// Gives an item of the global the keys that its API hides, if it is the same as the zone's. `without_keys`: the zone's, hidden the same way.
+    pub fn unhide(&mut self, own: &[Item], without_keys: &[Item]) {
+        if without_keys.iter().any(|shown| shown.key() == self.key() && shown.content == self.content)
+            && let Some(whole) = own.iter().find(|item| item.key() == self.key())
+        {
+            self.content.clone_from(&whole.content);
+        }
+    }
+
+    fn is_revocation_list(&self) -> bool {
+        self.kind == Kind::GlobalSecret || self.kind == Kind::Secret && self.name.starts_with("dataplane-token-revocations")
+    }
+    fn revoked(&self) -> BTreeSet<String> {
+        let data = self.content.get("data").and_then(|data| STANDARD.decode(data.as_str()?).ok()).unwrap_or_default();
+        String::from_utf8_lossy(&data).split(|c: char| c == ',' || c.is_whitespace()).filter(|id| !id.is_empty()).map(str::to_owned).collect()
+    }
     fn key(&self) -> (Kind, &str, &str) {
         (self.kind, &self.mesh, &self.name)
     }
@@ -84,6 +101,8 @@ pub struct Plan {
     pub writes: Vec<Item>,
     /// Mesh and name of the zone's Secrets that give way to the global's.
     pub replaced_secrets: Vec<(String, String)>,
+    /// Secrets of the global that the writes replace.
+    pub overwritten: Vec<String>,
     /// The writes, for people.
     pub moves: Vec<String>,
     /// What is good to know.
@@ -99,7 +118,8 @@ impl Plan {
         let offered: Offered<'_> = global.iter().filter(sent).map(|item| (item.key(), item)).collect();
         let mut plan = Plan::default();
         for mesh in zone.iter().filter(|item| item.kind == Kind::Mesh) {
-            let parts: Vec<&Item> = zone.iter().filter(|item| item.kind != Kind::Mesh && item.mesh == mesh.name).collect();
+            let parts: Vec<&Item> =
+                zone.iter().filter(|item| item.kind != Kind::Mesh && !item.is_revocation_list() && item.mesh == mesh.name).collect();
             // A new global has an empty mesh "default", and a move that was interrupted leaves an empty one.
             match global.iter().find(|item| item.key() == mesh.key()) {
                 Some(theirs) if !sent(&theirs) || !theirs.content.is_empty() || in_use.contains(&mesh.name) => {
@@ -109,8 +129,26 @@ impl Plan {
             }
             plan.note_arrivals(mesh, &parts, &offered);
         }
-        zone.iter().filter(|item| item.mesh.is_empty() && !item.stays()).for_each(|item| plan.give_up(item, &offered));
+        for item in zone {
+            if item.is_revocation_list() {
+                plan.merge_revocations(item, &offered);
+            } else if item.mesh.is_empty() && !item.stays() {
+                plan.give_up(item, &offered);
+            }
+        }
         plan
+    }
+
+    /// A token that either side has revoked stays so, and the global's list counts from now on.
+    fn merge_revocations(&mut self, own: &Item, offered: &Offered<'_>) {
+        let mut all = offered.get(&own.key()).map(|theirs| theirs.revoked()).unwrap_or_default();
+        if !all.is_superset(&own.revoked()) {
+            all.extend(own.revoked());
+            let data = STANDARD.encode(Vec::from_iter(all).join(","));
+            self.writes.push(Item { content: Map::from_iter([("data".to_owned(), data.into())]), ..own.clone() });
+            self.moves.push(format!("the ids in {own}"));
+        }
+        self.replaced_secrets.push((own.mesh.clone(), own.name.clone()));
     }
 
     fn write(&mut self, item: &Item, offered: &Offered<'_>) {
@@ -118,6 +156,7 @@ impl Plan {
         if theirs.is_none_or(|theirs| theirs.content != item.content) {
             self.moves.push(format!("{item}{}", if theirs.is_some() { ", in the place of one that no proxy uses" } else { "" }));
             self.writes.push(item.clone());
+            self.overwritten.extend(theirs.filter(|theirs| theirs.kind == Kind::Secret).map(ToString::to_string));
         }
     }
 
@@ -253,6 +292,14 @@ mod tests {
         let wanted = ["\"db\" of mesh \"m\" is deleted", "\"old\" of mesh \"m\" is deleted", "different CA", "MeshTrace \"all\""];
         assert!(plan.risks.len() == 4 && plan.risks.iter().zip(wanted).all(|(risk, part)| risk.contains(part)), "{:#?}", plan.risks);
         assert!(plan.notes[0].contains("tokens for this zone are made here"));
+    }
+
+    #[test]
+    fn revocations_of_both_sides_hold() {
+        let side = |ids: &str| [mesh("same"), vec![item("Secret", "dataplane-token-revocations-m", json!({"data": STANDARD.encode(ids)}))]].concat();
+        let plan = Plan::of(&side("a,b\n"), &side("c,b"), &BTreeSet::new());
+        assert_eq!(plan.writes[0].content["data"], STANDARD.encode("a,b,c"));
+        assert!(plan.replaced_secrets.len() == 1 && plan.risks.is_empty() && plan.notes.is_empty(), "{plan:?}");
     }
 
     #[test]

@@ -53,8 +53,10 @@ impl Proxies {
             valid.map(|token| token.claims).map_err(|e| e.to_string())
         };
         let is_member = ikada_admission::zones::mode(self.options.mode, world) == Mode::Zone { federated: true };
-        match by(scope.public_prefix().unwrap_or_default()) {
-            Err(_) if !is_member => by(&scope.prefix()),
+        let public = scope.public_prefix().unwrap_or_default();
+        match by(public) {
+            // A zone that has joined goes by its own key until it has the global's.
+            Err(_) if !is_member || !world.list(Kind::GlobalSecret).any(|secret| secret.name().starts_with(public)) => by(&scope.prefix()),
             of_global => of_global,
         }
     }
