@@ -106,7 +106,7 @@ async fn what_has_no_effect_is_said_in_the_answer() {
     };
     let metrics = json!({"enabledBackend": "p", "backends": [{"name": "p", "type": "prometheus"}]});
     let found = warnings("/meshes/n", &json!({"type": "Mesh", "name": "n", "metrics": metrics})).await;
-    assert!(found.len() == 1 && found[0].starts_with("metrics: "), "{found:?}");
+    assert!(found.is_empty(), "{found:?}");
     let inbound = json!([{"port": 80, "service-port": 8080, "tags": {"kuma.io/service": "web"}}]);
     let dataplane = json!({"type": "Dataplane", "mesh": "m", "name": "odd", "networking": {"address": "10.0.0.3", "inbound": inbound}});
     let found = warnings("/meshes/m/dataplanes/odd", &dataplane).await;
