@@ -4,7 +4,7 @@ use super::{Refusal, Settings, blocking, create, system_time};
 use crate::{mesh_ca::source_text, secrets};
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
-    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, parse_lifetime},
+    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret, parse_lifetime},
 };
 use ikada_pki::token::{KeyScope, generate_signing_key};
 use ikada_world::{Op, Put, World};
@@ -60,6 +60,9 @@ pub async fn update_mesh(world: &World, before: &Resource, put: Put, now: Timest
     check_backends(world, &name, &new)?;
     let mut ops = vec![Op::Put(put)];
     ops.extend(ca_secrets(world, &name, &new, now).await?);
+    // A rotation ends with mTLS: its CAs must not be accepted again with a backend of the same name.
+    let rotation = world.find(Kind::Secret, &name, &ca_rotation_secret(&name)).filter(|_| !new.mtls_enabled());
+    ops.extend(rotation.map(|r| Op::Delete { key: r.key.clone(), expect: ikada_world::Expect::Version(r.version) }));
     Ok(ops)
 }
 

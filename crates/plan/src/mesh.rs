@@ -75,7 +75,9 @@ impl Planner {
             let mut identities = wake.after.list_in(Kind::MeshIdentity, &key.mesh).filter(|i| in_use(i).is_some());
             identities.any(|i| i.view::<MeshIdentity>().is_some_and(|spec| spec.ca_secrets(i.name()).iter().any(|n| *n == *key.name)))
         };
-        if backend.is_some_and(|b| names(b).any(|n| *n == *key.name)) || of_identity() {
+        // The CA that is about to issue may reach a zone after the news of it.
+        let of_rotation = key.name.contains(".ca-") && wake.after.find(Kind::Secret, &key.mesh, &ca_rotation_secret(&key.mesh)).is_some();
+        if of_rotation || backend.is_some_and(|b| names(b).any(|n| *n == *key.name)) || of_identity() {
             self.mesh(wake, &key.mesh);
         }
     }

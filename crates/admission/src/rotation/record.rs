@@ -1,6 +1,6 @@
 //! What is stored of a rotation: one Secret of the mesh, which reaches zones as every other does.
 
-use crate::secrets;
+use crate::{mesh_ca, secrets};
 use ikada_model::{
     Key, Kind,
     mesh::{CaBackend, ca_rotation_secret},
@@ -23,7 +23,8 @@ pub struct Authority {
 }
 
 impl Authority {
-    pub(crate) fn backend(&self) -> CaBackend {
+    /// Where it is kept.
+    pub fn backend(&self) -> CaBackend {
         CaBackend { name: self.name.clone(), kind: self.kind.clone(), conf: self.conf.clone(), ..CaBackend::default() }
     }
     /// Its certificates, and nothing else that somebody may have written there.
@@ -59,6 +60,12 @@ impl Rotation {
     /// The CA that does not issue.
     pub fn idle(&self, issuer: &str) -> &Authority {
         if self.old.name == issuer { &self.new } else { &self.old }
+    }
+    /// This control plane has the very CAs that are meant: the one that issues, and the one that is about to. A zone may have Secrets of its own under
+    /// their names.
+    pub fn is_at_hand(&self, world: &World, mesh: &str, issuer: &CaBackend) -> bool {
+        let holds = |backend: &CaBackend, meant: &Authority| mesh_ca::load(world, mesh, backend).is_ok_and(|ca| ca.cert_pem == meant.certificates);
+        if issuer.name == self.new.name { holds(issuer, &self.new) } else { holds(issuer, &self.old) && holds(&self.new.backend(), &self.new) }
     }
     /// What `supportedBackends` has of a proxy that acknowledged the last step. It names the issuer, as a zone gets Secret and Mesh one by one.
     pub fn receipt(&self, issuer: &str) -> String {

@@ -100,4 +100,17 @@ async fn a_ca_that_nobody_would_accept_never_issues() {
     assert_eq!(Rotation::of(&global.0, "m", "ca").unwrap().new.certificates, good.cert_pem, "without the key that stood beside it");
     global.put(Kind::Secret, "m", "m.ca-provided-cert-ca-2", secrets::spec(ended.cert_pem.as_bytes()).parsed());
     assert!(global.ask(json!({"step": "switch", "skip": "all"})).await.unwrap_err().contains("another CA"));
+    assert!(!Rotation::of(&global.0, "m", "ca").unwrap().is_at_hand(&global.0, "m", global.mesh().issuer));
+}
+
+#[tokio::test]
+async fn a_rotation_ends_with_mtls() {
+    let mut global = Global::new().await;
+    global.step("start").await.unwrap();
+    assert!(Rotation::of(&global.0, "m", "ca").unwrap().is_at_hand(&global.0, "m", global.mesh().issuer));
+    let before = global.0.mesh("m").unwrap().clone();
+    let off = Put::new(before.key.clone(), Labels::new(), Json::default());
+    let ops = crate::mesh::update_mesh(&global.0, &before, off, NOW).await.unwrap();
+    global.apply(ops);
+    assert!(Rotation::of(&global.0, "m", "ca").is_none());
 }

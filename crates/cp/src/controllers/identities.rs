@@ -6,7 +6,7 @@
 
 use super::mesh_services::Plan;
 use crate::identity_ca;
-use ikada_admission::{secrets, system_time};
+use ikada_admission::{secrets, system_time, zones::Peer};
 use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Kri, Labels, Mesh, Resource, Timestamp,
     kinds::{
@@ -159,6 +159,9 @@ fn examine(
     }
     let ready = match in_use {
         Ok(true) => Ok("Ready"),
+        Ok(false) if status.next.as_ref().is_some_and(|next| subject.awaits_global(next)) => {
+            Err(("PartiallyReady", format!("waits for a MeshTrust of the global control plane with the CA of {}", subject.pattern())))
+        }
         // No names and counts of proxies: each of them would be a write, and a plan of the mesh.
         Ok(false) => Err(("PartiallyReady", format!("proxies are being told to accept {}; when all do, certificates follow", subject.pattern()))),
         Err(why) => Err((failure, why)),
@@ -181,6 +184,14 @@ impl Subject<'_> {
     /// The global tells all zones to accept this CA.
     fn is_spread(&self, ca: &str) -> bool {
         trusts(self.world, self.identity.mesh()).any(|(r, t)| is_of_global(r) && t.trust_domain == self.domain && t.authorities().contains(ca))
+    }
+
+    /// Under a stock global, which passes nothing on, that is left to operators and not waited for.
+    fn awaits_global(&self, terms: &Terms) -> bool {
+        let is_ours = || Peer::read(self.world, None).is_some_and(|global| !global.cluster.is_empty());
+        let is_new = in_use(self.identity).is_none_or(|t| t.ca != terms.ca || t.domain_of_ca() != terms.domain_of_ca());
+        let is_published = self.spec.bundled().is_some_and(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled);
+        is_new && is_published && is_ours() && self.concerns_other_zones() && !self.is_spread(&terms.ca)
     }
 
     /// Proxies here may be talking to other zones with the certificates that they have.
@@ -343,18 +354,20 @@ impl Subject<'_> {
     fn is_known(&self, terms: &Terms, memory: &mut Memory, plan: &mut Plan) -> bool {
         let ((at, now), notice) = (self.now, notice(terms));
         let has_zones = self.concerns_other_zones();
-        let is_spread = !has_zones || terms.ca.is_empty() || self.is_spread(&terms.ca);
-        // The head start begins anew when the global has passed the CA on.
-        let news = format!("{notice} {is_spread}");
-        let told = memory.told.entry(self.identity.key.clone()).or_insert_with(|| (news.clone(), now));
-        if told.0 != news {
-            *told = (news, now);
+        if self.awaits_global(terms) {
+            // However long it takes: other zones would refuse its certificates.
+            memory.told.remove(&self.identity.key);
+            return false;
+        }
+        let told = memory.told.entry(self.identity.key.clone()).or_insert_with(|| (notice.clone(), now));
+        if told.0 != notice {
+            *told = (notice.clone(), now);
         }
         let age = now.saturating_duration_since(told.1);
         let knows = |i: &DataplaneInsight| i.mtls.as_ref().is_some_and(|m| m.notices.iter().any(|n| **n == *notice));
         let head_start = if has_zones { HEAD_START_OF_ZONES } else { HEAD_START };
         let end = if age < head_start { head_start } else { PATIENCE };
-        if age >= PATIENCE || (age >= head_start && is_spread && self.insights().all(knows)) {
+        if age >= PATIENCE || (age >= head_start && self.insights().all(knows)) {
             return true;
         }
         look_again(plan, later(at, end - age));

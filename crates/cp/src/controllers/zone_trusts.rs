@@ -4,7 +4,7 @@
 use ikada_model::{
     Json, Key, Kind, Labels, Resource,
     kinds::{mesh_identity::MeshIdentity, mesh_trust::MeshTrust},
-    labels::{DISPLAY_NAME, MESH, ORIGIN},
+    labels::{DISPLAY_NAME, MESH, ORIGIN, ZONE},
 };
 use ikada_policy::identity::add_pem;
 use ikada_world::{ChangeSet, Command, Expect, Op, Put, Replicator, World};
@@ -43,9 +43,16 @@ fn is_enabled(world: &World, zone: &str) -> bool {
 
 /// A zone speaks for the domain with its name, and for those that a MeshIdentity of the global gives it; never for another zone's.
 fn speaks_for(world: &World, mesh: &str, zone: &str, domain: &str) -> bool {
-    let gives =
-        |r: &Arc<Resource>| r.view::<MeshIdentity>().is_some_and(|i| i.bundled().is_some() && i.trust_domain(r, zone).is_ok_and(|d| d == domain));
-    domain == format!("{mesh}.{zone}.mesh.local") || world.list_in(Kind::MeshIdentity, mesh).filter(|r| !is_of_zone(r)).any(gives)
+    let named = domain.strip_prefix(&format!("{mesh}.")).and_then(|rest| rest.strip_suffix(".mesh.local"));
+    if let Some(owner) = named.filter(|name| world.find(Kind::Zone, "", name).is_some()) {
+        return owner == zone;
+    }
+    let gives = |r: &Arc<Resource>| {
+        let Some(identity) = r.view::<MeshIdentity>().filter(|i| i.bundled().is_some()) else { return false };
+        let only = identity.selector.as_ref().and_then(|s| s.dataplane.as_ref()?.match_labels.get(ZONE));
+        only.is_none_or(|only| only == zone) && identity.trust_domain(r, zone).is_ok_and(|d| d == domain)
+    };
+    world.list_in(Kind::MeshIdentity, mesh).filter(|r| !is_of_zone(r)).any(gives)
 }
 
 fn copy_key(mesh: &str, zone: &str, domain: &str) -> Key {
@@ -141,7 +148,6 @@ pub async fn run(store: Arc<dyn Replicator>, stop: CancellationToken) {
 mod tests {
     use super::*;
     use crate::controllers::testing::{apply, put};
-    use ikada_model::labels::ZONE;
 
     fn of_east(op: Op) -> Op {
         let Op::Put(put) = op else { panic!("it is put") };
@@ -172,6 +178,11 @@ mod tests {
         };
         let claims = ["m.east.mesh.local", "m.west.mesh.local", "m", "east.corp", "west.corp"].map(|domain| trust(domain, domain));
         assert_eq!(copies_after(claims.into(), Duration::ZERO), ["m.east.mesh.local"]);
+        let of_west = json!({"selector": {"dataplane": {"matchLabels": {ZONE: "west"}}}, "spiffeID": {"trustDomain": "west.corp"},
+            "provider": {"type": "Bundled", "bundled": {}}});
+        let others =
+            vec![put(Kind::Zone, "", "west", json!({})), identity("fixed", "m.west.mesh.local"), put(Kind::MeshIdentity, "m", "west", of_west)];
+        assert_eq!(copies_after(others, Duration::ZERO), ["m.east.mesh.local"]);
         let identities = vec![identity("all", "{{ .Zone }}.corp"), of_east(identity("own", "west.corp"))];
         assert_eq!(copies_after(identities, Duration::ZERO), ["east.corp", "m.east.mesh.local"]);
         assert_eq!(copies_after(vec![trust("east.corp", "other")], Duration::ZERO).len(), 2);

@@ -246,8 +246,15 @@ fn of_global(op: Op) -> Op {
 #[test]
 fn with_other_zones_a_ca_waits_until_the_global_has_passed_it_on() {
     let mut leader = Leader::new();
-    let w = leader.settled(apply(&world(generated()), vec![insight("a", &[]), of_global(put(Kind::MeshService, "m", "far", json!({})))]));
-    let w = leader.after(HEAD_START_OF_ZONES, apply(&w, vec![insight("a", &ikada_policy::identity::notices(&w, "m"))]));
+    let w = leader.settled(apply(
+        &world(generated()),
+        vec![
+            put(Kind::Config, "", "ikada-sync-global", json!({"cluster": "g"})),
+            insight("a", &[]),
+            of_global(put(Kind::MeshService, "m", "far", json!({}))),
+        ],
+    ));
+    let w = leader.after(PATIENCE, apply(&w, vec![insight("a", &ikada_policy::identity::notices(&w, "m"))]));
     let own = w.find(Kind::MeshTrust, "m", "i").unwrap();
     let w = leader.settled(apply(&w, vec![of_global(put(Kind::MeshTrust, "m", "copy", own.spec.parsed()))]));
     is(&w, READY, Truth::False, "PartiallyReady");

@@ -89,11 +89,14 @@ impl CaCache {
     pub(crate) fn accepted(&self, world: &World, mesh: &str, backend: &CaBackend) -> Result<Arc<Accepted>, String> {
         let mut secrets = secret_keys(mesh, backend);
         secrets.push(Rotation::key(mesh));
+        let rotation = Rotation::of(world, mesh, &backend.name);
+        secrets.extend(rotation.iter().flat_map(|r| secret_keys(mesh, &r.idle(&backend.name).backend())));
         self.accepted.get(world, Key::new(Kind::Mesh, "", mesh), &secrets, || {
             let mut accepted = Accepted { pem: String::new(), of_rotation: Vec::new() };
-            if let Some(rotation) = Rotation::of(world, mesh, &backend.name) {
+            if let Some(rotation) = &rotation {
                 accepted.pem = rotation.old.pem() + &rotation.new.pem();
-                accepted.of_rotation = vec![rotation.idle(&backend.name).name.clone(), rotation.receipt(&backend.name)];
+                accepted.of_rotation = vec![rotation.idle(&backend.name).name.clone()];
+                accepted.of_rotation.extend(rotation.is_at_hand(world, mesh, backend).then(|| rotation.receipt(&backend.name)));
             }
             add_pem(&mut accepted.pem, &self.of_mesh(world, mesh, backend)?.cert_pem);
             Ok(accepted)
