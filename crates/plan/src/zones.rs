@@ -4,7 +4,7 @@
 
 use crate::{Planner, Wake, index::Fact};
 use ikada_envoy::{OLDER_POLICIES, Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses};
-use ikada_model::{Key, Kind, ProxyId, ProxyKind};
+use ikada_model::{Key, Kind, Mesh, ProxyId, ProxyKind};
 use ikada_policy::matching::EGRESS_KINDS;
 use ikada_world::Change;
 use std::collections::BTreeSet;
@@ -28,7 +28,8 @@ impl Planner {
     /// Of a change of policy state.
     pub(crate) fn zones(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
         let (moved, offers) = (moves_zone_proxy(change), changed_offers(change));
-        let both = moved || !offers.is_empty() || concerns_both(key.kind);
+        let by_egress = || wake.after.mesh(&key.mesh).and_then(|m| m.view::<Mesh>()).is_some_and(|m| m.routing.zone_egress);
+        let both = moved || key.kind == Kind::Dataplane && by_egress() || !offers.is_empty() || concerns_both(key.kind);
         for (kind, concerned) in [(ProxyKind::Ingress, concerns_ingress(key.kind)), (ProxyKind::Egress, concerns_egress(key.kind))] {
             if both || concerned {
                 wake.add(self.index.of(&Fact::ZoneProxy(kind)));

@@ -17,7 +17,7 @@ use envoy_types::pb::envoy::{
     extensions::upstreams::http::v3::http_protocol_options::{UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
     r#type::v3::Percent,
 };
-use ikada_model::Dataplane;
+
 use std::collections::BTreeSet;
 
 /// Seconds between two probes of an open connection, and the time for the answer.
@@ -42,11 +42,7 @@ impl Destination {
             Target::Legacy { .. } => {
                 let gates: BTreeSet<_> = gates::offers(mesh_view, self.label()).into_iter().map(|(gate, _)| gate).collect();
                 let egresses = || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
-                let local = || {
-                    let dataplanes = mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, self.label()).filter_map(|r| r.view::<Dataplane>());
-                    dataplanes.flat_map(|dp| &dp.networking.inbound).any(|i| i.service() == Some(self.label()))
-                };
-                !gates.is_empty() && (gates.len() > 1 || egresses() || local())
+                !gates.is_empty() && (gates.len() > 1 || egresses() || gates::lives_here(mesh_view, self.label()))
             }
         }
     }

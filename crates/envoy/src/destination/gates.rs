@@ -73,7 +73,17 @@ pub(crate) fn offers<'a>(mesh_view: &MeshView<'a>, service: &str) -> Vec<(Gate<'
             found.extend(ingress.offers(mesh_view.mesh_name, service).map(|offer| (gate, offer)));
         }
     }
+    // No other zone can make an external service of one that lives here.
+    if by_egress(mesh_view) && found.iter().any(|(_, offer)| offer.external_service) && lives_here(mesh_view, service) {
+        found.retain(|(_, offer)| !offer.external_service);
+    }
     found
+}
+
+/// A Dataplane of this zone has an inbound of a legacy service.
+pub(crate) fn lives_here(mesh_view: &MeshView<'_>, service: &str) -> bool {
+    let dataplanes = mesh_view.world.dataplanes_of_service(mesh_view.mesh_name, service).filter_map(|r| r.view::<ikada_model::Dataplane>());
+    dataplanes.flat_map(|dp| &dp.networking.inbound).any(|i| i.service() == Some(service))
 }
 
 /// The ExternalServices with this `kuma.io/service` that the egress of this zone calls.

@@ -56,20 +56,26 @@ pub(crate) fn members<'a>(mesh_view: &MeshView<'a>, resource: &'a Arc<Resource>)
     selected.inspect(|r| world.reader.found(r)).filter_map(with_spec).collect()
 }
 
+fn has_global_namesake(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
+    let synced = ikada_model::kri::synced_name(resource.mesh(), resource.display_name(), None, None);
+    !is_remote(resource) && mesh_view.world.find(resource.kind(), resource.mesh(), &synced).is_some()
+}
+
 /// The SNI by which Dataplanes know the port with this name or number.
 pub(crate) fn kri_form(resource: &Resource, section: &str) -> String {
     kri::sni(resource.kind(), resource.mesh(), resource.display_name(), &resource.labels, section)
 }
 
-/// The SNI by which a ZoneIngress or ZoneEgress knows a port. Both zones must compute the same, so the owner of a MeshService uses its resource
-/// name and the others the display name.
-pub(crate) fn resource_form(resource: &Resource, port: u32) -> String {
+/// The SNI by which a ZoneIngress or ZoneEgress knows a port. Both zones must compute the same, so between zones a MeshService goes by its display name.
+pub(crate) fn resource_form(mesh_view: &MeshView<'_>, resource: &Resource, port: u32, at_ingress: bool) -> String {
     let sni = |name: &str, abbreviation| resource_sni(name, port, resource.mesh(), abbreviation);
     match resource.kind() {
+        // Client and egress are both of this zone.
+        Kind::MeshExternalService if has_global_namesake(mesh_view, resource) => sni(resource.name(), "zmes"),
         Kind::MeshExternalService => sni(resource.display_name(), "mes"),
         Kind::MeshMultiZoneService => sni(resource.display_name(), "mzms"),
         _ => {
-            let name = if is_remote(resource) { resource.display_name() } else { resource.name() };
+            let name = if is_remote(resource) || at_ingress { resource.display_name() } else { resource.name() };
             match resource.namespace() {
                 "" => sni(name, "ms"),
                 namespace => sni(&format!("{name}.{namespace}"), "ms"),

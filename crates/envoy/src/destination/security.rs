@@ -37,7 +37,7 @@ impl Destination {
                 kri_form(resource, &section)
             }
             Target::Resource { resource, port } if self.meets_dataplane(mesh_view, resource) => kri_form(resource, &port.section()),
-            Target::Resource { resource, port } => resource_form(resource, port.port),
+            Target::Resource { resource, port } => resource_form(mesh_view, resource, port.port, false),
             Target::Legacy { tags } => legacy_sni(tags, mesh_view.mesh_name),
         }
     }
@@ -54,7 +54,7 @@ impl Destination {
         let Target::Resource { resource, port } = &self.target else { return BTreeMap::new() };
         let zones = members(mesh_view, resource).into_iter().filter(|(r, _)| is_remote(r)).map(|(r, _)| r.zone());
         let older = zones.filter(|zone| mesh_gates::addresses(mesh_view, zone).is_empty() && self.meets_dataplane(mesh_view, resource));
-        older.map(|zone| (zone.to_owned(), resource_form(resource, port.port))).collect()
+        older.map(|zone| (zone.to_owned(), resource_form(mesh_view, resource, port.port, false))).collect()
     }
 
     /// Whom a client takes for its instances.

@@ -100,7 +100,7 @@ fn to_mesh_external_service(proxy: &SidecarView<'_>, resource: &Resource, port: 
     let mut cluster = external::of_mesh_external_service(proxy, name, resource, &mesh_tag(proxy));
     cluster.speak_as(destination.protocol);
     let names = Names { chain: name, service: name, routes: name, cluster: name };
-    let mut chain = external::terminate(proxy, resource_form(resource, port), &names, destination.protocol, &Tags::new());
+    let mut chain = external::terminate(proxy, resource_form(proxy, resource, port, false), &names, destination.protocol, &Tags::new());
     access::by_mesh(proxy, &mut chain);
     policies::edit_destination(proxy, destination, &mut chain, &mut cluster);
     Passage::new(vec![chain], cluster, None)

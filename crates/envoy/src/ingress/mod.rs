@@ -39,7 +39,7 @@ fn passages(proxy: &SidecarView<'_>) -> Vec<Arc<Passage>> {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
             all.push(passage(proxy, Goal::Port(ByPtr(destination.clone())), |proxy| {
-                let chain = pass(resource_form(resource, port.port), &destination.cluster, &Tags::new());
+                let chain = pass(resource_form(proxy, resource, port.port, true), &destination.cluster, &Tags::new());
                 Passage::new(vec![chain], eds_cluster(&destination.cluster), Some(destination.local_endpoints(proxy)))
             }));
         }

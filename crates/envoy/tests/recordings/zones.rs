@@ -154,3 +154,18 @@ fn the_best_older_permission_counts_until_a_newer_kind_speaks() {
     w.put(&in_mesh("MeshTrafficPermission", &json!({"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]})));
     assert_eq!(allowed(&w), Value::Null);
 }
+
+#[test]
+fn what_comes_from_elsewhere_takes_no_local_traffic() {
+    let mut w = east();
+    w.put(&mesh(&json!({"zoneEgress": true})));
+    let offer = json!({"mesh": "default", "externalService": true, "tags": {"kuma.io/service": "web"}});
+    w.put(&json!({"type": "ZoneIngress", "name": "n", "zone": "north", "availableServices": [offer], "networking": {"advertisedAddress": "10.9.0.1", "advertisedPort": 3}}));
+    assert_eq!(endpoints(&w, "web", "web"), [[9, 0, 1], [80, 0, 3]]);
+    let mut outside = in_mesh("MeshExternalService", &json!({"match": {"port": 80}}));
+    w.put_in_zone(&outside, "east");
+    outside["name"] = ikada_model::kri::synced_name("default", "web", None, None).into();
+    outside["labels"] = json!({"kuma.io/origin": "global", "kuma.io/display-name": "web"});
+    w.put(&outside);
+    assert_eq!(of(&w, "out")[LISTENER]["inbound:10.0.0.9:9"]["filterChains"].as_array().unwrap().len(), 3);
+}
