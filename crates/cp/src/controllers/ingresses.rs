@@ -45,7 +45,11 @@ impl Offers {
     fn count(&mut self, resource: &Resource, by: i32) {
         let inbounds = resource.view::<Dataplane>().into_iter().flat_map(|dp| &dp.networking.inbound).filter(|i| i.is_healthy());
         let external = resource.view::<ExternalService>().filter(|s| s.tags.get(labels::ZONE) == Some(&self.zone));
-        let is_told = |key: &str| self.tag_filters.is_empty() || key == TAG_SERVICE || self.tag_filters.iter().any(|f| key.starts_with(f));
+        let is_told = |key: &str| {
+            self.tag_filters.is_empty()
+                || [TAG_SERVICE, labels::ZONE, labels::TAG_PROTOCOL].contains(&key)
+                || self.tag_filters.iter().any(|f| key.starts_with(f))
+        };
         for tags in inbounds.map(|i| &i.tags).chain(external.map(|s| &s.tags)).filter(|tags| tags.contains_key(TAG_SERVICE)) {
             let told = tags.iter().filter(|(key, _)| is_told(key)).map(|(k, v)| (k.clone(), v.clone())).collect();
             let key = (external.is_some(), resource.key.mesh.clone(), told);
@@ -181,7 +185,7 @@ mod tests {
 
     #[test]
     fn an_ingress_offers_what_lives_in_its_zone() {
-        let (offers, world) = (&mut Offers::new("east", &["kuma.io/zone".to_owned()]), &mut World::empty());
+        let (offers, world) = (&mut Offers::new("east", &["team".to_owned()]), &mut World::empty());
         let external = |zone: &str| put(Kind::ExternalService, "m", zone, json!({"tags": {TAG_SERVICE: "db", "kuma.io/zone": zone, "v": "1"}}));
         let ingress = |name, zone: &str| put(Kind::ZoneIngress, "", name, json!({"zone": zone, "networking": {"port": 1}}));
         let mesh = |spec| put(Kind::Mesh, "", "m", spec);

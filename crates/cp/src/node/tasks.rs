@@ -17,7 +17,9 @@ impl Node {
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         self.name_older_policies();
         let (reconcile, lost) = (proxies.clone().run_reconcile(self.stop.clone()), self.lost.clone().drop_guard());
+        let (waiting, stop) = (proxies.clone(), self.stop.clone());
         self.tracker.spawn(tasks.named("reconcile", async move {
+            stop.run_until_cancelled(waiting.first_lookups()).await;
             reconcile.await;
             drop(lost);
         }));

@@ -68,10 +68,10 @@ impl Names {
     }
 }
 
-/// Of several addresses the smallest text is used, so that all nodes choose the same.
+/// Of several addresses the smallest text is used, IPv4 first, so that all nodes choose the same.
 async fn lookup(name: String) -> (String, Option<String>) {
     let found = match timeout(LOOKUP, tokio::net::lookup_host((name.as_str(), 0))).await {
-        Ok(Ok(addresses)) => addresses.map(|a| a.ip().to_canonical().to_string()).min(),
+        Ok(Ok(addresses)) => addresses.map(|a| a.ip().to_canonical().to_string()).min_by_key(|ip| (ip.contains(':'), ip.clone())),
         _ => None,
     };
     (name, found)
@@ -95,6 +95,11 @@ async fn resolve(names: BTreeSet<String>) -> BTreeMap<String, Option<String>> {
 }
 
 impl Proxies {
+    /// Waits, for a while, until the names that were stored at the start are looked up: proxies that come back would lose endpoints.
+    pub async fn first_lookups(&self) {
+        timeout(LOOKUP + Duration::from_secs(1), self.configure.looked_up.notified()).await.ok();
+    }
+
     /// Keeps the names of dataplanes resolved until `stop`.
     pub async fn run_hosts(self: Arc<Self>, ttl: Duration, stop: CancellationToken) {
         let mut bus = self.store.subscribe();
@@ -121,6 +126,7 @@ impl Proxies {
                 }
                 reported = unresolved;
             }
+            self.configure.looked_up.notify_one();
             let again = async {
                 if idle {
                     std::future::pending::<()>().await;

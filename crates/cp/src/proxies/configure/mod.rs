@@ -26,6 +26,8 @@ pub(crate) struct Configure {
     pub(super) memo: Arc<Memo>,
     pub(super) inbox: Mutex<plan::Inbox>,
     pub(super) wake: Notify,
+    /// A round of lookups of names is over.
+    pub(super) looked_up: Notify,
     pub(super) cas: authorities::CaCache,
     pub(super) renewals: identity::Renewals,
     /// Equal resources of all proxies exist once.
@@ -41,6 +43,7 @@ impl Configure {
             memo: Arc::default(),
             inbox: Mutex::default(),
             wake: Notify::new(),
+            looked_up: Notify::new(),
             cas: authorities::CaCache::default(),
             renewals: identity::Renewals::default(),
             interner: Interner::default(),
