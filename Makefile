@@ -63,6 +63,7 @@ test: lint test-tools ## Linters and all tests, those with real Envoys and the c
 	cargo test --workspace --locked
 	@$(VENV)/bin/python tests/conformance.py
 	@target/debug/ikada-chaos run --time 30 --nodes $(NODES) --skip-when-impossible
+	@target/debug/ikada-chaos run --time 30 --nodes $(NODES) --zones --skip-when-impossible
 
 .PHONY: conformance
 conformance: setup build ## Run the conformance corpus and print the counts per suite; options in ARGS, e.g. ARGS="--suite 'api-*' -v".
@@ -71,9 +72,9 @@ conformance: setup build ## Run the conformance corpus and print the counts per 
 TIME ?= 300
 NODES ?= 3
 .PHONY: chaos
-chaos: ## Break real nodes for TIME=300 seconds and judge what clients saw; SEED= and NODES= repeat a plan. Needs root.
+chaos: ## Break real nodes for TIME=300 seconds and judge what clients saw; SEED= and NODES= repeat a plan, ZONES=1 adds a global and zones. Needs root.
 	cargo build $(PROGRAMS) -p ikada-jepsen --locked
-	@target/debug/ikada-chaos run --time $(TIME) --nodes $(NODES) $(if $(SEED),--seed $(SEED))
+	@target/debug/ikada-chaos run --time $(TIME) --nodes $(NODES) $(if $(SEED),--seed $(SEED)) $(if $(ZONES),--zones)
 
 SEEDS ?= 2000
 .PHONY: sim

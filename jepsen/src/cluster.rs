@@ -10,7 +10,8 @@ use crate::{
     http::{Answer, Ask, Client, Reply},
     nemesis::{Fault, Target},
     options::Options,
-    workload::{Shared, put, put_mesh, register, set},
+    topology::{Site, Topology},
+    workload::{Shared, put, put_mesh, register, set, sync},
 };
 use anyhow::{Context, Result, bail};
 use http::Method;
@@ -45,16 +46,8 @@ impl Cluster {
     /// Nodes that do not run yet.
     pub fn new(net: Net, run: &Path, options: &Options, shared: Arc<Shared>, runtime: Handle) -> Result<Cluster> {
         let node = |host| Node::new(host, run, &options.program, options.preload.as_deref());
-        let nodes = (0..options.nodes).map(node).collect::<Result<_>>()?;
+        let nodes = (0..options.topology.hosts()).map(node).collect::<Result<_>>()?;
         Ok(Cluster { nodes, net, shared, runtime, dark: BTreeSet::new(), cuts: BTreeSet::new(), deaths: Vec::new() })
-    }
-    /// How many there are.
-    pub fn len(&self) -> usize {
-        self.nodes.len()
-    }
-    /// Whether there is none.
-    pub fn is_empty(&self) -> bool {
-        self.nodes.is_empty()
     }
     /// Whether clocks can be moved.
     pub fn has_fake_clocks(&self) -> bool {
@@ -94,27 +87,53 @@ impl Cluster {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    /// Starts all nodes: the first creates the cluster, the others join it with a token. Returns when all vote.
+    /// Starts all nodes. Returns when all vote, and zones have the meshes of their global.
     pub fn form(&mut self) -> Result<()> {
-        self.start(0)?;
-        let ok = |a: &Answer| a.status.is_success();
-        for mesh in [register::MESH, set::MESH] {
-            self.until(0, READY, &put_mesh(mesh), ok).context("the first node does not serve")?;
+        let Topology { main, zones } = self.shared.topology.clone();
+        let mut meshes = vec![register::MESH, set::MESH];
+        let mut settings = Vec::new();
+        if !zones.is_empty() {
+            meshes.push(sync::MESH);
+            settings.push(("KUMA_MODE", "global".to_owned()));
         }
-        if self.nodes.len() == 1 {
-            return Ok(());
+        self.form_site(&main, &settings, meshes.iter().map(|mesh| put_mesh(mesh)))?;
+        for zone in &zones {
+            let settings = self.zone_settings(&main, zone)?;
+            self.form_site(zone, &settings, meshes.iter().map(|mesh| Ask::get(format!("/meshes/{mesh}"))))?;
         }
-        let body = json!({"validFor": "1h", "uses": self.nodes.len() - 1});
-        let answer = self.until(0, READY, &Ask::send(Method::POST, "/cluster/join-tokens", &body), ok)?;
+        Ok(())
+    }
+    /// A zone knows all nodes of the global, and trusts their CA.
+    fn zone_settings(&self, global: &Site, zone: &Site) -> Result<Vec<(&'static str, String)>> {
+        let first = &self.nodes[global.hosts.start];
+        let ca = first.log().with_file_name("global-ca.crt");
+        std::fs::copy(first.disk.path().join("data/tls/kuma-cp.crt"), &ca).context("the CA of the global")?;
+        let addresses: Vec<String> = global.hosts.clone().map(|host| format!("grpcs://{}:5685", net::address(host))).collect();
+        Ok(vec![
+            ("KUMA_MULTIZONE_ZONE_NAME", zone.name.to_owned()),
+            ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", addresses.join(",")),
+            ("KUMA_MULTIZONE_ZONE_KDS_ROOT_CA_FILE", ca.display().to_string()),
+        ])
+    }
+    /// The first node creates the cluster and has to answer `asks`; then the others join it.
+    fn form_site(&mut self, site: &Site, settings: &[(&'static str, String)], asks: impl Iterator<Item = Ask>) -> Result<()> {
+        self.nodes[site.hosts.clone()].iter_mut().for_each(|node| node.settings = settings.to_vec());
+        let first = site.hosts.start;
+        self.start(first)?;
+        for ask in asks {
+            self.until(first, READY, &ask, |a| a.status.is_success()).context("the first node does not serve")?;
+        }
+        site.hosts.clone().skip(1).try_for_each(|host| self.join(host, first))?;
+        self.whole(site)
+    }
+    /// Starts a node with a token of a member.
+    fn join(&mut self, host: usize, member: usize) -> Result<()> {
+        let token = Ask::send(Method::POST, "/cluster/join-tokens", &json!({"validFor": "1h"}));
+        let answer = self.until(member, READY, &token, |a| a.status.is_success())?;
         let answer: Value = serde_json::from_slice(&answer.body).context("the answer to a join token")?;
         let token = answer.get("token").and_then(Value::as_str).context("no token in the answer")?.to_owned();
-        for host in 1..self.nodes.len() {
-            if let Some(node) = self.nodes.get_mut(host) {
-                node.join = Some(Join { address: format!("{}:5690", net::address(0)), token: token.clone() });
-            }
-            self.start(host)?;
-        }
-        self.whole()
+        self.nodes[host].join = Some(Join { address: format!("{}:5690", net::address(member)), token });
+        self.start(host)
     }
     /// Id of the member on a host, as another one says.
     fn member(&self, host: usize, asked: usize) -> Result<Option<u64>> {
@@ -126,7 +145,7 @@ impl Cluster {
     }
     /// Removes a node, empties its disk, and lets it join anew. Says what came of it; where it could not be removed it stays as it is.
     fn replace(&mut self, host: usize) -> Result<String> {
-        let other = (host + 1) % self.nodes.len();
+        let other = self.shared.topology.site_of(host).after(host, 1);
         let id = match self.member(host, other) {
             Ok(Some(id)) => id,
             Ok(None) => return Ok("it is no member".into()),
@@ -142,30 +161,25 @@ impl Cluster {
         }
         self.nodes[host].kill();
         self.nodes[host].disk.wipe()?;
-        let token = Ask::send(Method::POST, "/cluster/join-tokens", &json!({"validFor": "1h"}));
-        let answer = self.until(other, READY, &token, |a| a.status.is_success())?;
-        let answer: Value = serde_json::from_slice(&answer.body).context("the answer to a join token")?;
-        let token = answer.get("token").and_then(Value::as_str).context("no token in the answer")?.to_owned();
-        self.nodes[host].join = Some(Join { address: format!("{}:5690", net::address(other)), token });
-        self.start(host)?;
+        self.join(host, other)?;
         Ok(format!("member {id} is gone"))
     }
     /// Waits until every node says that all nodes vote.
-    fn whole(&mut self) -> Result<()> {
-        let voters = self.nodes.len();
+    fn whole(&mut self, site: &Site) -> Result<()> {
+        let voters = site.hosts.len();
         let all_vote = move |a: &Answer| {
             let status: Value = serde_json::from_slice(&a.body).unwrap_or_default();
             let members = status.get("members").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
             members.len() == voters && members.iter().all(|m| m.get("voter") == Some(&Value::Bool(true)))
         };
-        for host in 0..voters {
+        for host in site.hosts.clone() {
             self.until(host, READY, &Ask::get("/cluster"), all_vote).context("the nodes do not all become voters")?;
         }
         Ok(())
     }
     /// Host of the leader, as the first node says that knows one.
-    pub fn leader(&self) -> Option<usize> {
-        (0..self.nodes.len()).find_map(|host| {
+    fn leader(&self, site: &Site) -> Option<usize> {
+        site.hosts.clone().find_map(|host| {
             let status: Value = serde_json::from_slice(&self.ask(host, &Ask::get("/cluster")).ok()?.body).ok()?;
             let leader = status.get("leader")?.as_u64()?;
             let member = status.get("members")?.as_array()?.iter().find(|m| m.get("id").and_then(Value::as_u64) == Some(leader))?;
@@ -173,13 +187,12 @@ impl Cluster {
             self.nodes.iter().find(|n| n.name() == name).map(|n| n.host)
         })
     }
-    fn hosts(&self, target: Target) -> Vec<usize> {
-        let n = self.nodes.len();
+    fn hosts(&self, site: &Site, target: Target) -> Vec<usize> {
         match target {
-            Target::One(h) => vec![h % n],
-            Target::Leader => vec![if n == 1 { 0 } else { self.leader().unwrap_or(0) }],
-            Target::Majority(h) => (0..n / 2 + 1).map(|i| (h + i) % n).collect(),
-            Target::All => (0..n).collect(),
+            Target::One(h) => vec![h],
+            Target::Leader if site.hosts.len() > 1 => vec![self.leader(site).unwrap_or(site.hosts.start)],
+            Target::Majority(h) => (0..=site.hosts.len() / 2).map(|i| site.after(h, i)).collect(),
+            Target::Leader | Target::All => site.hosts.clone().collect(),
         }
     }
     fn note(&self, f: &str, value: Edn) {
@@ -191,11 +204,13 @@ impl Cluster {
         self.net.cut(&self.cuts)
     }
     /// Breaks something. Says what, with the names of the nodes that it hit.
-    pub fn apply(&mut self, fault: Fault) -> Result<String> {
-        let n = self.nodes.len();
+    pub fn apply(&mut self, site: &Site, fault: Fault) -> Result<String> {
+        let n = site.hosts.len();
+        // These cuts leave links to other clusters alone: a minority goes on talking to them.
+        let inside = |a, b| site.hosts.contains(&a) && site.hosts.contains(&b);
         let hosts = match fault {
-            Fault::Kill(t) | Fault::Pause(t) | Fault::Isolate(t) | Fault::Deaf(t) | Fault::Mute(t) | Fault::PowerLoss(t) => self.hosts(t),
-            Fault::FullDisk(t) | Fault::Clock(t, _) | Fault::Replace(t) => self.hosts(t),
+            Fault::Kill(t) | Fault::Pause(t) | Fault::Isolate(t) | Fault::Deaf(t) | Fault::Mute(t) | Fault::PowerLoss(t) => self.hosts(site, t),
+            Fault::FullDisk(t) | Fault::Clock(t, _) | Fault::Replace(t) => self.hosts(site, t),
             Fault::Halves(h) | Fault::Bridge(h) => vec![h],
         };
         let names: Vec<String> = hosts.iter().map(|&h| net::name(h)).collect();
@@ -203,8 +218,8 @@ impl Cluster {
         let hit = |h: usize| hosts.contains(&h);
         match fault {
             Fault::Isolate(_) => self.cut(|a, b| hit(a) != hit(b))?,
-            Fault::Halves(h) => self.cut(|a, b| ((a + n - h) % n < n / 2) != ((b + n - h) % n < n / 2))?,
-            Fault::Bridge(h) => self.cut(|a, b| a != h && b != h)?,
+            Fault::Halves(h) => self.cut(|a, b| inside(a, b) && ((a + n - h) % n < n / 2) != ((b + n - h) % n < n / 2))?,
+            Fault::Bridge(h) => self.cut(|a, b| inside(a, b) && a != h && b != h)?,
             Fault::Deaf(_) => self.cut(|a, b| !hit(a) && hit(b))?,
             Fault::Mute(_) => self.cut(|a, b| hit(a) && !hit(b))?,
             Fault::PowerLoss(_) => {
@@ -227,11 +242,11 @@ impl Cluster {
             }
             Fault::Replace(_) => {
                 let what = self.replace(hosts.first().copied().unwrap_or(0))?;
-                return Ok(format!("{fault} ({}): {what}", names.join(", ")));
+                return Ok(format!("{} ({}): {what}", fault.at(site), names.join(", ")));
             }
             Fault::Clock(_, s) => hosts.iter().try_for_each(|&h| self.nodes[h].set_clock(s))?,
         }
-        Ok(format!("{fault} ({})", names.join(", ")))
+        Ok(format!("{} ({})", fault.at(site), names.join(", ")))
     }
     /// Makes everything whole.
     pub fn heal(&mut self) -> Result<()> {
@@ -267,7 +282,8 @@ impl Cluster {
         let begun = Instant::now();
         let mut starts = 0;
         for host in 0..self.nodes.len() {
-            let probe = put(register::MESH, &format!("probe-{}", net::name(host)), 1);
+            let name = format!("probe-{}", net::name(host));
+            let probe = if self.shared.topology.main.hosts.contains(&host) { put(register::MESH, &name, 1) } else { sync::put_dataplane(&name, 1) };
             let end = Instant::now() + READY;
             // A node that ended is started again: its death is a finding of its own.
             while let Err(e) = self.until(host, READY.saturating_sub(begun.elapsed()), &probe, |a| a.status.is_success()) {
@@ -280,9 +296,7 @@ impl Cluster {
             }
         }
         let took = begun.elapsed();
-        if self.nodes.len() > 1 {
-            self.whole()?;
-        }
+        self.shared.topology.clone().sites().try_for_each(|site| self.whole(site))?;
         Ok(took)
     }
     /// Lines of the logs that tell of a panic.

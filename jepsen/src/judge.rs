@@ -4,7 +4,7 @@ use crate::{
     check::{
         Verdict,
         linear::Bounds,
-        order, register, set,
+        order, register, set, sync,
         watch::{self, Written},
     },
     edn::Edn,
@@ -23,11 +23,13 @@ pub enum Checker {
     Order,
     /// [`watch`]
     Watch,
+    /// [`sync`]
+    Sync,
 }
 
 impl Checker {
     /// All, in the order of the report.
-    pub const ALL: [Checker; 4] = [Checker::Register, Checker::Set, Checker::Watch, Checker::Order];
+    pub const ALL: [Checker; 5] = [Checker::Register, Checker::Set, Checker::Watch, Checker::Order, Checker::Sync];
     /// Name in histories and reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -35,6 +37,7 @@ impl Checker {
             Checker::Set => "set",
             Checker::Order => "order",
             Checker::Watch => "watch",
+            Checker::Sync => "sync",
         }
     }
     /// By name.
@@ -88,6 +91,10 @@ pub fn judge(checker: Checker, ops: &[Op], bounds: Bounds) -> Result<Finding> {
             let (verdict, s) = order::check(ops);
             (verdict, format!("{} writes, {} linearizable and {} weak reads", s.writes, s.reads, s.weak))
         }
+        Checker::Sync => {
+            let (verdict, s) = sync::check(ops)?;
+            (verdict, format!("{} writes, {} reads in other clusters, at most {} writes behind", s.steps, s.reads, s.behind))
+        }
         Checker::Watch => {
             let watches: Vec<&Op> = ops.iter().filter(|o| o.f().starts_with("watch")).collect();
             let adds: Vec<&Op> = ops.iter().filter(|o| of("set", o)).collect();
@@ -105,6 +112,7 @@ pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Resu
     let has = |c: Checker| match c {
         Checker::Register => ops.iter().any(|o| matches!(o.f(), "write" | "cas")),
         Checker::Set => ops.iter().any(|o| o.f() == "add"),
+        Checker::Sync => ops.iter().any(|o| o.f() == "step"),
         Checker::Watch => ops.iter().any(|o| o.f() == "watch"),
         Checker::Order => ops.iter().any(|o| o.extra("revision").is_some()),
     };

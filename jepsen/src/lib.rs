@@ -13,4 +13,5 @@ pub mod options;
 pub mod record;
 pub mod rng;
 pub mod run;
+pub mod topology;
 pub mod workload;

@@ -9,6 +9,7 @@ use ikada_jepsen::{
     judge::{Checker, judge_all},
     options::Options,
     run,
+    topology::Topology,
 };
 use std::{
     hash::{BuildHasher, RandomState},
@@ -33,7 +34,7 @@ enum Command {
     Check {
         /// File in Jepsen's form.
         history: PathBuf,
-        /// Only these checkers: register, set, watch, order.
+        /// Only these checkers: register, set, watch, order, sync.
         #[arg(long)]
         checker: Vec<String>,
     },
@@ -50,6 +51,9 @@ struct RunArgs {
     /// How many nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
+    /// A global and a zone of that many nodes each, and a zone of one node.
+    #[arg(long)]
+    zones: bool,
     /// Where the directory of the run is made.
     #[arg(long, default_value = "target/chaos")]
     out: PathBuf,
@@ -100,7 +104,8 @@ fn start(args: RunArgs) -> Result<ExitCode> {
     let out = std::fs::canonicalize(&args.out)?;
     let time = Duration::from_secs(args.time);
     let preload = args.preload.map(|p| std::fs::canonicalize(&p).with_context(|| p.display().to_string())).transpose()?;
-    let report = run::run(&Options { time, seed, nodes: usize::from(args.nodes), out, program, preload, stale_reads: args.stale_reads })?;
+    let topology = if args.zones { Topology::with_zones(args.nodes.into()) } else { Topology::alone(args.nodes.into()) };
+    let report = run::run(&Options { time, seed, topology, out, program, preload, stale_reads: args.stale_reads })?;
     println!("\n{}", report.table());
     println!("history and logs: {}", report.dir.display());
     if report.interrupted {
@@ -110,7 +115,7 @@ fn start(args: RunArgs) -> Result<ExitCode> {
     if report.is_valid() {
         return Ok(ExitCode::SUCCESS);
     }
-    println!("replay the same plan: make chaos TIME={} SEED={seed} NODES={}", args.time, args.nodes);
+    println!("replay the same plan: make chaos TIME={} SEED={seed} NODES={}{}", args.time, args.nodes, if args.zones { " ZONES=1" } else { "" });
     println!("check the history again: ikada-chaos check {}/history.edn", report.dir.display());
     Ok(ExitCode::FAILURE)
 }

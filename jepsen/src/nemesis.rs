@@ -1,9 +1,12 @@
 //! What is broken, when, and how it is healed. The plan follows from the seed and is printed before it is carried out.
 
-use crate::rng::Rng;
+use crate::{
+    rng::Rng,
+    topology::{Site, Topology},
+};
 use std::{fmt, time::Duration};
 
-/// Which nodes.
+/// Which nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// One, by its place.
@@ -73,6 +76,10 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
+    /// Its text, with the cluster where there are several.
+    pub fn at(&self, site: &Site) -> String {
+        if site.name.is_empty() { self.to_string() } else { format!("{}: {self}", site.name) }
+    }
     /// Name of its kind, as the history has it.
     pub fn name(&self) -> &'static str {
         match self {
@@ -91,8 +98,8 @@ impl Fault {
 /// Faults at the same time, how long they last, and how long it is quiet afterwards.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// What.
-    pub faults: Vec<Fault>,
+    /// Where, and what.
+    pub faults: Vec<(Site, Fault)>,
     /// How long.
     pub hold: Duration,
     /// Afterwards.
@@ -101,57 +108,79 @@ pub struct Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults: Vec<String> = self.faults.iter().map(ToString::to_string).collect();
+        let faults: Vec<String> = self.faults.iter().map(|(site, fault)| fault.at(site)).collect();
         write!(f, "{} for {:.1} s, then quiet for {:.1} s", faults.join(" and "), self.hold.as_secs_f64(), self.quiet.as_secs_f64())
     }
 }
 
 /// Kinds that come first in every plan, so that short runs have them.
-const FIRST: [&str; 4] = ["kill", "power-loss", "partition", "pause"];
-const LATER: [&str; 4] = ["one-way-partition", "full-disk", "clock", "replace"];
+const FIRST: [&str; 5] = ["kill", "power-loss", "partition", "pause", "link"];
+const LATER: [&str; 5] = ["one-way-partition", "full-disk", "clock", "replace", "one-way-link"];
 
-fn target(rng: &mut Rng, nodes: usize) -> Target {
+fn host(rng: &mut Rng, site: &Site) -> usize {
+    site.hosts.start + rng.index(site.hosts.len())
+}
+
+/// How many nodes a cluster needs for a kind of fault.
+fn nodes_needed(kind: &str) -> usize {
+    match kind {
+        "partition" | "one-way-partition" => 2,
+        "replace" => 3,
+        _ => 1,
+    }
+}
+
+/// A fault in one of the clusters that are large enough for it.
+fn placed(kind: &str, rng: &mut Rng, topology: &Topology) -> (Site, Fault) {
+    let sites: Vec<&Site> = topology.sites().filter(|site| site.hosts.len() >= nodes_needed(kind)).collect();
+    let site = if sites.len() > 1 { sites[rng.index(sites.len())] } else { &topology.main };
+    (site.clone(), fault(kind, rng, site))
+}
+
+fn target(rng: &mut Rng, site: &Site) -> Target {
     match rng.below(10) {
-        0..3 => Target::One(rng.index(nodes)),
+        0..3 => Target::One(host(rng, site)),
         3..7 => Target::Leader,
-        7..9 if nodes > 1 => Target::Majority(rng.index(nodes)),
+        7..9 if site.hosts.len() > 1 => Target::Majority(host(rng, site)),
         _ => Target::All,
     }
 }
 
 /// One node: what cuts off or deafens more than one is the same as cutting off the rest.
-fn single(rng: &mut Rng, nodes: usize) -> Target {
-    if rng.chance(60) { Target::Leader } else { Target::One(rng.index(nodes)) }
+fn single(rng: &mut Rng, site: &Site) -> Target {
+    if rng.chance(60) { Target::Leader } else { Target::One(host(rng, site)) }
 }
 
-fn fault(kind: &str, rng: &mut Rng, nodes: usize) -> Fault {
+fn fault(kind: &str, rng: &mut Rng, site: &Site) -> Fault {
     match kind {
-        "kill" => Fault::Kill(target(rng, nodes)),
-        "pause" => Fault::Pause(target(rng, nodes)),
+        "kill" => Fault::Kill(target(rng, site)),
+        "pause" => Fault::Pause(target(rng, site)),
         "partition" => match rng.below(3) {
-            0 => Fault::Isolate(single(rng, nodes)),
-            1 => Fault::Halves(rng.index(nodes)),
-            _ => Fault::Bridge(rng.index(nodes)),
+            0 => Fault::Isolate(single(rng, site)),
+            1 => Fault::Halves(host(rng, site)),
+            _ => Fault::Bridge(host(rng, site)),
         },
-        "one-way-partition" if rng.chance(50) => Fault::Deaf(single(rng, nodes)),
-        "one-way-partition" => Fault::Mute(single(rng, nodes)),
-        "power-loss" => Fault::PowerLoss(target(rng, nodes)),
-        "full-disk" => Fault::FullDisk(single(rng, nodes)),
-        "replace" => Fault::Replace(single(rng, nodes)),
+        "one-way-partition" if rng.chance(50) => Fault::Deaf(single(rng, site)),
+        "one-way-partition" => Fault::Mute(single(rng, site)),
+        "link" => Fault::Isolate(Target::All),
+        "one-way-link" if rng.chance(50) => Fault::Deaf(Target::All),
+        "one-way-link" => Fault::Mute(Target::All),
+        "power-loss" => Fault::PowerLoss(target(rng, site)),
+        "full-disk" => Fault::FullDisk(single(rng, site)),
+        "replace" => Fault::Replace(single(rng, site)),
         _ => {
             let seconds = [-3600, -60, -2, 2, 60, 3600][rng.index(6)];
-            Fault::Clock(single(rng, nodes), seconds)
+            Fault::Clock(single(rng, site), seconds)
         }
     }
 }
 
 /// A plan for so much time. `clocks`: clocks can be moved.
-pub fn plan(mut rng: Rng, nodes: usize, time: Duration, clocks: bool) -> Vec<Step> {
+pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, clocks: bool) -> Vec<Step> {
     let possible = |kind: &&str| match *kind {
-        "partition" | "one-way-partition" => nodes > 1,
+        "link" | "one-way-link" => !topology.zones.is_empty(),
         "clock" => clocks,
-        "replace" => nodes > 2,
-        _ => true,
+        _ => topology.main.hosts.len() >= nodes_needed(kind),
     };
     let mut steps = Vec::new();
     let mut left = time;
@@ -175,12 +204,12 @@ pub fn plan(mut rng: Rng, nodes: usize, time: Duration, clocks: bool) -> Vec<Ste
             rounds += 1;
         }
         let Some(kind) = bag.pop() else { break };
-        let mut faults = vec![fault(kind, &mut rng, nodes)];
+        let mut faults = vec![placed(kind, &mut rng, topology)];
         // Now and then two things break at once, in the first round never.
-        if rounds > 1 && kind != "replace" && rng.chance(25) {
+        if rounds > 1 && kind != "replace" && rng.chance(if topology.zones.is_empty() { 25 } else { 60 }) {
             let others: Vec<&str> = FIRST.into_iter().chain(LATER).filter(possible).filter(|k| *k != kind && *k != "replace").collect();
             if let Some(other) = others.get(rng.index(others.len())) {
-                faults.push(fault(other, &mut rng, nodes));
+                faults.push(placed(other, &mut rng, topology));
             }
         }
         // In short plans steps are short, so that all of the first kinds come to pass.
@@ -200,16 +229,16 @@ mod tests {
     #[test]
     fn a_plan_follows_from_its_seed_and_has_everything() {
         let text = |seed, nodes, seconds| {
-            plan(Rng::new(seed), nodes, Duration::from_secs(seconds), true).iter().map(ToString::to_string).collect::<Vec<_>>()
+            plan(Rng::new(seed), &Topology::alone(nodes), Duration::from_secs(seconds), true).iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         assert_eq!(text(5, 3, 300), text(5, 3, 300));
         assert_ne!(text(5, 3, 300), text(6, 3, 300));
         let kinds = |nodes, seconds: u64| {
             let mut all: Vec<_> = (0..20)
                 .map(|seed| {
-                    let mut kinds: Vec<_> = plan(Rng::new(seed), nodes, Duration::from_secs(seconds), true)
+                    let mut kinds: Vec<_> = plan(Rng::new(seed), &Topology::alone(nodes), Duration::from_secs(seconds), true)
                         .iter()
-                        .flat_map(|s| s.faults.iter().map(Fault::name))
+                        .flat_map(|s| s.faults.iter().map(|(_, fault)| fault.name()))
                         .collect();
                     kinds.sort_unstable();
                     kinds.dedup();
@@ -226,6 +255,6 @@ mod tests {
             assert!(FIRST.iter().all(|f| k.contains(f)), "{k:?}");
         }
         assert!(kinds(1, 300).iter().flatten().all(|k| !k.contains("partition")));
-        assert!(plan(Rng::new(1), 3, Duration::from_secs(3), true).is_empty());
+        assert!(plan(Rng::new(1), &Topology::alone(3), Duration::from_secs(3), true).is_empty());
     }
 }

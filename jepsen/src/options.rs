@@ -1,5 +1,6 @@
 //! What a run is told.
 
+use crate::topology::Topology;
 use std::{path::PathBuf, time::Duration};
 
 /// What to do.
@@ -9,8 +10,8 @@ pub struct Options {
     pub time: Duration,
     /// Seed.
     pub seed: u64,
-    /// Nodes.
-    pub nodes: usize,
+    /// Clusters and their nodes.
+    pub topology: Topology,
     /// Directory for runs.
     pub out: PathBuf,
     /// `ikada-cp`.

@@ -11,7 +11,7 @@ use crate::{
     options::Options,
     record::{Actor, Recorder},
     rng::Rng,
-    workload::{Connections, Shared, number_of, register, set, watch},
+    workload::{Connections, Shared, display_name, number_of, register, set, sync, watch},
 };
 use anyhow::{Context, Result};
 use std::{
@@ -117,13 +117,15 @@ pub fn run(options: &Options) -> Result<Report> {
     let (dir, _lock) = directory(&options.out, options.seed)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().context("runtime")?;
     let interrupted = watch_signals(&runtime);
-    let net = Net::build(options.nodes)?;
-    let hosts = (0..options.nodes).map(|h| Ok(Arc::new(bed::sys::NetNs::open(&bed::net::namespace(h))?))).collect::<Result<Vec<_>>>()?;
+    let nodes = options.topology.hosts();
+    let net = Net::build(nodes)?;
+    let hosts = (0..nodes).map(|h| Ok(Arc::new(bed::sys::NetNs::open(&bed::net::namespace(h))?))).collect::<Result<Vec<_>>>()?;
     let rng = Rng::new(options.seed);
     let shared = Arc::new(Shared {
         recorder: Recorder::create(&dir.join("history.edn"))?,
+        topology: options.topology.clone(),
         hosts,
-        boots: (0..options.nodes).map(|_| AtomicI64::new(0)).collect(),
+        boots: (0..nodes).map(|_| AtomicI64::new(0)).collect(),
         stop: AtomicBool::new(false),
         watched: AtomicBool::new(false),
         rng: rng.fork(1),
@@ -131,8 +133,8 @@ pub fn run(options: &Options) -> Result<Report> {
         odd: Mutex::new(Vec::new()),
     });
     let mut cluster = Cluster::new(net, &dir, options, shared.clone(), runtime.handle().clone())?;
-    let plan = nemesis::plan(rng.fork(2), options.nodes, options.time, cluster.has_fake_clocks());
-    println!("{} node(s), seed {}, {} in {} steps:", options.nodes, options.seed, dir.display(), plan.len());
+    let plan = nemesis::plan(rng.fork(2), &options.topology, options.time, cluster.has_fake_clocks());
+    println!("{} node(s), seed {}, {} in {} steps:", nodes, options.seed, dir.display(), plan.len());
     let plan_text: String = plan.iter().enumerate().map(|(i, s)| format!("  {:>2}. {s}\n", i + 1)).collect();
     print!("{plan_text}");
     let begun = Instant::now();
@@ -141,7 +143,7 @@ pub fn run(options: &Options) -> Result<Report> {
     if let Err(e) = formed {
         rows.push(("formation".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "the cluster never came up".to_owned()));
     } else {
-        println!("{:6.1} s  {} node(s) serve", begun.elapsed().as_secs_f64(), options.nodes);
+        println!("{:6.1} s  {} node(s) serve", begun.elapsed().as_secs_f64(), nodes);
         if let Err(e) = broken(&mut cluster, &shared, &runtime, &plan, &interrupted, &mut rows) {
             rows.push(("runner".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "the plan could not be carried out".to_owned()));
         }
@@ -178,8 +180,9 @@ fn broken(
     interrupted: &AtomicBool,
     rows: &mut Vec<(String, Verdict, String)>,
 ) -> Result<()> {
-    let clients = start_clients(shared, runtime, cluster.len());
-    let (watchers, views) = start_watchers(shared, runtime, cluster.len());
+    let nodes = shared.topology.main.hosts.len();
+    let clients = start_clients(shared, runtime, nodes);
+    let (watchers, views) = start_watchers(shared, runtime, nodes);
     let mut progress = Progress { last: Instant::now(), shared: shared.clone() };
     let wait = |cluster: &mut Cluster, time: Duration, progress: &mut Progress| {
         let end = Instant::now() + time;
@@ -194,8 +197,8 @@ fn broken(
         if interrupted.load(Ordering::Relaxed) {
             break;
         }
-        for fault in &step.faults {
-            let what = cluster.apply(*fault)?;
+        for (site, fault) in &step.faults {
+            let what = cluster.apply(site, *fault)?;
             progress.say(&what);
         }
         wait(cluster, step.hold, &mut progress);
@@ -220,13 +223,17 @@ fn broken(
     }
     let read = runtime.block_on(async {
         let mut read = 0;
-        for host in 0..cluster.len() {
+        for host in 0..nodes {
             read += usize::from(set::final_read(shared, host).await);
         }
         read
     });
     progress.say(&format!("last reads answered by {read} node(s)"));
-    let lists = if whole { runtime.block_on(last_lists(shared, cluster.len(), &views)) } else { Vec::new() };
+    if !shared.topology.zones.is_empty() {
+        runtime.block_on(sync::last_reads(shared));
+        progress.say("last reads of what was synced");
+    }
+    let lists = if whole { runtime.block_on(last_lists(shared, nodes, &views)) } else { Vec::new() };
     shared.watched.store(true, Ordering::Relaxed);
     runtime.block_on(async {
         for watcher in watchers {
@@ -239,7 +246,7 @@ fn broken(
         actor.end(Type::Ok, "watch-last", list, vec![("watcher".to_owned(), Edn::Int(watcher))]);
     }
     if whole {
-        rows.push(runtime.block_on(agreement(shared, cluster.len())));
+        rows.push(runtime.block_on(agreement(shared)));
     }
     Ok(())
 }
@@ -265,6 +272,14 @@ fn start_clients(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> Vec<t
         clients.push(runtime.spawn(async move { set::adder(&s, &elements, host, r).await }));
         let (s, r) = (shared.clone(), rng());
         clients.push(runtime.spawn(async move { set::reader(&s, host, r).await }));
+    }
+    for site in shared.topology.sites().filter(|_| !shared.topology.zones.is_empty()) {
+        let (s, site, r) = (shared.clone(), site.clone(), rng());
+        clients.push(runtime.spawn(async move { sync::writer(&s, &site, r).await }));
+    }
+    for (host, source) in sync::viewers(shared) {
+        let (s, r) = (shared.clone(), rng());
+        clients.push(runtime.spawn(async move { sync::reader(&s, host, &source, r).await }));
     }
     clients
 }
@@ -304,7 +319,10 @@ async fn last_lists(shared: &Shared, nodes: usize, views: &[watch::View]) -> Vec
 }
 
 /// Nobody writes any more: after a while every node by itself shows the same.
-async fn agreement(shared: &Shared, nodes: usize) -> (String, Verdict, String) {
+async fn agreement(shared: &Shared) -> (String, Verdict, String) {
+    let nodes = shared.topology.hosts();
+    // Names, labels and times are a cluster's own.
+    let content = |item: &serde_json::Value| if shared.topology.zones.is_empty() { item.to_string() } else { item["spec"].to_string() };
     let end = Instant::now() + Duration::from_secs(30);
     loop {
         let mut states = Vec::new();
@@ -314,7 +332,7 @@ async fn agreement(shared: &Shared, nodes: usize) -> (String, Verdict, String) {
             let mut state: BTreeMap<String, String> = BTreeMap::new();
             for mesh in [register::MESH, set::MESH] {
                 match set::list(&mut connections, Some("stale"), mesh).await {
-                    Ok(items) => state.extend(items.iter().map(|i| (format!("{mesh}/{}", i["name"]), i.to_string()))),
+                    Ok(items) => state.extend(items.iter().map(|i| (format!("{mesh}/{}", display_name(i).unwrap_or_default()), content(i)))),
                     Err(e) => error = Some(format!("{}: {e}", bed::net::name(host))),
                 }
             }

@@ -17,14 +17,25 @@ pub const SIZE: u64 = 512 * 1024 * 1024;
 pub struct Disk {
     image: PathBuf,
     mount: PathBuf,
+    /// No loop device was left: it can be filled, but loses nothing with its power.
+    in_memory: bool,
+}
+
+fn has_free_loop_device() -> bool {
+    Command::new("losetup").arg("-f").output().is_ok_and(|out| Path::new(String::from_utf8_lossy(&out.stdout).trim()).exists())
 }
 
 impl Disk {
     /// Makes and mounts one: `dir/NAME.img` on `dir/NAME`.
     pub fn create(dir: &Path, name: &str) -> Result<Disk> {
-        let disk = Disk { image: dir.join(format!("{name}.img")), mount: dir.join(name) };
-        fs::File::create(&disk.image)?.set_len(SIZE)?;
+        let disk = Disk { image: dir.join(format!("{name}.img")), mount: dir.join(name), in_memory: !has_free_loop_device() };
         fs::create_dir_all(&disk.mount)?;
+        if disk.in_memory {
+            println!("{name}: no loop device is left; its disk is in memory, and a power loss only kills it");
+            run("mount", ["-ttmpfs".as_ref(), format!("-osize={SIZE}").as_ref(), name.as_ref(), disk.mount.as_os_str()])?;
+            return Ok(disk);
+        }
+        fs::File::create(&disk.image)?.set_len(SIZE)?;
         // Nothing is set aside for root, which the nodes are: full is full.
         run("mkfs.ext4", ["-q".as_ref(), "-F".as_ref(), "-m".as_ref(), "0".as_ref(), disk.image.as_os_str()])?;
         disk.mount()?;
@@ -39,10 +50,13 @@ impl Disk {
     }
     /// The power goes: unsynced writes are lost. The processes that use the disk have to be stopped before, and killed after.
     pub fn cut_power(&self) -> Result<()> {
-        sys::shut_down_ext4(&self.mount)
+        if self.in_memory { Ok(()) } else { sys::shut_down_ext4(&self.mount) }
     }
     /// The power is back: mounts what is left, the journal is replayed.
     pub fn power_on(&self) -> Result<()> {
+        if self.in_memory {
+            return Ok(());
+        }
         let end = Instant::now() + Duration::from_secs(10);
         // The kernel holds on to files of a process that was just killed for a moment.
         while let Err(e) = run("umount", [&self.mount]) {

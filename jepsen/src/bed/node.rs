@@ -36,6 +36,8 @@ pub struct Node {
     pub wanted: bool,
     /// How to join when the disk is empty; `None` creates the cluster.
     pub join: Option<Join>,
+    /// Settings beside those of every node.
+    pub settings: Vec<(&'static str, String)>,
     child: Option<Child>,
     program: PathBuf,
     log: PathBuf,
@@ -56,6 +58,7 @@ impl Node {
             boot: 0,
             wanted: false,
             join: None,
+            settings: Vec::new(),
             child: None,
             program: program.to_owned(),
             log: run.join(format!("{name}.log")),
@@ -88,6 +91,7 @@ impl Node {
         for (setting, value) in SMALL.iter().filter(|(setting, _)| std::env::var_os(setting).is_none()) {
             c.env(setting, value);
         }
+        c.envs(self.settings.iter().cloned());
         if self.fake_clock {
             c.env("FAKETIME_TIMESTAMP_FILE", &self.clock).env("FAKETIME_NO_CACHE", "1").env("DONT_FAKE_MONOTONIC", "1");
         }

@@ -4,6 +4,7 @@ pub mod linear;
 pub mod order;
 pub mod register;
 pub mod set;
+pub mod sync;
 pub mod watch;
 
 use std::fmt;

@@ -2,6 +2,7 @@
 
 pub mod register;
 pub mod set;
+pub mod sync;
 pub mod watch;
 
 use crate::{
@@ -11,6 +12,7 @@ use crate::{
     http::{Answer, Ask, Client, Reply},
     record::{Extra, Recorder},
     rng::Rng,
+    topology::Topology,
 };
 use http::Method;
 use serde_json::{Value, json};
@@ -29,6 +31,8 @@ pub const PATIENCE: Duration = Duration::from_secs(3);
 pub struct Shared {
     /// The history.
     pub recorder: Recorder,
+    /// Clusters and their hosts.
+    pub topology: Topology,
     /// Network of each host.
     pub hosts: Vec<Arc<NetNs>>,
     /// How often each node was started.
@@ -116,8 +120,9 @@ impl<'a> Connections<'a> {
         // Whether some attempt may have had an effect.
         let mut open = false;
         let mut last = Written { kind: Type::Fail, why: String::new(), version: None, extra: Vec::new() };
+        let hosts = &self.shared.topology.site_of(self.own).hosts;
         for attempt in 0..tries {
-            let host = if attempt == 0 { self.own } else { rng.index(self.clients.len()) };
+            let host = if attempt == 0 { self.own } else { hosts.start + rng.index(hosts.len()) };
             let (reply, extra) = self.ask(host, &ask).await;
             let why = match reply {
                 Reply::Answer(a) => match a.status.as_u16() {
@@ -190,6 +195,11 @@ pub fn put(mesh: &str, name: &str, value: i64) -> Ask {
 /// The number that a resource holds.
 pub fn number_of(resource: &Value) -> Option<i64> {
     resource.pointer("/spec/to/0/default/connectionLimits/maxConnections").and_then(Value::as_i64)
+}
+
+/// The name that a resource was written under: one that came from another cluster is stored under a longer one.
+pub fn display_name(resource: &Value) -> Option<&str> {
+    resource["labels"]["kuma.io/display-name"].as_str().or_else(|| resource["name"].as_str())
 }
 
 /// A PUT of a mesh.

@@ -211,7 +211,7 @@ pub async fn watcher(shared: &Shared, number: i64, own: usize, view: View, mut r
         };
         w.end(host, &why);
         // It goes on somewhere else, or comes back.
-        host = rng.index(shared.hosts.len());
+        host = rng.index(shared.topology.main.hosts.len());
         tokio::time::sleep(Duration::from_millis(rng.between(50, 400))).await;
     }
 }

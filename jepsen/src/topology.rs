@@ -1,0 +1,52 @@
+//! Which hosts make up which Raft cluster.
+
+use std::ops::Range;
+
+/// The hosts of one Raft cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Site {
+    /// `global`, or the name of a zone. Empty for a cluster that is alone.
+    pub name: &'static str,
+    /// Its hosts.
+    pub hosts: Range<usize>,
+}
+
+impl Site {
+    /// The host that comes so many places after another one, round and round.
+    pub fn after(&self, host: usize, places: usize) -> usize {
+        self.hosts.start + (host - self.hosts.start + places) % self.hosts.len()
+    }
+}
+
+/// All clusters of a run.
+#[derive(Clone, Debug)]
+pub struct Topology {
+    /// Where registers and the set are kept: the global, when there are zones.
+    pub main: Site,
+    /// Its zones.
+    pub zones: Vec<Site>,
+}
+
+impl Topology {
+    /// One standalone cluster.
+    pub fn alone(nodes: usize) -> Topology {
+        Topology { main: Site { name: "", hosts: 0..nodes }, zones: Vec::new() }
+    }
+    /// A global and a zone of so many nodes each, and a zone of one.
+    pub fn with_zones(nodes: usize) -> Topology {
+        let zones = vec![Site { name: "east", hosts: nodes..2 * nodes }, Site { name: "west", hosts: 2 * nodes..2 * nodes + 1 }];
+        Topology { main: Site { name: "global", hosts: 0..nodes }, zones }
+    }
+    /// All clusters, the main one first.
+    pub fn sites(&self) -> impl Iterator<Item = &Site> {
+        std::iter::once(&self.main).chain(&self.zones)
+    }
+    /// The cluster that a host belongs to.
+    pub fn site_of(&self, host: usize) -> &Site {
+        self.zones.iter().find(|zone| zone.hosts.contains(&host)).unwrap_or(&self.main)
+    }
+    /// How many hosts there are.
+    pub fn hosts(&self) -> usize {
+        self.sites().map(|site| site.hosts.len()).sum()
+    }
+}

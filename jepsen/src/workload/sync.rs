@@ -1,0 +1,126 @@
+//! Policies of two kinds that the global writes and zones read, and Dataplanes that zones write and the global reads.
+
+use super::{Connections, Shared, display_name, number_of, put};
+use crate::{check::sync::State, edn::Edn, history::Type, http::Ask, record::Actor, rng::Rng, topology::Site};
+use http::Method;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// Mesh that the slots are in.
+pub const MESH: &str = "sync";
+const SLOTS: u64 = 8;
+/// How long sync may take when all is healed.
+const CATCH_UP: Duration = Duration::from_secs(60);
+
+/// A PUT of a number that a zone takes.
+pub fn put_dataplane(name: &str, value: i64) -> Ask {
+    let tags = json!({"kuma.io/service": "slots", "value": value.to_string()});
+    let networking = json!({"address": "127.0.0.2", "inbound": [{"port": 8000, "tags": tags}]});
+    let body = json!({"type": "Dataplane", "mesh": MESH, "name": name, "networking": networking});
+    Ask::send(Method::PUT, format!("/meshes/{MESH}/dataplanes/{name}"), &body)
+}
+
+fn set_slot(global: bool, slot: i64, value: i64) -> Ask {
+    let name = format!("slot-{slot}");
+    if !global {
+        put_dataplane(&name, value)
+    } else if slot % 2 == 0 {
+        put(MESH, &name, value)
+    } else {
+        let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"tcp": {"maxConnectAttempt": value}}}]);
+        let body = json!({"type": "MeshRetry", "mesh": MESH, "name": name, "spec": {"to": to}});
+        Ask::send(Method::PUT, format!("/meshes/{MESH}/meshretries/{name}"), &body)
+    }
+}
+
+fn slot_of(resource: &Value) -> Option<(i64, i64)> {
+    let value = number_of(resource)
+        .or_else(|| resource.pointer("/spec/to/0/default/tcp/maxConnectAttempt")?.as_i64())
+        .or_else(|| resource.pointer("/networking/inbound/0/tags/value")?.as_str()?.parse().ok());
+    Some((display_name(resource)?.strip_prefix("slot-")?.parse().ok()?, value?))
+}
+
+/// Sets and empties slots of a cluster until the run stops, each step until it is acknowledged.
+pub async fn writer(shared: &Shared, source: &Site, mut rng: Rng) {
+    let mut actor = Actor::new(&shared.recorder, "sync");
+    let mut connections = Connections::new(shared, source.hosts.start);
+    let mut state = State::new();
+    for n in (1..).take_while(|_| !shared.stopped()) {
+        let slot = rng.below(SLOTS).cast_signed();
+        let value = (state.remove(&slot).is_none() || rng.chance(75)).then_some(n);
+        state.extend(value.map(|value| (slot, value)));
+        let set = set_slot(*source == shared.topology.main, slot, n);
+        let ask = if value.is_some() { set } else { Ask { method: Method::DELETE, ..Ask::get(set.path) } };
+        let step = Edn::Vector(vec![Edn::text(source.name), Edn::Int(slot), Edn::option(value)]);
+        actor.invoke("step", step.clone());
+        while connections.write(&ask, Some(format!("sync-{n}")), 6, &mut rng).await.kind != Type::Ok {
+            if shared.stopped() {
+                return actor.end(Type::Info, "step", step, Vec::new());
+            }
+        }
+        actor.end(Type::Ok, "step", step, Vec::new());
+        tokio::time::sleep(Duration::from_millis(rng.between(0, 300))).await;
+    }
+}
+
+/// The slots of a source as a node has them at one revision.
+async fn slots(connections: &mut Connections<'_>, source: &Site) -> Result<State, String> {
+    let global = *source == connections.shared.topology.main;
+    let kinds: &[&str] = if global { &["meshcircuitbreakers", "meshretries"] } else { &["dataplanes"] };
+    let (mut state, mut revisions) = (State::new(), Vec::new());
+    for kind in kinds {
+        // A mesh that has vanished has no slots, which the checker notices.
+        let answer = connections.read(&Ask::get(format!("/meshes/{MESH}/{kind}"))).await.0?;
+        revisions.push(answer.number("ikada-revision"));
+        let page: Value = serde_json::from_slice(&answer.body).map_err(|e| e.to_string())?;
+        let items = page["items"].as_array().into_iter().flatten();
+        state.extend(items.filter(|item| global || item["labels"]["kuma.io/zone"] == source.name).filter_map(slot_of));
+    }
+    if revisions.first() == revisions.last() { Ok(state) } else { Err("written to between two lists".into()) }
+}
+
+fn note(actor: &mut Actor<'_>, f: &str, source: &Site, viewer: &Site, read: Result<State, String>) {
+    match read {
+        Ok(state) => {
+            let slots = state.into_iter().map(|(slot, value)| Edn::Vector(vec![Edn::Int(slot), Edn::Int(value)])).collect();
+            actor.end(Type::Ok, f, Edn::Vector(vec![Edn::text(source.name), Edn::text(viewer.name), Edn::Vector(slots)]), Vec::new());
+        }
+        Err(e) => actor.end(Type::Fail, f, Edn::Nil, vec![("error".to_owned(), Edn::text(e))]),
+    }
+}
+
+/// Every host with every other cluster whose slots it is to get.
+pub fn viewers(shared: &Shared) -> Vec<(usize, Site)> {
+    let global = &shared.topology.main;
+    let pairs = shared.topology.zones.iter().flat_map(|zone| [(zone, global), (global, zone)]);
+    pairs.flat_map(|(viewer, source)| viewer.hosts.clone().map(|host| (host, source.clone()))).collect()
+}
+
+/// Reads the slots of a source on a host until the run stops.
+pub async fn reader(shared: &Shared, host: usize, source: &Site, mut rng: Rng) {
+    let mut actor = Actor::new(&shared.recorder, "sync");
+    let mut connections = Connections::new(shared, host);
+    while !shared.stopped() {
+        actor.invoke("see", Edn::Nil);
+        note(&mut actor, "see", source, shared.topology.site_of(host), slots(&mut connections, source).await);
+        tokio::time::sleep(Duration::from_millis(rng.between(50, 400))).await;
+    }
+}
+
+/// Nobody writes any more: notes what each host shows once it has what the source has, or when time is over.
+pub async fn last_reads(shared: &Shared) {
+    let mut actor = Actor::new(&shared.recorder, "sync");
+    let end = Instant::now() + CATCH_UP;
+    for (host, source) in viewers(shared) {
+        let (mut here, mut there) = (Connections::new(shared, host), Connections::new(shared, source.hosts.start));
+        actor.invoke("see-last", Edn::Nil);
+        let read = loop {
+            let read = slots(&mut here, &source).await;
+            if (read.is_ok() && read == slots(&mut there, &source).await) || Instant::now() > end {
+                break read;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        };
+        note(&mut actor, "see-last", &source, shared.topology.site_of(host), read);
+    }
+}
