@@ -94,6 +94,11 @@ bench-store: ## Measure the replicated store beside etcd; prints a table, writes
 	cargo build --release --locked -p ikada-cp -p ikada-bench
 	@target/release/bench-store run $(ARGS)
 
+.PHONY: bench-zones
+bench-zones: setup ## Measure a global and its zones; writes target/bench/zones.json. Options in ARGS, e.g. ARGS="--only policies".
+	cargo build --release --locked $(PROGRAMS) -p ikada-bench
+	@target/release/bench-zones $(ARGS)
+
 .PHONY: bench-xds
 bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; writes target/bench/xds.json. Options in ARGS, e.g. ARGS="--only peer" or ARGS="--sizes 1000".
 	cargo build --release --locked -p ikada-cp -p ikada-bench

@@ -3,3 +3,4 @@
 pub mod control_plane;
 pub mod http;
 pub mod report;
+pub mod rows;

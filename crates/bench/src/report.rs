@@ -2,7 +2,10 @@
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// One row. Units are in the strings; `met` is computed from the numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,6 +34,26 @@ impl Row {
             ratio: String::new(),
             target: target.to_owned(),
             met: false,
+        }
+    }
+}
+
+/// One scenario in a directory of its own. One that fails is a row that says why.
+pub async fn group<F: Future<Output = Result<Vec<Row>>>>(rows: &mut Vec<Row>, name: &str, target: &str, dir: &Path, work: impl FnOnce(PathBuf) -> F) {
+    eprintln!("{name}");
+    let dir = dir.join(name.replace(' ', "-"));
+    let done = match fs::create_dir_all(&dir) {
+        Ok(()) => work(dir.clone()).await,
+        Err(e) => Err(e.into()),
+    };
+    match done {
+        Ok(more) => {
+            rows.extend(more);
+            fs::remove_dir_all(&dir).ok();
+        }
+        Err(e) => {
+            eprintln!("  failed: {e:#}; logs in {}", dir.display());
+            rows.push(Row::missing(name, target, &format!("{e:#}")));
         }
     }
 }

@@ -28,8 +28,8 @@ const SPARE_DESCRIPTORS: u64 = 128;
 
 /// Where the control plane is.
 pub struct Target {
-    /// DP server, `host:port`.
-    pub dp_address: String,
+    /// DP server of each zone, `host:port`. The instances of every service are dealt out among them.
+    pub dp_addresses: Vec<String>,
     /// PEM bundle for its certificate; without, it is not checked.
     pub ca: Option<String>,
     /// REST API.
@@ -73,12 +73,20 @@ impl Fleet {
         descriptors(n)?;
         set_up(scenario, &target.api).await?;
         let tokens = tokens(scenario, &target.api).await?;
+        let zones = target.dp_addresses.len();
+        if !topology.instances().is_multiple_of(zones) {
+            bail!("{} instances of a service cannot be dealt out evenly among {zones} zones", topology.instances());
+        }
+        let mut transports = Vec::new();
+        for address in &target.dp_addresses {
+            transports.push(Transport::new(address, target.ca.as_deref()).await?);
+        }
         let shared = Arc::new(Shared {
-            transport: Transport::new(&target.dp_address, target.ca.as_deref()).await?,
+            transports,
             topology: topology.clone(),
             variant: scenario.variant,
             warming: scenario.warming,
-            expected: Expected { reach: topology.reach(), instances: topology.instances(), mtls: scenario.mesh.mtls },
+            expected: Expected { reach: topology.reach(), instances: topology.instances() / zones, mtls: scenario.mesh.mtls },
             tokens,
             counters: Counters::default(),
             configured: tokio::sync::Notify::new(),

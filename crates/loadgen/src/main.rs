@@ -116,7 +116,7 @@ async fn run(args: RunArgs) -> Result<bool> {
     let token = args.token_file.as_deref().map(read).transpose()?.map(|t| t.trim().to_owned());
     let api = Api::new(&args.api, token, &trust)?;
     println!("{}: {} services, {} proxies, {:?}", scenario.name, scenario.services, scenario.sidecars(), scenario.variant);
-    let fleet = Fleet::new(&scenario, Target { dp_address: args.cp_address, ca, api, pid: args.pid }).await?;
+    let fleet = Fleet::new(&scenario, Target { dp_addresses: vec![args.cp_address], ca, api, pid: args.pid }).await?;
     let mut reports = Vec::new();
     let mut good = true;
     for step in &scenario.steps {

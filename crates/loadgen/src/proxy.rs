@@ -36,7 +36,7 @@ const MAX_MESSAGE: usize = 256 << 20;
 /// What all proxies share.
 pub struct Shared {
     /// Where to.
-    pub transport: Transport,
+    pub transports: Vec<Transport>,
     /// Who is who.
     pub topology: Topology,
     /// How they speak.
@@ -51,6 +51,13 @@ pub struct Shared {
     pub counters: Counters,
     /// A proxy was configured.
     pub configured: Notify,
+}
+
+impl Shared {
+    /// The way to the zone of a sidecar.
+    fn transport(&self, sidecar: usize) -> &Transport {
+        &self.transports[sidecar / self.topology.services() % self.transports.len()]
+    }
 }
 
 impl Shared {
@@ -172,7 +179,7 @@ impl Drop for Open<'_> {
 /// One connection with one stream. Ends without an error only when the proxy is not wanted any more.
 async fn session(shared: &Shared, proxy: &Proxy, n: usize, client: &mut Client) -> Result<()> {
     let (send, mut connection) = tokio::select! {
-        opened = shared.transport.connect(n) => opened?,
+        opened = shared.transport(n).connect(n) => opened?,
         () = unwanted(proxy) => return Ok(()),
     };
     // Connection and stream are driven by one task; a paused proxy does not even read from its socket.
@@ -203,7 +210,7 @@ async fn stream(shared: &Shared, proxy: &Proxy, n: usize, client: &mut Client, s
         Variant::Delta => "DeltaAggregatedResources",
         Variant::Sotw => "StreamAggregatedResources",
     };
-    let uri = format!("https://{}/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}", shared.transport.authority());
+    let uri = format!("https://{}/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}", shared.transport(n).authority());
     let mut request =
         http::Request::post(uri).header("content-type", "application/grpc").header("te", "trailers").header("user-agent", "ikada-loadgen");
     if let Some(token) = shared.token(n) {

@@ -4,7 +4,6 @@
 //! memory are of the control plane's process alone; times include what the generator takes of the same cores.
 
 mod peer;
-mod rows;
 mod scenarios;
 
 /// As in the control plane.
@@ -13,8 +12,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 use anyhow::Result;
 use clap::Parser;
-use ikada_bench::report::{self, Row};
-use std::path::{Path, PathBuf};
+use ikada_bench::report::{self, Row, group};
+use std::path::PathBuf;
 
 /// Measures the delivery of configuration to proxies; prints a table and writes target/bench/xds.json.
 #[derive(Clone, Debug, Parser)]
@@ -60,26 +59,6 @@ enum Group {
     Full,
     /// Transparent proxying with and without reachable services.
     Reachable,
-}
-
-/// One scenario in a directory of its own. One that fails is a row that says why.
-async fn group<F: Future<Output = Result<Vec<Row>>>>(rows: &mut Vec<Row>, name: &str, target: &str, dir: &Path, work: impl FnOnce(PathBuf) -> F) {
-    eprintln!("{name}");
-    let dir = dir.join(name.replace(' ', "-"));
-    let done = match std::fs::create_dir_all(&dir) {
-        Ok(()) => work(dir.clone()).await,
-        Err(e) => Err(e.into()),
-    };
-    match done {
-        Ok(more) => {
-            rows.extend(more);
-            std::fs::remove_dir_all(&dir).ok();
-        }
-        Err(e) => {
-            eprintln!("  failed: {e:#}; logs in {}", dir.display());
-            rows.push(Row::missing(name, target, &format!("{e:#}")));
-        }
-    }
 }
 
 async fn run(args: &Args) -> Result<()> {

@@ -2,11 +2,13 @@
 
 use crate::{
     Args,
-    rows::{MIB, cpu, memory},
     scenarios::{Bed, times},
 };
 use anyhow::Result;
-use ikada_bench::report::Row;
+use ikada_bench::{
+    report::Row,
+    rows::{MIB, cpu, memory},
+};
 use ikada_loadgen::{
     report::{Propagation, Report},
     scenario::{Scenario, Span, Step},

@@ -1,11 +1,12 @@
 //! The scenarios, each on a control plane of its own.
 
-use crate::{
-    Args,
+use crate::Args;
+use anyhow::{Context, Result, bail};
+use ikada_bench::{
+    control_plane::ControlPlane,
+    report::Row,
     rows::{MIB, cpu, failure, memory, propagation, row},
 };
-use anyhow::{Context, Result, bail};
-use ikada_bench::{control_plane::ControlPlane, report::Row};
 use ikada_cli::ServerTrust;
 use ikada_loadgen::{
     api::Api,
@@ -45,7 +46,7 @@ impl Bed {
         tokio::time::sleep(BEFORE_EMPTY).await;
         let empty = usage::of(cp.process.id())?;
         let api = Api::new(&format!("http://{}", cp.api), None, &ServerTrust { ca_pem: None, skip_verify: true })?;
-        let target = Target { dp_address: cp.dp.clone(), ca: None, api, pid: Some(cp.process.id()) };
+        let target = Target { dp_addresses: vec![cp.dp.clone()], ca: None, api, pid: Some(cp.process.id()) };
         Ok(Bed { fleet: Fleet::new(scenario, target).await?, cp, empty })
     }
 

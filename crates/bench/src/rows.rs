@@ -1,6 +1,6 @@
 //! From the figures of a step to rows of the table.
 
-use ikada_bench::report::Row;
+use crate::report::Row;
 use ikada_loadgen::report::{Propagation, Report};
 
 /// 1 MiB.
