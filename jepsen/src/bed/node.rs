@@ -93,7 +93,7 @@ impl Node {
         }
         c.envs(self.settings.iter().cloned());
         if self.fake_clock {
-            c.env("FAKETIME_TIMESTAMP_FILE", &self.clock).env("FAKETIME_NO_CACHE", "1").env("DONT_FAKE_MONOTONIC", "1");
+            c.env("FAKETIME_TIMESTAMP_FILE", &self.clock).env("FAKETIME_CACHE_DURATION", "1").env("DONT_FAKE_MONOTONIC", "1");
         }
         let clock = self.fake_clock.then(|| PathBuf::from(FAKETIME));
         let libraries: Vec<PathBuf> = self.preload.clone().into_iter().chain(clock).collect();
