@@ -264,13 +264,13 @@ fn unheeded(kind: Kind, body: Value) -> Vec<String> {
 
 #[test]
 fn unknown_fields_are_named_wherever_they_are() {
-    let inbound = json!({"port": 80, "service-port": 8080, "service_address": "127.0.0.1", "serviceProbe": {"http": {"path": "/"}}});
+    let inbound = json!({"port": 80, "service-port": 8080, "service_address": "127.0.0.1", "serviceProbe": {"smtp": {"path": "/"}}});
     let body = json!({"type": "Dataplane", "mesh": "m", "name": "d", "kri": "k", "networking": {"address": "10.0.0.1", "inbound": [inbound], "nothing": null}});
     assert_eq!(
         unheeded(Kind::Dataplane, body),
         [
             "networking.inbound[0].service-port: unknown field, it has no effect; \"servicePort\" is known",
-            "networking.inbound[0].serviceProbe.http: unknown field, it has no effect",
+            "networking.inbound[0].serviceProbe.smtp: unknown field, it has no effect",
         ]
     );
     let item = json!({"targetRef": {"kind": "Mesh"}, "default": {"http": {"request_timeout": "1s", "requestTimeout": "1s"}}});
@@ -307,7 +307,7 @@ fn what_is_not_done_yet_is_said() {
 fn answers_to_kinds_without_an_effect_are_those_of_later() {
     for kind in [Kind::TrafficLog, Kind::TrafficTrace] {
         assert_eq!(spec_of(kind).unwrap().inert, Some(NO_EFFECT));
-        assert_eq!(unheeded(kind, body(kind, &json!({}))), Vec::<String>::new());
+        assert_eq!(unheeded(kind, json!({"type": kind.name(), "mesh": "m", "name": "n"})), Vec::<String>::new());
     }
 }
 
