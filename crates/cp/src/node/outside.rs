@@ -29,6 +29,19 @@ pub(super) struct Listeners {
     pub diagnostics: Option<TcpListener>,
 }
 
+/// Globals that share a machine and name no port for zones started before there was one, and still have to.
+fn bind_kds(c: &Config) -> Result<Option<TcpListener>> {
+    const USUAL_PORT: u16 = 5685;
+    let Some(server) = &c.multizone.server else { return Ok(None) };
+    match listen::bind(server.address, "sync of zones", "KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT") {
+        Err(e) if server.address.port() == USUAL_PORT => {
+            tracing::error!("this node takes no zones: {e:#}");
+            Ok(None)
+        }
+        bound => bound.map(Some),
+    }
+}
+
 impl Listeners {
     /// All of them or none, before anything is opened or written.
     pub fn bind(c: &Config) -> Result<Listeners> {
@@ -38,7 +51,7 @@ impl Listeners {
             https: one(c.api.https, "REST API over TLS", "KUMA_API_SERVER_HTTPS_PORT")?,
             socket: c.api.socket.as_deref().map(socket::bind).transpose()?,
             dp: one(c.dp.as_ref().map(|d| d.address), "DP server", "KUMA_DP_SERVER_PORT")?,
-            kds: one(c.multizone.server.as_ref().map(|s| s.address), "sync of zones", "KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT")?,
+            kds: bind_kds(c)?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,
         })
     }
