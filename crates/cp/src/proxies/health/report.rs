@@ -31,6 +31,10 @@ impl Report {
         report
     }
 
+    pub(super) fn envoy_is_unready(&self) -> bool {
+        self.envoy == Some(false)
+    }
+
     /// State that an inbound should have; `None` when the report says nothing about it.
     fn healthy(&self, workload_port: u32, probed: bool) -> Option<bool> {
         let port = u16::try_from(workload_port).ok().and_then(|p| self.ports.get(&p).copied());

@@ -126,6 +126,7 @@ impl Session {
 
     async fn serve(&mut self, node_id: &str, requests: &mut Requests, answers: &Answers) -> Result<(), Status> {
         let mut end = self.entry.end.subscribe();
+        let mut is_first = true;
         self.send(answers).await?;
         loop {
             tokio::select! {
@@ -135,7 +136,13 @@ impl Session {
                 // An error is a connection that broke.
                 request = requests.message() => match request.ok().flatten().map(|r| r.request_type) {
                     None => return Ok(()),
-                    Some(Some(RequestType::EndpointHealthResponse(response))) => self.proxies.found(&self.id, Report::read(&response)),
+                    Some(Some(RequestType::EndpointHealthResponse(response))) => {
+                        let report = Report::read(&response);
+                        // The first report may tell of a check while Envoy was starting, which serves by now: the next one decides.
+                        if !(std::mem::take(&mut is_first) && report.envoy_is_unready()) {
+                            self.proxies.found(&self.id, report);
+                        }
+                    }
                     Some(Some(RequestType::HealthCheckRequest(HealthCheckRequest { node: Some(node), .. }))) if node.id != node_id => {
                         return Err(Status::invalid_argument(format!(
                             "stream was authenticated for ID {node_id}. Received request is for node with ID {}. Node ID cannot be changed after stream is initialized",
