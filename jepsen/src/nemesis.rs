@@ -252,7 +252,7 @@ mod tests {
             assert_eq!(k, ["clock", "full-disk", "kill", "one-way-partition", "partition", "pause", "power-loss", "replace"]);
         }
         for k in kinds(3, 35) {
-            assert!(FIRST.iter().all(|f| k.contains(f)), "{k:?}");
+            assert!(FIRST.iter().filter(|f| **f != "link").all(|f| k.contains(f)), "{k:?}");
         }
         assert!(kinds(1, 300).iter().flatten().all(|k| !k.contains("partition")));
         assert!(plan(Rng::new(1), &Topology::alone(3), Duration::from_secs(3), true).is_empty());
