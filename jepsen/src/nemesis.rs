@@ -214,7 +214,9 @@ pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, clocks: bool) -> 
         }
         // In short plans steps are short, so that all of the first kinds come to pass.
         let longest = if time < Duration::from_secs(90) { 3500 } else { 8000 };
-        let hold = Duration::from_millis(rng.between(1500, longest));
+        // A link outlives a short cut by TCP alone. In long plans the first cuts last until both ends have given it up.
+        let outlasts = rounds == 1 && kind.ends_with("link") && time >= Duration::from_secs(90);
+        let hold = Duration::from_millis(rng.between(1500, longest) + if outlasts { 12_000 } else { 0 });
         let quiet = Duration::from_millis(rng.between(1500, longest.min(5000)));
         left = left.saturating_sub(hold + quiet);
         steps.push(Step { faults, hold, quiet });

@@ -127,6 +127,7 @@ pub fn run(options: &Options) -> Result<Report> {
         hosts,
         boots: (0..nodes).map(|_| AtomicI64::new(0)).collect(),
         stop: AtomicBool::new(false),
+        sync_writers: Default::default(),
         watched: AtomicBool::new(false),
         rng: rng.fork(1),
         stale_reads: options.stale_reads,
@@ -193,7 +194,7 @@ fn broken(
         }
     };
     wait(cluster, Duration::from_secs(2), &mut progress);
-    for step in plan {
+    for (n, step) in plan.iter().enumerate() {
         if interrupted.load(Ordering::Relaxed) {
             break;
         }
@@ -205,6 +206,12 @@ fn broken(
         cluster.heal()?;
         progress.say("healed");
         wait(cluster, step.quiet, &mut progress);
+        // A later fault or write would revive a link that has stalled. Not after each step: faults must also hit links that are catching up.
+        if !shared.topology.zones.is_empty() && n % 2 == 1 {
+            let begun = Instant::now();
+            runtime.block_on(sync::last_reads(shared));
+            progress.say(&format!("waited {:.1} s for sync", begun.elapsed().as_secs_f64()));
+        }
     }
     cluster.heal()?;
     let recovered = cluster.recover();
@@ -273,9 +280,9 @@ fn start_clients(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> Vec<t
         let (s, r) = (shared.clone(), rng());
         clients.push(runtime.spawn(async move { set::reader(&s, host, r).await }));
     }
-    for site in shared.topology.sites().filter(|_| !shared.topology.zones.is_empty()) {
-        let (s, site, r) = (shared.clone(), site.clone(), rng());
-        clients.push(runtime.spawn(async move { sync::writer(&s, &site, r).await }));
+    for source in sync::sources(shared) {
+        let (s, r) = (shared.clone(), rng());
+        clients.push(runtime.spawn(async move { sync::writer(&s, &source, r).await }));
     }
     for (host, source) in sync::viewers(shared) {
         let (s, r) = (shared.clone(), rng());

@@ -2,12 +2,13 @@
 //!
 //! A source has one writer, whose `:step [source slot value]` sets a slot, or empties it with `nil`, and is repeated until it is acknowledged. So
 //! the source goes through one known row of states. A `:see [source viewer [[slot value] …]]` has to be one of these, not of the future, and not
-//! older than what the same cluster showed before the read began. A `:see-last`, after all is healed, has to have every acknowledged step.
+//! older than what the same cluster showed before the read began. A `:see-last`, made while all is healed, has to have every step that was
+//! acknowledged before it.
 
 use super::Verdict;
 use crate::{edn::Edn, history::Op};
 use anyhow::{Context, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Values by slot.
 pub type State = BTreeMap<i64, i64>;
@@ -26,12 +27,13 @@ pub struct Stats {
 /// The states of a source, each with the place in the history from which on it can be seen.
 struct Source {
     states: Vec<(u64, State)>,
-    acknowledged: usize,
+    /// Steps, each after the place in the history of its acknowledgement.
+    acknowledged: Vec<(u64, usize)>,
 }
 
 impl Default for Source {
     fn default() -> Self {
-        Source { states: vec![(0, State::new())], acknowledged: 0 }
+        Source { states: vec![(0, State::new())], acknowledged: Vec::new() }
     }
 }
 
@@ -56,8 +58,8 @@ pub fn check(ops: &[Op]) -> Result<(Verdict, Stats)> {
         let mut state = source.states.last().map(|(_, state)| state.clone()).unwrap_or_default();
         state.remove(&slot);
         state.extend(value.map(|value| (slot, value)));
-        if op.ok_index().is_some() {
-            source.acknowledged = source.states.len();
+        if let Some(at) = op.ok_index() {
+            source.acknowledged.push((at, source.states.len()));
             stats.steps += 1;
         }
         source.states.push((op.invoke.index, state));
@@ -75,7 +77,8 @@ pub fn check(ops: &[Op]) -> Result<(Verdict, Stats)> {
         let source = sources.entry(name).or_default();
         let before = shown.entry((name, viewer)).or_default();
         let reached = before.iter().filter(|(ended, _)| *ended < op.invoke.index).map(|(_, step)| *step).max().unwrap_or(0);
-        let least = if last { reached.max(source.acknowledged) } else { reached };
+        let acknowledged = source.acknowledged.iter().rfind(|(at, _)| *at < op.invoke.index).map_or(0, |(_, step)| *step);
+        let least = if last { reached.max(acknowledged) } else { reached };
         let begun = source.states.partition_point(|(from, _)| *from <= end);
         let fits = |step: &usize| source.states[*step].1 == state;
         stats.reads += 1;
@@ -90,7 +93,11 @@ pub fn check(ops: &[Op]) -> Result<(Verdict, Stats)> {
             Some(step) => format!("{viewer} stays at step {step} of {name}, which acknowledged {least}: {op}"),
         });
     }
-    let verdict = if stats.steps == 0 || stats.reads == 0 { Verdict::Unknown("nothing was written or read".into()) } else { Verdict::Valid };
+    let verdict = match shown.iter().find(|(_, seen)| seen.iter().map(|(_, step)| step).collect::<BTreeSet<_>>().len() < 3) {
+        _ if shown.is_empty() => Verdict::Unknown("nothing was read".into()),
+        Some(((source, viewer), _)) => Verdict::Unknown(format!("{viewer} showed fewer than three states of {source}")),
+        None => Verdict::Valid,
+    };
     Ok((verdict.and(Verdict::of(findings)), stats))
 }
 
@@ -120,5 +127,7 @@ mod tests {
         assert!(judged(&[("see", "[0 1]"), ("see", "")]).contains("went back from step 1"));
         assert!(judged(&[("see-last", "[0 1] [1 2]")]).contains("stays at step 2"));
         assert!(judged(&[]).starts_with("unknown"));
+        assert!(judged(&[("see-last", "[1 2]")]).contains("fewer than three states"));
+        assert!(judged(&[("see", ""), ("see-last", "[0 1]"), ("see-last", "[1 2]")]).contains("stays at step 1"));
     }
 }

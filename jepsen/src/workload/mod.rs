@@ -39,6 +39,8 @@ pub struct Shared {
     pub boots: Vec<AtomicI64>,
     /// Clients end.
     pub stop: AtomicBool,
+    /// Shared by the writers of sync during a step; who takes it alone holds them.
+    pub sync_writers: tokio::sync::RwLock<()>,
     /// Watchers end.
     pub watched: AtomicBool,
     /// Randomness; clients fork it.

@@ -1,4 +1,4 @@
-//! Policies of two kinds that the global writes and zones read, and Dataplanes that zones write and the global reads.
+//! Numbers that one cluster writes and others read, on each of the three ways that sync has.
 
 use super::{Connections, Shared, display_name, number_of, put};
 use crate::{check::sync::State, edn::Edn, history::Type, http::Ask, record::Actor, rng::Rng, topology::Site};
@@ -9,8 +9,40 @@ use std::time::{Duration, Instant};
 /// Mesh that the slots are in.
 pub const MESH: &str = "sync";
 const SLOTS: u64 = 8;
-/// How long sync may take when all is healed.
-const CATCH_UP: Duration = Duration::from_secs(60);
+/// How long sync may take when all is healed. Less than the time after which a stalled link is made anew, so that a stall is found.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
+/// What the numbers are kept in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cargo {
+    /// Of two kinds, from the global to the zones.
+    Policies,
+    /// From a zone to the global.
+    Dataplanes,
+    /// From a zone through the global to the other zones.
+    Services,
+}
+
+/// Slots that have one writer.
+#[derive(Clone)]
+pub struct Source {
+    site: Site,
+    cargo: Cargo,
+}
+
+impl Source {
+    fn name(&self) -> String {
+        format!("{}{}", self.site.name, if self.cargo == Cargo::Services { "-services" } else { "" })
+    }
+}
+
+/// None without zones.
+pub fn sources(shared: &Shared) -> Vec<Source> {
+    let (global, zones) = (&shared.topology.main, &shared.topology.zones);
+    let of_zones = zones.iter().flat_map(|zone| [(zone, Cargo::Dataplanes), (zone, Cargo::Services)]);
+    let all = zones.first().map(|_| (global, Cargo::Policies)).into_iter().chain(of_zones);
+    all.map(|(site, cargo)| Source { site: site.clone(), cargo }).collect()
+}
 
 /// A PUT of a number that a zone takes.
 pub fn put_dataplane(name: &str, value: i64) -> Ask {
@@ -20,10 +52,14 @@ pub fn put_dataplane(name: &str, value: i64) -> Ask {
     Ask::send(Method::PUT, format!("/meshes/{MESH}/dataplanes/{name}"), &body)
 }
 
-fn set_slot(global: bool, slot: i64, value: i64) -> Ask {
+fn set_slot(cargo: Cargo, slot: i64, value: i64) -> Ask {
     let name = format!("slot-{slot}");
-    if !global {
+    if cargo == Cargo::Dataplanes {
         put_dataplane(&name, value)
+    } else if cargo == Cargo::Services {
+        let spec = json!({"selector": {"dataplaneTags": {"number": value.to_string()}}, "ports": [{"port": 80}]});
+        let body = json!({"type": "MeshService", "mesh": MESH, "name": name, "spec": spec});
+        Ask::send(Method::PUT, format!("/meshes/{MESH}/meshservices/{name}"), &body)
     } else if slot % 2 == 0 {
         put(MESH, &name, value)
     } else {
@@ -36,22 +72,24 @@ fn set_slot(global: bool, slot: i64, value: i64) -> Ask {
 fn slot_of(resource: &Value) -> Option<(i64, i64)> {
     let value = number_of(resource)
         .or_else(|| resource.pointer("/spec/to/0/default/tcp/maxConnectAttempt")?.as_i64())
+        .or_else(|| resource.pointer("/spec/selector/dataplaneTags/number")?.as_str()?.parse().ok())
         .or_else(|| resource.pointer("/networking/inbound/0/tags/value")?.as_str()?.parse().ok());
     Some((display_name(resource)?.strip_prefix("slot-")?.parse().ok()?, value?))
 }
 
 /// Sets and empties slots of a cluster until the run stops, each step until it is acknowledged.
-pub async fn writer(shared: &Shared, source: &Site, mut rng: Rng) {
+pub async fn writer(shared: &Shared, source: &Source, mut rng: Rng) {
     let mut actor = Actor::new(&shared.recorder, "sync");
-    let mut connections = Connections::new(shared, source.hosts.start);
+    let mut connections = Connections::new(shared, source.site.hosts.start);
     let mut state = State::new();
     for n in (1..).take_while(|_| !shared.stopped()) {
         let slot = rng.below(SLOTS).cast_signed();
         let value = (state.remove(&slot).is_none() || rng.chance(75)).then_some(n);
         state.extend(value.map(|value| (slot, value)));
-        let set = set_slot(*source == shared.topology.main, slot, n);
+        let set = set_slot(source.cargo, slot, n);
         let ask = if value.is_some() { set } else { Ask { method: Method::DELETE, ..Ask::get(set.path) } };
-        let step = Edn::Vector(vec![Edn::text(source.name), Edn::Int(slot), Edn::option(value)]);
+        let step = Edn::Vector(vec![Edn::text(source.name()), Edn::Int(slot), Edn::option(value)]);
+        let writing = shared.sync_writers.read().await;
         actor.invoke("step", step.clone());
         while connections.write(&ask, Some(format!("sync-{n}")), 6, &mut rng).await.kind != Type::Ok {
             if shared.stopped() {
@@ -59,14 +97,18 @@ pub async fn writer(shared: &Shared, source: &Site, mut rng: Rng) {
             }
         }
         actor.end(Type::Ok, "step", step, Vec::new());
+        drop(writing);
         tokio::time::sleep(Duration::from_millis(rng.between(0, 300))).await;
     }
 }
 
 /// The slots of a source as a node has them at one revision.
-async fn slots(connections: &mut Connections<'_>, source: &Site) -> Result<State, String> {
-    let global = *source == connections.shared.topology.main;
-    let kinds: &[&str] = if global { &["meshcircuitbreakers", "meshretries"] } else { &["dataplanes"] };
+async fn slots(connections: &mut Connections<'_>, source: &Source) -> Result<State, String> {
+    let kinds: &[&str] = match source.cargo {
+        Cargo::Policies => &["meshcircuitbreakers", "meshretries"],
+        Cargo::Dataplanes => &["dataplanes"],
+        Cargo::Services => &["meshservices"],
+    };
     let (mut state, mut revisions) = (State::new(), Vec::new());
     for kind in kinds {
         // A mesh that has vanished has no slots, which the checker notices.
@@ -74,30 +116,33 @@ async fn slots(connections: &mut Connections<'_>, source: &Site) -> Result<State
         revisions.push(answer.number("ikada-revision"));
         let page: Value = serde_json::from_slice(&answer.body).map_err(|e| e.to_string())?;
         let items = page["items"].as_array().into_iter().flatten();
-        state.extend(items.filter(|item| global || item["labels"]["kuma.io/zone"] == source.name).filter_map(slot_of));
+        state.extend(items.filter(|item| source.cargo == Cargo::Policies || item["labels"]["kuma.io/zone"] == source.site.name).filter_map(slot_of));
     }
     if revisions.first() == revisions.last() { Ok(state) } else { Err("written to between two lists".into()) }
 }
 
-fn note(actor: &mut Actor<'_>, f: &str, source: &Site, viewer: &Site, read: Result<State, String>) {
+fn note(actor: &mut Actor<'_>, f: &str, source: &Source, viewer: &Site, read: Result<State, String>) {
     match read {
         Ok(state) => {
             let slots = state.into_iter().map(|(slot, value)| Edn::Vector(vec![Edn::Int(slot), Edn::Int(value)])).collect();
-            actor.end(Type::Ok, f, Edn::Vector(vec![Edn::text(source.name), Edn::text(viewer.name), Edn::Vector(slots)]), Vec::new());
+            actor.end(Type::Ok, f, Edn::Vector(vec![Edn::text(source.name()), Edn::text(viewer.name), Edn::Vector(slots)]), Vec::new());
         }
         Err(e) => actor.end(Type::Fail, f, Edn::Nil, vec![("error".to_owned(), Edn::text(e))]),
     }
 }
 
 /// Every host with every other cluster whose slots it is to get.
-pub fn viewers(shared: &Shared) -> Vec<(usize, Site)> {
-    let global = &shared.topology.main;
-    let pairs = shared.topology.zones.iter().flat_map(|zone| [(zone, global), (global, zone)]);
-    pairs.flat_map(|(viewer, source)| viewer.hosts.clone().map(|host| (host, source.clone()))).collect()
+pub fn viewers(shared: &Shared) -> Vec<(usize, Source)> {
+    let mut all = Vec::new();
+    for source in sources(shared) {
+        let gets = |site: &&Site| **site != source.site && (**site == shared.topology.main) == (source.cargo == Cargo::Dataplanes);
+        all.extend(shared.topology.sites().filter(gets).flat_map(|site| site.hosts.clone()).map(|host| (host, source.clone())));
+    }
+    all
 }
 
 /// Reads the slots of a source on a host until the run stops.
-pub async fn reader(shared: &Shared, host: usize, source: &Site, mut rng: Rng) {
+pub async fn reader(shared: &Shared, host: usize, source: &Source, mut rng: Rng) {
     let mut actor = Actor::new(&shared.recorder, "sync");
     let mut connections = Connections::new(shared, host);
     while !shared.stopped() {
@@ -107,12 +152,15 @@ pub async fn reader(shared: &Shared, host: usize, source: &Site, mut rng: Rng) {
     }
 }
 
-/// Nobody writes any more: notes what each host shows once it has what the source has, or when time is over.
+/// Holds the writers, and notes what each host shows once it has what the source has, or when time is over.
 pub async fn last_reads(shared: &Shared) {
+    let Ok(_held) = tokio::time::timeout(CATCH_UP, shared.sync_writers.write()).await else {
+        return shared.odd_answer(format!("all is healed, and a step of sync was not acknowledged within {CATCH_UP:?}"));
+    };
     let mut actor = Actor::new(&shared.recorder, "sync");
     let end = Instant::now() + CATCH_UP;
     for (host, source) in viewers(shared) {
-        let (mut here, mut there) = (Connections::new(shared, host), Connections::new(shared, source.hosts.start));
+        let (mut here, mut there) = (Connections::new(shared, host), Connections::new(shared, source.site.hosts.start));
         actor.invoke("see-last", Edn::Nil);
         let read = loop {
             let read = slots(&mut here, &source).await;
