@@ -157,7 +157,8 @@ impl Machine {
                 t.diff = None;
             }
         }
-        if changed(ENDPOINTS) {
+        let same_names = || old.typed(ENDPOINTS).zip(snapshot.typed(ENDPOINTS)).is_some_and(|(a, b)| a.has_names_of(b));
+        if changed(ENDPOINTS) && !same_names() {
             let present = |name: &str| snapshot.typed(ENDPOINTS).is_some_and(|t| t.get(name).is_some());
             self.expected_endpoints.retain(|n| present(n));
             let left: BTreeMap<&str, _> =
@@ -259,8 +260,8 @@ impl Machine {
     fn expect_endpoints(&mut self, accepted: &Pending, now: Instant) {
         let Some(assignments) = self.snapshot.as_ref().and_then(|s| s.typed(ENDPOINTS)) else { return };
         let eds = self.state(ENDPOINTS);
-        let expected = accepted.upserts.iter().filter_map(|e| e.endpoints().cloned());
-        let fresh: BTreeSet<_> = expected.filter(|n| assignments.get(n).is_some() && !eds.is_some_and(|t| t.wants(n))).collect();
+        let expected = accepted.upserts.iter().filter_map(|e| e.endpoints());
+        let fresh: BTreeSet<_> = expected.filter(|n| !eds.is_some_and(|t| t.wants(n)) && assignments.get(n).is_some()).cloned().collect();
         if !fresh.is_empty() {
             self.expected_endpoints.extend(fresh);
             self.expected_until = Some(now + self.limits.endpoint_grace);

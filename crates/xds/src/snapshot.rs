@@ -42,9 +42,18 @@ impl Typed {
     pub fn digest(&self) -> u64 {
         self.digest
     }
+    /// No resource has come or gone between the two.
+    pub(crate) fn has_names_of(&self, other: &Typed) -> bool {
+        self.len() == other.len() && self.iter().zip(other.iter()).all(|(a, b)| Arc::ptr_eq(a, b) || by_name(a.name(), b.name()).is_eq())
+    }
     fn is(&self, entries: &[Arc<Encoded>]) -> bool {
         self.entries.len() == entries.len() && self.entries.iter().zip(entries).all(|(a, b)| Arc::ptr_eq(a, b))
     }
+}
+
+/// Equal names are mostly one text, which need not be read then.
+fn by_name(a: &Arc<str>, b: &Arc<str>) -> Ordering {
+    if Arc::ptr_eq(a, b) { Ordering::Equal } else { a.cmp(b) }
 }
 
 /// Hash over names and versions of resources in order of name, equal on every node.
@@ -141,6 +150,7 @@ impl<'a> SnapshotBuilder<'a> {
     /// Types that are as in an earlier snapshot of the proxy are shared with it.
     pub fn after(mut self, previous: Option<&'a Snapshot>) -> Self {
         self.previous = previous;
+        self.resources.reserve(previous.map_or(0, Snapshot::len));
         self
     }
     /// Adds a resource; a second one of the same type and name replaces the first.
@@ -160,56 +170,60 @@ impl<'a> SnapshotBuilder<'a> {
     }
     /// The snapshot. Errors name a cluster whose assignment is missing: such a snapshot must not be published, the cluster would never warm up.
     pub fn build(mut self) -> Result<Snapshot, MissingEndpoints> {
-        self.resources.sort_by(|a, b| by_type(a, b).then_with(|| a.1.name().cmp(b.1.name())));
-        // Of equal names the last one that was added: the sort is stable.
-        self.resources.dedup_by(|later, kept| {
-            let same = by_type(later, kept).is_eq() && later.1.name() == kept.1.name();
-            if same {
-                std::mem::swap(later, kept);
-            }
-            same
-        });
+        self.put_in_order();
         let mut types: Vec<(&'static str, Arc<Typed>)> = Vec::new();
-        // The clusters of each assignment, in order.
-        let mut owners: Vec<(Arc<str>, u64)> = Vec::new();
-        let mut clusters: Arc<Typed> = Arc::default();
-        for group in self.resources.chunk_by(|a, b| by_type(a, b).is_eq()) {
-            let Some(url) = group.first().map(|(_, item)| item.type_url()) else { continue };
-            let before = self.previous.and_then(|p| p.typed(url));
-            let mut known = before.map(|t| t.as_slice()).unwrap_or_default();
-            let entries: Vec<_> = group
-                .iter()
-                .map(|(_, item)| match item {
-                    Item::Encoded(e) => e.clone(),
-                    Item::Resource(r) => {
-                        let owners = if url == ENDPOINTS { owners_of(&owners, &r.name) } else { &[] };
-                        let version = wire_version(r.version, owners.iter().map(|(_, version)| *version));
-                        as_before(&mut known, r, version).unwrap_or_else(|| self.interner.encoded(r, version))
-                    }
-                })
-                .collect();
-            let typed = before.filter(|t| t.is(&entries)).cloned().unwrap_or_else(|| Arc::new(Typed::new(entries.into())));
-            if url == CLUSTER {
-                clusters = typed.clone();
-                owners = clusters.iter().filter_map(|c| Some((c.endpoints()?.clone(), c.version()))).collect();
-                owners.sort_by(|a, b| a.0.cmp(&b.0));
+        let mut groups =
+            self.resources.chunk_by(|a, b| by_type(a, b).is_eq()).filter_map(|group| Some((group.first()?.1.type_url(), group))).peekable();
+        let clusters = groups.next_if(|(url, _)| *url == CLUSTER).map(|(url, group)| self.typed(url, group, &mut &[][..]));
+        let mut owners: Vec<Owner<'_>> = clusters.iter().flat_map(|t| t.iter()).filter_map(|c| Some((c.endpoints()?, &**c))).collect();
+        owners.sort_by(|a, b| a.0.cmp(b.0));
+        let mut waiting = owners.as_slice();
+        types.extend(clusters.clone().map(|t| (CLUSTER, t)));
+        for (url, group) in groups {
+            types.push((url, if url == ENDPOINTS { self.typed(url, group, &mut waiting) } else { self.typed(url, group, &mut &[][..]) }));
+        }
+        match waiting.first() {
+            Some((endpoints, cluster)) => Err(MissingEndpoints { cluster: cluster.name().clone(), endpoints: (*endpoints).clone() }),
+            None => Ok(Snapshot::of(types.into())),
+        }
+    }
+    fn put_in_order(&mut self) {
+        let order = |a: &(usize, Item), b: &(usize, Item)| by_type(a, b).then_with(|| a.1.name().cmp(b.1.name()));
+        if self.resources.is_sorted_by(|a, b| order(a, b).is_lt()) {
+            return;
+        }
+        // Of equal names the last one that was added stays: the sort is stable.
+        self.resources.reverse();
+        self.resources.sort_by(order);
+        self.resources.dedup_by(|a, b| order(a, b).is_eq());
+    }
+    /// The resources of one type. `owners` are in the order of the assignments that they need; it is left at the first whose assignment is missing.
+    fn typed(&self, url: &str, group: &[(usize, Item)], owners: &mut &[Owner<'_>]) -> Arc<Typed> {
+        let before = self.previous.and_then(|p| p.typed(url));
+        let mut known = before.map(|t| t.as_slice()).unwrap_or_default();
+        let entry = |(_, item): &(usize, Item)| {
+            let (own, rest) = owners.split_at(owners.iter().take_while(|(needed, _)| by_name(needed, item.name()).is_eq()).count());
+            *owners = rest;
+            match item {
+                Item::Encoded(e) => e.clone(),
+                Item::Resource(r) => {
+                    let version = wire_version(r.version, own.iter().map(|(_, cluster)| cluster.version()));
+                    as_before(&mut known, r, version).unwrap_or_else(|| self.interner.encoded(r, version))
+                }
             }
-            types.push((url, typed));
-        }
-        let assignments = types.iter().find(|(url, _)| *url == ENDPOINTS).map(|(_, t)| t);
-        let there = |name: &str| assignments.is_some_and(|t| t.get(name).is_some());
-        let missing = clusters.iter().find_map(|c| Some((c, c.endpoints().filter(|e| !there(e))?)));
-        if let Some((cluster, endpoints)) = missing {
-            return Err(MissingEndpoints { cluster: cluster.name().clone(), endpoints: endpoints.clone() });
-        }
-        Ok(Snapshot::of(types.into()))
+        };
+        let entries: Vec<_> = group.iter().map(entry).collect();
+        before.filter(|t| t.is(&entries)).cloned().unwrap_or_else(|| Arc::new(Typed::new(entries.into())))
     }
 }
+
+/// The name of an assignment, and a cluster that takes its endpoints from it.
+type Owner<'c> = (&'c Arc<str>, &'c Encoded);
 
 /// The resource, if the proxy had it before. `known`: what it had, in order of name; what comes before this one is dropped.
 fn as_before(known: &mut &[Arc<Encoded>], resource: &Resource, version: u64) -> Option<Arc<Encoded>> {
     while let Some((first, rest)) = known.split_first() {
-        let order = if Arc::ptr_eq(first.name(), &resource.name) { Ordering::Equal } else { first.name().cmp(&resource.name) };
+        let order = by_name(first.name(), &resource.name);
         if order.is_gt() {
             return None;
         }
@@ -219,12 +233,6 @@ fn as_before(known: &mut &[Arc<Encoded>], resource: &Resource, version: u64) -> 
         }
     }
     None
-}
-
-fn owners_of<'o>(owners: &'o [(Arc<str>, u64)], assignment: &str) -> &'o [(Arc<str>, u64)] {
-    let from = owners.partition_point(|(n, _)| **n < *assignment);
-    let to = owners.partition_point(|(n, _)| **n <= *assignment);
-    owners.get(from..to).unwrap_or_default()
 }
 
 /// `owners`: the versions of the clusters that take their endpoints from the assignment, in order of their names.

@@ -1,7 +1,7 @@
 //! The names of a type on one stream: 32 bytes each, in order, with the texts shared with the snapshot's resources.
 
 use crate::{resource::Encoded, snapshot::Typed};
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 /// The client has the resource.
 const KNOWN: u8 = 1;
@@ -62,27 +62,33 @@ impl Slot {
 
 /// Slots in order of name.
 #[derive(Debug, Default)]
-pub(super) struct Names(Vec<Slot>);
+pub(super) struct Names {
+    slots: Vec<Slot>,
+    /// Where the last one was found.
+    last: Cell<usize>,
+}
 
 impl Names {
+    /// The names of a response are asked for in order, and by the very texts that the slots have: then no text is compared.
     fn find(&self, name: &str) -> Result<usize, usize> {
-        self.0.binary_search_by(|s| (*s.name).cmp(name))
+        let near = (self.last.get()..self.last.get() + 2).find(|at| self.slots.get(*at).is_some_and(|s| std::ptr::eq(&*s.name, name)));
+        near.map_or_else(|| self.slots.binary_search_by(|s| (*s.name).cmp(name)), Ok).inspect(|at| self.last.set(*at))
     }
     pub fn get(&self, name: &str) -> Option<&Slot> {
-        self.0.get(self.find(name).ok()?)
+        self.slots.get(self.find(name).ok()?)
     }
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Slot> {
         let at = self.find(name).ok()?;
-        self.0.get_mut(at)
+        self.slots.get_mut(at)
     }
     pub fn iter(&self) -> std::slice::Iter<'_, Slot> {
-        self.0.iter()
+        self.slots.iter()
     }
     pub fn as_mut_slice(&mut self) -> &mut [Slot] {
-        &mut self.0
+        &mut self.slots
     }
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.slots.len()
     }
     /// Does `with` to the slots of these names; new ones are put in at once, so that many names cost no more than sorting them.
     pub fn each(&mut self, names: impl IntoIterator<Item = Arc<str>>, mut with: impl FnMut(&mut Slot)) {
@@ -90,30 +96,44 @@ impl Names {
         for name in names {
             match self.find(&name) {
                 Ok(at) => {
-                    if let Some(slot) = self.0.get_mut(at) {
+                    if let Some(slot) = self.slots.get_mut(at) {
                         with(slot);
                     }
                 }
                 Err(_) => new.push(Slot::new(name)),
             }
         }
-        if new.is_empty() {
-            return;
-        }
         new.sort_by(|a, b| a.name.cmp(&b.name));
         new.dedup_by(|a, b| a.name == b.name);
         new.iter_mut().for_each(&mut with);
-        self.0.reserve_exact(new.len());
-        self.0.append(&mut new);
-        // Two runs: the sort merges them.
-        self.0.sort_by(|a, b| a.name.cmp(&b.name));
+        self.add(new);
+    }
+    /// The client has these resources. Without `any`, only those count that it subscribes to.
+    pub fn learn(&mut self, resources: &[Arc<Encoded>], any: bool) {
+        let mut new = Vec::new();
+        for e in resources {
+            match self.get_mut(e.name()) {
+                Some(slot) if any || slot.is_subscribed() => slot.set_known(Some(e.version())),
+                None if any => new.push(Slot { name: e.name().clone(), version: e.version(), flags: KNOWN }),
+                _ => {}
+            }
+        }
+        self.add(new);
+    }
+    fn add(&mut self, mut new: Vec<Slot>) {
+        if !new.is_empty() {
+            self.slots.reserve_exact(new.len());
+            self.slots.append(&mut new);
+            // Two runs: the sort merges them.
+            self.slots.sort_by(|a, b| a.name.cmp(&b.name));
+        }
     }
     /// Forgets what is not to be kept, and slots that say nothing.
     pub fn retain(&mut self, mut keep: impl FnMut(&Slot) -> bool) {
-        let before = self.0.len();
-        self.0.retain(|s| keep(s) && !s.is_idle());
-        if self.0.len() < before / 2 {
-            self.0.shrink_to_fit();
+        let before = self.slots.len();
+        self.slots.retain(|s| keep(s) && !s.is_idle());
+        if self.slots.len() < before / 2 {
+            self.slots.shrink_to_fit();
         }
     }
 }

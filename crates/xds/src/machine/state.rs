@@ -138,7 +138,6 @@ impl TypeState {
 
     pub fn accept(&mut self, variant: Variant, pending: &Pending) {
         self.diff = None;
-        let wanted: Vec<_> = pending.upserts.iter().filter(|e| self.wants(e.name())).collect();
         for name in &pending.removals {
             if let Some(slot) = self.names.get_mut(name) {
                 slot.set_known(None);
@@ -157,14 +156,10 @@ impl TypeState {
             });
         }
         if variant == Variant::StateOfTheWorld {
+            let wanted: Vec<_> = pending.upserts.iter().filter(|e| self.wants(e.name())).collect();
             self.rare().kept.extend(wanted.iter().map(|e| (e.name().clone(), (*e).clone())));
         }
-        self.names.each(wanted.iter().map(|e| e.name().clone()), |_| {});
-        for e in wanted {
-            if let Some(slot) = self.names.get_mut(e.name()) {
-                slot.set_known(Some(e.version()));
-            }
-        }
+        self.names.learn(&pending.upserts, self.wildcard);
     }
 
     /// Remembers what must not be sent again. When the message names some of the resources, only those are at fault: the others go out again without
