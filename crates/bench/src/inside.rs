@@ -116,7 +116,12 @@ async fn ask(timed: &Timed, service: &axum::Router, request: impl Fn(usize) -> R
 
 /// A page of a long list, and a PUT.
 pub async fn rows(dir: &Path) -> Result<Vec<Row>> {
-    let store = RaftStore::open(Options::new(dir.join("inside"))).await?;
+    // Requests come from a task, as those of a connection do. From the main thread each would wake two threads more.
+    tokio::spawn(measure(Options::new(dir.join("inside")))).await?
+}
+
+async fn measure(options: Options) -> Result<Vec<Row>> {
+    let store = RaftStore::open(options).await?;
     fill(&store).await?;
     let timed = Arc::new(Timed { store: store.clone(), nanos: AtomicU64::new(0) });
     let service = router(ApiState::new(timed.clone(), Arc::new(NoProxies), ApiOptions::default()));

@@ -6,10 +6,11 @@ use ikada_bench::{report::Row, rows::row};
 use ikada_loadgen::{scenario::Scenario, topology::Topology, usage};
 use ikada_tests::{
     process::{Api, free_port},
-    zones::{Global, Zone, shows},
+    zones::{Global, Zone, mesh, shows},
 };
 use std::{
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{task::JoinSet, time::sleep};
@@ -44,6 +45,8 @@ async fn has(global: &Global, dataplanes: usize) -> Result<Duration> {
 pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<Row>> {
     let topology = Topology::new(&Scenario::parse("{name: size, services: 1000, instances: 10}")?);
     let global = Global::start(&dir, &[]).await?;
+    // With MeshServices, of which each zone gets those of all others.
+    global.cp.api.apply(&mesh()).await?;
     let port = free_port()?;
     let address = format!("grpcs://localhost:{port}");
     let relayed = [("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str())];
@@ -57,7 +60,9 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     drop(link);
 
     first.cp.api.apply(&topology.dataplane(dataplanes - 1)).await?;
+    let back = Instant::now();
     let link = Link::open(port, global.kds_port).await?;
+    let dialled = back.elapsed().as_secs_f64();
     has(&global, dataplanes).await?;
     let seconds = link.since.elapsed().as_secs_f64();
     sleep(SETTLE).await;
@@ -66,7 +71,7 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     let what = |what: &str| format!("a zone of {dataplanes} Dataplanes reconnects, one is new: {what}");
     let mut rows = vec![
         row(what("bytes on the wire, with TLS and gzip"), format!("{again} of {full}, {share:.2} %"), "≤ 1 %", share <= 1.0),
-        row(what("connection → the global has it"), format!("{seconds:.2} s"), "≤ 1 s", seconds <= 1.0),
+        row(what("connection → the global has it"), format!("{seconds:.2} s; the zone dialled after {dialled:.2} s"), "≤ 1 s", seconds <= 1.0),
     ];
     sleep(IDLE).await;
     let idle = link.take_bytes();
@@ -83,16 +88,20 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     sleep(SETTLE).await;
     let (before, start) = (usage::of(global.cp.process.id())?, Instant::now());
     let mut pace = tokio::time::interval(Duration::from_millis(10));
-    for (n, zone) in all.iter().cycle().take(CHANGES).enumerate() {
+    let apis = all.iter().map(|zone| Api::new(zone.cp.api.port).map(Arc::new)).collect::<Result<Vec<_>>>()?;
+    let mut writes = JoinSet::new();
+    for (n, api) in apis.iter().cycle().take(CHANGES).enumerate() {
         pace.tick().await;
-        zone.cp.api.apply(&topology.extra(n, n % topology.services())).await?;
+        let (api, dataplane) = (api.clone(), topology.extra(n, n % topology.services()));
+        writes.spawn(async move { api.apply(&dataplane).await.map(drop) });
     }
+    writes.join_all().await.into_iter().collect::<Result<()>>()?;
     has(&global, zones * dataplanes + CHANGES).await?;
     let (after, seconds) = (usage::of(global.cp.process.id())?, start.elapsed().as_secs_f64());
     let (cores, rate) = ((after.cpu - before.cpu) / seconds, CHANGES as f64 / seconds);
-    let what = |what: &str| format!("{zones} zones × {dataplanes} Dataplanes: {what} of the global");
+    let what = |what: &str| format!("{zones} zones × {dataplanes} Dataplanes without insights: {what} of the global");
     let memory = format!("{} MB, peak {} MB", after.resident / 1_000_000, after.peak / 1_000_000);
-    rows.push(row(what("memory"), memory, "≤ 1.5 GB", after.resident <= 1_500_000_000));
+    rows.push(row(what("memory"), memory, "≤ 1.5 GB", after.peak <= 1_500_000_000));
     rows.push(row(what("CPU"), format!("{cores:.2} cores at {rate:.0} changes/s"), "≤ 1 core at 100/s", cores <= 1.0 && rate >= 95.0));
     Ok(rows)
 }
