@@ -60,7 +60,8 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
     }
     if let Some(r) = current.filter(|_| author == Author::Client) {
         let mut out = Violations::new();
-        labels::check_immutable(&computed_labels(settings, key, &r.labels, &r.spec.parsed()), &computed, &mut out);
+        // No immutable label is computed from the spec.
+        labels::check_immutable(&computed_labels(settings, key, &r.labels, &Value::Null), &computed, &mut out);
         refused(out, Refusal::Immutable)?;
     }
     let mut value = spec.value().clone();

@@ -24,7 +24,7 @@ pub struct Key {
 impl Key {
     /// A key; `mesh` is dropped for global kinds.
     pub fn new(kind: Kind, mesh: &str, name: &str) -> Self {
-        Key { kind, mesh: if kind.is_mesh_scoped() { mesh.into() } else { "".into() }, name: name.into() }
+        Key { kind, mesh: if kind.is_mesh_scoped() { mesh.into() } else { Arc::default() }, name: name.into() }
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{
     groups::{Budget, Items, MAX_SUBSETS},
     http_route::conf_list,
     rules::{SubsetRule, SubsetTag},
-    spec::{PolicySpec, tags_of},
+    spec::{Item, tags_of},
 };
 use ikada_model::{Resource, Tags};
 use serde::Deserialize;
@@ -30,8 +30,8 @@ fn too_many(items: usize) -> String {
 /// Whether rules can be made of a spec's `from` items. The error says what is wrong with them.
 pub fn check_clients(spec: &Value) -> Result<(), String> {
     // What cannot be read is refused by others.
-    let Ok(spec) = PolicySpec::deserialize(spec) else { return Ok(()) };
-    let tags: Vec<Tags> = spec.from.iter().filter_map(|i| tags_of(&i.target_ref)).collect();
+    let Some(Ok(from)) = spec.get("from").map(Vec::<Item>::deserialize) else { return Ok(()) };
+    let tags: Vec<Tags> = from.iter().filter_map(|i| tags_of(&i.target_ref)).collect();
     let made = Items::new(tags.iter()).groups(false, &mut Budget::default());
     made.map(drop).ok_or_else(|| format!("{}: use fewer different tag keys", too_many(tags.len())))
 }

@@ -74,8 +74,8 @@ impl World {
     /// All resources of a kind in one mesh, ordered by name. Global kinds: pass "".
     pub fn list_in<'a>(&'a self, kind: Kind, mesh: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         // The least text after `mesh`.
-        let end = Key { kind, mesh: format!("{mesh}\0").into(), name: "".into() };
-        let from = Key { kind, mesh: mesh.into(), name: "".into() };
+        let end = Key { kind, mesh: [mesh, "\0"].concat().into(), name: Arc::default() };
+        let from = Key { kind, mesh: mesh.into(), name: Arc::default() };
         self.map(kind).range(from..end).map(|(_, r)| r)
     }
     /// Dataplanes of a mesh that have an inbound or gateway with this `kuma.io/service`, ordered by name.
