@@ -3,11 +3,21 @@
 //! Every value of the policy is replaced by a mark, and rules are made as always: it has an effect where a mark is left. So the answer follows
 //! the precedence that generation follows. In doubt a policy counts as having an effect.
 
-use crate::{InboundRule, MatchOptions, PolicyIndex, PolicySpec, Proxy, SubsetRule, TypedMatch, match_kind, matching::EGRESS_KINDS, spec::is_shadow};
-use ikada_model::{Json, Kind, Mesh, Resource, mesh::MeshServicesMode};
+use crate::{
+    InboundRule, MatchOptions, PolicyIndex, PolicySpec, Proxy, SubsetRule, SubsetTag, TypedMatch, match_egress, match_kind,
+    select::tags_match,
+    spec::{is_shadow, tags_of},
+};
+use ikada_model::{
+    Dataplane, Json, Kind, Mesh, Resource, Tags,
+    kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
+    labels::TAG_SERVICE,
+    mesh::MeshServicesMode,
+};
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::{
+    cell::LazyCell,
     collections::{BTreeSet, HashSet},
     sync::Arc,
 };
@@ -41,8 +51,16 @@ pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
     }
     let marked = Arc::new(marked(policy));
     let all = world.list_in(kind, policy.mesh()).filter_map(|p| if p.key == policy.key { Some(&marked) } else { Some(p).filter(|p| !is_shadow(p)) });
-    let index = PolicyIndex::new(all);
+    let all: Vec<_> = all.collect();
+    let index = PolicyIndex::new(all.iter().copied());
     let options = MatchOptions { include_shadow: true, ..Default::default() };
+    if world.list(Kind::ZoneEgress).next().is_some() && acts_on_egress(world, policy, spec, &all, &options) {
+        return None;
+    }
+    let services = LazyCell::new(|| service_tags(world, policy.mesh()));
+    // Traffic that passes through, and listeners of gateways of any mesh, have tags of their own.
+    let any_tag = kind == Kind::MeshAccessLog || world.list(Kind::MeshGateway).next().is_some();
+    let exists = |tag: &SubsetTag| any_tag || tag.not || tag.key != TAG_SERVICE || services.contains(tag.value.as_str());
     let (mut seen, mut stronger, mut budget) = (HashSet::new(), BTreeSet::new(), BUDGET);
     let proxies = world.list_in(Kind::Dataplane, policy.mesh()).filter_map(|r| Proxy::new(world, r));
     for proxy in proxies.filter(|proxy| proxy.select(world, policy, spec).is_ok_and(|s| !s.is_empty())) {
@@ -57,29 +75,77 @@ pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
         if seen.insert((by_tags, ports.collect::<Vec<_>>())) {
             let matched = match_kind(world, &proxy, index.candidates(&proxy), &options);
             budget = budget.checked_sub(matched.policies.len())?;
-            stronger.extend(winners(&matched, &marked, by_tags)?);
+            stronger.extend(winners(&matched, &marked, by_tags, exists)?);
         }
     }
-    // A zone egress finds policies by the tags of external services.
-    let on_egress = EGRESS_KINDS.contains(&kind) && has(Kind::ExternalService);
     match (seen.is_empty(), stronger.is_empty()) {
-        (true, _) => (!on_egress).then_some(Idle::SelectsNobody),
+        (true, _) => Some(Idle::SelectsNobody),
         (false, true) => (!spec.to.is_empty()).then_some(Idle::NoDestination),
         (false, false) => Some(Idle::Overridden(stronger)),
     }
+}
+
+/// A zone egress finds policies by the service that is called, whichever proxies they select. `all` has the marked policy.
+fn acts_on_egress(world: &World, policy: &Resource, spec: &PolicySpec, all: &[&Arc<Resource>], options: &MatchOptions) -> bool {
+    let mesh = policy.mesh();
+    let selects = |target, tags: &Tags| tags_of(target).is_some_and(|wanted| tags_match(&wanted, tags));
+    let to_external = || {
+        world.list_in(Kind::MeshExternalService, mesh).next().is_some()
+            && match_egress(world, &Tags::new(), all.iter().copied(), options)
+                .to
+                .resource
+                .iter()
+                .any(|(key, rule)| matches!(key.kind, Kind::Mesh | Kind::MeshExternalService) && rule.conf.iter().any(|conf| has_mark(conf)))
+    };
+    let to_other_zones = || {
+        selects(&spec.target_ref, &Tags::new()) && offered_tags(world, mesh).any(|tags| spec.to.iter().any(|item| selects(&item.target_ref, tags)))
+    };
+    match policy.kind() {
+        Kind::MeshFaultInjection | Kind::MeshRateLimit | Kind::MeshTrafficPermission => {
+            external_tags(world, mesh).any(|tags| selects(&spec.target_ref, tags))
+        }
+        Kind::MeshCircuitBreaker | Kind::MeshHealthCheck => to_external(),
+        Kind::MeshLoadBalancingStrategy => to_external() || to_other_zones(),
+        _ => false,
+    }
+}
+
+fn external_tags<'a>(world: &'a World, mesh: &'a str) -> impl Iterator<Item = &'a Tags> {
+    world.list_in(Kind::ExternalService, mesh).filter_map(|r| r.view::<ExternalService>()).map(|service| &service.tags)
+}
+
+/// Of the services behind zone ingresses.
+fn offered_tags<'a>(world: &'a World, mesh: &'a str) -> impl Iterator<Item = &'a Tags> {
+    let offers = world.list(Kind::ZoneIngress).filter_map(|r| r.view::<ZoneIngress>()).flat_map(|ingress| &ingress.available_services);
+    offers.filter(move |offer| offer.mesh == mesh).map(|offer| &offer.tags)
+}
+
+/// Every `kuma.io/service` that is offered or called in a mesh.
+fn service_tags<'a>(world: &'a World, mesh: &'a str) -> HashSet<&'a str> {
+    let of_proxies = world
+        .list_in(Kind::Dataplane, mesh)
+        .filter_map(|r| r.view::<Dataplane>())
+        .map(|d| &d.networking)
+        .flat_map(|n| n.inbound.iter().map(|i| &i.tags).chain(n.outbound.iter().map(|o| &*o.tags)).chain(n.gateway.iter().map(|g| &g.tags)));
+    of_proxies
+        .chain(external_tags(world, mesh))
+        .chain(offered_tags(world, mesh))
+        .filter_map(|tags| tags.get(TAG_SERVICE))
+        .map(String::as_str)
+        .collect()
 }
 
 /// A merged conf and the policies that it comes from, weakest first.
 type Merged<'a> = (Arc<Value>, Vec<&'a Arc<Resource>>);
 
 /// The policies that come after the marked one in the rules of a proxy; `None` when something of it is left.
-fn winners(matched: &TypedMatch, marked: &Arc<Resource>, by_tags: bool) -> Option<Vec<String>> {
+fn winners(matched: &TypedMatch, marked: &Arc<Resource>, by_tags: bool, exists: impl Fn(&SubsetTag) -> bool) -> Option<Vec<String>> {
     fn of_subset(rule: &SubsetRule) -> Merged<'_> {
         (rule.conf.clone(), rule.origins.iter().collect())
     }
     let mut all: Vec<Merged<'_>> = matched.single.iter().map(of_subset).collect();
     // A reference by labels comes to a service without a name.
-    all.extend(matched.to.subset.iter().filter(|rule| by_tags && rule.subset.iter().all(|t| !t.value.is_empty())).map(of_subset));
+    all.extend(matched.to.subset.iter().filter(|rule| by_tags && rule.subset.iter().all(|t| !t.value.is_empty() && exists(t))).map(of_subset));
     for rule in matched.to.resource.values() {
         all.extend(rule.conf.iter().map(|conf| (conf.clone(), rule.origins.iter().map(|o| &o.policy).collect())));
     }
@@ -194,6 +260,47 @@ mod tests {
             (Kind::MeshTLS, json!({"rules": [{"default": {"mode": "Strict"}}]}), Some(Idle::NoMtls)),
         ] {
             assert_eq!(judge(kind, &both, &both), expected, "{kind}");
+        }
+    }
+
+    /// Of a policy in a mesh of the default mode that has services of every sort.
+    fn judge_among_services(kind: Kind, spec: Value, has_egress: bool) -> Option<Idle> {
+        let tagged = |service: &str| json!({"port": 80, "mesh": "m", "tags": {TAG_SERVICE: service}});
+        let mut all = vec![
+            (Kind::Mesh, "", "m", json!({})),
+            (Kind::Dataplane, "m", "web", json!({"networking": {"address": "10.0.0.1", "inbound": [tagged("web")], "outbound": [tagged("called")]}})),
+            (Kind::ExternalService, "m", "old", tagged("old")),
+            (Kind::MeshExternalService, "m", "pay", json!({"match": {"port": 80}})),
+            (Kind::ZoneIngress, "", "west", json!({"availableServices": [tagged("far")]})),
+            (kind, "m", "p", spec),
+        ];
+        all.extend(has_egress.then(|| (Kind::ZoneEgress, "", "out", json!({}))));
+        let world = crate::testing::world(
+            all.into_iter().map(|(kind, mesh, name, spec)| Resource::new(Key::new(kind, mesh, name), Json::from_value(&spec))).collect(),
+        );
+        idle(&world, world.find(kind, "m", "p").unwrap())
+    }
+
+    #[test]
+    fn an_egress_goes_by_the_service_that_is_called() {
+        let to = |name: &str| {
+            let item = json!({"targetRef": {"kind": "MeshExternalService", "name": name}, "default": {}});
+            json!({"targetRef": {"kind": "Dataplane", "name": "nobody"}, "to": [item]})
+        };
+        let on = |name: &str| json!({"targetRef": {"kind": "MeshService", "name": name}, "rules": [{"default": {}}]});
+        let clients = [Kind::MeshCircuitBreaker, Kind::MeshHealthCheck, Kind::MeshLoadBalancingStrategy].map(|kind| (kind, to("pay"), to("typo")));
+        for (kind, right, wrong) in clients.into_iter().chain([(Kind::MeshRateLimit, on("old"), on("typo"))]) {
+            assert_eq!(judge_among_services(kind, right.clone(), true), None, "{kind}");
+            assert_eq!(judge_among_services(kind, right, false), Some(Idle::SelectsNobody), "{kind}");
+            assert_eq!(judge_among_services(kind, wrong, true), Some(Idle::SelectsNobody), "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_service_tag_that_nobody_has_is_no_destination() {
+        for name in ["web", "called", "old", "far", "typo"] {
+            let spec = json!({"to": [{"targetRef": {"kind": "MeshService", "name": name}, "default": {"idleTimeout": "1s"}}]});
+            assert_eq!(judge_among_services(Kind::MeshTimeout, spec, false), (name == "typo").then_some(Idle::NoDestination), "{name}");
         }
     }
 }
