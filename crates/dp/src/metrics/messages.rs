@@ -4,13 +4,13 @@
 pub const CUMULATIVE: i32 = 2;
 
 /// `ExportMetricsServiceRequest`.
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Request {
     #[prost(message, repeated, tag = "1")]
     pub resource_metrics: Vec<ResourceMetrics>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct ResourceMetrics {
     #[prost(message, optional, tag = "1")]
     pub resource: Option<Resource>,
@@ -18,14 +18,14 @@ pub struct ResourceMetrics {
     pub scope_metrics: Vec<ScopeMetrics>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Resource {
     #[prost(message, repeated, tag = "1")]
     pub attributes: Vec<Attribute>,
 }
 
 /// `KeyValue`.
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Attribute {
     #[prost(string, tag = "1")]
     pub key: String,
@@ -34,13 +34,13 @@ pub struct Attribute {
 }
 
 /// An `AnyValue` with a string, and an `InstrumentationScope` with its name.
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Text {
     #[prost(string, optional, tag = "1")]
     pub text: Option<String>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct ScopeMetrics {
     #[prost(message, optional, tag = "1")]
     pub scope: Option<Text>,
@@ -49,7 +49,7 @@ pub struct ScopeMetrics {
 }
 
 /// Has one of its four sorts of data.
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Metric {
     #[prost(string, tag = "1")]
     pub name: String,
@@ -66,7 +66,7 @@ pub struct Metric {
 }
 
 /// `Sum`, and with nothing but points `Gauge`.
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Numbers {
     #[prost(message, repeated, tag = "1")]
     pub points: Vec<NumberPoint>,
@@ -76,7 +76,7 @@ pub struct Numbers {
     pub is_monotonic: bool,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Histogram {
     #[prost(message, repeated, tag = "1")]
     pub points: Vec<HistogramPoint>,
@@ -84,13 +84,13 @@ pub struct Histogram {
     pub temporality: i32,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Summary {
     #[prost(message, repeated, tag = "1")]
     pub points: Vec<SummaryPoint>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct NumberPoint {
     #[prost(fixed64, tag = "2")]
     pub start: u64,
@@ -102,7 +102,7 @@ pub struct NumberPoint {
     pub attributes: Vec<Attribute>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct HistogramPoint {
     #[prost(fixed64, tag = "2")]
     pub start: u64,
@@ -120,7 +120,7 @@ pub struct HistogramPoint {
     pub attributes: Vec<Attribute>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct SummaryPoint {
     #[prost(fixed64, tag = "2")]
     pub start: u64,
@@ -136,7 +136,7 @@ pub struct SummaryPoint {
     pub attributes: Vec<Attribute>,
 }
 
-#[derive(prost::Message)]
+#[derive(Clone, prost::Message)]
 pub struct Quantile {
     #[prost(double, tag = "1")]
     pub quantile: f64,

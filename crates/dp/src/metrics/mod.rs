@@ -1,5 +1,6 @@
 //! The metrics of Envoy and of applications as one (reference: §3.5): for Prometheus, which asks by way of Envoy, and for OpenTelemetry.
 
+mod labels;
 mod messages;
 mod otlp;
 mod scrape;
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, request::Parts};
 use http_body_util::Full;
 use ikada_model::GoDuration;
-use scrape::{Scope, Wanted};
+use scrape::{Scope, Slot, Wanted, beside};
 use selection::Selection;
 use serde::Deserialize;
 use std::{
@@ -28,12 +29,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 use text::{Families, Kind, Labels};
-use tokio::{net::UnixListener, sync::Semaphore, task::spawn_blocking, time::MissedTickBehavior};
+use tokio::{net::UnixListener, sync::Semaphore, time::MissedTickBehavior};
 
 /// Longest wait for a source. Envoy waits 15 s for the whole answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Scrapes at a time; each has all metrics in memory.
+/// Scrapes at a time, for Prometheus and collectors together; each has all metrics in memory.
 const MAX_SCRAPES: usize = 4;
+const SCOPE: &str = "otel_scope_name";
 
 /// `/meshmetric` of the dynamic configuration.
 #[derive(Debug, Deserialize)]
@@ -84,7 +86,7 @@ pub struct Metrics {
     aggregate: Vec<Application>,
     name: String,
     start: u64,
-    scrapes: Semaphore,
+    scrapes: Arc<Semaphore>,
 }
 
 fn now() -> u64 {
@@ -94,15 +96,19 @@ fn now() -> u64 {
 impl Metrics {
     /// Of the proxy with this name.
     pub fn new(name: &str, scraper: Scraper, policy: Latest<Document>, aggregate: Vec<Application>) -> Arc<Metrics> {
-        Arc::new(Metrics { scraper, policy, aggregate, name: name.to_owned(), start: now(), scrapes: Semaphore::new(MAX_SCRAPES) })
+        Arc::new(Metrics { scraper, policy, aggregate, name: name.to_owned(), start: now(), scrapes: Semaphore::new(MAX_SCRAPES).into() })
+    }
+
+    async fn slot(&self) -> anyhow::Result<Slot> {
+        Ok(Arc::new(self.scrapes.clone().acquire_owned().await?))
     }
 
     /// What the MeshMetric asks for, and the labels that it adds.
-    async fn of_policy(&self, timeout: Duration) -> Option<(Vec<Scope>, Labels)> {
+    async fn of_policy(&self, timeout: Duration, slot: &Slot) -> Option<(Vec<Scope>, Labels)> {
         let document = self.policy.borrow().clone()?;
         let conf = &document.observability.metrics;
         let query = if conf.sidecar.include_unused { "" } else { "&usedonly" };
-        let wanted = Wanted { applications: conf.applications.as_deref().unwrap_or_default(), query, selection: Some(&conf.sidecar), timeout };
+        let wanted = Wanted { applications: conf.applications.as_deref().unwrap_or_default(), query, selection: Some(&conf.sidecar), timeout, slot };
         Some((self.scraper.scrape(&wanted).await, conf.extra_labels.clone().unwrap_or_default()))
     }
 
@@ -127,22 +133,29 @@ impl Metrics {
     }
 
     async fn exposition(&self, request: &Parts) -> anyhow::Result<String> {
-        let _slot = self.scrapes.acquire().await?;
+        let slot = &self.slot().await?;
         let patience = request.headers.get("x-prometheus-scrape-timeout-seconds").and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
         // Less than Prometheus waits: a silent application must not cost it the other metrics.
         let timeout = patience.and_then(|seconds| Duration::try_from_secs_f64(seconds * 0.8).ok()).unwrap_or(TIMEOUT).min(TIMEOUT);
         let (scopes, labels) = if request.uri.path().starts_with("/meshmetric") {
-            self.of_policy(timeout).await.context("the MeshMetric has not arrived yet")?
+            self.of_policy(timeout, slot).await.context("the MeshMetric has not arrived yet")?
         } else {
             let query = envoy_query(request.uri.query().unwrap_or_default());
-            (self.scraper.scrape(&Wanted { applications: &self.aggregate, query: &query, selection: None, timeout }).await, Labels::new())
+            (self.scraper.scrape(&Wanted { applications: &self.aggregate, query: &query, selection: None, timeout, slot }).await, Labels::new())
         };
         let write = move || {
             let labels = labels.into_iter().map(|(name, value)| (text::label_name(&name), value)).collect();
             let mut out = String::new();
             text::write(&mut out, &merged(scopes), &labels).map(|()| out)
         };
-        Ok(spawn_blocking(write).await??)
+        Ok(beside(slot, write).await??)
+    }
+
+    /// The slot is free before they are sent: a slow collector must not keep Prometheus waiting.
+    async fn requests(self: Arc<Self>) -> Option<Vec<Vec<u8>>> {
+        let slot = &self.slot().await.ok()?;
+        let (scopes, labels) = self.of_policy(TIMEOUT, slot).await?;
+        beside(slot, move || otlp::Export { labels: &labels, instance: &self.name, start: self.start, time: now() }.requests(scopes)).await.ok()
     }
 
     /// Sends the metrics to a collector again and again, until dropped.
@@ -152,10 +165,7 @@ impl Metrics {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.policy.clone().wait_for(Option::is_some).await.is_ok() {
             ticks.tick().await;
-            let Some((scopes, labels)) = self.of_policy(TIMEOUT).await else { continue };
-            let own = self.clone();
-            let encode = move || otlp::Export { labels: &labels, instance: &own.name, start: own.start, time: now() }.requests(scopes);
-            for request in spawn_blocking(encode).await.unwrap_or_default() {
+            for request in self.clone().requests().await.unwrap_or_default() {
                 // The exporter logs it, and the next round has the sums.
                 let _ = exporter.send(request.into()).await;
             }
@@ -175,7 +185,7 @@ fn merged(scopes: Vec<Scope>) -> Families {
     for scope in scopes {
         for (name, mut family) in scope.families {
             for (sample, application) in family.samples.iter_mut().zip(scope.name.iter().cycle()) {
-                sample.labels.entry("otel_scope_name".to_owned()).or_insert_with(|| application.clone());
+                sample.labels = sample.labels.with(SCOPE, sample.labels.get(SCOPE).unwrap_or(application));
             }
             match all.entry(name) {
                 Entry::Vacant(place) => drop(place.insert(family)),
@@ -210,5 +220,33 @@ mod tests {
     fn a_document_may_say_little() {
         let document: Document = serde_json::from_str(r#"{"observability":{"metrics":{"applications":null,"backends":[{"name":null}]}}}"#).unwrap();
         assert!(document.collectors().next().is_none() && !document.observability.metrics.sidecar.include_unused);
+    }
+
+    /// With the profile `None`.
+    fn without_envoy() -> Arc<Metrics> {
+        let document = r#"{"observability":{"metrics":{"sidecar":{"profiles":{"appendProfiles":[{"name":"None"}]}}}}}"#;
+        let (_, policy) = tokio::sync::watch::channel(Some(Arc::new(serde_json::from_str::<Document>(document).unwrap())));
+        Metrics::new("web", Scraper { admin: None, address: String::new(), dns: Arc::default(), complaint: Default::default() }, policy, Vec::new())
+    }
+
+    #[tokio::test]
+    async fn a_failed_source_shows_whatever_is_selected() {
+        for path in ["/", "/meshmetric"] {
+            let text = without_envoy().exposition(&http::Request::get(path).body(()).unwrap().into_parts().0).await.unwrap();
+            assert!(text.ends_with("ikada_dp_scrape_up{source=\"envoy\"} 0\n"), "{path}: {text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_push_waits_for_work_that_was_given_up() {
+        let (metrics, mut ends) = (without_envoy(), Vec::new());
+        for _ in 0..MAX_SCRAPES {
+            let (end, ended) = std::sync::mpsc::channel::<()>();
+            drop(beside(&metrics.slot().await.unwrap(), move || ended.recv()));
+            ends.push(end);
+        }
+        assert!(tokio::time::timeout(Duration::from_millis(200), metrics.clone().requests()).await.is_err());
+        ends.pop();
+        assert!(metrics.requests().await.is_some());
     }
 }

@@ -1,6 +1,7 @@
 //! Scraped metrics as OpenTelemetry has them. Pure.
 
 use super::{
+    labels::Packed,
     messages::{
         Attribute, CUMULATIVE, Histogram, HistogramPoint, Metric, NumberPoint, Numbers, Quantile, Request, Resource, ResourceMetrics, ScopeMetrics,
         Summary, SummaryPoint, Text,
@@ -11,7 +12,7 @@ use super::{
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// A request is closed when it has this many bytes; collectors take 4 MiB.
+/// A request, and a metric in it, is closed when it has this many bytes: twice that in all. Collectors take 4 MiB.
 const REQUEST_SIZE: usize = 1 << 20;
 
 /// What all points of an export share. Times are nanoseconds since 1970.
@@ -36,11 +37,11 @@ fn attribute(key: &str, value: &str) -> Attribute {
     Attribute { key: key.to_owned(), value: Some(Text { text: Some(value.to_owned()) }) }
 }
 
-fn distributions(samples: Vec<Sample>, step_label: &str) -> impl Iterator<Item = (Labels, Distribution)> {
-    let mut all = BTreeMap::<Labels, Distribution>::new();
-    for mut sample in samples {
-        let step = sample.labels.remove(step_label).and_then(|step| step.parse::<f64>().ok());
-        let one = all.entry(sample.labels).or_default();
+fn distributions(samples: Vec<Sample>, step_label: &str) -> impl Iterator<Item = (Packed, Distribution)> {
+    let mut all = BTreeMap::<Packed, Distribution>::new();
+    for sample in samples {
+        let step = sample.labels.get(step_label).and_then(|step| step.parse::<f64>().ok());
+        let one = all.entry(sample.labels.without(step_label)).or_default();
         match (sample.suffix, step) {
             ("_sum", _) => one.sum = Some(sample.value),
             ("_count", _) | (_, Some(f64::INFINITY)) => one.count = sample.value,
@@ -51,22 +52,27 @@ fn distributions(samples: Vec<Sample>, step_label: &str) -> impl Iterator<Item =
     all.into_iter()
 }
 
+/// In lists that a request can take.
+fn in_pieces<M: Message>(messages: impl Iterator<Item = M>) -> impl Iterator<Item = Vec<M>> {
+    let mut messages = messages.fuse();
+    std::iter::from_fn(move || {
+        let (mut piece, mut size) = (Vec::new(), 0);
+        while size < REQUEST_SIZE {
+            let Some(message) = messages.next() else { break };
+            size += message.encoded_len();
+            piece.push(message);
+        }
+        (!piece.is_empty()).then_some(piece)
+    })
+}
+
 impl Export<'_> {
     /// Encoded requests with everything in them.
     pub fn requests(&self, scopes: Vec<Scope>) -> Vec<Vec<u8>> {
         let mut requests = Vec::new();
         for scope in scopes {
-            let (mut metrics, mut size) = (Vec::new(), 0);
-            let mut families = scope.families.into_iter().peekable();
-            while let Some((name, family)) = families.next() {
-                let metric = self.metric(name, family);
-                size += metric.encoded_len();
-                metrics.push(metric);
-                if size >= REQUEST_SIZE || families.peek().is_none() {
-                    requests.push(self.request(scope.name.as_deref().unwrap_or("kuma"), std::mem::take(&mut metrics)).encode_to_vec());
-                    size = 0;
-                }
-            }
+            let metrics = scope.families.into_iter().flat_map(|(name, family)| self.metrics(name, family));
+            requests.extend(in_pieces(metrics).map(|metrics| self.request(scope.name.as_deref().unwrap_or("kuma"), metrics).encode_to_vec()));
         }
         requests
     }
@@ -78,33 +84,39 @@ impl Export<'_> {
         Request { resource_metrics: vec![ResourceMetrics { resource: Some(resource), scope_metrics }] }
     }
 
-    fn metric(&self, name: String, Family { kind, help, samples }: Family) -> Metric {
-        let mut metric = Metric { name, description: help, ..Metric::default() };
+    /// A large family becomes several metrics of one name. A series is never divided.
+    fn metrics(&self, name: String, Family { kind, help, samples }: Family) -> Box<dyn Iterator<Item = Metric> + '_> {
+        let bare = Metric { name, description: help, ..Metric::default() };
+        let numbers = move |samples: Vec<Sample>| in_pieces(samples.into_iter().map(move |sample| self.number(&sample)));
         match kind {
-            Kind::Counter => metric.sum = Some(Numbers { points: self.numbers(&samples), temporality: CUMULATIVE, is_monotonic: true }),
-            Kind::Gauge | Kind::Untyped => metric.gauge = Some(Numbers { points: self.numbers(&samples), ..Numbers::default() }),
-            Kind::Histogram => {
-                metric.histogram =
-                    Some(Histogram { points: distributions(samples, "le").map(|d| self.histogram(d)).collect(), temporality: CUMULATIVE });
+            Kind::Counter => Box::new(
+                numbers(samples)
+                    .map(move |points| Metric { sum: Some(Numbers { points, temporality: CUMULATIVE, is_monotonic: true }), ..bare.clone() }),
+            ),
+            Kind::Gauge | Kind::Untyped => {
+                Box::new(numbers(samples).map(move |points| Metric { gauge: Some(Numbers { points, ..Numbers::default() }), ..bare.clone() }))
             }
-            Kind::Summary => metric.summary = Some(Summary { points: distributions(samples, "quantile").map(|d| self.summary(d)).collect() }),
+            Kind::Histogram => {
+                let pieces = in_pieces(distributions(samples, "le").map(move |d| self.histogram(d)));
+                Box::new(pieces.map(move |points| Metric { histogram: Some(Histogram { points, temporality: CUMULATIVE }), ..bare.clone() }))
+            }
+            Kind::Summary => {
+                let pieces = in_pieces(distributions(samples, "quantile").map(move |d| self.summary(d)));
+                Box::new(pieces.map(move |points| Metric { summary: Some(Summary { points }), ..bare.clone() }))
+            }
         }
-        metric
     }
 
-    fn attributes(&self, own: &Labels) -> Vec<Attribute> {
-        own.iter().chain(self.labels.iter().filter(|(key, _)| !own.contains_key(*key))).map(|(key, value)| attribute(key, value)).collect()
+    fn attributes(&self, own: &Packed) -> Vec<Attribute> {
+        own.and(self.labels).map(|(key, value)| attribute(key, value)).collect()
     }
 
-    fn numbers(&self, samples: &[Sample]) -> Vec<NumberPoint> {
-        samples
-            .iter()
-            .map(|s| NumberPoint { start: self.start, time: self.time, value: Some(s.value), attributes: self.attributes(&s.labels) })
-            .collect()
+    fn number(&self, sample: &Sample) -> NumberPoint {
+        NumberPoint { start: self.start, time: self.time, value: Some(sample.value), attributes: self.attributes(&sample.labels) }
     }
 
     /// A bucket of Prometheus includes those below it, one of OpenTelemetry does not.
-    fn histogram(&self, (labels, lines): (Labels, Distribution)) -> HistogramPoint {
+    fn histogram(&self, (labels, lines): (Packed, Distribution)) -> HistogramPoint {
         let (mut count, mut bucket_counts) = (0, Vec::new());
         for up_to_here in lines.steps.iter().map(|step| step.1).chain([lines.count]) {
             bucket_counts.push((up_to_here as u64).saturating_sub(count));
@@ -114,7 +126,7 @@ impl Export<'_> {
         HistogramPoint { start: self.start, time: self.time, count, sum: lines.sum, bucket_counts, bounds, attributes: self.attributes(&labels) }
     }
 
-    fn summary(&self, (labels, lines): (Labels, Distribution)) -> SummaryPoint {
+    fn summary(&self, (labels, lines): (Packed, Distribution)) -> SummaryPoint {
         let quantiles = lines.steps.into_iter().map(|(quantile, value)| Quantile { quantile, value }).collect();
         SummaryPoint {
             start: self.start,
@@ -138,5 +150,22 @@ mod tests {
         let requests = Export { labels: &labels, instance: "web", start: 1, time: 2 }.requests(vec![Scope { name: None, families }]);
         let counts = requests.iter().map(|bytes| Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0].metrics.len());
         assert_eq!(counts.collect::<Vec<_>>(), [11, 11, 11, 11, 6]);
+    }
+
+    #[test]
+    fn one_large_family_takes_several_requests() {
+        let labels = Labels::from([("long".to_owned(), "x".repeat(10_000))]);
+        for (kind, names) in [("counter", &["m"][..]), ("gauge", &["m"]), ("histogram", &["m_sum", "m_count"]), ("summary", &["m_sum", "m_count"])] {
+            let lines: String = names.iter().flat_map(|name| (0..500).map(move |n| format!("{name}{{n=\"{n}\"}} 1\n"))).collect();
+            let families = parse(&format!("# TYPE m {kind}\n{lines}")).unwrap();
+            let mut points = 0;
+            for bytes in (Export { labels: &labels, instance: "web", start: 1, time: 2 }).requests(vec![Scope { name: None, families }]) {
+                assert!(bytes.len() < 4 << 20, "{kind}");
+                let m = Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0].metrics.remove(0);
+                points += m.sum.or(m.gauge).unwrap_or_default().points.len();
+                points += m.histogram.unwrap_or_default().points.len() + m.summary.unwrap_or_default().points.len();
+            }
+            assert_eq!(points, 500, "{kind}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Asks Envoy and the applications for their metrics.
 
 use super::{
+    labels::Packed,
     selection::{self, Selection},
     text::{self, Families, Family, Kind, Sample},
 };
@@ -11,7 +12,7 @@ use crate::{
     logging::Complaint,
     net::{exchange, within},
 };
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use serde::Deserialize;
 use std::{
@@ -20,10 +21,27 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    sync::OwnedSemaphorePermit,
+    task::JoinHandle,
+};
 
 /// Longest answer of an application, in bytes.
 const MAX_ANSWER: usize = 32 << 20;
+const UP: &str = "ikada_dp_scrape_up";
+
+/// The right to have all metrics in memory. Work on other threads holds it too: that goes on when nobody waits for it any more.
+pub type Slot = Arc<OwnedSemaphorePermit>;
+
+/// Works beside the main thread, which answers DNS.
+pub fn beside<T: Send + 'static>(slot: &Slot, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let slot = slot.clone();
+    tokio::task::spawn_blocking(move || {
+        let _held = slot;
+        work()
+    })
+}
 
 /// Where an application has its metrics.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -52,6 +70,7 @@ pub struct Wanted<'a> {
     pub query: &'a str,
     pub selection: Option<&'a Selection>,
     pub timeout: Duration,
+    pub slot: &'a Slot,
 }
 
 /// Knows where things are on this machine.
@@ -70,9 +89,9 @@ impl Application {
 }
 
 impl Scraper {
-    /// Asks all at once. A source that fails is left out, and `ikada_dp_scrape_up` says so.
+    /// Asks all at once. A source that fails is left out, and `ikada_dp_scrape_up` says so, selected or not.
     pub async fn scrape(&self, wanted: &Wanted<'_>) -> Vec<Scope> {
-        let applications = wanted.applications.iter().map(|application| within(wanted.timeout, self.of_application(application)));
+        let applications = wanted.applications.iter().map(|application| within(wanted.timeout, self.of_application(application, wanted.slot)));
         let (envoy, applications) = tokio::join!(self.of_envoy(wanted), futures::future::join_all(applications));
         let mut up = Vec::new();
         let mut scope = |name: Option<String>, result: anyhow::Result<Families>| {
@@ -85,10 +104,12 @@ impl Scraper {
         let mut own = scope(None, envoy);
         let others: Vec<Scope> =
             wanted.applications.iter().zip(applications).map(|(application, result)| scope(Some(application.title()), result)).collect();
+        let mut of_launcher = self.of_launcher(up);
         if let Some(selection) = wanted.selection {
-            own.families.extend(self.of_launcher(up));
+            own.families.extend(of_launcher.clone());
             selection.apply(&mut own.families);
         }
+        own.families.extend(of_launcher.remove_entry(UP).filter(|(_, up)| up.samples.iter().any(|source| source.value == 0.0)));
         std::iter::once(own).chain(others).collect()
     }
 
@@ -97,7 +118,7 @@ impl Scraper {
         let questions = counters.map(|(source, count)| by_source(source, count.load(Ordering::Relaxed) as f64)).into();
         let family = |name: &str, kind, help: &str, samples| (name.to_owned(), Family { kind, help: help.to_owned(), samples });
         Families::from([
-            family("ikada_dp_scrape_up", Kind::Gauge, "Whether the metrics of a source could be read.", up),
+            family(UP, Kind::Gauge, "Whether the metrics of a source could be read.", up),
             family("kuma_dp_dns_queries_total", Kind::Counter, "DNS questions by who answered them.", questions),
         ])
     }
@@ -105,33 +126,31 @@ impl Scraper {
     async fn of_envoy(&self, wanted: &Wanted<'_>) -> anyhow::Result<Families> {
         let admin = self.admin.as_ref().context("Envoy's admin is switched off")?;
         let request = http::Request::get(format!("/stats?format=prometheus&text_readouts{}", wanted.query));
-        read(admin::fetch(admin, request, wanted.timeout).await?, selection::tidy).await
+        read(admin::fetch(admin, request, wanted.timeout).await?, selection::tidy, wanted.slot).await
     }
 
-    async fn of_application(&self, application: &Application) -> anyhow::Result<Families> {
+    async fn of_application(&self, application: &Application, slot: &Slot) -> anyhow::Result<Families> {
         let (host, port) = (if application.address.is_empty() { &self.address } else { &application.address }, u16::try_from(application.port)?);
         let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let stream = connect(host, port).await.with_context(|| format!("cannot connect to {authority}"))?;
         let path = if application.path.is_empty() { "metrics" } else { application.path.trim_start_matches('/') };
         let request = http::Request::get(format!("/{path}")).header("host", authority).header("user-agent", "ikada-dp");
-        read(exchange(stream, request.header("accept", "text/plain;version=0.0.4,*/*;q=0.1"), MAX_ANSWER).await?, |_| {}).await
+        read(exchange(stream, request.header("accept", "text/plain;version=0.0.4,*/*;q=0.1"), MAX_ANSWER).await?, |_| {}, slot).await
     }
 }
 
 fn by_source(source: &str, value: f64) -> Sample {
-    Sample { labels: [("source".to_owned(), source.to_owned())].into(), value, ..Sample::default() }
+    Sample { labels: Packed::new([("source", source)]), value, ..Sample::default() }
 }
 
-/// Parses beside the main thread, which answers DNS.
-async fn read(answer: http::Response<Bytes>, tidy: fn(&mut Families)) -> anyhow::Result<Families> {
+async fn read(answer: http::Response<Bytes>, tidy: fn(&mut Families), slot: &Slot) -> anyhow::Result<Families> {
     ensure!(answer.status().is_success(), "the answer is {}", answer.status());
     let parse = move || {
-        let mut families =
-            text::parse(&String::from_utf8_lossy(answer.body())).map_err(|line| anyhow!("line {line} is not in Prometheus's format"))?;
+        let mut families = text::parse(&String::from_utf8_lossy(answer.body())).map_err(anyhow::Error::msg)?;
         tidy(&mut families);
         Ok(families)
     };
-    tokio::task::spawn_blocking(parse).await?
+    beside(slot, parse).await?
 }
 
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {

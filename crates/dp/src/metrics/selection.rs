@@ -1,6 +1,9 @@
 //! Which of the proxy's own metrics a MeshMetric asks for, and how they are tidied. Pure.
 
-use super::text::{Families, Labels, Sample};
+use super::{
+    labels::Packed,
+    text::{Families, Sample},
+};
 use ikada_model::kinds::mesh_metric::{ProfileName, Selector, SelectorType, Sidecar};
 use regex::Regex;
 use serde::Deserialize;
@@ -61,7 +64,7 @@ impl Selection {
         let is_basic = self.profile == ProfileName::Basic;
         families.retain(|name, family| {
             if is_basic {
-                family.samples.retain(|sample| !sample.labels.get(CLUSTER).is_some_and(|cluster| is_internal(cluster)));
+                family.samples.retain(|sample| !sample.labels.get(CLUSTER).is_some_and(is_internal));
             }
             let has = |list: &[Regex]| list.iter().any(|expression| expression.is_match(name));
             let in_profile = self.profile == ProfileName::All || (is_basic && self.basic.is_match(name));
@@ -81,9 +84,12 @@ pub fn tidy(families: &mut Families) {
     for family in families.values_mut() {
         let mut has_subsets = false;
         for sample in &mut family.samples {
-            has_subsets |= sample.labels.get_mut(CLUSTER).is_some_and(cut_subset);
+            if let Some(service) = sample.labels.get(CLUSTER).and_then(service_of_subset) {
+                sample.labels = sample.labels.with(CLUSTER, service);
+                has_subsets = true;
+            }
             if sample.labels.get(CLUSTER).or(sample.labels.get(MANAGER)).is_some_and(|name| !is_internal(name)) {
-                sample.labels.insert("kuma_io_mesh_traffic".to_owned(), "true".to_owned());
+                sample.labels = sample.labels.with("kuma_io_mesh_traffic", "true");
             }
         }
         if has_subsets {
@@ -92,16 +98,14 @@ pub fn tidy(families: &mut Families) {
     }
 }
 
-/// Cuts the hash of a subset off the name of a cluster; says whether there was one.
-fn cut_subset(cluster: &mut String) -> bool {
+/// The name of a cluster without the hash of a subset, where it has one.
+fn service_of_subset(cluster: &str) -> Option<&str> {
     let subset = cluster.rsplit_once('-').filter(|(_, hash)| hash.len() == 16 && hash.bytes().all(|b| b.is_ascii_hexdigit()));
-    let Some((service, _)) = subset else { return false };
-    cluster.truncate(service.len());
-    true
+    subset.map(|(service, _)| service)
 }
 
 fn sums(samples: Vec<Sample>) -> Vec<Sample> {
-    let (mut sums, mut places) = (Vec::<Sample>::new(), HashMap::<(&str, Labels), usize>::new());
+    let (mut sums, mut places) = (Vec::<Sample>::new(), HashMap::<(&str, Packed), usize>::new());
     for sample in samples {
         match places.entry((sample.suffix, sample.labels.clone())) {
             Entry::Occupied(place) => sums[*place.get()].value += sample.value,

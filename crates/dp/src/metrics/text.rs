@@ -1,6 +1,11 @@
 //! Prometheus's text format. OpenMetrics is read too, for applications that speak nothing else. Pure.
 
+use super::labels::Packed;
 use std::{collections::BTreeMap, fmt::Write};
+
+/// Of one text. Each costs memory, however short it is.
+const MAX_LINES: usize = 1_000_000;
+const MAX_FAMILIES: usize = 100_000;
 
 pub type Labels = BTreeMap<String, String>;
 /// By name.
@@ -42,23 +47,29 @@ pub struct Family {
 pub struct Sample {
     /// After the name of the family: `_bucket`, `_sum`, `_count` or nothing.
     pub suffix: &'static str,
-    pub labels: Labels,
+    pub labels: Packed,
     pub value: f64,
     /// Milliseconds since 1970, where the source gave them.
     pub time: Option<i64>,
 }
 
-/// Reads a whole text. The error is the number of the first line that cannot be read.
-pub fn parse(text: &str) -> Result<Families, usize> {
+/// Reads a whole text. The error names the first line that cannot be read, or the bound that is passed.
+pub fn parse(text: &str) -> Result<Families, String> {
+    if text.lines().nth(MAX_LINES).is_some() {
+        return Err(format!("they have more than {MAX_LINES} lines"));
+    }
     let is_open_metrics = text.trim_end().ends_with("# EOF");
     let mut families = Families::new();
     for (at, line) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty()) {
         if let Some(comment) = line.strip_prefix('#') {
             describe(&mut families, comment, is_open_metrics);
-            continue;
+        } else {
+            let (name, sample) = sample(line, is_open_metrics).ok_or_else(|| format!("line {} is not in Prometheus's format", at + 1))?;
+            add(&mut families, name, sample);
         }
-        let (name, sample) = sample(line, is_open_metrics).ok_or(at + 1)?;
-        add(&mut families, name, sample);
+        if families.len() > MAX_FAMILIES {
+            return Err(format!("they have more than {MAX_FAMILIES} names"));
+        }
     }
     families.retain(|_, family| !family.samples.is_empty());
     Ok(families)
@@ -114,7 +125,7 @@ fn sample(line: &str, is_open_metrics: bool) -> Option<(&str, Sample)> {
     let mut numbers = rest.split('#').next()?.split_whitespace().map(str::parse::<f64>);
     let (value, time) = (numbers.next()?.ok()?, numbers.next().transpose().ok()?);
     let time = time.map(|time| if is_open_metrics { time * 1000.0 } else { time } as i64);
-    Some((name, Sample { suffix: "", labels, value, time }))
+    Some((name, Sample { suffix: "", labels: labels.into(), value, time }))
 }
 
 fn labels(mut rest: &str) -> Option<(Labels, &str)> {
@@ -154,8 +165,7 @@ pub fn write(out: &mut String, families: &Families, common: &Labels) -> std::fmt
         writeln!(out, "# TYPE {name} {}", family.kind.name())?;
         for sample in &family.samples {
             write!(out, "{name}{}{{", sample.suffix)?;
-            let added = common.iter().filter(|(label, _)| !sample.labels.contains_key(*label));
-            for (at, (label, value)) in sample.labels.iter().chain(added).enumerate() {
+            for (at, (label, value)) in sample.labels.and(common).enumerate() {
                 write!(out, "{}{label}=\"", if at == 0 { "" } else { "," })?;
                 value.chars().for_each(|c| if matches!(c, '\\' | '"' | '\n') { out.extend(c.escape_default()) } else { out.push(c) });
                 out.push('"');
@@ -191,14 +201,21 @@ mod tests {
                         # TYPE t histogram\nt_bucket{le=\"+Inf\"} 2\nt_sum{} +Inf\n";
         assert_eq!(written(&parse(text).unwrap()), expected);
         for wrong in ["<html>", "a{b=\"c} 1", "a one", "a.5 1", "1a 1", "a"] {
-            assert_eq!(parse(&format!("good 1\n{wrong}")), Err(2), "{wrong}");
+            assert_eq!(parse(&format!("good 1\n{wrong}")), Err("line 2 is not in Prometheus's format".to_owned()), "{wrong}");
         }
+    }
+
+    #[test]
+    fn short_lines_are_bounded_too() {
+        assert!(parse(&"a 1\n".repeat(MAX_LINES + 1)).is_err_and(|e| e.ends_with("lines")));
+        assert!(parse(&(0..=MAX_FAMILIES).map(|n| format!("a{n} 1\n")).collect::<String>()).is_err_and(|e| e.ends_with("names")));
     }
 
     proptest! {
         #![proptest_config(crate::seeded())]
         #[test]
         fn what_is_written_is_read(labels in prop::collection::btree_map("[a-c_]{1,3}", "[n\\\\\"\n,}#é ]{0,6}", 0..4), value: f64) {
+            let labels = labels.into();
             let families = Families::from([("m".to_owned(), Family { samples: vec![Sample { labels, value, ..Sample::default() }], ..Family::default() })]);
             prop_assert_eq!(parse(&written(&families)), Ok(families));
         }

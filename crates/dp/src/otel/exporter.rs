@@ -8,14 +8,22 @@ use crate::{
 };
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use http::{HeaderMap, Request, Uri};
+use http::{HeaderMap, Request, Response, Uri};
 use http_body_util::Full;
-use hyper::client::conn::{http1, http2};
+use hyper::{
+    body::Incoming,
+    client::conn::{TrySendError, http1, http2},
+};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_pki::tls::{Trust, client_config};
 use parking_lot::Mutex;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use std::{io::Write, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io::Write,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::net::{TcpStream, UnixStream};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,6 +31,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ANSWER: usize = 1 << 20;
 /// Connections that are kept for later.
 const MAX_IDLE: usize = 8;
+/// For how long. Firewalls and balancers forget a silent connection without a word, many after a minute.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(20);
 
 /// A collector, and how it is spoken to.
 #[derive(Debug, Default)]
@@ -45,11 +55,22 @@ enum Connection {
     Grpc(http2::SendRequest<Full<Bytes>>),
 }
 
+impl Connection {
+    /// The error has the request if nothing of it was sent.
+    async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, TrySendError<Request<Full<Bytes>>>> {
+        match self {
+            Connection::Http(sender) => sender.try_send_request(request).await,
+            Connection::Grpc(sender) => sender.try_send_request(request).await,
+        }
+    }
+}
+
 /// Sends one signal.
 pub struct Exporter {
     pub signal: Signal,
     to: Destination,
-    idle: Mutex<Vec<Connection>>,
+    /// Each with the end of its use.
+    idle: Mutex<Vec<(Connection, Instant)>>,
     complaint: Complaint,
 }
 
@@ -73,15 +94,11 @@ impl Exporter {
     }
 
     async fn exchange(&self, message: Bytes) -> anyhow::Result<()> {
-        let request = self.request(message)?;
-        let mut connection = self.connection().await?;
-        let (head, body) = match &mut connection {
-            Connection::Http(sender) => sender.send_request(request).await?.into_parts(),
-            Connection::Grpc(sender) => sender.send_request(request).await?.into_parts(),
-        };
+        let (connection, response) = self.deliver(self.request(message)?).await?;
+        let (head, body) = response.into_parts();
         let body = collect(body, MAX_ANSWER).await?;
         let mut idle = self.idle.lock();
-        idle.push(connection);
+        idle.push((connection, Instant::now() + MAX_IDLE_TIME));
         idle.truncate(MAX_IDLE);
         ensure!(head.status.is_success(), "it answered {}", head.status);
         let end = |name: &str| body.trailers().unwrap_or(&head.headers).get(name).and_then(|value| value.to_str().ok()).unwrap_or("none");
@@ -114,18 +131,35 @@ impl Exporter {
         Ok(request)
     }
 
-    /// One that was kept and is still open, else a new one.
-    async fn connection(&self) -> anyhow::Result<Connection> {
+    /// A request that may have arrived is not repeated: it would count twice.
+    async fn deliver(&self, mut request: Request<Full<Bytes>>) -> anyhow::Result<(Connection, Response<Incoming>)> {
+        if let Some(mut kept) = self.kept().await {
+            match kept.send(request).await {
+                Ok(response) => return Ok((kept, response)),
+                Err(mut e) => request = e.take_message().ok_or_else(|| e.into_error())?,
+            }
+        }
+        let mut new = self.connect().await?;
+        let response = new.send(request).await.map_err(TrySendError::into_error)?;
+        Ok((new, response))
+    }
+
+    /// A connection that was used lately and is still open.
+    async fn kept(&self) -> Option<Connection> {
+        self.idle.lock().retain(|(_, until)| Instant::now() < *until);
         loop {
-            let Some(mut kept) = self.idle.lock().pop() else { break };
+            let (mut kept, _) = self.idle.lock().pop()?;
             let ready = match &mut kept {
                 Connection::Http(sender) => sender.ready().await,
                 Connection::Grpc(sender) => sender.ready().await,
             };
             if ready.is_ok() {
-                return Ok(kept);
+                return Some(kept);
             }
         }
+    }
+
+    async fn connect(&self) -> anyhow::Result<Connection> {
         if let Some(socket) = &self.to.socket {
             return self.handshake(UnixStream::connect(socket).await?).await;
         }
@@ -191,6 +225,27 @@ mod tests {
             std::fs::write(dir.path().join("ca.pem"), ca).unwrap();
             let to = Destination { url: url.clone(), ca_file: Some(dir.path().join("ca.pem")), ..Destination::default() };
             assert_eq!(Exporter::new(Signal::Logs, to).send(Bytes::new()).await.is_ok(), is_taken);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_kept_connection_that_is_old_or_ends_costs_no_request() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url: Uri = format!("http://{}/v1/logs", listener.local_addr().unwrap()).parse().unwrap();
+        let serve = |stream| crate::net::serve_http(stream, |_| async { Response::default() });
+        tokio::spawn(async move { crate::net::accept_all(|| listener.accept(), serve).await });
+        for is_old in [true, false] {
+            let exporter = Exporter::new(Signal::Logs, Destination { url: url.clone(), ..Destination::default() });
+            let (near, _silent) = tokio::io::duplex(4096);
+            let (mut sender, connection) = http1::handshake::<_, Full<Bytes>>(TokioIo::new(near)).await.unwrap();
+            let task = tokio::spawn(connection);
+            sender.ready().await.unwrap();
+            exporter.idle.lock().push((Connection::Http(sender), Instant::now() + if is_old { Duration::ZERO } else { MAX_IDLE_TIME }));
+            if !is_old {
+                // It ends when this thread next waits, with the request in its queue.
+                task.abort();
+            }
+            exporter.send(Bytes::new()).await.unwrap();
         }
     }
 }
