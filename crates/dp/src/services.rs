@@ -11,7 +11,7 @@ use crate::{
     net::listen_at,
     otel::{self, Environment, Exporter, Signal},
     proxy::Proxy,
-    redirect::config::RESOLV_CONF,
+    redirect::{self, config::RESOLV_CONF},
     workdir::WorkDir,
 };
 use anyhow::ensure;
@@ -38,6 +38,9 @@ impl Services {
         let mut services = Services { tasks: JoinSet::new(), needed_records: None, source, dns_counters: Arc::default() };
         if let Some(port) = proxy.dns_port {
             services.start_dns(args, proxy, port);
+        }
+        if proxy.is_transparent() {
+            services.tasks.spawn(redirect::watch());
         }
         services
     }

@@ -4,11 +4,11 @@ use crate::mesh::{mesh, permission};
 use anyhow::Result;
 use ikada_tests::{
     machines::{HUB, Machine, OUTSIDE, PROXY_USER, in_own_network, shared_directory},
-    process::{ControlPlane, envoy_or_skip},
+    process::{ControlPlane, envoy_or_skip, eventually},
     zones::{Global, shows},
 };
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 const INSTALL: &str = "ikada-dp install transparent-proxy";
 /// The rules of all firewalls.
@@ -51,7 +51,7 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     if let Some(address) = web_address {
         server["networking"]["address"] = address.into();
     }
-    let _sidecars =
+    let sidecars =
         [cli.sidecar(&cp, &client, "--transparent-proxy-config redirect.yaml").await?, web.sidecar(&cp, &server, "--transparent-proxy").await?];
 
     for (caller, identity) in [(&cli, "cli"), (&guest, "cli"), (&web, "web")] {
@@ -75,6 +75,9 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     cli.run("ikada-dp uninstall transparent-proxy")?;
     cli.gets("http://outside.test:81", "outside answers").await?;
     cli.gets("http://web.svc.mesh.local", "Could not resolve").await?;
+    let says = |which: usize, text: &str| sidecars[which].output().contains(text);
+    eventually("the proxy misses its rules", Duration::from_secs(20), || async { says(0, "rules are gone") }).await?;
+    assert!(says(1, "rules are in force") && !says(1, "around the mesh"));
     Ok(())
 }
 

@@ -55,6 +55,7 @@ fn rule(Rule(tests, action): &Rule) -> String {
     let target = match action {
         Action::Leave => "RETURN".to_owned(),
         Action::Redirect(port) => format!("REDIRECT --to-ports {port}"),
+        Action::ToLoopback => "REDIRECT".to_owned(),
         Action::Jump(chain) => name(chain),
         Action::OwnZone => format!("CT --zone-orig {DNS_ZONE}"),
         Action::Drop => "DROP".to_owned(),

@@ -7,6 +7,9 @@ mod iptables;
 mod nftables;
 mod rules;
 mod values;
+mod watch;
+
+pub use watch::watch;
 
 use crate::host::{self, Family};
 use anyhow::{Context, ensure};

@@ -47,6 +47,7 @@ fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
     let action = match action {
         Action::Leave => "return".to_owned(),
         Action::Redirect(port) => format!("redirect to :{port}"),
+        Action::ToLoopback => "redirect".to_owned(),
         Action::Jump(chain) => format!("jump {chain}"),
         Action::OwnZone => format!("ct original zone set {DNS_ZONE}"),
         Action::Drop => "drop".to_owned(),

@@ -37,6 +37,8 @@ pub enum Test {
 pub enum Action {
     Leave,
     Redirect(u16),
+    /// To the same port of the loopback address.
+    ToLoopback,
     Jump(&'static str),
     OwnZone,
     Drop,
@@ -133,7 +135,10 @@ fn arriving_rules(config: &Config) -> Vec<Rule> {
 
 fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule> {
     let (outbound, proxy) = (&config.redirect.outbound, user(machine.proxy_user));
+    let own = IpNet::from(Family::V4.passing_source());
     let mut rules = vec![
+        // By this one `watch` tells that the rules are there.
+        Rule(vec![Test::From(own), Test::To(own), Test::Ports(Protocol::Udp, EVERY_PORT)], Action::ToLoopback),
         // The proxy hands a connection to its application.
         Rule(vec![Test::StaysHere, Test::From(family.passing_source().into())], Action::Leave),
         Rule(vec![Test::Ports(Protocol::Tcp, DNS), proxy.clone()], Action::Leave),
