@@ -1,11 +1,12 @@
-//! What is stored about the link between a zone and its global: whether the zone is a member, and whom each side has heard last. Both are
-//! resources of the internal kind `Config`, which never leave their cluster. Links follow them at once.
+//! What is stored about the link between a zone and its global: whether the zone is a member, whom each side has heard last, and whether this
+//! side was restored. All are resources of the internal kind `Config`, which never leave their cluster. Links follow them at once.
 
 use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 const MEMBERSHIP: &str = "ikada-sync-membership";
+const LINEAGE: &str = "ikada-sync-lineage";
 
 /// How a zone reaches its global. Each part counts where the configuration says nothing about it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +50,16 @@ pub struct Peer {
     pub confirmed: bool,
 }
 
+/// Whose data this is. A backup takes the record along, and so a restored cluster finds the id of another one in it.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lineage {
+    /// The Raft cluster that may send to a Kuma, which deletes whatever it is not sent.
+    pub cluster: String,
+    /// The one that has the data now. It takes that place when an operator confirms.
+    holder: String,
+}
+
 fn read<T: DeserializeOwned>(world: &World, key: &Key) -> Option<T> {
     serde_json::from_str(world.get(key)?.spec.text()).ok()
 }
@@ -73,6 +84,32 @@ impl Peer {
         let key = Peer::key(zone);
         let expect = world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version));
         Op::Put(Put { expect, owner: zone.map(|zone| Key::new(Kind::Zone, "", zone)), ..put(key, self) })
+    }
+}
+
+impl Lineage {
+    fn key() -> Key {
+        Key::new(Kind::Config, "", LINEAGE)
+    }
+
+    /// As it is stored.
+    pub fn read(world: &World) -> Option<Lineage> {
+        read(world, &Lineage::key())
+    }
+
+    fn write(&self, world: &World) -> Op {
+        let expect = world.get(&Lineage::key()).map_or(Expect::Absent, |r| Expect::Version(r.version));
+        Op::Put(Put { expect, ..put(Lineage::key(), self) })
+    }
+
+    /// Notes which cluster has the data, unless that is known.
+    pub fn note(world: &World, holder: &str) -> Option<Op> {
+        let cluster = match Lineage::read(world) {
+            Some(known) if known.holder == holder => return None,
+            Some(known) => known.cluster,
+            None => holder.to_owned(),
+        };
+        Some(Lineage { cluster, holder: holder.to_owned() }.write(world))
     }
 }
 
@@ -113,8 +150,14 @@ pub fn leave() -> Vec<Op> {
     decide(&Membership::Left)
 }
 
-/// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits for that.
+/// Says that the other side is right as it is: what it lacks is deleted here. If it is a Kuma, also that this side is right after a restore: all
+/// Kumas are sent its state. `None`: nothing waits for that.
 pub fn confirm(world: &World, zone: Option<&str>) -> Option<Vec<Op>> {
-    let peer = Peer::read(world, zone).filter(|peer| !peer.doubt.is_empty() || !peer.stranger.is_empty())?;
-    Some(vec![Peer { confirmed: true, ..peer }.write(world, zone)])
+    let peer = Peer::read(world, zone)?;
+    let restored = Lineage::read(world).filter(|own| own.cluster != own.holder && peer.cluster.is_empty());
+    let mut ops = Vec::from_iter(restored.map(|own| Lineage { cluster: own.holder.clone(), ..own }.write(world)));
+    if !peer.doubt.is_empty() || !peer.stranger.is_empty() {
+        ops.push(Peer { confirmed: true, ..peer }.write(world, zone));
+    }
+    (!ops.is_empty()).then_some(ops)
 }

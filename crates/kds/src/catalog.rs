@@ -5,6 +5,7 @@ use crate::{
     proto::ikada::Position,
     rules::{Direction, has_flags},
 };
+use ikada_admission::zones::Lineage;
 use ikada_model::{Key, Kind, kind::kds};
 use ikada_world::World;
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -18,6 +19,8 @@ use std::{
 pub struct Snapshot {
     pub(crate) position: Position,
     pub(crate) entries: OrdMap<Key, Arc<Entry>>,
+    /// [`Lineage::cluster`].
+    pub(crate) cluster: Option<Arc<str>>,
 }
 
 impl Snapshot {
@@ -80,7 +83,14 @@ impl Catalog {
         }
         let renewed: Vec<Key> = touched.into_iter().flat_map(|key| self.renew(world, key)).flatten().collect();
         self.world = world.clone();
-        renewed.iter().filter(|name| self.publish(name)).count() > 0
+        let is_handed_over = changes.policy.iter().filter_map(|change| change.key()).any(|key| key.kind == Kind::Config) && self.follow_lineage();
+        renewed.iter().filter(|name| self.publish(name)).count() > 0 || is_handed_over
+    }
+
+    /// True: it names another cluster than before.
+    fn follow_lineage(&mut self) -> bool {
+        let before = std::mem::replace(&mut self.snapshot.cluster, Lineage::read(&self.world).map(|own| own.cluster.into()));
+        before != self.snapshot.cluster
     }
 
     /// Looks at one resource again. Gives the names that it had and has on the other side.

@@ -43,10 +43,12 @@ pub(crate) fn tampered(before: &World, world: &World, written: &BTreeSet<Key>) -
     })
 }
 
-/// Whether it changes what decides about who is trusted and let in. An older version could turn mTLS off, or bring back a retired key.
+/// Whether it could take a copy in a zone back to an older version. Insights are computed, and by the id of the deployment a global is known.
 pub(crate) fn replaces_guarded(world: &World, item: &Item) -> bool {
-    matches!(item.key.kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::MeshTrafficPermission | Kind::TrafficPermission)
-        && world.get(&item.key).is_some_and(|r| r.label(labels::ORIGIN) == Some("global") && r.spec != item.spec)
+    let kind = item.key.kind;
+    kind != Kind::Config
+        && !kind.descriptor().insight
+        && world.get(&item.key).is_some_and(|r| r.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(r))
 }
 
 impl Source {

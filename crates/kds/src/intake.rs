@@ -12,7 +12,7 @@ use crate::{
 };
 use ikada_admission::{
     synced,
-    zones::{self, Membership, Peer},
+    zones::{self, Lineage, Membership, Peer},
 };
 use ikada_model::{Json, Key, Kind, Labels, Resource, ident, kind::kds, labels};
 use ikada_world::{Expect, Op, Put, Reason, Rejection, World};
@@ -28,6 +28,8 @@ const SHARED_WEIGHT: usize = 8;
 const MAX_FROM_GLOBAL: usize = 4 * MAX_STORED;
 /// Refusals that are remembered.
 const MAX_REFUSALS: usize = 1000;
+/// The one doubt that is not about the global's past.
+const NOT_ALL_JOINED: &str = "the zones of these have not joined it yet";
 
 /// A resource as it came.
 pub(crate) struct Sent {
@@ -88,6 +90,7 @@ pub(crate) struct Intake {
     /// Their names are taken here: they are stored when that ends.
     blocked: BTreeMap<Key, Item>,
     refused: BTreeMap<Key, String>,
+    passed_over: BTreeSet<String>,
     /// Since the last answer.
     newly_refused: BTreeMap<Kind, Vec<String>>,
     pub events: Vec<Event>,
@@ -112,6 +115,7 @@ impl Intake {
             doubt: String::new(),
             blocked: BTreeMap::new(),
             refused: BTreeMap::new(),
+            passed_over: BTreeSet::new(),
             newly_refused: BTreeMap::new(),
             events: Vec::new(),
         }
@@ -120,6 +124,23 @@ impl Intake {
     /// The zone that sends; `None` when the global does.
     pub fn sender(&self) -> Option<&str> {
         (self.end.direction == Direction::ToGlobal).then_some(self.end.zone.as_str())
+    }
+
+    /// The kind of something that has come; `None` for one of a later version.
+    pub fn kind(&self, name: &str) -> Result<Option<Kind>, LinkError> {
+        match Kind::by_name(name) {
+            Some(kind) if !self.end.direction.carries(kind) => Err(LinkError(format!("{name:?} was not asked for"))),
+            kind => Ok(kind),
+        }
+    }
+
+    /// Notes that something of such a kind was left out. Gives the reason.
+    pub fn pass_over(&mut self, kind: &str) -> String {
+        let why = format!("{:?}: this version does not know the kind", shortened(kind));
+        if self.passed_over.len() < EXAMPLES {
+            self.passed_over.insert(why.clone());
+        }
+        why
     }
 
     fn owner(&self) -> Option<Key> {
@@ -233,7 +254,7 @@ impl Intake {
             reason: self.doubt.clone(),
             examples: replaced.chain(self.lacking.iter().map(Key::to_string)).take(EXAMPLES).collect(),
         });
-        Report { refused: self.refused.values().take(EXAMPLES).cloned().collect(), held }
+        Report { refused: self.refused.values().chain(&self.passed_over).take(EXAMPLES).cloned().collect(), held }
     }
 
     fn may_replace(&self, stored: &Resource, item: &Item) -> bool {
@@ -253,7 +274,7 @@ impl Intake {
     fn claim(&self, world: &World) -> Vec<Op> {
         let known = Peer::read(world, self.sender()).unwrap_or_default();
         let claim = Peer { session: self.end.session.clone(), ..known }.write(world, self.sender());
-        self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim]).collect()
+        self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim]).chain(Lineage::note(world, &self.end.cluster)).collect()
     }
 
     /// The record as it has to be now. Lets deletions go that need not wait.
@@ -269,15 +290,18 @@ impl Intake {
                 // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
                 let agreed = self.lacking.extract_if(.., |key| has_flags(key.kind, kds::G2Z));
                 self.queue.extend(agreed.map(|key| ((Turn::Deletions, key), None)));
-                "the zones of these have not joined it yet".clone_into(&mut next.doubt);
+                NOT_ALL_JOINED.clone_into(&mut next.doubt);
             }
             if let Some(doubt) = source.doubt(known, &self.lacking, self.had).filter(|_| !is_first) {
                 (next.doubt, next.confirmed) = (doubt, false);
             }
             (next.cluster, next.deployment, next.stranger) = (source.cluster.clone(), source.deployment.clone(), String::new());
         }
-        if self.is_complete && (next.confirmed || next.doubt.is_empty() || self.waiting() == 0) {
+        let is_settled = self.is_complete && (next.confirmed || next.doubt.is_empty());
+        if is_settled || (self.is_complete && next.doubt == NOT_ALL_JOINED) {
             self.queue.extend(std::mem::take(&mut self.replacing).into_iter().map(|(key, item)| ((turn(key.kind), key), Some(item))));
+        }
+        if is_settled || (self.is_complete && self.waiting() == 0) {
             self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Turn::Deletions, key), None)));
             (next.doubt, next.confirmed) = (String::new(), false);
         }

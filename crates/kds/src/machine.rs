@@ -111,6 +111,8 @@ pub struct Progress {
     pub steps: u64,
     /// What the receiver has said.
     pub report: Report,
+    /// Nothing is sent until an operator confirms: this cluster was restored, and the receiver would not notice.
+    pub is_withheld: bool,
 }
 
 /// Names what is in a message.

@@ -41,7 +41,7 @@ fn remarks(zone: &Value) -> Vec<String> {
     if zone["zone"]["enabled"] == false {
         all.push("disabled: other zones do not call it".to_owned());
     }
-    for (field, what) in [("error", "link"), ("namesake", "two clusters have this name"), ("formerName", "was called")] {
+    for (field, what) in [("error", "link"), ("withheld", "waiting"), ("namesake", "two clusters have this name"), ("formerName", "was called")] {
         all.extend(sync[field].as_str().map(|said| format!("{what}: {said}")));
     }
     for (refused, held, side) in [("refused", "held", "here"), ("refusedByPeer", "heldByPeer", "on the other side")] {

@@ -69,7 +69,16 @@ async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Resul
     let shown = shown.ok()?.json()?;
     let held = &shown["zoneInsight"]["sync"]["held"];
     output::write(links(std::slice::from_ref(&shown)).trim_start().as_bytes())?;
-    consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes and keys replace the zone's.")?;
+    let is_withheld = shown["zoneInsight"]["sync"]["withheld"].is_string();
+    let mut effects = Vec::new();
+    if is_withheld {
+        consent.ask("Take this control plane as it is? Every Kuma that is linked to it deletes what is missing here.")?;
+        effects.push("every Kuma is sent what this control plane has");
+    }
+    if !is_withheld || !held.is_null() {
+        consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes, keys and policies replace the zone's.")?;
+        effects.push("what the other side no longer has is deleted here");
+    }
     client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone, "held": held}))).await?.ok()?;
-    output::line("Confirmed: what the other side no longer has is deleted here.")
+    output::line(&format!("Confirmed: {}.", effects.join("; ")))
 }

@@ -84,9 +84,8 @@ impl BatchReceiver {
         Ok(State::Answers(inventory))
     }
 
-    fn key(&self, r: &Resource) -> Result<Key, LinkError> {
-        let kind = self.intake.end.direction.kind(&r.kind).ok_or_else(|| LinkError(format!("{:?} was not asked for", shortened(&r.kind))))?;
-        Ok(Key::new(kind, &r.mesh, &r.name))
+    fn key(&self, r: &Resource) -> Result<Option<Key>, LinkError> {
+        Ok(self.intake.kind(&r.kind)?.map(|kind| Key::new(kind, &r.mesh, &r.name)))
     }
 
     fn on_batch(&mut self, batch: Batch) -> Result<State, LinkError> {
@@ -94,11 +93,16 @@ impl BatchReceiver {
             self.intake.lacks(batch.unknown.iter().filter_map(|fingerprint| keys.remove(fingerprint)), 0);
         }
         for removed in &batch.removed {
-            self.intake.remove(self.key(removed)?)?;
+            if let Some(key) = self.key(removed)? {
+                self.intake.remove(key)?;
+            }
         }
         for bytes in batch.resources {
             let r = Resource::decode(bytes)?;
-            let key = self.key(&r)?;
+            let Some(key) = self.key(&r)? else {
+                self.intake.pass_over(&r.kind);
+                continue;
+            };
             let sent = parse_json(r.spec.as_bytes()).and_then(|spec| Ok(Sent { spec, status: parse_json(r.status.as_bytes())?, labels: r.labels }));
             self.intake.put(key, sent)?;
         }

@@ -210,7 +210,7 @@ impl Sender for BatchSender {
             State::Idle => (0, None),
             _ => (0, Some("the comparison of both sides".to_owned())),
         };
-        Progress { behind, steps: self.steps, waiting: what.map(|what| (self.batches, what)), report: self.report.clone() }
+        Progress { behind, steps: self.steps, waiting: what.map(|what| (self.batches, what)), report: self.report.clone(), is_withheld: false }
     }
 
     fn events(&mut self) -> Vec<Event> {

@@ -29,12 +29,14 @@ pub(crate) struct DeltaReceiver {
     has_news: bool,
     /// Kind and nonce of the response that is being stored.
     owed: Option<(Kind, String)>,
+    /// The answer to a response of an unknown kind.
+    declined: Option<Value>,
 }
 
 impl DeltaReceiver {
     pub fn new(end: End) -> Self {
         let (unasked, unanswered) = (end.direction.kinds().collect(), end.direction.kinds().collect());
-        DeltaReceiver { intake: Intake::new(end), unasked, unanswered, is_patient: true, has_news: false, owed: None }
+        DeltaReceiver { intake: Intake::new(end), unasked, unanswered, is_patient: true, has_news: false, owed: None, declined: None }
     }
 
     fn subscription(&self, kind: Kind) -> Value {
@@ -65,10 +67,15 @@ impl Receiver for DeltaReceiver {
     fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError> {
         let response = Response::decode(message)?;
         let direction = self.intake.end.direction;
-        let kind = direction.kind(&response.type_url).ok_or_else(|| LinkError(format!("{:?} was not asked for", shortened(&response.type_url))))?;
         if response.nonce.len() > MAX_NONCE {
             return Err(LinkError(format!("a nonce has more than {MAX_NONCE} bytes")));
         }
+        let Some(kind) = self.intake.kind(&response.type_url)? else {
+            let why = self.intake.pass_over(&response.type_url);
+            let (node, kind) = (json!({"id": self.intake.end.zone}), shortened(&response.type_url));
+            self.declined = Some(json!({"node": node, "typeUrl": kind, "responseNonce": response.nonce, "errorDetail": {"message": why}}));
+            return Ok(());
+        };
         if self.unanswered.remove(&kind) {
             let copies: Vec<Key> = direction.copies(&self.intake.end.zone, world, kind).map(|r| r.key.clone()).collect();
             let had = copies.len();
@@ -101,7 +108,7 @@ impl Receiver for DeltaReceiver {
         }
         let request = match self.owed.take() {
             Some((kind, nonce)) => Some(self.answer(kind, &nonce)),
-            None => self.unasked.pop().map(|kind| self.subscription(kind)),
+            None => self.declined.take().or_else(|| self.unasked.pop().map(|kind| self.subscription(kind))),
         };
         request.map_or(Ok(Step::Idle), |request| codec::encode_request(&request).map(Step::Send))
     }

@@ -56,6 +56,11 @@ impl DeltaSender {
         entry.audience.includes(&self.end.zone, &self.features)
     }
 
+    /// Kuma would delete what the backup lacks. Subscriptions without an answer leave it as it is, and it goes on sending its own.
+    fn is_withheld(&self) -> bool {
+        self.seen.cluster.as_deref().is_some_and(|cluster| cluster != self.end.cluster)
+    }
+
     fn introduce(&mut self, metadata: &Value) -> Result<(), LinkError> {
         let text = |name: &str| metadata[name].as_str().unwrap_or_default().to_owned();
         self.features = FEATURES.into_iter().filter(|f| metadata["features"].as_array().is_some_and(|all| all.iter().any(|v| v == f))).collect();
@@ -156,6 +161,10 @@ impl Sender for DeltaSender {
             }
         }
         self.seen = snapshot.clone();
+        if self.is_withheld() {
+            self.subscriptions.values_mut().filter(|s| !s.is_begun).for_each(|s| s.changed.clear());
+            return None;
+        }
         loop {
             let is_due = |s: &Subscription| s.awaited.is_none() && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()));
             // A mesh goes after the CA and the permissions that were written with it.
@@ -174,10 +183,18 @@ impl Sender for DeltaSender {
     }
 
     fn progress(&self) -> Progress {
+        if self.is_withheld() {
+            return Progress {
+                is_withheld: true,
+                behind: self.seen.entries.values().filter(|entry| self.gets(entry)).count(),
+                ..Progress::default()
+            };
+        }
         let all = || self.subscriptions.values();
         let oldest = self.subscriptions.iter().filter_map(|(kind, s)| Some((kind, s.awaited.as_ref()?))).min_by_key(|(_, (nonce, _))| *nonce);
         Progress {
             steps: 0,
+            is_withheld: false,
             behind: all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum(),
             waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
             report: Report { refused: all().filter_map(|s| s.obstacle.as_ref()).chain(self.refused.values()).cloned().collect(), held: None },

@@ -116,6 +116,12 @@ pub(super) struct Connection {
     metadata: MetadataMap,
 }
 
+/// By the features of the global. A proxy on the way may have joined them with commas.
+fn common_protocol(headers: &tonic::metadata::MetadataMap) -> Protocol {
+    let mut features = headers.get_all("features").into_iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+    if features.any(|feature| feature.trim() == BATCHES) { Protocol::Ikada } else { Protocol::Kuma }
+}
+
 impl Connection {
     pub async fn open(address: &str, access: &GlobalAccess, end: &End) -> Result<Connection, LinkError> {
         let (is_secure, host, port) = parse_address(address).map_err(LinkError)?;
@@ -144,10 +150,7 @@ impl Connection {
     pub async fn check_health(mut self) -> Result<(Protocol, Bytes), Status> {
         let request = self.request(Bytes::new()).await?;
         match self.grpc.unary(request, PathAndQuery::from_static(HEALTH_CHECK), Raw).await {
-            Ok(answer) if answer.metadata().get_all("features").iter().any(|feature| feature == BATCHES) => {
-                Ok((Protocol::Ikada, answer.into_inner()))
-            }
-            Ok(answer) => Ok((Protocol::Kuma, answer.into_inner())),
+            Ok(answer) => Ok((common_protocol(answer.metadata()), answer.into_inner())),
             // Kuma makes the Zone when a stream opens, and may not take a health check before.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => Ok((Protocol::Kuma, Bytes::new())),
             Err(status) => Err(status),
@@ -167,7 +170,7 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_address;
+    use super::*;
 
     #[test]
     fn addresses() {
@@ -176,5 +179,19 @@ mod tests {
         for odd in ["", "global:5685", "https://global:5682", "grpcs://", "grpcs://global:99999", "grpcs://:1"] {
             assert!(parse_address(odd).is_err(), "{odd}");
         }
+    }
+
+    #[test]
+    fn a_later_global_is_spoken_to_in_what_both_know() {
+        let with = |features: &[&str]| {
+            let mut headers = tonic::metadata::MetadataMap::new();
+            for feature in features {
+                headers.append("features", feature.parse().unwrap());
+            }
+            common_protocol(&headers)
+        };
+        assert_eq!(with(&["ikada-batches-2", "ikada-batches"]), Protocol::Ikada);
+        assert_eq!(with(&["ikada-batches-2, ikada-batches"]), Protocol::Ikada);
+        assert_eq!(with(&["ikada-batches-2"]), Protocol::Kuma);
     }
 }

@@ -16,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use futures::{StreamExt, future::ready, stream::BoxStream};
 use http::HeaderMap;
-use ikada_admission::zones::Peer;
+use ikada_admission::zones::{Lineage, Peer};
 use ikada_model::{Kind, ident};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -139,6 +139,10 @@ impl Global {
             suspects = orphans;
             if leads {
                 self.drop_outdated(&world).await;
+                // For backups from before the first link.
+                if let Some(op) = Lineage::note(&world, &self.node.options.cluster) {
+                    self.node.propose(vec![op]).await.ok();
+                }
             }
         }
     }

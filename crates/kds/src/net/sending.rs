@@ -18,6 +18,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+const WITHHELD: &str = "this control plane was restored or recovered, and sends nothing to Kuma, which would delete what is missing here. When all \
+                        is here again, run `ikadactl zone confirm` here";
+
 /// The zone of a stream.
 #[derive(Clone, Default)]
 pub(super) struct Caller {
@@ -42,6 +45,7 @@ struct Ledger {
 struct Trouble {
     behind: Option<(usize, Timestamp)>,
     report: Report,
+    is_withheld: bool,
 }
 
 pub(super) struct Sending<'a> {
@@ -99,6 +103,9 @@ impl<'a> Sending<'a> {
         if progress.steps != ledger.progress.steps {
             ledger.stepped = Some(Instant::now());
         }
+        if progress.is_withheld && !ledger.progress.is_withheld {
+            tracing::warn!(zone = self.end.zone, "{WITHHELD}");
+        }
         ledger.progress = progress;
     }
 
@@ -151,7 +158,11 @@ impl<'a> Sending<'a> {
             if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > node.options.patience) {
                 return Err(node.stalled(zone, &what));
             }
-            let trouble = Trouble { behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)), report: progress.report };
+            let trouble = Trouble {
+                behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)),
+                report: progress.report,
+                is_withheld: progress.is_withheld,
+            };
             if written.as_ref().is_some_and(|(at, c, t)| *t == trouble && (*c == counts || at.elapsed() < node.options.flush_interval)) {
                 continue;
             }
@@ -167,6 +178,7 @@ impl<'a> Sending<'a> {
         if insight.count(self.id(), counts, now()) {
             insight.note("behind", trouble.behind.map(|(count, _)| count));
             insight.note("behindSince", json!(trouble.behind.map(|(_, since)| since)));
+            insight.note("withheld", trouble.is_withheld.then_some(WITHHELD));
             insight.note_report(&trouble.report, "ByPeer");
         }
     }

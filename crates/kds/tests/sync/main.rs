@@ -3,5 +3,7 @@
 mod cases;
 mod hostile;
 mod recordings;
+mod restores;
 mod simulation;
 mod site;
+mod versions;

@@ -1,0 +1,98 @@
+//! A side that comes back from a backup.
+
+use crate::site::{GLOBAL, Site, Stream, policy, service};
+use ikada_admission::zones::{self, GlobalAccess};
+use ikada_kds::{
+    Catalog, Direction,
+    Protocol::{Ikada, Kuma},
+};
+use ikada_model::Kind;
+use serde_json::{Value, json};
+
+fn restored(site: &Site) -> Site {
+    let mut new = Site::new(&site.name);
+    new.world = site.world.clone();
+    new
+}
+
+fn has(site: &Site, kind: Kind, text: &str) -> bool {
+    site.world.list(kind).any(|r| r.spec.text().contains(text))
+}
+
+fn labelled(mut body: Value, labels: Value) -> Value {
+    body["labels"] = labels;
+    body
+}
+
+#[test]
+fn a_restored_global_takes_no_kind_back() {
+    let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+    global.put([policy("changed", 11), labelled(policy("tried", 1), json!({"kuma.io/effect": "shadow"}))]);
+    west.put([service("web", 8001)]);
+    Stream::open(Ikada, &mut west, &mut global);
+    let mut old = restored(&global);
+    global.put([policy("changed", 22), policy("tried", 1)]);
+    west.put([service("web", 8002)]);
+    Stream::open(Ikada, &mut west, &mut global);
+    Stream::open(Ikada, &mut global, &mut east);
+
+    let mut stream = Stream::open(Ikada, &mut old, &mut east);
+    assert_eq!(stream.held(), 3);
+    assert!(has(&east, Kind::MeshTimeout, "22s") && has(&east, Kind::MeshService, "8002"));
+    Stream::open(Ikada, &mut west, &mut old);
+    stream.settle(&mut old, &mut east).unwrap();
+    assert_eq!(stream.held(), 2, "west has told of its service again");
+    assert!(east.confirm(GLOBAL));
+    stream.settle(&mut old, &mut east).unwrap();
+    assert!(stream.held() == 0 && has(&east, Kind::MeshTimeout, "11s"));
+}
+
+#[test]
+fn changes_do_not_wait_for_other_zones_to_join() {
+    let (mut global, mut zone) = (Site::global(), Site::new("east"));
+    zone.put([labelled(service("web", 80), json!({"kuma.io/origin": "global", "kuma.io/zone": "west"}))]);
+    zone.apply(zones::join(GlobalAccess::default()));
+    for seconds in [11, 22] {
+        global.put([policy("p", seconds)]);
+        assert_eq!(Stream::open(Ikada, &mut global, &mut zone).held(), 1);
+    }
+    assert!(has(&zone, Kind::MeshTimeout, "22s"));
+}
+
+#[test]
+fn a_kuma_hears_nothing_of_a_restored_side_until_somebody_confirms() {
+    for (mut ours, mut kuma) in [(Site::global(), Site::new("east")), (Site::new("east"), Site::global())] {
+        ours.put([policy("a", 1), policy("b", 1)]);
+        Stream::open(Kuma, &mut kuma, &mut ours);
+        let mut old = restored(&ours);
+        ours.put([policy("later", 1)]);
+        Stream::open(Kuma, &mut ours, &mut kuma);
+
+        let mut stream = Stream::open(Kuma, &mut old, &mut kuma);
+        kuma.put([policy("theirs", 1)]);
+        Stream::open(Kuma, &mut kuma, &mut old);
+        stream.settle(&mut old, &mut kuma).unwrap();
+        let progress = stream.sender.progress();
+        assert!(progress.is_withheld && progress.waiting.is_none() && stream.sender.events().is_empty());
+        assert!(kuma.names(Kind::MeshTimeout).contains(&"later") && old.names(Kind::MeshTimeout).contains(&"theirs"));
+
+        let mut catalog = Catalog::new(Direction::ToGlobal, "east", Vec::new());
+        catalog.advance(&old.world);
+        assert!(old.confirm("east") && !old.confirm("east"));
+        assert!(catalog.advance(&old.world), "open streams are woken");
+        stream.settle(&mut old, &mut kuma).unwrap();
+        assert_eq!(kuma.names(Kind::MeshTimeout), ["a", "b", "theirs"]);
+        assert!(Stream::open(Kuma, &mut restored(&old), &mut kuma).sender.progress().is_withheld, "it counts for one restore");
+    }
+}
+
+#[test]
+fn a_kuma_that_the_backup_does_not_know_waits_too_whatever_is_confirmed_of_an_ikada() {
+    let (mut global, mut west) = (Site::global(), Site::new("west"));
+    west.put([service("web", 80)]);
+    Stream::open(Ikada, &mut west, &mut global);
+    let mut old = restored(&global);
+    Stream::open(Ikada, &mut Site::new("west"), &mut old);
+    assert!(old.confirm("west"));
+    assert!(Stream::open(Kuma, &mut old, &mut Site::new("east")).sender.progress().is_withheld);
+}
