@@ -20,6 +20,8 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+const USUAL_KDS_PORT: u16 = 5685;
+
 pub(super) struct Listeners {
     pub http: Option<TcpListener>,
     pub https: Option<TcpListener>,
@@ -30,11 +32,10 @@ pub(super) struct Listeners {
 }
 
 /// Globals that share a machine and name no port for zones started before there was one, and still have to.
-fn bind_kds(c: &Config) -> Result<Option<TcpListener>> {
-    const USUAL_PORT: u16 = 5685;
-    let Some(server) = &c.multizone.server else { return Ok(None) };
-    match listen::bind(server.address, "sync of zones", "KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT") {
-        Err(e) if server.address.port() == USUAL_PORT => {
+fn bind_kds(address: Option<SocketAddr>, usual_port: u16) -> Result<Option<TcpListener>> {
+    let Some(address) = address else { return Ok(None) };
+    match listen::bind(address, "sync of zones", "KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT") {
+        Err(e) if address.port() == usual_port => {
             tracing::error!("this node takes no zones: {e:#}");
             Ok(None)
         }
@@ -51,7 +52,7 @@ impl Listeners {
             https: one(c.api.https, "REST API over TLS", "KUMA_API_SERVER_HTTPS_PORT")?,
             socket: c.api.socket.as_deref().map(socket::bind).transpose()?,
             dp: one(c.dp.as_ref().map(|d| d.address), "DP server", "KUMA_DP_SERVER_PORT")?,
-            kds: bind_kds(c)?,
+            kds: bind_kds(c.multizone.server.as_ref().map(|s| s.address), USUAL_KDS_PORT)?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,
         })
     }
@@ -148,4 +149,21 @@ pub(super) async fn shown(identity: Option<Identity>, stop: CancellationToken, s
         return;
     }
     served.await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_taken_port_for_zones_stops_the_start_unless_it_is_the_usual_one() {
+        let global = Config::load(None, [("KUMA_MODE".into(), "global".into())], &crate::config::Flags::default()).unwrap().0;
+        assert_eq!(global.multizone.server.unwrap().address.port(), USUAL_KDS_PORT);
+
+        let first = bind_kds(Some(([127, 0, 0, 1], 0).into()), 0).unwrap().expect("a free port is taken");
+        let taken = first.local_addr().unwrap();
+        assert!(bind_kds(Some(taken), taken.port()).unwrap().is_none());
+        let error = bind_kds(Some(taken), USUAL_KDS_PORT).unwrap_err().to_string();
+        assert!(error.contains("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT"), "{error}");
+    }
 }
