@@ -161,6 +161,32 @@ async fn over_the_protocol_of_kuma_a_stall_is_named_and_mends_itself() -> Result
     tells(&global.cp, "east", "namesake", "take turns").await.map(drop)
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_global_sends_kuma_nothing_until_it_is_confirmed() -> Result<()> {
+    const PERMISSIONS: &str = "/meshes/default/meshtrafficpermissions";
+    let dir = tempfile::tempdir()?;
+    let mut global = Global::start(dir.path(), &OPEN).await?;
+    let (address, _relay) = as_kuma(&global).await?;
+    let east = Zone::start(dir.path(), "east", &[(ADDRESS, &address)]).await?;
+    has(&east.cp, "/meshes", 1).await?;
+    east.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
+    has(&global.cp, "/dataplanes", 1).await?;
+    let (backup, data) = (dir.path().join("backup").display().to_string(), global.cp.data().display().to_string());
+    ikadactl(&global.cp, &["cluster", "snapshot", "save", &backup]).await?;
+    follows(&global.cp, &east.cp, "Allow").await?;
+
+    global.cp.process.kill();
+    fs::remove_dir_all(&data)?;
+    ikadactl(&global.cp, &["cluster", "snapshot", "restore", &backup, "--data-dir", &data]).await?;
+    global.cp.restart().await?;
+    tells(&global.cp, "east", "withheld", "was restored").await?;
+    assert!(ikadactl(&global.cp, &["inspect", "zones"]).await?.contains("sends nothing to Kuma"));
+    assert_eq!(east.cp.api.get(PERMISSIONS).await?.json()?["total"], 1);
+    ikadactl(&global.cp, &["zone", "confirm", "east", "--yes"]).await?;
+    has(&east.cp, PERMISSIONS, 0).await?;
+    tells(&global.cp, "east", "withheld", "null").await.map(drop)
+}
+
 /// A cluster of three, each node with these settings and its own port for zones.
 async fn three(dir: &Path, env: &[(&str, &str)], ports: [u16; 3]) -> Result<Vec<ControlPlane>> {
     let mut nodes: Vec<ControlPlane> = Vec::new();
