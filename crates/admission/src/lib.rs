@@ -3,6 +3,7 @@
 //!
 //! Operations carry preconditions, so that a command built from an older world is rejected as a whole and can be built again.
 
+pub mod certificates;
 mod dataplane;
 mod defaults;
 mod delete;

@@ -25,6 +25,7 @@ mod zone_listeners;
 mod zone_proxy;
 
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
+pub use egress::credentials::credentials_flaw;
 pub use memo::{
     Memo,
     reach::{Reach, Read, Reads},

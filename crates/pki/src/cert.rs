@@ -128,6 +128,14 @@ pub(crate) fn bundle_der(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     at_most(MAX_BUNDLE, pem)
 }
 
+/// Whether a text can serve as a bundle of trusted CAs.
+///
+/// # Errors
+/// It has no certificate, or one that cannot be read.
+pub fn check_bundle(pem: &str) -> Result<()> {
+    bundle_der(pem)?.iter().try_for_each(|der| X509Certificate::from_der(der).map(drop).map_err(|e| Error::Certificate(e.to_string())))
+}
+
 fn at_most(max: usize, pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     let mut chain = Vec::new();
     for cert in CertificateDer::pem_slice_iter(pem.as_bytes()) {
@@ -168,4 +176,12 @@ pub fn key_matches(cert_pem: &str, key_pem: &str) -> Result<bool> {
     let chain = parse_chain(cert_pem)?;
     let leaf = chain.first().ok_or(Error::NoPem("certificate"))?;
     Ok(key::signing_key(key_pem)?.subject_public_key_info() == leaf.public_key)
+}
+
+/// Whether the first certificate has an EC key, and a key usage without `digitalSignature`. Envoy does not load such a one as its own.
+pub fn forbids_handshakes(cert_pem: &str) -> bool {
+    let chain = certificates_der(cert_pem).unwrap_or_default();
+    let Some((_, leaf)) = chain.first().and_then(|der| X509Certificate::from_der(der).ok()) else { return false };
+    let is_ec = leaf.public_key().algorithm.algorithm == x509_parser::oid_registry::OID_KEY_TYPE_EC_PUBLIC_KEY;
+    is_ec && leaf.key_usage().ok().flatten().is_some_and(|usage| !usage.value.digital_signature())
 }

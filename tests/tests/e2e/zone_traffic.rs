@@ -194,17 +194,34 @@ async fn an_egress_calls_a_mesh_external_service() {
     let egress = bare(&zone, &envoy, &egress("out"), &own_token(&zone, "east", "egress").await).await;
     let outbound = json!({"port": out, "backendRef": {"kind": "MeshExternalService", "name": "outside", "port": 80}});
     let _client = zone.sidecar(&envoy, &dataplane("cli", port(), app.port, &[outbound]).unwrap()).await.unwrap();
+    let damaged = json!({"inlineString": ca.replacen("MII", "AII", 1)});
     let ca = json!({"inlineString": ca});
+    let other = ikada_pki::identity_ca("client", SystemTime::now()).unwrap();
+    let own = Ca::from_pair(&other).unwrap().admin_client_certificate(SystemTime::now()).unwrap();
+    let with_key = |key: &str| json!({"caCert": ca, "clientCert": {"inlineString": own.cert_pem}, "clientKey": {"inlineString": key}});
     for (verification, status) in [
         (json!({"caCert": ca}), 200),
         (json!({"caCert": ca, "serverName": "other.example"}), 503),
         (json!({"caCert": ca, "serverName": "other.example", "mode": "SkipSAN"}), 200),
         (json!({"caCert": {"secret": "missing"}}), 503),
+        // An Envoy that rejected its clusters would go on with the last ones, and answer 200.
+        (with_key(&own.key_pem), 200),
+        (json!({"caCert": ca, "clientCert": {"inlineString": other.cert_pem}, "clientKey": {"inlineString": other.key_pem}}), 503),
+        (with_key(&own.key_pem), 200),
+        (json!({"caCert": damaged}), 503),
         (json!({"mode": "SkipCA"}), 200),
     ] {
         apply(&service(verification)).await;
         answers(out, 2, |a| a.status == status).await.unwrap();
     }
+    let mut unfit = service(with_key(&other.key_pem));
+    unfit["name"] = "unfit".into();
+    apply(&unfit).await;
+    eventually("the log says why", PATIENCE, || async { zone.cp.process.output().contains("clientKey: is not the key") }).await.unwrap();
+    apply(&service(with_key(&other.key_pem))).await;
+    answers(out, 2, |a| a.status == 503).await.unwrap();
+    apply(&service(with_key(&own.key_pem))).await;
+    answers(out, 2, |a| a.status == 200).await.unwrap();
     let check = json!({"to": [{"targetRef": {"kind": "MeshExternalService", "name": "outside"}, "default": {"http": {"path": "/health"}}}]});
     apply(&in_mesh("MeshHealthCheck", "outside", check)).await;
     counts(&egress, "health_check.success", 0, out).await;

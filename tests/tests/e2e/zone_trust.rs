@@ -86,11 +86,17 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
     answers(to_outside, 1, |a| a.app == "outside").await?;
 
     // Everybody may inspect a configuration, and not everybody may read Secrets.
-    let mut secured = external("http", &outside);
-    secured["spec"]["tls"] = json!({"enabled": true, "verification": {"caCert": {"secret": "dataplane-token-signing-key-default-1"}}});
-    global.cp.api.apply(&secured).await?;
-    shows(&east.cp, "/meshes/default/dataplanes/gate/_config", |config| config.to_string().contains(r#""trustedCa":{"inlineString":"[redacted]"}"#))
-        .await?;
+    let ca = ikada_pki::identity_ca("outside", std::time::SystemTime::now())?.bundle();
+    let data = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, ca);
+    global.cp.api.apply(&json!({"type": "Secret", "mesh": "default", "name": "ca-and-key", "data": data})).await?;
+    for (secret, is_ca) in [("ca-and-key", true), ("dataplane-token-signing-key-default-1", false)] {
+        let mut secured = external("http", &outside);
+        secured["spec"]["tls"] = json!({"enabled": true, "verification": {"caCert": {"secret": secret}}});
+        global.cp.api.apply(&secured).await?;
+        let is_hidden =
+            |config: &str| if is_ca { config.contains(r#""trustedCa":{"inlineString":"[redacted]"}"#) } else { !config.contains("outside") };
+        shows(&east.cp, "/meshes/default/dataplanes/gate/_config", |config| is_hidden(&config.to_string())).await?;
+    }
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! Each is a function from the world to operations; the loop here runs it when its inputs changed, or when a deadline that it named is
 //! reached.
 
+pub mod certificates;
 mod derived;
 mod hostnames;
 mod identities;

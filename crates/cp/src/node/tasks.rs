@@ -4,7 +4,7 @@
 use super::Node;
 use crate::{
     cluster::{self, Instances},
-    controllers::{ServiceOptions, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts},
+    controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts},
     debug::Tasks,
     proxies::Proxies,
 };
@@ -45,6 +45,7 @@ impl Node {
 
     /// What is done for the whole cluster. Every node starts these tasks, and each of them acts while its node leads.
     pub(super) fn run_leader_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
+        self.tracker.spawn(tasks.named("warnings about certificates", certificates::run(self.store.clone(), self.config.mode, self.stop.clone())));
         match self.config.mode {
             Mode::Zone { .. } => self.run_zone_tasks(tasks, proxies),
             // Dataplanes and insights there belong to the zones, which look after them.

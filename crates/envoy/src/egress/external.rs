@@ -2,7 +2,7 @@
 
 use crate::{
     destination::{SidecarView, endpoints::lb_endpoint},
-    egress::tls,
+    egress::{credentials::Credentials, tls},
     wire::{
         hcm::{http, known_internal, manager, prefix_route, tcp_proxy, to_cluster},
         proto::{boolv, seconds, string_struct},
@@ -106,12 +106,18 @@ pub(super) fn of_external_services(proxy: &SidecarView<'_>, name: &str, instance
 fn cluster<'a>(proxy: &SidecarView<'_>, name: &str, servers: impl Iterator<Item = Server<'a>>, more: &Tags) -> ClusterItem {
     let mut places: BTreeMap<_, Vec<LbEndpoint>> = BTreeMap::new();
     let (mut sockets, mut by_name) = (BTreeMap::new(), false);
+    // The servers of a MeshExternalService have the same, and the check of an RSA key takes a while.
+    let mut loaded: Option<(Tls, Option<Credentials>)> = None;
     for Server { host, port, mut tags, place, tls } in servers {
         tags.remove(TAG_SERVICE);
         tags.extend(more.clone());
         if let Some((id, settings)) = tls {
+            if loaded.as_ref().is_none_or(|(last, _)| *last != settings) {
+                loaded = Some((settings.clone(), Credentials::of(proxy, &settings)));
+            }
             // Without its certificates it is not called at all.
-            let Some(socket) = tls::upstream(proxy, host, &settings) else { continue };
+            let Some((_, Some(credentials))) = &loaded else { continue };
+            let socket = tls::upstream(proxy, host, &settings, credentials);
             tags.insert(TLS_TAG.to_owned(), id.to_owned());
             sockets.insert(id, TransportSocketMatch { name: host.to_owned(), r#match: Some(string_struct(&tags)), transport_socket: Some(socket) });
         }

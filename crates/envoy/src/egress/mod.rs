@@ -2,6 +2,7 @@
 //! services outside of the mesh it is the server, and calls them itself.
 
 mod access;
+pub(crate) mod credentials;
 pub(crate) mod external;
 mod tls;
 

@@ -2,12 +2,12 @@
 
 use crate::{
     destination::SidecarView,
+    egress::credentials::Credentials,
     wire::{
         proto::{exact, inline, prefix, transport_socket},
         resources::TLS,
     },
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
 use envoy_types::pb::envoy::{
     config::core::v3::{self as core, TransportSocket, data_source::Specifier},
     extensions::transport_sockets::tls::v3::{
@@ -15,12 +15,9 @@ use envoy_types::pb::envoy::{
         common_tls_context::ValidationContextType, subject_alt_name_matcher::SanType, tls_parameters::TlsProtocol,
     },
 };
-use ikada_model::{
-    Kind,
-    kinds::{
-        external_service,
-        mesh_external_service::{DataSource, SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode},
-    },
+use ikada_model::kinds::{
+    external_service,
+    mesh_external_service::{SanMatchType, Tls, TlsVersion, TlsVersions, Verification, VerificationMode},
 };
 use std::net::IpAddr;
 
@@ -40,25 +37,24 @@ pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
     Tls { enabled, version: None, allow_renegotiation, verification: Some(verification) }
 }
 
-/// `None`: a certificate or key that it names is not there.
-pub(super) fn upstream(proxy: &SidecarView<'_>, host: &str, tls: &Tls) -> Option<TransportSocket> {
+pub(super) fn upstream(proxy: &SidecarView<'_>, host: &str, tls: &Tls, credentials: &Credentials) -> TransportSocket {
     let verification = tls.verification.clone().unwrap_or_default();
     let name = verification.server_name.as_deref().unwrap_or(host);
     let mut common = CommonTlsContext { tls_params: tls.version.as_ref().map(parameters), ..Default::default() };
-    if let (Some(certificate), Some(key)) = (&verification.client_cert, &verification.client_key) {
-        let (certificate_chain, private_key) = (Some(load(proxy, certificate)?), Some(load(proxy, key)?));
+    if let Some(client) = &credentials.client {
+        let (certificate_chain, private_key) = (source(proxy, &client.cert_pem), source(proxy, &client.key_pem));
         common.tls_certificates.push(TlsCertificate { certificate_chain, private_key, ..Default::default() });
     }
     // Envoy refuses to check names that no CA vouches for: anybody can write them.
     if matches!(verification.mode, VerificationMode::Secured | VerificationMode::SkipSan) {
-        let trusted_ca = Some(verification.ca_cert.as_ref().map_or_else(|| Some(system_ca(proxy)), |source| load(proxy, source))?);
+        let trusted_ca = credentials.ca.as_ref().map_or_else(|| Some(system_ca(proxy)), |ca| source(proxy, ca));
         let match_typed_subject_alt_names = if verification.mode == VerificationMode::Secured { names(&verification, name) } else { Vec::new() };
         let context = CertificateValidationContext { trusted_ca, match_typed_subject_alt_names, ..Default::default() };
         common.validation_context_type = Some(ValidationContextType::ValidationContext(context));
     }
     let sni = if name.parse::<IpAddr>().is_ok() { String::new() } else { name.to_owned() };
     let context = UpstreamTlsContext { common_tls_context: Some(common), sni, allow_renegotiation: tls.allow_renegotiation, ..Default::default() };
-    Some(transport_socket(TLS, &context))
+    transport_socket(TLS, &context)
 }
 
 /// The server's certificate has to have one of them.
@@ -99,18 +95,9 @@ fn system_ca(proxy: &SidecarView<'_>) -> core::DataSource {
     core::DataSource { specifier: Some(Specifier::Filename(if said.is_empty() { SYSTEM_CA } else { said }.to_owned())), ..Default::default() }
 }
 
-/// `None` when it is missing or no PEM. Files of the control plane are not read.
-fn load(proxy: &SidecarView<'_>, source: &DataSource) -> Option<core::DataSource> {
-    source.secret.iter().for_each(|name| proxy.world.reader.read(crate::Read::Secret(name.as_str().into())));
-    let decoded = |text: &str| String::from_utf8(STANDARD.decode(text).ok()?).ok();
-    let text = match source {
-        DataSource { secret: Some(name), .. } => decoded(proxy.world.find(Kind::Secret, proxy.mesh_name, name)?.spec.value().get("data")?.as_str()?),
-        DataSource { inline: Some(text), .. } => decoded(text),
-        DataSource { inline_string, .. } => inline_string.clone(),
-    };
-    let text = text.filter(|text| text.contains("-----BEGIN "))?;
+fn source(proxy: &SidecarView<'_>, pem: &str) -> Option<core::DataSource> {
     if proxy.context.secrets.redacted {
         return Some(core::DataSource { specifier: Some(Specifier::InlineString("[redacted]".to_owned())), ..Default::default() });
     }
-    inline(&text)
+    inline(pem)
 }

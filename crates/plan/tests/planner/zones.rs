@@ -1,9 +1,11 @@
 //! Random changes of what traffic between zones depends on.
 
 use crate::{
+    authorities::CAS,
     node::{delete, labelled, put},
     random::{HOSTS, PROXIES, Random},
 };
+use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Json, Key, Kind, ProxyId, ProxyKind};
 use ikada_world::{Op, Put};
 use serde_json::{Value, json};
@@ -65,8 +67,7 @@ impl Random<'_> {
         let (ca, enabled) = (json!({"secret": "outside"}), self.chance(50));
         let selector = |r: &mut Self| json!([{"match": {"kuma.io/service": r.one(&["*", "web", "db"])}}]);
         match self.number(6) {
-            // Two beginnings of PEM.
-            0 => put(Kind::Secret, mesh, "outside", json!({"data": self.one(&["LS0tLS1CRUdJTiBB", "LS0tLS1CRUdJTiBC"])})),
+            0 => put(Kind::Secret, mesh, "outside", json!({"data": STANDARD.encode(self.one(&[CAS[0], CAS[1], "-----BEGIN A"]))})),
             1 => put(Kind::TrafficPermission, mesh, name, json!({"sources": selector(self), "destinations": selector(self)})),
             2 | 3 => {
                 let networking = json!({"address": "a.example:80", "tls": {"enabled": enabled, "caCert": ca}});

@@ -1,0 +1,170 @@
+//! Warnings about certificates that make requests fail. Kuma takes all of these writes, so none is refused.
+
+use crate::{hidden, mesh_ca, system_time};
+use ikada_model::{Json, Key, Kind, Labels, Mesh, Resource, Timestamp, mesh::CaBackend};
+use ikada_pki::{CertInfo, parse_chain};
+use ikada_world::{Command, EntryMeta, Op, Put, World};
+use std::time::Duration;
+
+/// Kinds that have certificates for an egress.
+pub const SERVICES: [Kind; 2] = [Kind::MeshExternalService, Kind::ExternalService];
+/// The end of a CA is announced so many days before.
+const NOTICE_DAYS: u64 = 30;
+/// Warnings about one write.
+const MOST: usize = 5;
+
+/// The CA that issues in a mesh.
+pub struct Issuer {
+    mesh: String,
+    backend: String,
+    /// Empty when it is not there, or not made yet.
+    chain: Vec<CertInfo>,
+}
+
+fn enabled_backend<'w>(world: &'w World, mesh: &str) -> Option<&'w CaBackend> {
+    world.mesh(mesh)?.view::<Mesh>()?.enabled_backend()
+}
+
+impl Issuer {
+    /// `None`: mTLS is off.
+    pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
+        let backend = enabled_backend(world, mesh)?;
+        let chain = mesh_ca::load(world, mesh, backend).ok().and_then(|ca| parse_chain(&ca.cert_pem).ok()).unwrap_or_default();
+        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain })
+    }
+
+    /// A certificate that is renewed with its key is no other CA, nor is another intermediate one under the same root.
+    fn replaces(&self, before: &Issuer) -> bool {
+        let is_same = |(a, b): (&CertInfo, &CertInfo)| a.subject == b.subject && a.public_key == b.public_key;
+        let ends = [self.chain.first().zip(before.chain.first()), self.chain.last().zip(before.chain.last())];
+        self.backend == before.backend && !before.chain.is_empty() && !ends.into_iter().flatten().any(is_same)
+    }
+
+    /// About its dates, and that it has taken the place of another one without a rotation.
+    pub fn warnings(&self, before: Option<&Issuer>, now: Timestamp) -> Vec<String> {
+        let now = system_time(now);
+        let untimely = |(i, certificate): (usize, &CertInfo)| match certificate.not_after.duration_since(now) {
+            Err(_) => Some(format!("cert[{i}] has ended, and proxies refuse what depends on it")),
+            Ok(_) if now < certificate.not_before => Some(format!("cert[{i}] is not valid yet, and proxies refuse what depends on it")),
+            Ok(left) if left < Duration::from_secs(NOTICE_DAYS * 86_400) => {
+                Some(format!("cert[{i}] ends within {NOTICE_DAYS} days: see `ikadactl ca status`"))
+            }
+            Ok(_) => None,
+        };
+        let replaced = before.filter(|before| self.replaces(before)).map(|_| {
+            "it is replaced without overlap, so requests fail until all proxies have the new one. `ikadactl ca rotate` avoids that".to_owned()
+        });
+        let all = replaced.into_iter().chain(self.chain.iter().enumerate().filter_map(untimely));
+        all.map(|what| format!("CA {:?} of mesh {:?}: {what}", self.backend, self.mesh)).collect()
+    }
+}
+
+/// About a resource of one of [`SERVICES`].
+pub fn of_service(world: &World, service: &Resource) -> Option<String> {
+    ikada_envoy::credentials_flaw(world, service).map(|why| format!("no egress calls {}: {why}", service.key))
+}
+
+fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option<World> {
+    let mut value = spec.parsed();
+    if hidden::may_stand_in(spec.text()) {
+        hidden::restore(&mut value, world.get(key).map(|r| r.spec.parsed())).ok()?;
+    }
+    let ops = vec![Op::Put(Put::new(key.clone(), Labels::new(), Json::from_value(&value)))];
+    Some(world.apply(EntryMeta { index: world.index() + 1, time: now }, &Command { id: uuid::Uuid::new_v4().into_bytes(), ops }).0)
+}
+
+/// For whoever writes this spec. `world`: before the write.
+pub fn of_write(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Vec<String> {
+    let is_concerned = matches!(key.kind, Kind::Mesh | Kind::Secret) || SERVICES.contains(&key.kind);
+    let Some(after) = is_concerned.then(|| with_written(world, key, spec, now)).flatten() else { return Vec::new() };
+    let of_ca = |mesh: &str| Issuer::of(&after, mesh).map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now)).unwrap_or_default();
+    let mut all = match key.kind {
+        Kind::Mesh => of_ca(&key.name),
+        Kind::Secret => {
+            let is_of_ca = enabled_backend(world, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
+            let mut all = if is_of_ca { of_ca(&key.mesh) } else { Vec::new() };
+            let reference = format!("\"secret\":{:?}", key.name);
+            let users = SERVICES.into_iter().flat_map(|kind| after.list_in(kind, &key.mesh)).filter(|r| r.spec.text().contains(&reference));
+            all.extend(users.take(MOST).filter_map(|r| of_service(&after, r)));
+            all
+        }
+        _ => after.get(key).and_then(|r| of_service(&after, r)).into_iter().collect(),
+    };
+    all.truncate(MOST);
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::secrets;
+    use ikada_pki::PemPair;
+    use serde_json::{Value, json};
+
+    const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
+    const DAY: i64 = 86_400_000_000_000;
+
+    fn pair() -> PemPair {
+        ikada_pki::identity_ca("m", system_time(NOW)).unwrap()
+    }
+
+    fn write(world: &mut World, kind: Kind, name: &str, spec: &Value) -> String {
+        let (key, spec) = (Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name), Json::from_value(spec));
+        let said = of_write(world, &key, &spec, NOW).join("; ");
+        *world = with_written(world, &key, &spec, NOW).unwrap();
+        said
+    }
+
+    fn secret(world: &mut World, name: &str, text: &str) -> String {
+        write(world, Kind::Secret, name, &secrets::spec(text.as_bytes()).parsed())
+    }
+
+    fn mesh(world: &mut World, kind: &str, cert: &Value) -> String {
+        let backend = json!({"name": "ca", "type": kind, "conf": {"cert": cert, "key": {"inlineString": "key"}}});
+        write(world, Kind::Mesh, "m", &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}))
+    }
+
+    #[test]
+    fn another_ca_under_the_same_name_is_warned_of() {
+        let (world, first, second) = (&mut World::empty(), pair().cert_pem, pair().cert_pem);
+        assert_eq!(mesh(world, "provided", &json!({"inlineString": first})), "");
+        assert!(mesh(world, "provided", &json!({"inlineString": second})).contains("without overlap"));
+        assert_eq!(secret(world, "cert", &second), "");
+        assert_eq!(mesh(world, "provided", &json!({"secret": "cert"})), "", "the same CA in another place");
+        assert!(secret(world, "cert", &first).contains("without overlap"));
+        assert!(mesh(world, "builtin", &Value::Null).contains("without overlap"));
+    }
+
+    #[test]
+    fn the_dates_of_a_whole_chain_are_looked_at() {
+        for (age, said) in [(400, "cert[1] has ended"), (-2, "cert[1] is not valid yet"), (350, "cert[1] ends within 30 days")] {
+            let root = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), system_time(Timestamp(NOW.0 - age * DAY))).unwrap();
+            let found = mesh(&mut World::empty(), "provided", &json!({"inlineString": pair().cert_pem + &root.cert_pem}));
+            assert!(found.contains(said) && !found.contains("cert[0]"), "{found}");
+        }
+    }
+
+    #[test]
+    fn a_service_that_cannot_be_called_is_named_with_the_reason() {
+        let sources = json!({"enabled": true, "clientCert": {"secret": "cert"}, "clientKey": {"secret": "key"}, "caCert": {"secret": "ca"}});
+        let specs = [json!({"tls": {"enabled": true, "verification": sources}}), json!({"networking": {"tls": sources}})];
+        for (kind, spec) in SERVICES.into_iter().zip(specs) {
+            let (world, own) = (&mut World::empty(), ikada_pki::Ca::from_pair(&pair()).unwrap().admin_client_certificate(system_time(NOW)).unwrap());
+            write(world, Kind::Mesh, "m", &json!({}));
+            assert!(write(world, kind, "db", &spec).contains("clientCert: there is no Secret \"cert\""));
+            assert_eq!(secret(world, "unrelated", "x"), "");
+            for (name, text, said) in [
+                ("cert", &own.key_pem, "clientKey: there is no Secret"),
+                ("key", &own.cert_pem, "clientCert: cannot be read"),
+                ("cert", &own.cert_pem, "clientKey: must be an unencrypted key"),
+                ("key", &pair().key_pem, "clientKey: is not the key"),
+                ("key", &own.key_pem, "caCert: there is no Secret"),
+                ("ca", &own.cert_pem.replacen("MII", "AII", 1), "caCert: cannot be read"),
+            ] {
+                let found = secret(world, name, text);
+                assert!(found.contains("\"db\"") && found.contains(said), "{said}: {found}");
+            }
+            assert_eq!(secret(world, "ca", &own.cert_pem), "");
+        }
+    }
+}
