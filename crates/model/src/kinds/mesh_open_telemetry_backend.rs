@@ -119,7 +119,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 });
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, later: &["env"], ..KindSpec::spec(Kind::MeshOpenTelemetryBackend, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec { validate, ..KindSpec::spec(Kind::MeshOpenTelemetryBackend, || &SCHEMA) };
 
 impl View for MeshOpenTelemetryBackend {
     const KIND: Kind = Kind::MeshOpenTelemetryBackend;
@@ -160,6 +160,12 @@ mod tests {
             KIND.canonical(&json!({"endpoint": {}, "env": {}})).unwrap(),
             json!({"endpoint": {"port": 4317}, "protocol": "grpc", "env": {"mode": "Optional", "precedence": "EnvFirst", "allowSignalOverrides": true}})
         );
+    }
+
+    #[test]
+    fn env_is_not_said_to_be_without_effect() {
+        let spec = json!({"env": {"mode": "Required"}});
+        assert_eq!(KIND.unheeded(&json!({"spec": spec}), &spec), Vec::<String>::new());
     }
 
     #[test]
