@@ -5,7 +5,7 @@ use crate::{
     destination::SidecarView,
     sidecar::{
         inbound::{accept_plain, refuse_plain},
-        transparent::inbound_chains,
+        transparent::{add_idle_passthrough, inbound_chains},
     },
     wire::{
         resources::{ProxyPart, ResourceSet},
@@ -22,6 +22,10 @@ use std::collections::BTreeSet;
 
 /// Edits inbounds, what redirected traffic to undeclared ports meets, and clusters that lead into the mesh.
 pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
+    let decides = sidecar.membership.has_identity() || rules.inbound.values().any(|r| !r.is_empty()) && sidecar.inbound_tls().is_some();
+    if decides && set.listeners.values().any(|l| matches!(l.part, ProxyPart::Inbound(..))) {
+        add_idle_passthrough(sidecar, set, some_strict(sidecar, rules));
+    }
     if rules.policies.is_empty() {
         return;
     }

@@ -99,9 +99,7 @@ impl Transparent {
             // From this address the redirection rules let traffic through.
             cluster.cluster.upstream_bind_config = Some(BindConfig { source_address: Some(socket_address(loopback, 0)), ..Default::default() });
             set.add_cluster(cluster);
-            let mut item = passthrough(&name, any, self.inbound_port, TrafficDirection::Inbound, inbound_chains(sidecar, &name, strict));
-            item.listener.enable_reuse_port = boolv(sidecar.context.metadata.has_feature("feature-reuse-port"));
-            set.add_listener(item);
+            set.add_listener(inbound_passthrough(sidecar, &name, any, self.inbound_port, strict));
         }
         let mut nowhere = ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
         nowhere.cluster.alt_stat_name = NO_DESTINATION.to_owned();
@@ -131,6 +129,24 @@ fn passthrough(name: &str, address: &str, port: u32, direction: TrafficDirection
         },
         chains,
         part: ProxyPart::System,
+    }
+}
+
+fn inbound_passthrough(sidecar: &SidecarView<'_>, name: &str, address: &str, port: u32, strict: bool) -> ListenerItem {
+    let mut item = passthrough(name, address, port, TrafficDirection::Inbound, inbound_chains(sidecar, name, strict));
+    item.listener.enable_reuse_port = boolv(sidecar.context.metadata.has_feature("feature-reuse-port"));
+    item
+}
+
+/// The inbound passthrough listeners that Kuma 2.14 gives a proxy without redirected traffic. The kernel chooses their ports, and their cluster does
+/// not exist, so they close every connection.
+pub(crate) fn add_idle_passthrough(sidecar: &SidecarView<'_>, set: &mut ResourceSet, strict: bool) {
+    let metadata = sidecar.context.metadata;
+    if metadata.has_feature("feature-bind-outbounds") || !matches!(Transparent::of(sidecar), Ok(None)) {
+        return;
+    }
+    for (family, any) in [("ipv4", "0.0.0.0")].into_iter().chain(metadata.ipv6_enabled.then_some(("ipv6", "::"))) {
+        set.add_listener(inbound_passthrough(sidecar, &sidecar.naming.passthrough("inbound", family), any, 0, strict));
     }
 }
 
