@@ -3,7 +3,7 @@
 use ikada_model::{
     Kind, Mesh, Resource,
     kinds::{
-        mesh_identity::{MeshIdentity, MeshIdentityStatus, Terms, in_use},
+        mesh_identity::{MeshIdentity, MeshIdentityStatus, ProviderType, Terms, in_use},
         mesh_trust::MeshTrust,
     },
     mesh::MeshServicesMode,
@@ -46,6 +46,16 @@ pub fn names_of<'w>(world: &'w World, dataplane: &'w Resource, zone: &'w str) ->
 /// The identity of a Dataplane: of those in use the one with the most labels, then with the first name. `zone`: of this control plane. `is_bound`: its
 /// label `kuma.io/workload` is true.
 pub fn selected_identity<'w>(world: &'w World, mesh: &Mesh, dataplane: &Resource, zone: &str, is_bound: bool) -> Selected<'w> {
+    select(world, mesh, dataplane, |resource, terms| is_named(resource, terms, dataplane, zone, is_bound))
+}
+
+/// [`selected_identity`] for inspection. As in Kuma it issues no certificate, and so does not miss the labels of a path, unless that names workloads.
+pub fn shown_identity<'w>(world: &'w World, mesh: &Mesh, dataplane: &Resource, zone: &str, is_bound: bool) -> Selected<'w> {
+    let is_assumed = |terms: &Terms| terms.spec.provider.as_ref().is_some_and(|p| p.kind == ProviderType::Bundled) && !terms.spec.names_workload();
+    select(world, mesh, dataplane, |resource, terms| is_assumed(terms) || is_named(resource, terms, dataplane, zone, is_bound))
+}
+
+fn select<'w>(world: &'w World, mesh: &Mesh, dataplane: &Resource, is_named: impl Fn(&Resource, &Terms) -> bool) -> Selected<'w> {
     if !has_identities(mesh) {
         return Selected::None;
     }
@@ -68,7 +78,7 @@ pub fn selected_identity<'w>(world: &'w World, mesh: &Mesh, dataplane: &Resource
         // One without a provider keeps wider ones away.
         (Some((_, terms)), _) if terms.spec.provider.is_none() => Selected::None,
         // Whom it cannot name has a certificate all the same.
-        (Some((resource, terms)), _) if mesh.mtls_enabled() && !is_named(resource, &terms, dataplane, zone, is_bound) => Selected::None,
+        (Some((resource, terms)), _) if mesh.mtls_enabled() && !is_named(resource, &terms) => Selected::None,
         (Some((resource, terms)), _) => Selected::Identity(resource, Box::new(terms)),
         (None, Some(resource)) if !mesh.mtls_enabled() => Selected::Awaited(resource),
         (None, _) => Selected::None,

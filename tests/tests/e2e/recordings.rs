@@ -16,15 +16,17 @@ fn yaml(path: &Path) -> Vec<Value> {
 }
 
 /// Scenario → files that are applied on top of the base state. `06` to `08` replace what they name.
-const SCENARIOS: [(&str, &[&str]); 8] = [
+const SCENARIOS: [(&str, &[&str]); 10] = [
     ("01-defaults", &[]),
     ("02-meshhttproute", &["02-meshhttproute.yaml"]),
     ("03-meshtimeout", &["03-meshtimeout.yaml"]),
     ("04-meshcircuitbreaker", &["04-meshcircuitbreaker.yaml"]),
     ("05-meshretry", &["05-meshretry.yaml"]),
+    ("14-meshtls", &["14-meshtls.yaml"]),
     ("06-meshtrafficpermission", &["06-meshtrafficpermission.yaml"]),
     ("07-permissive-mtls", &["07-permissive-mtls.yaml"]),
     ("08-no-mtls", &["08-no-mtls.yaml"]),
+    ("24-meshidentity", &["24-meshidentity.yaml"]),
 ];
 
 #[tokio::test]
@@ -106,6 +108,11 @@ async fn a_stock_control_plane_answered_the_same() {
                 last = cp.api.apply(&resource).await.unwrap();
                 applied.push(resource);
             }
+        }
+        for identity in applied.iter().filter(|resource| resource["type"] == "MeshIdentity") {
+            let path = ikada_tests::process::path_of(identity).unwrap();
+            let in_use = || async { cp.api.get(&path).await.unwrap().json().unwrap()["status"]["inUse"].is_object() };
+            eventually("the identity is in use", LIMIT, in_use).await.unwrap();
         }
         if last > 0 {
             cp.propagation_ms(last).await.unwrap();

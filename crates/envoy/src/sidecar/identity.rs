@@ -16,7 +16,7 @@ use ikada_model::{
     Kri, Mesh, Resource,
     kinds::mesh_identity::{MeshIdentity, ProviderType, Terms},
 };
-use ikada_policy::identity::{Selected, add_pem, has_identities, selected_identity, trust_bundles};
+use ikada_policy::identity::{Selected, add_pem, has_identities, selected_identity, shown_identity, trust_bundles};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The CAs of everybody who may be a member, by trust domain. `mesh_ca`: of the backend in use.
@@ -35,7 +35,8 @@ pub(crate) fn membership(context: &ProxyContext<'_>, mesh: &Mesh, naming: Naming
     let name = dataplane.mesh();
     let bundles = if has_identities(mesh) { trust_bundles(world, name) } else { BTreeMap::new() };
     let shares_domain = bundles.contains_key(name);
-    let found = match selected_identity(world, mesh, dataplane, &context.settings.zone, !context.secrets.unbound) {
+    let select = if context.secrets.redacted { shown_identity } else { selected_identity };
+    let found = match select(world, mesh, dataplane, &context.settings.zone, !context.secrets.unbound) {
         Selected::None => Ok(Membership::of_mesh(naming, name, bundles.keys())),
         Selected::Identity(resource, terms) if is_of_agent(&terms.spec) => of_agent(context, resource, &terms),
         Selected::Identity(resource, _) => {

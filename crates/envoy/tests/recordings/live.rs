@@ -50,9 +50,10 @@ fn dataplane(world: &World, name: &str) -> Arc<Resource> {
     world.find(Kind::Dataplane, "default", name).unwrap().clone()
 }
 
-fn view(world: &World, name: &str, metadata: &ProxyMetadata) -> Value {
+/// `redacted`: as `_config` shows it, from which the recordings are.
+fn view(world: &World, name: &str, metadata: &ProxyMetadata, redacted: bool) -> Value {
     let dp = dataplane(world, name);
-    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let (settings, secrets) = (Settings::default(), ProxySecrets { redacted, ..ProxySecrets::dummy() });
     let context = ProxyContext { world, dataplane: &dp, metadata, settings: &settings, secrets: &secrets, include_shadow: false };
     config_view(&generate(&context).unwrap()).unwrap()
 }
@@ -98,19 +99,19 @@ fn check(scenario: &str, input: Option<&str>) {
     compare(&live, scenario, &world(&live, input), &proxies);
 }
 
-fn compare(live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMetadata)]) {
-    compare_without(&[], live, scenario, world, proxies);
+/// The recordings have no certificates.
+fn mask_trust_bundle(config: &mut Value) {
+    let domains = "/system_trust_bundle/validationContext/customValidatorConfig/typedConfig/trustDomains";
+    let domains = config["xds"].get_mut(type_urls::SECRET).and_then(|secrets| secrets.pointer_mut(domains)?.as_array_mut());
+    domains.into_iter().flatten().for_each(|domain| domain["trustBundle"]["inlineBytes"] = "MASKED".into());
 }
 
-/// Left out: listeners with these names that were recorded.
-fn compare_without(left_out: &[&str], live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMetadata)]) {
+fn compare(live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMetadata)]) {
     let mut wrong = Vec::new();
     for (name, metadata) in proxies {
-        let mut want = recorded(&live.join(scenario).join(format!("{name}._config.json")));
-        for listener in left_out {
-            assert!(want["xds"][type_urls::LISTENER].as_object_mut().unwrap().remove(*listener).is_some(), "{listener}");
-        }
-        let got = view(world, name, metadata);
+        let want = recorded(&live.join(scenario).join(format!("{name}._config.json")));
+        let mut got = view(world, name, metadata, true);
+        mask_trust_bundle(&mut got);
         assert!(want["xds"].as_object().is_some_and(|t| t.len() >= 2), "{scenario}: the recording is empty");
         differences(name, &got["xds"], &want["xds"], &mut wrong);
     }
@@ -155,13 +156,18 @@ fn mesh_health_check() {
     check("13-meshhealthcheck", Some("13-meshhealthcheck"));
 }
 
-/// A stock control plane also opens listeners for redirected traffic where none is redirected: on random ports, and they lead nowhere.
 #[test]
 fn mesh_tls() {
+    check("14-meshtls", Some("14-meshtls"));
+}
+
+/// Envoy would refuse it.
+#[test]
+fn mesh_tls_opens_no_ipv6_listener_on_a_machine_without_ipv6() {
     let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
-    let proxies = [("cli", metadata("cli", 9912)), ("web", metadata("web", 9911))];
-    let nowhere = ["inbound:passthrough:ipv4", "inbound:passthrough:ipv6"];
-    compare_without(&nowhere, &live, "14-meshtls", &world(&live, Some("14-meshtls")), &proxies);
+    let got = view(&world(&live, Some("14-meshtls")), "web", &ProxyMetadata { ipv6_enabled: false, ..metadata("web", 9911) }, false);
+    let names: Vec<_> = got["xds"][type_urls::LISTENER].as_object().unwrap().keys().collect();
+    assert_eq!(names, ["inbound:127.0.0.1:21000", "inbound:passthrough:ipv4"]);
 }
 
 #[test]
@@ -220,23 +226,12 @@ fn mesh_identity() {
     for input in ["cli", "web", "permit-all"] {
         yaml(&live.join(format!("inputs/{input}.yaml"))).iter().for_each(|body| w.put_in_zone(body, "default"));
     }
-    // The recorded path is made of a label that these proxies lack. Stock leaves its place empty; here they would stay with the mesh's CA.
-    let mut identity = yaml(&live.join("inputs/24-meshidentity.yaml")).swap_remove(0);
-    identity["spec"]["spiffeID"]["path"] = "/svc".into();
-    ready(&mut w, &identity);
-    let (world, mut wrong) = (w.world(), Vec::new());
-    for (name, metadata) in [("cli", metadata("cli", 9912)), ("web", metadata("web", 9911))] {
-        let mut want = recorded(&live.join(format!("24-meshidentity/{name}._config.json")));
-        // Stock adds a listener for redirected traffic, though none is redirected: it takes a random port of all addresses, and its cluster is missing.
-        let listeners = want["xds"][type_urls::LISTENER].as_object_mut().unwrap();
-        listeners.retain(|name, _| !name.starts_with("inbound:passthrough:"));
-        let mut got = view(&world, name, &metadata);
-        let domains = "/validationContext/customValidatorConfig/typedConfig/trustDomains";
-        let bundle = got["xds"][type_urls::SECRET]["system_trust_bundle"].pointer_mut(domains).unwrap();
-        bundle.as_array_mut().unwrap().iter_mut().for_each(|d| d["trustBundle"]["inlineBytes"] = "MASKED".into());
-        differences(name, &got["xds"], &want["xds"], &mut wrong);
-    }
-    assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
+    ready(&mut w, &yaml(&live.join("inputs/24-meshidentity.yaml"))[0]);
+    let world = w.world();
+    compare(&live, "24-meshidentity", &world, &[("cli", metadata("cli", 9912)), ("web", metadata("web", 9911))]);
+    // The path is made of a label that these proxies lack, so what they are sent stays with the mesh's CA.
+    let sent = view(&world, "web", &metadata("web", 9911), false);
+    assert!(sent["xds"][type_urls::LISTENER].to_string().contains("identity_cert:secret:default"), "{sent}");
 }
 
 #[test]
