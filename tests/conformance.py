@@ -395,7 +395,7 @@ def main():
     a.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     a.add_argument("--keep", action="store_true", help="keep data directories and logs")
     a.add_argument("--json", metavar="FILE", help="write the result of every case")
-    a.add_argument("-v", "--verbose", action="store_true", help="say why cases were skipped or left")
+    a.add_argument("-v", "--verbose", action="store_true", help="say why cases were skipped or left, and the remarks of those that passed")
     o = a.parse_args()
 
     corpus = pathlib.Path(os.environ.get("IKADA_CONFORMANCE_DIR") or ROOT.parent / "shared/conformance")
@@ -435,7 +435,7 @@ def main():
         for done in concurrent.futures.as_completed(todo):
             for case, result, message in done.result():
                 results.append((case, result, message))
-                if result == "failed" or o.verbose and result != "passed":
+                if result == "failed" or o.verbose and message:
                     print("{} {}\n     {}".format(result.upper(), case["id"], message[:1000]), flush=True)
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
@@ -458,13 +458,16 @@ def main():
     rows, total = table(results, complete)
     for path, n in collections.Counter(message for _, result, message in results if result == "left").most_common():
         print(f"left {n:4}: {path}")
+    for remark, n in collections.Counter(message.split(":")[0] for _, result, message in results if result == "passed" and message).most_common():
+        print(f"passed {n:4}: {remark}")
     print(f"{len(results)} cases in {time.monotonic() - started:.0f} s")
     if o.json:
         out = [{"id": c["id"], "result": r, "message": m} for c, r, m in sorted(results, key=lambda x: x[0]["id"])]
         pathlib.Path(o.json).write_text(json.dumps(out, indent=1) + "\n")
     if why := conformance_proxies.obstacle(o.envoy):
         print(f"cases with proxies cannot run on this machine: {why}")
-        complete = [s for s in complete if s not in (*conformance_proxies.SUITES, conformance_proxies.ACCEPTS)]
+        if os.environ.get("CI") != "true":
+            complete = [s for s in complete if s not in (*conformance_proxies.SUITES, conformance_proxies.ACCEPTS)]
     broken = [s for s in complete if s in rows and rows[s]["passed"] != sum(rows[s].values())]
     for suite in broken:
         print(f"{suite} is not complete any more")

@@ -1,7 +1,8 @@
 """Runs cases with connected proxies: a real control plane and real Envoys, each in a network namespace of its own, without a way out.
 
 A case passes when `_config` is what the corpus expects and every Envoy has accepted that over ADS. The suite `envoy-accepts` is made of other
-suites: their valid policies and their Dataplanes are given to Envoy too.
+suites: their valid policies, their Dataplanes and their patched resources are given to Envoy too. Envoy may refuse only what it refuses in the corpus's
+expected output as well; such a case passes with a remark.
 """
 
 import argparse
@@ -27,7 +28,11 @@ SETTINGS = {
     "KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL": "1s",
     "KUMA_MESH_SERVICE_LABEL_PROPAGATION_ENABLED": "true",
     "KUMA_DP_SERVER_HDS_ENABLED": "false",
+    "KUMA_XDS_SERVER_NACK_BACKOFF": "100ms",
 }
+# The case of zone proxies that Kuma's own test runs first.
+RECORDED_FIRST = "envoyconfig-zoneproxies/meshfaultinjection.sni"
+REFUSED = "Envoy refuses the expected output too"
 # The configurations name files in /tmp and addresses of other machines.
 MACHINE = """set -e; echo; read _; mount -t tmpfs own /tmp; cd /tmp; ip link set lo up; ip link set eth0 up; ip address add $1 peer $2 dev eth0
 for v in 4 6; do echo 1 > /proc/sys/net/ipv$v/ip_nonlocal_bind || true; done; shift 2; exec "$@" """
@@ -35,12 +40,11 @@ for v in 4 6; do echo 1 > /proc/sys/net/ipv$v/ip_nonlocal_bind || true; done; sh
 
 def derived(case):
     """the case of `envoy-accepts` that is made of this one, if any"""
-    # A patch is whatever its author wrote.
-    is_policy = fnmatch.fnmatch(case["id"], "validation-policies/*.valid.*") and case["drivable"] == "rest" and "/meshproxypatch." not in case["id"]
+    is_policy = fnmatch.fnmatch(case["id"], "validation-policies/*.valid.*") and case["drivable"] == "rest"
     if is_policy:
         spec = json.loads(pathlib.Path(case["_dir"], "request.json").read_text()).get("spec") or {}
         is_policy = {"to", "from", "rules", "default"} & set(spec)
-    if is_policy or case.get("function") == "xds-part":
+    if is_policy or case.get("function") in ("xds-part", "apply-modifications"):
         return [dict(case, suite=ACCEPTS, id=f"{ACCEPTS}/{case['id']}")]
     return []
 
@@ -48,7 +52,7 @@ def derived(case):
 def group_of(case):
     """cases of one group share a control plane; None for those without proxies"""
     if case["suite"] == ACCEPTS:
-        return case["kind"]
+        return case.get("function", case["kind"])
     return case["suite"] if case["suite"] in SUITES else None
 
 
@@ -65,7 +69,7 @@ def run_group(program, options, cases, scratch):
     """runs `program --in-namespace`, which calls `inside`"""
     if why := obstacle(options.envoy):
         return [(case, "skipped", why) for case in cases]
-    task = {"cases": cases, "cp": options.cp, "envoy": options.envoy, "dir": os.path.join(scratch, group_of(cases[0]))}
+    task = {"cases": cases, "cp": options.cp, "eval": options.eval, "envoy": options.envoy, "dir": os.path.join(scratch, group_of(cases[0]))}
     done = subprocess.run([*UNSHARE, sys.executable, program, "--in-namespace"], input=json.dumps(task), capture_output=True, text=True, check=False)
     if done.returncode:
         return [(case, "failed", done.stderr[-900:]) for case in cases]
@@ -77,7 +81,7 @@ class Bed:
 
     def __init__(self, run, task):
         self.run, self.envoy, self.dir = run, task["envoy"], pathlib.Path(task["dir"])
-        self.proxies, self.links = {}, 0
+        self.eval, self.proxies, self.links = task["eval"], {}, 0
         self.dir.mkdir()
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         with open(self.dir / "log", "wb") as log:
@@ -162,13 +166,13 @@ class Bed:
 
         def refusals():
             report = json.loads(self.call("GET", f"{DIAGNOSTICS}/propagation?revision={revision}&wait=1s"))
-            lines = [line for proxy, log in self.proxies.items() for line in log if "rejected" in line or proxy.poll() is not None]
+            lines = [text for proxy, log in self.proxies.items() if "rejected" in (text := log.read()) or proxy.poll() is not None]
             if not lines and not (report["synced"] and len(report["proxies"]) == len(self.proxies)):
                 raise self.run.Fail(f"not acknowledged: {report}")
             return lines
 
         if lines := self.until(refusals):
-            raise self.run.Fail("Envoy: " + lines[-1])
+            raise self.run.Fail("Envoy: " + "".join(text[max(text.find("rejected"), 0) :] for text in lines))
 
     def in_force(self, policies):
         for policy in policies:
@@ -180,21 +184,53 @@ class Bed:
             for policy in policies:
                 self.run.http("DELETE", API + self.cp.path(policy))
 
+    def objection(self, kind, resource):
+        """what Envoy alone, without a control plane, has against a listener or cluster"""
+        config = {"staticResources": {kind + "s": [resource]}}
+        argv = [self.envoy, "--mode", "validate", "-l", "critical", "--log-format", "%v", "--config-yaml", json.dumps(config)]
+        done = subprocess.run(argv, capture_output=True, text=True, check=False)
+        return (
+            done.stderr.strip().splitlines()[-1].removeprefix("error initializing configuration ''").removeprefix(": ") if done.returncode else None
+        )
+
+    def as_expected(self, policies, kind, expected):
+        """Envoy accepts what the policies make, or has the same objection to the resource that the corpus expects: then a remark"""
+        try:
+            self.in_force(policies)
+        except self.run.Fail as refusal:
+            self.until(self.accepted)
+            objection = self.objection(kind, expected)
+            if not objection or objection not in str(refusal):
+                raise self.run.Fail(f"objection to the expected output: {objection}; to ours: {refusal}") from None
+            return f"{REFUSED}: {objection}"
+        return None
+
     def as_recorded(self, case):
-        """All cases of zone proxies list a permission that allows everybody, and most were recorded without it: their inbounds deny all."""
+        """Only the first case of zone proxies was recorded with the permission that all list. After each case Kuma's test puts another in its place,
+        the one of the sidecars' suite. That allows by `from`, which lets nobody in to a proxy with a MeshIdentity."""
         documents = self.documents(case, "resources")
-        expected = "".join(self.runner.read(case, proxy["expect"]) for proxy in case["proxies"])
-        absent = [d for d in documents if d["type"] == "MeshTrafficPermission" and d["name"] not in expected]
-        for permission in absent:
-            self.run.http("DELETE", API + self.cp.path(permission))
+        for permission in (d for d in documents if d["type"] == "MeshTrafficPermission"):
+            permission["spec"] = {"targetRef": {"kind": "Mesh"}, "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]}
         file = self.dir / "resources.yaml"
-        file.write_text("\n---\n".join(json.dumps(d) for d in documents if d not in absent))
+        file.write_text("\n---\n".join(map(json.dumps, documents)))
         return case | {"resources": str(file)}
 
     def configuration(self, case):
-        self.runner.xds_config(self.as_recorded(case) if case["suite"] == "envoyconfig-zoneproxies" else case)
-        # Some formats of logs have every % doubled. What the corpus expects of them is no format to Envoy.
-        self.in_force(self.run.yload_all(self.runner.read(case, case["policies"]).replace("%%", "%")))
+        is_mislisted = case["suite"] == "envoyconfig-zoneproxies" and case["id"] != RECORDED_FIRST
+        self.runner.xds_config(self.as_recorded(case) if is_mislisted else case)
+        if "%%" in self.runner.read(case, case["policies"]):
+            return self.doubled_percents(case)
+        self.in_force(self.documents(case, "policies"))
+        return "runs with the permission that it was recorded with, not the one that it lists" if is_mislisted else None
+
+    def doubled_percents(self, case):
+        """log formats with every % doubled: given as they were meant, and as they are"""
+        text, logs = self.runner.read(case, case["policies"]), []
+        self.in_force(self.run.yload_all(text.replace("%%", "%")))
+        # The expected listeners have their addresses masked, so another one carries their logs.
+        self.run.walk(json.loads(self.runner.read(case, case["proxies"][0]["expect"]))["xds"], lambda d, k: k == "accessLog" and logs.extend(d[k]))
+        listener = {"name": "logs", "address": {"pipe": {"path": "@logs"}}, "filterChains": [{}], "accessLog": logs}
+        return self.as_expected(self.run.yload_all(text), "listener", listener)
 
     def policy(self, case):
         """a valid policy of any target, turned towards the proxies and services that are here"""
@@ -205,7 +241,43 @@ class Bed:
             if item["targetRef"]["kind"] == "MeshService":
                 item["targetRef"] = {"kind": "MeshService", "name": "test-server"}
         self.run.walk(policy, lambda d, k: d[k].update(path="/tmp/access.log") if k == "file" else None)
-        self.in_force([policy])
+        if policy["spec"].get("targetRef", {}).get("kind") != "MeshGateway" and '"op": "replace", "path": "/foo/' in json.dumps(policy):
+            return self.held_back(policy, "there is nothing at")
+        return self.in_force([policy])
+
+    def held_back(self, policy, reason):
+        """a patch of which no configuration can be made: the control plane has to say why"""
+        with open(self.dir / "log") as log:
+            log.read()
+
+            def said():
+                if not any("the proxy keeps what it has" in line and reason in line for line in log):
+                    raise self.run.Fail(f"the control plane does not say: {reason}")
+
+            try:
+                self.cp.put_docs([policy])
+                self.until(said)
+            finally:
+                self.run.http("DELETE", API + self.cp.path(policy))
+        self.accepted()
+        return f"the control plane sends nothing and says why: {reason}"
+
+    def patched(self, case):
+        """each resource that we make of a case of `proxypatch`, added to what the proxies have"""
+        ours = json.loads(subprocess.run([self.eval, case["_dir"]], capture_output=True, check=True).stdout)["resources"]
+        expected = {r["name"]: r["resource"] for d in self.documents(case, "expect") for r in d.get("resources") or []}
+        if {r["name"] for r in ours} != set(expected):
+            raise self.run.Fail("other resources than expected")
+        remark = None if ours else "leaves no resource for Envoy"
+        for made in ours:
+            kind = made["resource"].pop("@type").rsplit(".", 1)[1].lower()
+            spec = {"default": {"appendModifications": [{kind: {"operation": "Add", "value": json.dumps(made["resource"])}}]}}
+            policy = {"type": "MeshProxyPatch", "mesh": "envoyconfig", "name": "p", "spec": spec}
+            if "edsClusterConfig" in expected[made["name"]]:
+                remark = self.held_back(policy, "takes its endpoints from the assignment")
+                continue
+            remark = self.as_expected([policy], kind, {k: v for k, v in expected[made["name"]].items() if k != "@type"}) or remark
+        return remark
 
     def dataplane(self, case):
         """the Dataplane of a case that shows one generator, completed to a valid one, in a mesh of its own"""
@@ -238,12 +310,12 @@ def inside(run, corpus):
     bed, first, results = Bed(run, task), task["cases"][0], []
     if first["kind"] == "xds-config":
         bed.start_mesh(first)
-    elif first["kind"] == "rest":
+    elif first.get("function") != "xds-part":
         bed.start_mesh({"_dir": min((corpus / "envoyconfig-sidecars").iterdir()), "resources": "resources.yaml"})
     for case in task["cases"]:
         try:
-            {"xds-config": bed.configuration, "rest": bed.policy, "function": bed.dataplane}[case["kind"]](case)
-            results.append(("passed", ""))
+            judge = {"rest": bed.policy, "xds-part": bed.dataplane, "apply-modifications": bed.patched}.get(group_of(case), bed.configuration)
+            results.append(("passed", judge(case) or ""))
         except run.Fail as e:
             results.append(("failed", str(e)))
             # The rest is only of interest to who mends this one.

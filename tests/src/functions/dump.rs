@@ -1,6 +1,6 @@
 //! Kuma's internal dump of rules.
 
-use ikada_model::{Kind, Kri, Resource, Tags, TargetRef, decode, go, rest};
+use ikada_model::{Kind, Kri, Resource, Tags, TargetRef, rest};
 use ikada_policy::{InboundKey, InboundRule, ResourceRule, RuleOrigin, SubsetRule, ToRules, rules::GatewayRules};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -12,59 +12,6 @@ pub enum MetaForm {
     Rest,
     /// As Kuma's own test metadata; meshes are as over REST there too.
     Test,
-}
-
-/// A spec as Kuma's typed decoding and encoding leaves it. The corpus holds specs as people wrote them; kinds with a schema have been
-/// brought into this form by loading.
-pub fn typed_spec(kind: Kind, spec: &Value) -> Value {
-    let mut spec = spec.clone();
-    if !(decode::is_implemented(kind) && kind.descriptor().is_plugin()) {
-        durations(&mut spec);
-        defaults(kind, &mut spec);
-    }
-    spec
-}
-
-/// Kinds whose schema is not there yet: every text that is a Go duration is one.
-fn durations(v: &mut Value) {
-    match v {
-        Value::String(s) if s.starts_with(|c: char| c.is_ascii_digit()) && s.ends_with(|c: char| c.is_ascii_alphabetic()) => {
-            if let Ok(d) = go::parse_duration(s) {
-                *s = go::format_duration(d);
-            }
-        }
-        Value::Array(a) => a.iter_mut().for_each(durations),
-        Value::Object(o) => o.values_mut().for_each(durations),
-        _ => {}
-    }
-}
-
-/// Kinds whose schema is not there yet: the schema defaults that decide over the results of rules.
-fn defaults(kind: Kind, spec: &mut Value) {
-    let (parents, key, field, value): (&[&str], _, _, _) = match kind {
-        Kind::MeshTrace => (&["default", "backends"], "datadog", "splitService", json!(false)),
-        Kind::MeshTCPRoute => (&["to", "rules", "default", "backendRefs"], "", "weight", json!(1)),
-        _ => return,
-    };
-    for_each(spec, parents, &mut |v| {
-        let target = if key.is_empty() { Some(v) } else { v.get_mut(key) };
-        if let Some(Value::Object(o)) = target {
-            o.entry(field).or_insert_with(|| value.clone());
-        }
-    });
-}
-
-/// Everything under a path of keys; lists on the way stand for each of their elements.
-fn for_each(v: &mut Value, path: &[&str], f: &mut dyn FnMut(&mut Value)) {
-    match (v, path) {
-        (Value::Array(items), _) => items.iter_mut().for_each(|i| for_each(i, path, f)),
-        (v, []) => f(v),
-        (v, [key, rest @ ..]) => {
-            if let Some(inner) = v.get_mut(*key) {
-                for_each(inner, rest, f);
-            }
-        }
-    }
 }
 
 pub fn meta(r: &Resource, form: MetaForm) -> Value {

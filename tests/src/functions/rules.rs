@@ -3,7 +3,7 @@
 use super::dump::{self, MetaForm};
 use crate::corpus::{self, Case};
 use anyhow::{Context, Result, bail};
-use ikada_model::{Json, Kind, Resource};
+use ikada_model::{Kind, Resource};
 use ikada_policy::{
     InboundKey, MatchOptions, Proxy, TypedMatch,
     inbound::inbound_rules,
@@ -26,12 +26,7 @@ struct Input {
 
 impl Input {
     fn load(case: &Case) -> Result<Self> {
-        let mut resources = case.resources("resources")?;
-        for r in &mut resources {
-            if r.kind().is_target_ref_policy() {
-                r.spec = Json::from_value(&dump::typed_spec(r.kind(), r.spec.value()));
-            }
-        }
+        let resources = case.resources("resources")?;
         Ok(Input { world: corpus::world(&resources)?, resources: resources.into_iter().map(Arc::new).collect() })
     }
 

@@ -1,5 +1,5 @@
-//! Suites `xds-*`: parts of a proxy's configuration. A case shows what one generator adds, so the whole is generated and what the case
-//! names is looked up in it, as the corpus asks.
+//! Suites `xds-*`: parts of a proxy's configuration. A case shows what one generator adds, so the whole is generated and all of that
+//! generator is taken from it: a resource too many fails a case as well.
 
 use super::EvalError;
 use crate::corpus::{self, Case};
@@ -39,11 +39,8 @@ pub fn part(case: &Case) -> Result<Value, EvalError> {
         GenerateError::Unsupported { .. } => EvalError::Unsupported(e.to_string()),
         e => EvalError::Failed(e.into()),
     })?;
-    let expected = case.expected()?;
-    let named = |r: &Value| Some((r.get("name")?.as_str()?.to_owned(), r.get("resource")?.get("@type")?.as_str()?.to_owned()));
-    let wanted: Vec<_> = expected.get("resources").and_then(Value::as_array).into_iter().flatten().filter_map(named).collect();
     let mut found = Vec::new();
-    for g in generated.iter().filter(|g| wanted.iter().any(|(name, ty)| *name == *g.name && ty == g.type_url)) {
+    for g in generated.iter().filter(|g| suite_of(&g.name).is_some_and(|suite| suite == case.field("suite"))) {
         let mut resource = json::to_value(g.type_url, &g.bytes).with_context(|| format!("{} {}", g.type_url, g.name))?;
         if let Value::Object(o) = &mut resource {
             o.insert("@type".to_owned(), g.type_url.into());
@@ -51,6 +48,17 @@ pub fn part(case: &Case) -> Result<Value, EvalError> {
         found.push(json!({ "name": &*g.name, "resource": resource }));
     }
     Ok(json!({ "resources": found }))
+}
+
+/// The suite of the generator that makes the resource with this name. Passthrough has none.
+fn suite_of(name: &str) -> Option<&'static str> {
+    match name {
+        "kuma:envoy:admin" | "kuma:readiness" | "system_envoy_admin" | "system_probe_readiness" => Some("xds-admin"),
+        "kuma:dns" | "system_dns" => Some("xds-dns"),
+        _ if name.starts_with("direct_access") => Some("xds-direct-access"),
+        _ if name.contains(":passthrough:") || name.starts_with("self_transparentproxy_") => None,
+        _ => Some("xds-inbound"),
+    }
 }
 
 /// Cases attach older policies to the first inbound of port 80, whatever their destinations say.
