@@ -58,7 +58,7 @@ fn set_slot(cargo: Cargo, slot: i64, value: i64) -> Ask {
         put_dataplane(&name, value)
     } else if cargo == Cargo::Services {
         let spec = json!({"selector": {"dataplaneTags": {"number": value.to_string()}}, "ports": [{"port": 80}]});
-        let body = json!({"type": "MeshService", "mesh": MESH, "name": name, "spec": spec});
+        let body = json!({"type": "MeshService", "mesh": MESH, "name": name, "labels": {"kuma.io/origin": "zone"}, "spec": spec});
         Ask::send(Method::PUT, format!("/meshes/{MESH}/meshservices/{name}"), &body)
     } else if slot % 2 == 0 {
         put(MESH, &name, value)
