@@ -102,8 +102,8 @@ pub async fn writer(shared: &Shared, source: &Source, mut rng: Rng) {
     }
 }
 
-/// The slots of a source as a node has them at one revision.
-async fn slots(connections: &mut Connections<'_>, source: &Source) -> Result<State, String> {
+/// The slots of a source as a node has them; at one revision, unless its writer is `held`.
+async fn slots(connections: &mut Connections<'_>, source: &Source, held: bool) -> Result<State, String> {
     let kinds: &[&str] = match source.cargo {
         Cargo::Policies => &["meshcircuitbreakers", "meshretries"],
         Cargo::Dataplanes => &["dataplanes"],
@@ -118,7 +118,7 @@ async fn slots(connections: &mut Connections<'_>, source: &Source) -> Result<Sta
         let items = page["items"].as_array().into_iter().flatten();
         state.extend(items.filter(|item| source.cargo == Cargo::Policies || item["labels"]["kuma.io/zone"] == source.site.name).filter_map(slot_of));
     }
-    if revisions.first() == revisions.last() { Ok(state) } else { Err("written to between two lists".into()) }
+    if held || revisions.first() == revisions.last() { Ok(state) } else { Err("written to between two lists".into()) }
 }
 
 fn note(actor: &mut Actor<'_>, f: &str, source: &Source, viewer: &Site, read: Result<State, String>) {
@@ -147,7 +147,7 @@ pub async fn reader(shared: &Shared, host: usize, source: &Source, mut rng: Rng)
     let mut connections = Connections::new(shared, host);
     while !shared.stopped() {
         actor.invoke("see", Edn::Nil);
-        note(&mut actor, "see", source, shared.topology.site_of(host), slots(&mut connections, source).await);
+        note(&mut actor, "see", source, shared.topology.site_of(host), slots(&mut connections, source, false).await);
         tokio::time::sleep(Duration::from_millis(rng.between(50, 400))).await;
     }
 }
@@ -163,8 +163,8 @@ pub async fn last_reads(shared: &Shared) {
         let (mut here, mut there) = (Connections::new(shared, host), Connections::new(shared, source.site.hosts.start));
         actor.invoke("see-last", Edn::Nil);
         let read = loop {
-            let read = slots(&mut here, &source).await;
-            if (read.is_ok() && read == slots(&mut there, &source).await) || Instant::now() > end {
+            let read = slots(&mut here, &source, true).await;
+            if (read.is_ok() && read == slots(&mut there, &source, true).await) || Instant::now() > end {
                 break read;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
