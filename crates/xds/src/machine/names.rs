@@ -207,7 +207,7 @@ mod tests {
                 }
                 let flags: BTreeMap<String, u8> = names.iter().map(|s| (s.name.to_string(), s.flags)).collect();
                 prop_assert_eq!(&flags, &model);
-                prop_assert!(names.0.windows(2).all(|w| w[0].name < w[1].name));
+                prop_assert!(names.slots.windows(2).all(|w| w[0].name < w[1].name));
                 prop_assert!(model.keys().all(|n| names.get(n).is_some()));
             }
         }
