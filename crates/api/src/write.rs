@@ -236,7 +236,12 @@ fn put_answer(state: &ApiState, world: &World, key: &Key, d: &Decoded, applied: 
     let kind = kinds::spec_of(key.kind);
     let inert = kind.and_then(|kind| kind.inert).map(|what| format!("{}: {what}", key.kind));
     let cautions = ikada_policy::legacy::cautions(world, key, &d.spec);
-    let all: Vec<String> = inert.into_iter().chain(cautions).chain(kind.map(|kind| (kind.unused)(d.spec.value())).unwrap_or_default()).collect();
+    let all: Vec<String> = inert
+        .into_iter()
+        .chain(cautions)
+        .chain(ikada_admission::certificates::of_write(world, key, &d.spec, now()))
+        .chain(kind.map(|kind| (kind.unused)(d.spec.value())).unwrap_or_default())
+        .collect();
     if let Some(what) = Some(all.join("; ")).filter(|all| !all.is_empty()).and_then(|all| HeaderValue::from_str(&all).ok()) {
         response.headers_mut().insert(WARNING, what);
     }
