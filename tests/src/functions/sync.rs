@@ -20,7 +20,10 @@ fn apply(world: &mut World, ops: Vec<Op>) -> Result<()> {
 fn stream(protocol: Protocol, direction: Direction, zone: &str, from: &mut World, to: &mut World) -> Result<()> {
     let (own, name) = (Introduction { version: json!({"version": "2.14.3"}), ..Introduction::default() }, || zone.to_owned());
     let end = End { direction, zone: name(), cluster: name(), session: name(), introduction: own.clone(), max_message: 10 << 20 };
-    let (mut sender, mut receiver, mut catalog) = (protocol.sender(end.clone()), protocol.receiver(end), Catalog::new(direction, zone, Vec::new()));
+    // A store that finds the id of another cluster in its data takes itself for restored.
+    let global = End { cluster: "the global".to_owned(), ..end.clone() };
+    let (sending, receiving) = if direction == Direction::ToZone { (global, end) } else { (end, global) };
+    let (mut sender, mut receiver, mut catalog) = (protocol.sender(sending), protocol.receiver(receiving), Catalog::new(direction, zone, Vec::new()));
     catalog.advance(from);
     loop {
         match receiver.step(to)? {
