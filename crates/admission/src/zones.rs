@@ -150,14 +150,14 @@ pub fn leave() -> Vec<Op> {
     decide(&Membership::Left)
 }
 
-/// Says that the other side is right as it is: what it lacks is deleted here. If it is a Kuma, also that this side is right after a restore: all
-/// Kumas are sent its state. `None`: nothing waits for that.
-pub fn confirm(world: &World, zone: Option<&str>) -> Option<Vec<Op>> {
-    let peer = Peer::read(world, zone)?;
-    let restored = Lineage::read(world).filter(|own| own.cluster != own.holder && peer.cluster.is_empty());
-    let mut ops = Vec::from_iter(restored.map(|own| Lineage { cluster: own.holder.clone(), ..own }.write(world)));
-    if !peer.doubt.is_empty() || !peer.stranger.is_empty() {
-        ops.push(Peer { confirmed: true, ..peer }.write(world, zone));
-    }
-    (!ops.is_empty()).then_some(ops)
+/// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits for that.
+pub fn confirm(world: &World, zone: Option<&str>) -> Option<Op> {
+    let peer = Peer::read(world, zone).filter(|peer| !peer.doubt.is_empty() || !peer.stranger.is_empty())?;
+    Some(Peer { confirmed: true, ..peer }.write(world, zone))
+}
+
+/// Says that this side is right after a restore: all Kumas are sent its state, and delete what it lacks. `None`: it was not restored.
+pub fn release(world: &World) -> Option<Op> {
+    let restored = Lineage::read(world).filter(|own| own.cluster != own.holder)?;
+    Some(Lineage { cluster: restored.holder.clone(), ..restored }.write(world))
 }

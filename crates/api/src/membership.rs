@@ -40,6 +40,9 @@ struct ConfirmRequest {
     zone: Option<String>,
     /// `sync.held` of the ZoneInsight, as the operator has seen it.
     held: Option<Value>,
+    /// The operator has seen `sync.withheld`, and agrees that every Kuma deletes what is missing here.
+    #[serde(default)]
+    release: bool,
 }
 
 fn invalid(why: impl Into<String>) -> ApiError {
@@ -201,5 +204,11 @@ fn confirm(state: &ApiState, world: &World, request: ConfirmRequest) -> Result<V
     if request.held.is_some_and(|seen| seen != insight["sync"]["held"]) {
         return Err(conflict("what is held back has changed since it was shown: look again"));
     }
-    zones::confirm(world, zone).ok_or_else(|| conflict("this control plane holds nothing back"))
+    let release = zones::release(world).filter(|_| request.release);
+    let ops: Vec<Op> = release.into_iter().chain(zones::confirm(world, zone)).collect();
+    match (ops.is_empty(), insight["sync"]["withheld"].is_string() && !request.release) {
+        (false, _) => Ok(ops),
+        (true, true) => Err(conflict("this control plane was restored: \"release\": true lets every Kuma delete what is missing here")),
+        (true, false) => Err(conflict("this control plane holds nothing back")),
+    }
 }

@@ -43,12 +43,17 @@ pub(crate) fn tampered(before: &World, world: &World, written: &BTreeSet<Key>) -
     })
 }
 
-/// Whether it could take a copy in a zone back to an older version. Insights are computed, and by the id of the deployment a global is known.
-pub(crate) fn replaces_guarded(world: &World, item: &Item) -> bool {
-    let kind = item.key.kind;
-    kind != Kind::Config
-        && !kind.descriptor().insight
-        && world.get(&item.key).is_some_and(|r| r.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(r))
+/// Whether it could take a copy in a zone back to an older version, and so waits until it is known that the global was not restored.
+pub(crate) fn replaces_guarded(world: &World, global: &Peer, item: &Item) -> bool {
+    let is_guarded = match item.key.kind {
+        // An older version could turn mTLS off, or bring back a retired key.
+        Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::MeshTrafficPermission | Kind::TrafficPermission => true,
+        // By the id of the deployment a global is known. Where other zones are, they tell a restored global anew: traffic must follow.
+        Kind::Config | Kind::MeshService | Kind::ZoneIngress | Kind::MeshZoneAddress => false,
+        // A Kuma does not tell of a restore, and may leave kinds unanswered: every change after a reconnect would wait for those.
+        kind => !kind.descriptor().insight && !global.cluster.is_empty(),
+    };
+    is_guarded && world.get(&item.key).is_some_and(|r| r.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(r))
 }
 
 impl Source {

@@ -282,7 +282,7 @@ impl Intake {
         let mut next = known.clone();
         let is_first = guard::position(world, &Peer::key(self.sender())).is_none();
         if self.sender().is_none() && !is_first && (!self.is_complete || self.source.is_some()) {
-            let guarded = self.queue.extract_if(.., |_, item| item.as_ref().is_some_and(|item| guard::replaces_guarded(world, item)));
+            let guarded = self.queue.extract_if(.., |_, item| item.as_ref().is_some_and(|item| guard::replaces_guarded(world, known, item)));
             self.replacing.extend(guarded.filter_map(|((_, key), item)| Some((key, item?))));
         }
         if let Some(source) = &self.source {

@@ -79,6 +79,6 @@ async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Resul
         consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes, keys and policies replace the zone's.")?;
         effects.push("what the other side no longer has is deleted here");
     }
-    client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone, "held": held}))).await?.ok()?;
+    client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone, "held": held, "release": is_withheld}))).await?.ok()?;
     output::line(&format!("Confirmed: {}.", effects.join("; ")))
 }

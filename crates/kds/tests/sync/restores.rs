@@ -25,7 +25,7 @@ fn labelled(mut body: Value, labels: Value) -> Value {
 }
 
 #[test]
-fn a_restored_global_takes_no_kind_back() {
+fn a_restored_global_takes_no_policy_back() {
     let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
     global.put([policy("changed", 11), labelled(policy("tried", 1), json!({"kuma.io/effect": "shadow"}))]);
     west.put([service("web", 8001)]);
@@ -36,12 +36,12 @@ fn a_restored_global_takes_no_kind_back() {
     Stream::open(Ikada, &mut west, &mut global);
     Stream::open(Ikada, &mut global, &mut east);
 
-    let mut stream = Stream::open(Ikada, &mut old, &mut east);
-    assert_eq!(stream.held(), 3);
-    assert!(has(&east, Kind::MeshTimeout, "22s") && has(&east, Kind::MeshService, "8002"));
+    west.put([service("web", 8003)]);
     Stream::open(Ikada, &mut west, &mut old);
-    stream.settle(&mut old, &mut east).unwrap();
-    assert_eq!(stream.held(), 2, "west has told of its service again");
+    let mut stream = Stream::open(Ikada, &mut old, &mut east);
+    assert_eq!(stream.held(), 2);
+    assert!(has(&east, Kind::MeshTimeout, "22s"));
+    assert!(has(&east, Kind::MeshService, "8003"), "what west has told the restored global is newer");
     assert!(east.confirm(GLOBAL));
     stream.settle(&mut old, &mut east).unwrap();
     assert!(stream.held() == 0 && has(&east, Kind::MeshTimeout, "11s"));
@@ -78,7 +78,8 @@ fn a_kuma_hears_nothing_of_a_restored_side_until_somebody_confirms() {
 
         let mut catalog = Catalog::new(Direction::ToGlobal, "east", Vec::new());
         catalog.advance(&old.world);
-        assert!(old.confirm("east") && !old.confirm("east"));
+        assert!(!old.confirm("east"), "to take the other side as it is says nothing about this one");
+        assert!(old.apply(Vec::from_iter(zones::release(&old.world))) && zones::release(&old.world).is_none());
         assert!(catalog.advance(&old.world), "open streams are woken");
         stream.settle(&mut old, &mut kuma).unwrap();
         assert_eq!(kuma.names(Kind::MeshTimeout), ["a", "b", "theirs"]);

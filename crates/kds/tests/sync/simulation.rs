@@ -206,8 +206,8 @@ impl Simulation {
             self.reconnect();
             let mut busy = (0..self.links.len()).filter(|_| self.run_link(0, false)).count();
             for (site, zone) in [(0, Some(ZONES[2])), (2, None)] {
-                let ops = ikada_admission::zones::confirm(&self.sites[site].world, zone).filter(|_| busy == 0 && self.protocols[2] == Protocol::Kuma);
-                busy += usize::from(ops.is_some_and(|ops| self.commit(site, ops)));
+                let op = ikada_admission::zones::confirm(&self.sites[site].world, zone).filter(|_| busy == 0 && self.protocols[2] == Protocol::Kuma);
+                busy += usize::from(op.is_some_and(|op| self.commit(site, vec![op])));
             }
             if busy == 0 {
                 break;

@@ -65,7 +65,7 @@ impl Site {
     }
 
     pub fn confirm(&mut self, zone: &str) -> bool {
-        zones::confirm(&self.world, (self.name == GLOBAL).then_some(zone)).is_some_and(|ops| self.apply(ops))
+        zones::confirm(&self.world, (self.name == GLOBAL).then_some(zone)).is_some_and(|op| self.apply(vec![op]))
     }
 
     pub fn snapshot(&mut self) -> &Snapshot {
