@@ -38,6 +38,8 @@ pub enum Membership {
 pub struct Peer {
     /// The one connection that may write what the other side sends.
     pub session: String,
+    /// Id of the cluster that this connection was made with: another one than this when the record is from a backup.
+    pub heard_by: String,
     /// Id of its Raft cluster; empty for Kuma.
     pub cluster: String,
     /// Of a global: its `kuma-cluster-id`, which a backup keeps.

@@ -38,11 +38,16 @@ struct JoinRequest {
 #[serde(deny_unknown_fields)]
 struct ConfirmRequest {
     zone: Option<String>,
-    /// `sync.held` of the ZoneInsight, as the operator has seen it.
+    /// `sync.held` of the ZoneInsight, as the operator has seen it; `null` if there was none.
+    #[serde(default, deserialize_with = "even_null")]
     held: Option<Value>,
     /// The operator has seen `sync.withheld`, and agrees that every Kuma deletes what is missing here.
     #[serde(default)]
     release: bool,
+}
+
+fn even_null<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(from).map(Some)
 }
 
 fn invalid(why: impl Into<String>) -> ApiError {
@@ -201,11 +206,13 @@ fn confirm(state: &ApiState, world: &World, request: ConfirmRequest) -> Result<V
         _ => None,
     };
     let insight = world.find(Kind::ZoneInsight, "", zone.unwrap_or(&state.options.zone)).map(|i| i.spec.parsed()).unwrap_or_default();
-    if request.held.is_some_and(|seen| seen != insight["sync"]["held"]) {
+    if request.held.as_ref().is_some_and(|seen| *seen != insight["sync"]["held"]) {
         return Err(conflict("what is held back has changed since it was shown: look again"));
     }
     let release = zones::release(world).filter(|_| request.release);
-    let ops: Vec<Op> = release.into_iter().chain(zones::confirm(world, zone)).collect();
+    // Who releases and has seen no hold was not asked about one that the insight does not show yet.
+    let was_asked = !request.release || request.held.is_some_and(|seen| !seen.is_null());
+    let ops: Vec<Op> = release.into_iter().chain(zones::confirm(world, zone).filter(|_| was_asked)).collect();
     match (ops.is_empty(), insight["sync"]["withheld"].is_string() && !request.release) {
         (false, _) => Ok(ops),
         (true, true) => Err(conflict("this control plane was restored: \"release\": true lets every Kuma delete what is missing here")),

@@ -5,7 +5,7 @@ use crate::{
     proto::ikada::Position,
     rules::{Direction, has_flags},
 };
-use ikada_admission::zones::Lineage;
+use ikada_admission::zones::{Lineage, Peer};
 use ikada_model::{Key, Kind, kind::kds};
 use ikada_world::World;
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -21,6 +21,8 @@ pub struct Snapshot {
     pub(crate) entries: OrdMap<Key, Arc<Entry>>,
     /// [`Lineage::cluster`].
     pub(crate) cluster: Option<Arc<str>>,
+    /// Zones, each with its [`Peer::heard_by`].
+    pub(crate) heard_by: Arc<[(String, String)]>,
 }
 
 impl Snapshot {
@@ -83,12 +85,14 @@ impl Catalog {
         }
         let renewed: Vec<Key> = touched.into_iter().flat_map(|key| self.renew(world, key)).flatten().collect();
         self.world = world.clone();
-        let is_handed_over = changes.policy.iter().filter_map(|change| change.key()).any(|key| key.kind == Kind::Config) && self.follow_lineage();
+        let is_handed_over = changes.policy.iter().filter_map(|change| change.key()).any(|key| key.kind == Kind::Config) && self.follow_records();
         renewed.iter().filter(|name| self.publish(name)).count() > 0 || is_handed_over
     }
 
-    /// True: it names another cluster than before.
-    fn follow_lineage(&mut self) -> bool {
+    /// True: the lineage names another cluster than before.
+    fn follow_records(&mut self) -> bool {
+        let heard_by = |zone: &str| Some((zone.to_owned(), Peer::read(&self.world, Some(zone))?.heard_by));
+        self.snapshot.heard_by = self.world.list(Kind::Zone).filter_map(|zone| heard_by(zone.name())).collect();
         let before = std::mem::replace(&mut self.snapshot.cluster, Lineage::read(&self.world).map(|own| own.cluster.into()));
         before != self.snapshot.cluster
     }

@@ -15,6 +15,8 @@ pub(crate) struct Source {
     /// Empty for a zone.
     pub deployment: String,
     pub diverged: bool,
+    /// Of a global: the zones whose resources it has from themselves, not from a backup.
+    pub heard: BTreeSet<String>,
 }
 
 /// What was applied last of the peer with this record; `None` before its first sync. It is the status of the record: it changes with every batch,
@@ -43,20 +45,42 @@ pub(crate) fn tampered(before: &World, world: &World, written: &BTreeSet<Key>) -
     })
 }
 
-/// Whether it could take a copy in a zone back to an older version, and so waits until it is known that the global was not restored.
-pub(crate) fn replaces_guarded(world: &World, global: &Peer, item: &Item) -> bool {
-    let is_guarded = match item.key.kind {
-        // An older version could turn mTLS off, or bring back a retired key.
-        Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::MeshTrafficPermission | Kind::TrafficPermission => true,
-        // By the id of the deployment a global is known. Where other zones are, they tell a restored global anew: traffic must follow.
-        Kind::Config | Kind::MeshService | Kind::ZoneIngress | Kind::MeshZoneAddress => false,
-        // A Kuma does not tell of a restore, and may leave kinds unanswered: every change after a reconnect would wait for those.
-        kind => !kind.descriptor().insight && !global.cluster.is_empty(),
-    };
-    is_guarded && world.get(&item.key).is_some_and(|r| r.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(r))
+/// An older version of these, or one that was deleted since, could turn mTLS off, let somebody in, or bring back a retired key.
+const DECIDE_TRUST: [Kind; 9] = [
+    Kind::Mesh,
+    Kind::Secret,
+    Kind::GlobalSecret,
+    Kind::MeshTrafficPermission,
+    Kind::TrafficPermission,
+    Kind::MeshTLS,
+    Kind::MeshPassthrough,
+    Kind::MeshIdentity,
+    Kind::MeshTrust,
+];
+
+/// Whether it could take a zone back in time, and so waits until it is known that the global was not restored.
+pub(crate) fn is_guarded(world: &World, global: &Peer, item: &Item) -> bool {
+    let kind = item.key.kind;
+    let decides_trust = DECIDE_TRUST.contains(&kind);
+    // A Kuma does not tell of a restore, and may leave kinds unanswered: what is guarded waits for those after every reconnect.
+    let is_ikada = !global.cluster.is_empty();
+    let Some(stored) = world.get(&item.key) else { return decides_trust && is_ikada };
+    // Insights are computed, and by the id of the deployment a global is known.
+    let has_past = kind != Kind::Config && !kind.descriptor().insight;
+    (decides_trust || (is_ikada && has_past)) && stored.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(stored)
 }
 
 impl Source {
+    /// It says where another zone is or whom that trusts, and the global has it from that zone itself.
+    pub fn has_first_hand(&self, item: &Item) -> bool {
+        let label = match item.key.kind {
+            Kind::MeshService | Kind::ZoneIngress | Kind::MeshZoneAddress => labels::ZONE,
+            Kind::MeshTrust => labels::TRUST_OF_ZONE,
+            _ => return false,
+        };
+        item.labels.get(label).is_some_and(|zone| self.heard.contains(zone))
+    }
+
     fn is_vouched_for(&self, known: &Peer) -> bool {
         known.confirmed
             && if self.is_other_deployment(known) { known.stranger == self.deployment } else { known.cluster == self.cluster && !self.diverged }

@@ -82,7 +82,7 @@ pub(crate) struct Intake {
     source: Option<Source>,
     /// Here, and not among what the peer had at the start.
     lacking: BTreeSet<Key>,
-    /// What it had at the start in place of a guarded resource here. It waits with those.
+    /// What it had at the start, and is guarded here. It waits with those.
     replacing: BTreeMap<Key, Item>,
     had: usize,
     is_complete: bool,
@@ -248,7 +248,7 @@ impl Intake {
     }
 
     pub fn report(&self) -> Report {
-        let replaced = self.replacing.keys().map(|key| format!("{key} (would be replaced)"));
+        let replaced = self.replacing.keys().map(|key| format!("{key} (would be written)"));
         let held = (self.is_complete && self.waiting() > 0).then(|| Held {
             count: self.waiting() as u64,
             reason: self.doubt.clone(),
@@ -273,7 +273,7 @@ impl Intake {
 
     fn claim(&self, world: &World) -> Vec<Op> {
         let known = Peer::read(world, self.sender()).unwrap_or_default();
-        let claim = Peer { session: self.end.session.clone(), ..known }.write(world, self.sender());
+        let claim = Peer { session: self.end.session.clone(), heard_by: self.end.cluster.clone(), ..known }.write(world, self.sender());
         self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim]).chain(Lineage::note(world, &self.end.cluster)).collect()
     }
 
@@ -282,10 +282,12 @@ impl Intake {
         let mut next = known.clone();
         let is_first = guard::position(world, &Peer::key(self.sender())).is_none();
         if self.sender().is_none() && !is_first && (!self.is_complete || self.source.is_some()) {
-            let guarded = self.queue.extract_if(.., |_, item| item.as_ref().is_some_and(|item| guard::replaces_guarded(world, known, item)));
+            let guarded = self.queue.extract_if(.., |_, item| item.as_ref().is_some_and(|item| guard::is_guarded(world, known, item)));
             self.replacing.extend(guarded.filter_map(|((_, key), item)| Some((key, item?))));
         }
         if let Some(source) = &self.source {
+            let fresh = self.replacing.extract_if(.., |_, item| source.has_first_hand(item));
+            self.queue.extend(fresh.map(|(key, item)| ((turn(key.kind), key), Some(item))));
             if is_first && self.sender().is_none() && zones::membership(world).is_some() {
                 // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
                 let agreed = self.lacking.extract_if(.., |key| has_flags(key.kind, kds::G2Z));

@@ -16,6 +16,8 @@ pub type Labels = BTreeMap<String, String>;
 pub const MESH: &str = "kuma.io/mesh";
 /// `kuma.io/origin`: `zone` or `global`.
 pub const ORIGIN: &str = "kuma.io/origin";
+/// Of a MeshTrust that the global has copied: the zone that it is of.
+pub const TRUST_OF_ZONE: &str = "ikada.io/trust-of-zone";
 /// `kuma.io/zone`
 pub const ZONE: &str = "kuma.io/zone";
 /// `kuma.io/env`

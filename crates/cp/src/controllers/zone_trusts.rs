@@ -8,7 +8,7 @@ use ikada_model::{
         mesh_identity::{MeshIdentity, MeshTrustCreation},
         mesh_trust::MeshTrust,
     },
-    labels::{DISPLAY_NAME, MESH, ORIGIN, ZONE},
+    labels::{DISPLAY_NAME, MESH, ORIGIN, TRUST_OF_ZONE, ZONE},
 };
 use ikada_policy::identity::add_pem;
 use ikada_world::{ChangeSet, Command, Expect, Op, Put, Replicator, World};
@@ -21,8 +21,6 @@ use std::{
 use tokio::sync::broadcast::{Receiver, error::RecvError};
 use tokio_util::sync::CancellationToken;
 
-/// Label of a copy: the zone that it is of.
-const COPY_OF: &str = "ikada.io/trust-of-zone";
 /// A copied certificate outlives its source by so long: a zone that changes its CA or trust domain needs up to a minute until nobody uses the old one.
 const GRACE: Duration = Duration::from_secs(180);
 /// Between two looks while something is left to do.
@@ -132,13 +130,13 @@ fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) 
 fn put(world: &World, key: &Key, source: &Published<'_>) -> Option<Op> {
     let stored = world.get(key);
     let is_equal = |t: &MeshTrust| t.trust_domain == source.domain && t.authorities() == source.certificates && !source.certificates.is_empty();
-    if stored.is_some_and(|r| r.label(COPY_OF).is_none() || r.view().is_some_and(is_equal)) {
+    if stored.is_some_and(|r| r.label(TRUST_OF_ZONE).is_none() || r.view().is_some_and(is_equal)) {
         return None;
     }
     if source.certificates.is_empty() {
         return stored.map(|copy| Op::Delete { key: key.clone(), expect: Expect::Version(copy.version) });
     }
-    let labels = [(COPY_OF, source.zone), (MESH, &*key.mesh), (DISPLAY_NAME, &*key.name)];
+    let labels = [(TRUST_OF_ZONE, source.zone), (MESH, &*key.mesh), (DISPLAY_NAME, &*key.name)];
     let labels: Labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
     let spec = json!({"trustDomain": source.domain, "caBundles": [{"type": "Pem", "pem": {"value": source.certificates}}]});
     Some(Op::Put(Put {
@@ -152,7 +150,7 @@ fn put(world: &World, key: &Key, source: &Published<'_>) -> Option<Op> {
 fn plan(world: &World, orphans: &mut HashMap<(Key, String), Instant>, now: Instant) -> (Vec<Op>, BTreeSet<String>) {
     let ((mut wanted, objections), before) = (published(world), std::mem::take(orphans));
     for copy in world.list(Kind::MeshTrust).filter(|r| !is_of_zone(r)) {
-        let Some((zone, trust)) = copy.label(COPY_OF).zip(copy.view::<MeshTrust>()) else { continue };
+        let Some((zone, trust)) = copy.label(TRUST_OF_ZONE).zip(copy.view::<MeshTrust>()) else { continue };
         let next = wanted.entry(copy.key.clone()).or_insert_with(|| Published { zone, domain: &trust.trust_domain, certificates: String::new() });
         if !is_enabled(world, zone) || next.domain != trust.trust_domain {
             continue;

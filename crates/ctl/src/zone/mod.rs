@@ -70,15 +70,16 @@ async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Resul
     let held = &shown["zoneInsight"]["sync"]["held"];
     output::write(links(std::slice::from_ref(&shown)).trim_start().as_bytes())?;
     let is_withheld = shown["zoneInsight"]["sync"]["withheld"].is_string();
-    let mut effects = Vec::new();
+    let (mut effects, mut request) = (Vec::new(), json!({"zone": zone, "held": held}));
     if is_withheld {
         consent.ask("Take this control plane as it is? Every Kuma that is linked to it deletes what is missing here.")?;
+        request["release"] = true.into();
         effects.push("every Kuma is sent what this control plane has");
     }
     if !is_withheld || !held.is_null() {
         consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes, keys and policies replace the zone's.")?;
         effects.push("what the other side no longer has is deleted here");
     }
-    client.call(Method::POST, "/zone/confirm", Some(&json!({"zone": zone, "held": held, "release": is_withheld}))).await?.ok()?;
+    client.call(Method::POST, "/zone/confirm", Some(&request)).await?.ok()?;
     output::line(&format!("Confirmed: {}.", effects.join("; ")))
 }

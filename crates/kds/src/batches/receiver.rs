@@ -63,7 +63,8 @@ impl BatchReceiver {
             return Err(LinkError(format!("an offer has {count} buckets")));
         }
         let deployment = if self.intake.sender().is_none() { shortened(&offer.deployment) } else { String::new() };
-        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged };
+        let heard = if self.intake.sender().is_none() { offer.heard.iter().cloned().collect() } else { Default::default() };
+        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged, heard };
         if Peer::read(world, self.intake.sender()).is_some_and(|known| source.is_stranger(&known)) {
             return Ok(State::Refuses(source.deployment));
         }

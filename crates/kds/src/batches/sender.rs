@@ -117,7 +117,8 @@ impl BatchSender {
         let count = buckets::count_for(self.offered().count());
         let sums = buckets::sums(self.offered().filter(|entry| !self.is_recent(entry)).map(|entry| entry.fingerprint), count);
         self.state = State::AwaitsInventory(count);
-        message(from_sender::Said::Offer(Offer { sums, recent: self.recent.iter().copied().collect(), ..offer }))
+        let heard = self.sent.heard_by.iter().filter(|(_, cluster)| *cluster == self.end.cluster).map(|(zone, _)| zone.clone()).collect();
+        message(from_sender::Said::Offer(Offer { sums, heard, recent: self.recent.iter().copied().collect(), ..offer }))
     }
 
     fn on_inventory(&mut self, inventory: Inventory, count: usize) {

@@ -192,10 +192,12 @@ impl Sender for DeltaSender {
         }
         let all = || self.subscriptions.values();
         let oldest = self.subscriptions.iter().filter_map(|(kind, s)| Some((kind, s.awaited.as_ref()?))).min_by_key(|(_, (nonce, _))| *nonce);
+        let stuck = self.subscriptions.iter().filter(|(_, s)| s.obstacle.is_some()).flat_map(|(kind, _)| self.seen.of_kind(*kind));
+        let stuck = stuck.filter(|entry| self.gets(entry)).count();
         Progress {
             steps: 0,
             is_withheld: false,
-            behind: all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum(),
+            behind: stuck + all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum::<usize>(),
             waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
             report: Report { refused: all().filter_map(|s| s.obstacle.as_ref()).chain(self.refused.values()).cloned().collect(), held: None },
         }

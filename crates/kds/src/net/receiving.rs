@@ -95,7 +95,7 @@ pub(super) async fn receive(node: &Node, end: End, protocol: Protocol, mut wire:
         }
         if complete.is_some() && !may_be_silent && last_heard.elapsed() > node.options.patience {
             let is_unanswered = protocol == Protocol::Kuma && first_heard.is_none();
-            let hint = if is_unanswered { " (a global that was restored waits for `ikadactl zone confirm`)" } else { "" };
+            let hint = if is_unanswered { " (if the global is a restored Ikada, it waits for `ikadactl zone confirm`)" } else { "" };
             return Err(node.stalled(&end.zone, &format!("the subscriptions{hint}")));
         }
     }

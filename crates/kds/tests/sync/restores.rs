@@ -25,26 +25,54 @@ fn labelled(mut body: Value, labels: Value) -> Value {
 }
 
 #[test]
-fn a_restored_global_takes_no_policy_back() {
-    let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
-    global.put([policy("changed", 11), labelled(policy("tried", 1), json!({"kuma.io/effect": "shadow"}))]);
-    west.put([service("web", 8001)]);
-    Stream::open(Ikada, &mut west, &mut global);
+fn a_restored_global_takes_no_policy_back_and_revives_no_key() {
+    let (mut global, mut east) = (Site::global(), Site::new("east"));
+    let retired = json!({"type": "Secret", "mesh": "default", "name": "retired", "data": "AAAA"});
+    global.put([policy("changed", 11), labelled(policy("tried", 1), json!({"kuma.io/effect": "shadow"})), retired]);
     let mut old = restored(&global);
     global.put([policy("changed", 22), policy("tried", 1)]);
-    west.put([service("web", 8002)]);
-    Stream::open(Ikada, &mut west, &mut global);
+    global.delete(Kind::Secret, "retired");
     Stream::open(Ikada, &mut global, &mut east);
 
-    west.put([service("web", 8003)]);
-    Stream::open(Ikada, &mut west, &mut old);
     let mut stream = Stream::open(Ikada, &mut old, &mut east);
-    assert_eq!(stream.held(), 2);
-    assert!(has(&east, Kind::MeshTimeout, "22s"));
-    assert!(has(&east, Kind::MeshService, "8003"), "what west has told the restored global is newer");
+    assert_eq!(stream.held(), 3);
+    assert!(has(&east, Kind::MeshTimeout, "22s") && east.names(Kind::Secret).is_empty());
     assert!(east.confirm(GLOBAL));
     stream.settle(&mut old, &mut east).unwrap();
-    assert!(stream.held() == 0 && has(&east, Kind::MeshTimeout, "11s"));
+    assert!(stream.held() == 0 && has(&east, Kind::MeshTimeout, "11s") && has(&east, Kind::Secret, "AAAA"));
+}
+
+#[test]
+fn services_of_other_zones_only_go_forward_whoever_reconnects_first() {
+    for is_west_first in [true, false] {
+        let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+        west.put([service("web", 8001)]);
+        Stream::open(Ikada, &mut west, &mut global);
+        let mut old = restored(&global);
+        west.put([service("web", 8002)]);
+        Stream::open(Ikada, &mut west, &mut global);
+        Stream::open(Ikada, &mut global, &mut east);
+        west.put([service("web", 8003)]);
+
+        let early = (!is_west_first).then(|| Stream::open(Ikada, &mut old, &mut east));
+        assert!(has(&east, Kind::MeshService, "8002"));
+        Stream::open(Ikada, &mut west, &mut old);
+        let mut stream = early.unwrap_or_else(|| Stream::open(Ikada, &mut old, &mut east));
+        stream.settle(&mut old, &mut east).unwrap();
+        assert!(stream.held() == 0 && has(&east, Kind::MeshService, "8003"), "{is_west_first}");
+    }
+}
+
+#[test]
+fn of_a_doubted_kuma_only_what_decides_about_trust_waits() {
+    let tls = |mode| json!({"type": "MeshTLS", "mesh": "default", "name": "all", "spec": {"rules": [{"default": {"mode": mode}}]}});
+    let (mut global, mut east) = (Site::global(), Site::new("east"));
+    global.put([tls("Permissive"), policy("p", 11)]);
+    let mut old = restored(&global);
+    global.put([tls("Strict"), policy("p", 22), json!({"type": "Mesh", "name": "later"})]);
+    Stream::open(Kuma, &mut global, &mut east);
+    assert_eq!(Stream::open(Kuma, &mut old, &mut east).held(), 2);
+    assert!(has(&east, Kind::MeshTLS, "Strict") && has(&east, Kind::MeshTimeout, "11s"));
 }
 
 #[test]
