@@ -60,6 +60,17 @@ pub struct PolicyInfo {
     pub from_as_rules: bool,
     /// Plugin order, lowest runs first; 0 for the old policies.
     pub order: u16,
+    /// `None`: a ZoneEgress does not apply it.
+    pub on_egress: Option<EgressRole>,
+}
+
+/// What a ZoneEgress is to a policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EgressRole {
+    /// An ExternalService is one of its inbounds.
+    Server,
+    /// A MeshExternalService is one of its outbounds.
+    Client,
 }
 
 /// Facts about one kind. All texts are part of the REST contract.
@@ -151,11 +162,13 @@ const OV: u8 = 4;
 const INSIGHT: u8 = 8;
 const INS: u8 = RO | INSIGHT;
 
-const fn tr(to: u8, from: u8, rules: u8, far: u8, order: u16) -> Option<PolicyInfo> {
-    Some(PolicyInfo { target_ref: true, to: to != 0, from: from != 0, rules: rules != 0, from_as_rules: far != 0, order })
+const fn tr(to: u8, from: u8, rules: u8, far: u8, order: u16, on_egress: Option<EgressRole>) -> Option<PolicyInfo> {
+    Some(PolicyInfo { target_ref: true, to: to != 0, from: from != 0, rules: rules != 0, from_as_rules: far != 0, order, on_egress })
 }
-const LEGACY: Option<PolicyInfo> = Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0 });
+const LEGACY: Option<PolicyInfo> =
+    Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0, on_egress: None });
 
+use EgressRole::{Client, Server};
 use kds::{G2Z, POLICY, PROVIDED_BY_GLOBAL as PG, PROVIDED_BY_ZONE as PZ, SYNCED_ACROSS_ZONES as X, Z2G};
 
 registry! {
@@ -183,22 +196,22 @@ registry! {
     MeshOpenTelemetryBackend { "meshopentelemetrybackends" None, Mesh SpecStatus "motb", "meshopentelemetrybackend" "meshopentelemetrybackends" NO, G2Z | Z2G, 0, "Mesh OpenTelemetry Backend" "Mesh OpenTelemetry Backends", None }
     MeshZoneAddress { "meshzoneaddresses" None, Mesh Spec "mza", "meshzoneaddress" "meshzoneaddresses" NO, Z2G | X, 0, "Mesh Zone Address" "Mesh Zone Addresses", None }
     Workload { "workloads" None, Mesh SpecStatus "wl", "workload" "workloads" NO, Z2G, 0, "Workload" "Workloads", None }
-    MeshHTTPRoute { "meshhttproutes" None, Mesh Spec "mhttpr", "meshhttproute" "meshhttproutes" NO, POLICY, 0, "Mesh HTTP Route" "Mesh HTTP Routes", tr(1, 0, 0, 0, 100) }
-    MeshTCPRoute { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200) }
-    MeshTLS { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300) }
-    MeshLoadBalancingStrategy { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400) }
-    MeshPassthrough { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500) }
-    MeshAccessLog { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600) }
-    MeshTrace { "meshtraces" None, Mesh Spec "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700) }
-    MeshFaultInjection { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800) }
-    MeshRateLimit { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900) }
-    MeshTimeout { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000) }
-    MeshTrafficPermission { "meshtrafficpermissions" None, Mesh Spec "mtp", "meshtrafficpermission" "meshtrafficpermissions" NO, POLICY, 0, "Mesh Traffic Permission" "Mesh Traffic Permissions", tr(0, 1, 1, 0, 1100) }
-    MeshHealthCheck { "meshhealthchecks" None, Mesh Spec "mhc", "meshhealthcheck" "meshhealthchecks" NO, POLICY, 0, "Mesh Health Check" "Mesh Health Checks", tr(1, 0, 0, 0, 1200) }
-    MeshCircuitBreaker { "meshcircuitbreakers" None, Mesh Spec "mcb", "meshcircuitbreaker" "meshcircuitbreakers" NO, POLICY, 0, "Mesh Circuit Breaker" "Mesh Circuit Breakers", tr(1, 1, 1, 1, 1300) }
-    MeshRetry { "meshretries" None, Mesh Spec "mr", "meshretry" "meshretries" NO, POLICY, 0, "Mesh Retry" "Mesh Retries", tr(1, 0, 0, 0, 1400) }
-    MeshMetric { "meshmetrics" None, Mesh SpecStatus "mm", "meshmetric" "meshmetrics" NO, POLICY, 0, "Mesh Metric" "Mesh Metrics", tr(0, 0, 0, 0, 1500) }
-    MeshProxyPatch { "meshproxypatches" None, Mesh Spec "mpp", "meshproxypatch" "meshproxypatches" NO, POLICY, 0, "Mesh Proxy Patch" "Mesh Proxy Patches", tr(0, 0, 0, 0, 9999) }
+    MeshHTTPRoute { "meshhttproutes" None, Mesh Spec "mhttpr", "meshhttproute" "meshhttproutes" NO, POLICY, 0, "Mesh HTTP Route" "Mesh HTTP Routes", tr(1, 0, 0, 0, 100, None) }
+    MeshTCPRoute { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200, None) }
+    MeshTLS { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300, None) }
+    MeshLoadBalancingStrategy { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client)) }
+    MeshPassthrough { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None) }
+    MeshAccessLog { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None) }
+    MeshTrace { "meshtraces" None, Mesh Spec "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None) }
+    MeshFaultInjection { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800, Some(Server)) }
+    MeshRateLimit { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900, Some(Server)) }
+    MeshTimeout { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000, None) }
+    MeshTrafficPermission { "meshtrafficpermissions" None, Mesh Spec "mtp", "meshtrafficpermission" "meshtrafficpermissions" NO, POLICY, 0, "Mesh Traffic Permission" "Mesh Traffic Permissions", tr(0, 1, 1, 0, 1100, Some(Server)) }
+    MeshHealthCheck { "meshhealthchecks" None, Mesh Spec "mhc", "meshhealthcheck" "meshhealthchecks" NO, POLICY, 0, "Mesh Health Check" "Mesh Health Checks", tr(1, 0, 0, 0, 1200, Some(Client)) }
+    MeshCircuitBreaker { "meshcircuitbreakers" None, Mesh Spec "mcb", "meshcircuitbreaker" "meshcircuitbreakers" NO, POLICY, 0, "Mesh Circuit Breaker" "Mesh Circuit Breakers", tr(1, 1, 1, 1, 1300, Some(Client)) }
+    MeshRetry { "meshretries" None, Mesh Spec "mr", "meshretry" "meshretries" NO, POLICY, 0, "Mesh Retry" "Mesh Retries", tr(1, 0, 0, 0, 1400, None) }
+    MeshMetric { "meshmetrics" None, Mesh SpecStatus "mm", "meshmetric" "meshmetrics" NO, POLICY, 0, "Mesh Metric" "Mesh Metrics", tr(0, 0, 0, 0, 1500, None) }
+    MeshProxyPatch { "meshproxypatches" None, Mesh Spec "mpp", "meshproxypatch" "meshproxypatches" NO, POLICY, 0, "Mesh Proxy Patch" "Mesh Proxy Patches", tr(0, 0, 0, 0, 9999, None) }
     CircuitBreaker { "circuit-breakers" None, Mesh Flat "", "circuit-breaker" "circuit-breakers" NO, G2Z, 0, "Circuit Breaker" "Circuit Breakers", LEGACY }
     FaultInjection { "fault-injections" None, Mesh Flat "", "fault-injection" "fault-injections" NO, G2Z, 0, "Fault Injection" "Fault Injections", LEGACY }
     HealthCheck { "health-checks" None, Mesh Flat "", "healthcheck" "healthchecks" NO, G2Z, 0, "Health Check" "Health Checks", LEGACY }
@@ -227,6 +240,10 @@ impl Kind {
     /// `type` in bodies.
     pub fn name(self) -> &'static str {
         self.descriptor().name
+    }
+    /// Of a targetRef policy that a ZoneEgress applies.
+    pub fn on_egress(self) -> Option<EgressRole> {
+        self.descriptor().policy?.on_egress
     }
     /// By `type`.
     pub fn by_name(name: &str) -> Option<Kind> {

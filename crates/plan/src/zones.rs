@@ -5,7 +5,6 @@
 use crate::{Planner, Wake, index::Fact};
 use ikada_envoy::{OLDER_POLICIES, Policy, ROUTE_KINDS, Read, changed_offers, moves_zone_proxy, zone_proxy_addresses};
 use ikada_model::{Key, Kind, Mesh, ProxyId, ProxyKind};
-use ikada_policy::matching::EGRESS_KINDS;
 use ikada_world::Change;
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ fn concerns_ingress(kind: Kind) -> bool {
 fn concerns_egress(kind: Kind) -> bool {
     matches!(kind, Kind::MeshExternalService | Kind::Secret | Kind::MeshTrust | Kind::MeshIdentity)
         || OLDER_POLICIES.contains(&kind)
-        || EGRESS_KINDS.contains(&kind)
+        || kind.on_egress().is_some()
         || Policy::of(kind).is_some_and(|policy| policy.guards)
 }
 

@@ -10,6 +10,7 @@ use crate::{
 };
 use ikada_model::{
     Dataplane, Json, Kind, Mesh, Resource, Tags,
+    kind::EgressRole,
     kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
     labels::TAG_SERVICE,
     mesh::MeshServicesMode,
@@ -100,13 +101,10 @@ fn acts_on_egress(world: &World, policy: &Resource, spec: &PolicySpec, all: &[&A
     let to_other_zones = || {
         selects(&spec.target_ref, &Tags::new()) && offered_tags(world, mesh).any(|tags| spec.to.iter().any(|item| selects(&item.target_ref, tags)))
     };
-    match policy.kind() {
-        Kind::MeshFaultInjection | Kind::MeshRateLimit | Kind::MeshTrafficPermission => {
-            external_tags(world, mesh).any(|tags| selects(&spec.target_ref, tags))
-        }
-        Kind::MeshCircuitBreaker | Kind::MeshHealthCheck => to_external(),
-        Kind::MeshLoadBalancingStrategy => to_external() || to_other_zones(),
-        _ => false,
+    match policy.kind().on_egress() {
+        Some(EgressRole::Server) => external_tags(world, mesh).any(|tags| selects(&spec.target_ref, tags)),
+        Some(EgressRole::Client) => to_external() || (policy.kind() == Kind::MeshLoadBalancingStrategy && to_other_zones()),
+        None => false,
     }
 }
 

@@ -341,16 +341,6 @@ impl Build<'_> {
     }
 }
 
-/// Kinds that a legacy zone egress applies.
-pub const EGRESS_KINDS: &[Kind] = &[
-    Kind::MeshFaultInjection,
-    Kind::MeshRateLimit,
-    Kind::MeshTrafficPermission,
-    Kind::MeshHealthCheck,
-    Kind::MeshCircuitBreaker,
-    Kind::MeshLoadBalancingStrategy,
-];
-
 fn selects_tags(target: &TargetRef, tags: &Tags) -> bool {
     tags_of(target).is_some_and(|wanted| tags_match(&wanted, tags))
 }

@@ -11,16 +11,12 @@ use envoy_types::pb::envoy::config::{
 };
 use ikada_model::{
     Kind, Tags,
+    kind::EgressRole::{Client, Server},
     kinds::{external_service::ExternalService, mesh_load_balancing_strategy::Conf},
     labels::TAG_SERVICE,
 };
 use ikada_policy::{InboundKey, MatchOptions, Matched, TypedMatch, match_egress, rules::first_containing};
 use std::sync::Arc;
-
-/// To them an ExternalService is an inbound of the egress.
-const AS_SERVER: [Kind; 3] = [Kind::MeshFaultInjection, Kind::MeshRateLimit, Kind::MeshTrafficPermission];
-/// To them a MeshExternalService is an outbound of the egress.
-const AS_CLIENT: [Kind; 3] = [Kind::MeshLoadBalancingStrategy, Kind::MeshHealthCheck, Kind::MeshCircuitBreaker];
 
 fn matched(proxy: &SidecarView<'_>, kind: Kind, tags: &Tags) -> TypedMatch {
     match_egress(proxy.world.unrecorded(), tags, proxy.world.list_in(kind, proxy.mesh_name), &MatchOptions::default())
@@ -55,7 +51,7 @@ pub(crate) fn edit_chains(proxy: &SidecarView<'_>, service: &ExternalService, pr
     let listener = Listener { name: service.service().to_owned(), ..Default::default() };
     set.add_listener(ListenerItem { listener, chains, part: ProxyPart::Inbound(InboundKey::default(), protocol) });
     older::edit_servers(proxy, &mut set, |_| Some(&service.tags));
-    for policy in POLICIES.iter().filter(|p| AS_SERVER.contains(&p.kind)) {
+    for policy in POLICIES.iter().filter(|p| p.kind.on_egress() == Some(Server)) {
         let rules = matched(proxy, policy.kind, &service.tags);
         if let Some(edit) = policy.own.filter(|_| !rules.policies.is_empty()) {
             edit(proxy, &mut set, &rules);
@@ -69,12 +65,12 @@ pub(crate) fn edit_destination(proxy: &SidecarView<'_>, destination: &Arc<Destin
     // What `to` items mean depends on them.
     proxy.world.note(Input::All(Kind::MeshExternalService, proxy.mesh_name.into()));
     let mut all = Matched::default();
-    for kind in AS_CLIENT {
+    for kind in POLICIES.iter().map(|p| p.kind).filter(|kind| kind.on_egress() == Some(Client)) {
         let policies = proxy.world.list_in(kind, proxy.mesh_name).cloned().collect();
         all.insert(kind, TypedMatch { policies, ..matched(proxy, kind, &Tags::new()) });
     }
     let rules = OutboundPolicies::of(proxy, &all).effective(proxy, destination);
-    for (policy, outgoing) in outgoing(proxy, destination, &rules, "", None).filter(|(p, _)| AS_CLIENT.contains(&p.kind)) {
+    for (policy, outgoing) in outgoing(proxy, destination, &rules, "", None).filter(|(p, _)| p.kind.on_egress() == Some(Client)) {
         if let OnOutbounds::Edits { chain: of_chain, cluster: of_cluster, .. } = policy.outbound {
             of_chain.into_iter().for_each(|edit| edit(chain, &outgoing));
             of_cluster.into_iter().for_each(|edit| edit(cluster, &outgoing));
