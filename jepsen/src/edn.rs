@@ -1,4 +1,6 @@
 //! EDN, the data format of Jepsen's histories (<https://github.com/edn-format/edn>): what histories need of it, read and written.
+//!
+//! Not a crate's: histories need a small part of the format, and a bound on nesting.
 
 use std::{collections::HashSet, fmt};
 

@@ -75,13 +75,13 @@ pub fn of_gateway(state: &ApiState, world: &World, user: &User, mesh: &str, name
 
 /// What of a proxy a rule speaks about.
 #[derive(Default)]
-struct Place<'a> {
+struct RuleSubject<'a> {
     name: String,
     addresses: BTreeSet<String>,
     tags: Option<&'a Tags>,
 }
 
-fn entry(kind: Kind, what: &str, place: &Place<'_>, rule: &SubsetRule) -> Value {
+fn entry(kind: Kind, what: &str, place: &RuleSubject<'_>, rule: &SubsetRule) -> Value {
     let subset: BTreeMap<&str, String> =
         rule.subset.iter().map(|t| (t.key.as_str(), if t.not { format!("!{}", t.value) } else { t.value.clone() })).collect();
     let origins: Vec<_> = rule.origins.iter().map(|o| json!({"mesh": o.mesh(), "name": o.name()})).collect();
@@ -104,17 +104,17 @@ fn inbound_rules(kind: Kind, t: &TypedMatch, n: &Networking, out: &mut Vec<Value
     for (key, rules) in &t.from {
         let inbound = n.inbound.iter().find(|i| *key == InboundKey { address: n.inbound_address(i).to_owned(), port: i.port });
         let tags = inbound.map(|i| &i.tags);
-        let place = Place { name: tags.map(cluster_of_tags).unwrap_or_default(), addresses: [key.to_string()].into(), tags };
+        let place = RuleSubject { name: tags.map(cluster_of_tags).unwrap_or_default(), addresses: [key.to_string()].into(), tags };
         out.extend(rules.subsets.iter().map(|rule| entry(kind, "ClientSubset", &place, rule)));
     }
 }
 
 /// Rules by destination: outbounds to one destination are one entry. Those to resources are seen with `_rules`.
 fn outbound_rules(kind: Kind, t: &TypedMatch, n: &Networking, out: &mut Vec<Value>) {
-    let mut places: BTreeMap<String, Place<'_>> = BTreeMap::new();
+    let mut places: BTreeMap<String, RuleSubject<'_>> = BTreeMap::new();
     for o in n.outbound.iter().filter(|o| o.tags.contains_key(ikada_model::labels::TAG_SERVICE)) {
         let name = cluster_of_tags(&o.tags);
-        let place = places.entry(name.clone()).or_insert_with(|| Place { name, tags: Some(&o.tags), ..Place::default() });
+        let place = places.entry(name.clone()).or_insert_with(|| RuleSubject { name, tags: Some(&o.tags), ..RuleSubject::default() });
         let address = if o.address.is_empty() { "127.0.0.1" } else { &o.address };
         place.addresses.insert(InboundKey { address: address.to_owned(), port: o.port }.to_string());
     }
@@ -143,7 +143,7 @@ pub fn rules(state: &ApiState, world: &World, user: &User, mesh: &str, name: &st
     for (kind, t) in matched.iter() {
         inbound_rules(kind, t, n, &mut items);
         outbound_rules(kind, t, n, &mut items);
-        items.extend(t.single.as_ref().map(|rule| entry(kind, "SingleItem", &Place::default(), rule)));
+        items.extend(t.single.as_ref().map(|rule| entry(kind, "SingleItem", &RuleSubject::default(), rule)));
     }
     let text = |v: &Value, field: &str| v.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     items.sort_by_cached_key(|v| (text(v, "name"), text(v, "type")));

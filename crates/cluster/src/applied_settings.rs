@@ -4,7 +4,7 @@
 //! a file beside its certificate, and starts with that the next time. A node that joins gets it with the answer. A cluster that is made from a
 //! copy of another one does not use it.
 
-use crate::{StartError, context::NodeContext, identity::PeerDir, records, tuned::Tuned};
+use crate::{StartError, context::NodeContext, identity::PeerDir, records, stored_settings::Tuned};
 use ikada_raft::{ClusterId, Settings};
 use ikada_world::Replicator;
 use std::{sync::Arc, time::Duration};

@@ -6,7 +6,7 @@ use crate::{
     proto::{AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, Relayed, StandingRequest, StandingResponse, StatusRequest},
 };
 use hyper_util::rt::TokioIo;
-use ikada_raft::net::{Io, Net};
+use ikada_raft::connection::{Io, Net};
 use std::{io, time::Duration};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tonic::{

@@ -12,7 +12,7 @@ use crate::{
     wire::Accept,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
-use ikada_raft::{Settings, net::Io};
+use ikada_raft::{Settings, connection::Io};
 use ikada_world::Replicator;
 use std::{
     net::{IpAddr, SocketAddr},

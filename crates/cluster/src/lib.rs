@@ -38,10 +38,10 @@ mod records;
 mod relay;
 mod service;
 mod status;
+mod stored_settings;
 mod tls;
 mod token;
 mod tune;
-mod tuned;
 mod whereabouts;
 mod wire;
 

@@ -15,7 +15,7 @@ use crate::{
     wire::Accept,
 };
 use axum::Router;
-use ikada_raft::net::{Io, PeerIdentity, serve_connection};
+use ikada_raft::connection::{Io, PeerIdentity, serve_connection};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},

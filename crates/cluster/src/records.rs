@@ -2,8 +2,8 @@
 //! lists that kind, and no log shows its contents.
 
 use crate::{
+    stored_settings::Tuned,
     token::{TokenId, hex},
-    tuned::Tuned,
 };
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_pki::PemPair;

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use ikada_pki::sha256;
 use ikada_raft::{
     Clock, ClusterId,
-    net::{Io, Net},
+    connection::{Io, Net},
 };
 use std::{
     fmt, io,

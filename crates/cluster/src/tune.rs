@@ -7,7 +7,7 @@ use crate::{
     context::{NodeContext, no_leader},
     proto::Percentiles,
     records,
-    tuned::Tuned,
+    stored_settings::Tuned,
 };
 use ikada_raft::Settings;
 use ikada_world::Replicator;

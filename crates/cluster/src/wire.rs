@@ -1,7 +1,7 @@
 //! The seam to the network: plain byte streams. A simulation brings its own.
 
 use async_trait::async_trait;
-use ikada_raft::net::Io;
+use ikada_raft::connection::Io;
 use std::{io, net::SocketAddr};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 

@@ -221,15 +221,15 @@ impl Default for Metrics {
 
 impl Metrics {
     /// One proxy was generated; `changed` is what came of it.
-    pub fn generated(&self, mesh: &str, took: Duration, changed: Result<bool, ()>) {
+    pub fn generated(&self, proxy: &ikada_model::ProxyId, took: Duration, changed: Result<bool, ()>) {
         let result = match changed {
             Ok(true) => "changed",
             Ok(false) => "generated",
             Err(()) => "error",
         };
-        self.generation.get_or_create(&Generation { proxy_type: "dataplane", result }).observe(took.as_secs_f64() * 1e3);
+        self.generation.get_or_create(&Generation { proxy_type: proxy.kind.as_str(), result }).observe(took.as_secs_f64() * 1e3);
         match changed {
-            Ok(true) => drop(self.regenerated.get_or_create(&self.mesh(mesh)).inc()),
+            Ok(true) => drop(self.regenerated.get_or_create(&self.mesh(&proxy.mesh)).inc()),
             Ok(false) => {}
             Err(()) => self.generation_errors.inc(),
         }

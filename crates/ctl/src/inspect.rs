@@ -19,7 +19,7 @@ use crate::{
     get::{all_items, locate, print_list},
     output,
 };
-use args::{Inspected, Part, ZonePart, ZoneProxy};
+use args::{Aspect, Inspected, ZonePart, ZoneProxy};
 use ikada_cli::Pairs;
 use ikada_model::Kind;
 use serde_json::Value;
@@ -49,14 +49,14 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
         Inspected::Dataplane { name, mesh, part, eds, shadow, include } => {
             let proxy = locate(client, Kind::Dataplane, mesh, name).await?;
             match part {
-                Part::Policies => {
+                Aspect::Policies => {
                     let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.json()?;
                     output::write(dataplane::matched(&reply).as_bytes())
                 }
-                Part::ConfigDump => raw(client, &format!("{proxy}/xds?include_eds={}", eds.include_eds)).await,
-                Part::Stats => raw(client, &format!("{proxy}/stats")).await,
-                Part::Clusters => raw(client, &format!("{proxy}/clusters")).await,
-                Part::Config => {
+                Aspect::ConfigDump => raw(client, &format!("{proxy}/xds?include_eds={}", eds.include_eds)).await,
+                Aspect::Stats => raw(client, &format!("{proxy}/stats")).await,
+                Aspect::Clusters => raw(client, &format!("{proxy}/clusters")).await,
+                Aspect::Config => {
                     let include: String = include.iter().map(|what| format!("&include={what}")).collect();
                     raw(client, &format!("{proxy}/_config?shadow={shadow}{include}")).await
                 }

@@ -3,6 +3,7 @@
 //! Pure: reads no clock, environment, randomness or files. The same world and proxy give byte-identical resources in every process, so a
 //! resource's [`Generated::version`] is the same on every node (reference: Kuma 2.14.3 data-plane contract, §5).
 //!
+//! - `context`: what a generation takes and gives.
 //! - `sidecar`: what a proxy of this type gets, and in which order it is made.
 //! - `ingress`, `egress`: the same of zone proxies; `zone_proxy`: what both have.
 //! - `policies`: what applies to it and how that edits what was made.
@@ -12,6 +13,7 @@
 //! - `native`: checks of those that people write.
 
 pub mod bootstrap;
+mod context;
 mod destination;
 pub mod dump;
 mod egress;
@@ -24,6 +26,7 @@ mod wire;
 mod zone_listeners;
 mod zone_proxy;
 
+pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use egress::credentials::credentials_flaw;
 pub use memo::{
@@ -33,7 +36,6 @@ pub use memo::{
 };
 pub use policies::{POLICIES, Policy, older::OLDER_POLICIES, proxy_patch::apply_modifications};
 pub use sidecar::{
-    context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls},
     generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared},
     view::{config_view, json_patch_diff},
 };

@@ -40,18 +40,18 @@ pub(crate) struct Sent {
 
 /// Where a change is too large for one command, a mesh comes after its keys and policies, and deletions come last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Turn {
+enum Stage {
     Secrets,
     Others,
     Meshes,
     Deletions,
 }
 
-fn turn(kind: Kind) -> Turn {
+fn stage(kind: Kind) -> Stage {
     match kind {
-        Kind::Secret | Kind::GlobalSecret => Turn::Secrets,
-        Kind::Mesh => Turn::Meshes,
-        _ => Turn::Others,
+        Kind::Secret | Kind::GlobalSecret => Stage::Secrets,
+        Kind::Mesh => Stage::Meshes,
+        _ => Stage::Others,
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Intake {
     pub end: End,
     is_claimed: bool,
     /// `None`: to be deleted.
-    queue: BTreeMap<(Turn, Key), Option<Item>>,
+    queue: BTreeMap<(Stage, Key), Option<Item>>,
     queued_bytes: usize,
     stored_bytes: Option<usize>,
     proposed: Proposed,
@@ -179,7 +179,7 @@ impl Intake {
         self.refused.remove(key);
     }
 
-    fn enqueue(&mut self, place: (Turn, Key), item: Option<Item>) -> Result<(), LinkError> {
+    fn enqueue(&mut self, place: (Stage, Key), item: Option<Item>) -> Result<(), LinkError> {
         self.queued_bytes += item.as_ref().map_or_else(|| key_size(&place.1), Item::size);
         let limit = if self.sender().is_some() { MAX_STORED } else { MAX_FROM_GLOBAL };
         if self.queued_bytes > limit {
@@ -191,15 +191,15 @@ impl Intake {
 
     pub fn remove(&mut self, key: Key) -> Result<(), LinkError> {
         self.forget(&key);
-        self.enqueue((Turn::Deletions, key), None)
+        self.enqueue((Stage::Deletions, key), None)
     }
 
     /// A resource, or why it cannot be read. One that is refused stays as it is here.
     pub fn put(&mut self, key: Key, sent: Result<Sent, String>) -> Result<(), LinkError> {
         self.forget(&key);
-        self.queue.remove(&(Turn::Deletions, key.clone()));
+        self.queue.remove(&(Stage::Deletions, key.clone()));
         match sent.and_then(|sent| self.judge(&key, sent)) {
-            Ok(item) => return self.enqueue((turn(key.kind), key), Some(item)),
+            Ok(item) => return self.enqueue((stage(key.kind), key), Some(item)),
             Err(why) => self.refuse(&key, &format!("{key}: {why}")),
         }
         Ok(())
@@ -287,11 +287,11 @@ impl Intake {
         }
         if let Some(source) = &self.source {
             let fresh = self.replacing.extract_if(.., |_, item| source.has_first_hand(item));
-            self.queue.extend(fresh.map(|(key, item)| ((turn(key.kind), key), Some(item))));
+            self.queue.extend(fresh.map(|(key, item)| ((stage(key.kind), key), Some(item))));
             if is_first && self.sender().is_none() && zones::membership(world).is_some() {
                 // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
                 let agreed = self.lacking.extract_if(.., |key| has_flags(key.kind, kds::G2Z));
-                self.queue.extend(agreed.map(|key| ((Turn::Deletions, key), None)));
+                self.queue.extend(agreed.map(|key| ((Stage::Deletions, key), None)));
                 NOT_ALL_JOINED.clone_into(&mut next.doubt);
             }
             if let Some(doubt) = source.doubt(known, &self.lacking, self.had).filter(|_| !is_first) {
@@ -301,10 +301,10 @@ impl Intake {
         }
         let is_settled = self.is_complete && (next.confirmed || next.doubt.is_empty());
         if is_settled || (self.is_complete && next.doubt == NOT_ALL_JOINED) {
-            self.queue.extend(std::mem::take(&mut self.replacing).into_iter().map(|(key, item)| ((turn(key.kind), key), Some(item))));
+            self.queue.extend(std::mem::take(&mut self.replacing).into_iter().map(|(key, item)| ((stage(key.kind), key), Some(item))));
         }
         if is_settled || (self.is_complete && self.waiting() == 0) {
-            self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Turn::Deletions, key), None)));
+            self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Stage::Deletions, key), None)));
             (next.doubt, next.confirmed) = (String::new(), false);
         }
         self.doubt.clone_from(&next.doubt);
@@ -315,7 +315,7 @@ impl Intake {
         let is_free = |item: &&Item| world.get(&item.key).is_none_or(|stored| self.may_replace(stored, item));
         for item in self.blocked.values().filter(is_free).cloned().collect::<Vec<_>>() {
             self.forget(&item.key);
-            self.queue.insert((turn(item.key.kind), item.key.clone()), Some(item));
+            self.queue.insert((stage(item.key.kind), item.key.clone()), Some(item));
         }
     }
 

@@ -4,7 +4,7 @@ use crate::{
     ads::Expected,
     api::Api,
     changes::Change,
-    proxy::{self, Counters, Proxy, Shared},
+    proxy::{self, Counters, FleetState, Proxy},
     report::{Report, Spread},
     scenario::{Scenario, Tokens},
     topology::Topology,
@@ -44,7 +44,7 @@ pub struct Fleet {
     pub api: Api,
     /// Who is who.
     pub topology: Topology,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<FleetState>,
     pub(crate) proxies: Vec<Arc<Proxy>>,
     tasks: Vec<JoinHandle<()>>,
     pid: Option<u32>,
@@ -81,7 +81,7 @@ impl Fleet {
         for address in &target.dp_addresses {
             transports.push(Transport::new(address, target.ca.as_deref()).await?);
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(FleetState {
             transports,
             topology: topology.clone(),
             variant: scenario.variant,

@@ -34,7 +34,7 @@ const WARMING: Duration = Duration::from_secs(15);
 const MAX_MESSAGE: usize = 256 << 20;
 
 /// What all proxies share.
-pub struct Shared {
+pub struct FleetState {
     /// Where to.
     pub transports: Vec<Transport>,
     /// Who is who.
@@ -53,14 +53,14 @@ pub struct Shared {
     pub configured: Notify,
 }
 
-impl Shared {
+impl FleetState {
     /// The way to the zone of a sidecar.
     fn transport(&self, sidecar: usize) -> &Transport {
         &self.transports[sidecar / self.topology.services() % self.transports.len()]
     }
 }
 
-impl Shared {
+impl FleetState {
     fn token(&self, proxy: usize) -> Option<&str> {
         let n = self.tokens.len();
         self.tokens.get(self.topology.service_of(proxy) % n.max(1)).map(String::as_str)
@@ -116,7 +116,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    fn set(&self, shared: &Shared, configured: bool) {
+    fn set(&self, shared: &FleetState, configured: bool) {
         if self.configured.swap(configured, Ordering::AcqRel) == configured {
             return;
         }
@@ -131,7 +131,7 @@ impl Proxy {
 }
 
 /// Runs proxy `n` for ever.
-pub async fn run(shared: Arc<Shared>, proxy: Arc<Proxy>, n: usize) {
+pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
     let mut client = Client::new(shared.variant, shared.warming);
     let mut backoff = BASE_BACKOFF;
     loop {
@@ -177,7 +177,7 @@ impl Drop for Open<'_> {
 }
 
 /// One connection with one stream. Ends without an error only when the proxy is not wanted any more.
-async fn session(shared: &Shared, proxy: &Proxy, n: usize, client: &mut Client) -> Result<()> {
+async fn session(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Client) -> Result<()> {
     let (send, mut connection) = tokio::select! {
         opened = shared.transport(n).connect(n) => opened?,
         () = unwanted(proxy) => return Ok(()),
@@ -205,7 +205,7 @@ fn framed(message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-async fn stream(shared: &Shared, proxy: &Proxy, n: usize, client: &mut Client, send: h2::client::SendRequest<Bytes>) -> Result<()> {
+async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Client, send: h2::client::SendRequest<Bytes>) -> Result<()> {
     let method = match shared.variant {
         Variant::Delta => "DeltaAggregatedResources",
         Variant::Sotw => "StreamAggregatedResources",
@@ -279,7 +279,7 @@ async fn stream(shared: &Shared, proxy: &Proxy, n: usize, client: &mut Client, s
 }
 
 /// One response: what is to be sent for it, and the changes that it shows.
-fn take(shared: &Shared, proxy: &Proxy, client: &mut Client, message: &[u8], done: &mut Vec<(Type, Vec<Arc<Change>>)>) -> Result<Outcome> {
+fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8], done: &mut Vec<(Type, Vec<Arc<Change>>)>) -> Result<Outcome> {
     let c = &shared.counters;
     c.bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
     let Some(response) = Response::read(shared.variant, message)? else { return Ok(Outcome::default()) };
@@ -298,7 +298,7 @@ fn take(shared: &Shared, proxy: &Proxy, client: &mut Client, message: &[u8], don
 }
 
 fn finish(
-    shared: &Shared,
+    shared: &FleetState,
     proxy: &Proxy,
     n: usize,
     client: &Client,

@@ -19,11 +19,11 @@ pub trait Data {
 /// A template that was read.
 #[derive(Clone, Debug)]
 pub struct Template {
-    parts: Vec<Part>,
+    parts: Vec<Segment>,
 }
 
 #[derive(Clone, Debug)]
-enum Part {
+enum Segment {
     Text(String),
     /// Each command gets the value of the one before as its last argument.
     Pipeline(Vec<Command>),
@@ -60,7 +60,7 @@ impl Template {
         loop {
             let (text, more) = lexer.text();
             if !text.is_empty() {
-                parts.push(Part::Text(text.to_owned()));
+                parts.push(Segment::Text(text.to_owned()));
             }
             if !more {
                 return Ok(Template { parts });
@@ -69,7 +69,7 @@ impl Template {
             let error = |e: &str| format!("template: :{line}: {e}");
             match lexer.comment() {
                 Some(result) => result.map_err(error)?,
-                None => parts.push(Part::Pipeline(pipeline(&mut lexer, functions).map_err(|e| error(&e))?)),
+                None => parts.push(Segment::Pipeline(pipeline(&mut lexer, functions).map_err(|e| error(&e))?)),
             }
         }
     }
@@ -82,8 +82,8 @@ impl Template {
         let mut out = String::new();
         for part in &self.parts {
             match part {
-                Part::Text(text) => out.push_str(text),
-                Part::Pipeline(commands) => {
+                Segment::Text(text) => out.push_str(text),
+                Segment::Pipeline(commands) => {
                     let value = commands.iter().try_fold(None, |before, command| command.run(before, data).map(Some))?;
                     out.push_str(&value.unwrap_or_default());
                 }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{
     Member, Options, RaftStore, Start,
-    net::{Io, Net, PeerIdentity, serve_connection},
+    connection::{Io, Net, PeerIdentity, serve_connection},
 };
 use ikada_world::{Command, Op, Put, Replicator};
 use std::{

@@ -219,7 +219,7 @@ fn write<'a>(
     let meta = record::encode_meta(world, &at, membership).map_err(|e| text(&e))?;
     let mark = StateMark { mark: meta.mark, meta: record::encode_cache(owner, meta.meta).map_err(|e| text(&e))? };
     // In parts: sled needs several times the memory of what it is given at once.
-    let (mut part, mut sent) = (Part::default(), 0);
+    let (mut part, mut sent) = (WriteChunk::default(), 0);
     for (is_status, key, resource) in resources {
         let key = resource_key(is_status, key);
         match resource {
@@ -242,18 +242,18 @@ fn write<'a>(
 }
 
 /// A part of what is written.
-struct Part {
+struct WriteChunk {
     batch: StateBatch,
     bytes: usize,
 }
 
-impl Default for Part {
+impl Default for WriteChunk {
     fn default() -> Self {
-        Part { batch: StateBatch { mark: None, puts: Vec::new(), deletes: Vec::new() }, bytes: 0 }
+        WriteChunk { batch: StateBatch { mark: None, puts: Vec::new(), deletes: Vec::new() }, bytes: 0 }
     }
 }
 
-impl Part {
+impl WriteChunk {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.bytes += key.len() + value.len();
         self.batch.puts.push((key, value));
@@ -269,7 +269,7 @@ impl Part {
         if self.bytes < PART_BYTES {
             return Ok(0);
         }
-        let Part { batch, bytes } = std::mem::take(self);
+        let WriteChunk { batch, bytes } = std::mem::take(self);
         store.apply(batch).map_err(|e| e.to_string())?;
         Ok(bytes)
     }

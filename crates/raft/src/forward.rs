@@ -360,7 +360,7 @@ pub(crate) async fn changed(leader: &mut tokio::sync::watch::Receiver<Option<u64
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::NoNet;
+    use crate::connection::NoNet;
     use ikada_store::{ClusterId, Identity};
 
     #[tokio::test]

@@ -13,13 +13,13 @@
 
 mod archive;
 mod cache;
+pub mod connection;
 mod digests;
 mod encryption;
 mod forward;
 mod log;
 mod machine;
 mod membership;
-pub mod net;
 mod network;
 mod open;
 mod options;

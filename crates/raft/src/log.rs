@@ -56,7 +56,7 @@ pub(crate) struct FullDisk {
     pub stalled: bool,
 }
 
-struct Shared {
+struct LogHandles {
     log: Arc<dyn LogStore>,
     recent: Mutex<Recent>,
     vote: Mutex<Option<HardState>>,
@@ -67,7 +67,7 @@ struct Shared {
     fatal: watch::Sender<Option<Fatal>>,
 }
 
-impl Shared {
+impl LogHandles {
     fn fail(&self, e: &StoreError) {
         self.fatal.send_if_modified(|fatal| {
             let first = fatal.is_none();
@@ -83,7 +83,7 @@ impl Shared {
 /// openraft's door to the log, and its reader.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
-    shared: Arc<Shared>,
+    shared: Arc<LogHandles>,
     jobs: mpsc::Sender<Job>,
     /// Files are read off the runtime.
     blocking: bool,
@@ -103,7 +103,7 @@ impl RaftLog {
         let state = log.state();
         let written = state.last.map_or(0, |m| m.index + 1);
         let recent = Mutex::new(Recent { written, ..Recent::default() });
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LogHandles {
             log,
             recent,
             vote: Mutex::new(state.hard),

@@ -1,7 +1,7 @@
 //! How a store is opened, and why that fails.
 
 use crate::{
-    net::{Net, NoNet},
+    connection::{Net, NoNet},
     seam::{Clock, OsRandomness, Randomness, SystemClock},
     settings::Profile,
 };

@@ -28,7 +28,7 @@ type Round = Result<u64, String>;
 
 /// Shares rounds among those who wait.
 #[derive(Default)]
-struct Shared {
+struct ReadRounds {
     waiting: Mutex<Waiting>,
 }
 
@@ -38,7 +38,7 @@ struct Waiting {
     running: bool,
 }
 
-impl Shared {
+impl ReadRounds {
     /// The result of a round that begins after this call.
     async fn join(self: &Arc<Self>, round: impl Fn() -> BoxFuture<'static, Round> + Send + 'static) -> Round {
         let (answer, result) = oneshot::channel();
@@ -76,9 +76,9 @@ pub(crate) struct Reads {
     /// Time for the leader to answer.
     limit: Duration,
     /// Rounds of this node as the leader; peers share them.
-    here: Arc<Shared>,
+    here: Arc<ReadRounds>,
     /// Rounds that ask another leader.
-    there: Arc<Shared>,
+    there: Arc<ReadRounds>,
 }
 
 impl Reads {

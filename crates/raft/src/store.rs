@@ -387,7 +387,7 @@ impl RaftStore {
         self.identity.node
     }
 
-    /// What peers may call, for [`crate::net::serve_connection`].
+    /// What peers may call, for [`crate::connection::serve_connection`].
     pub fn peer_routes(self: &Arc<Self>) -> tonic::service::Routes {
         service::routes(self)
     }

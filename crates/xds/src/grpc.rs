@@ -78,7 +78,7 @@ where
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct Outbox {
     response: Option<Response>,
     /// When the transport took a piece last.
     taken: Option<Instant>,
@@ -90,7 +90,7 @@ struct Shared {
     writer: Option<Waker>,
 }
 
-impl Shared {
+impl Outbox {
     /// Wakers are woken after the lock is released.
     fn reader(&mut self) -> Option<Waker> {
         self.reader.take()
@@ -98,10 +98,10 @@ impl Shared {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Pipe(Arc<Mutex<Shared>>);
+struct Pipe(Arc<Mutex<Outbox>>);
 
 impl Pipe {
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, Outbox> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

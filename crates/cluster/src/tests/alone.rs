@@ -1,5 +1,5 @@
 use super::*;
-use crate::{ClusterError, records, tuned::Tuned};
+use crate::{ClusterError, records, stored_settings::Tuned};
 use std::os::unix::fs::PermissionsExt;
 
 #[tokio::test]

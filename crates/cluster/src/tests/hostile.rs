@@ -3,7 +3,7 @@ use crate::{
     client::Peer,
     tls::{Tls, TlsNet},
 };
-use ikada_raft::net::Net;
+use ikada_raft::connection::Net;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,

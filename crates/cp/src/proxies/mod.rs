@@ -81,7 +81,7 @@ pub struct Proxy {
     id: ProxyId,
     stream_id: u64,
     handle: StreamHandle,
-    said: Arc<connect::metadata::SharedMetadata>,
+    shared_metadata: Arc<connect::metadata::SharedMetadata>,
     /// Where it calls from.
     peer: Option<IpAddr>,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
@@ -135,7 +135,7 @@ struct State {
 impl Proxy {
     /// What it said of itself.
     fn metadata(&self) -> &ikada_envoy::ProxyMetadata {
-        &self.said.metadata
+        &self.shared_metadata.metadata
     }
 }
 

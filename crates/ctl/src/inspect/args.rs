@@ -40,8 +40,8 @@ pub enum Inspected {
         #[arg(short, long, default_value = "default")]
         mesh: String,
         /// What to show
-        #[arg(long = "type", value_enum, default_value_t = Part::Policies, value_name = "WHAT")]
-        part: Part,
+        #[arg(long = "type", value_enum, default_value_t = Aspect::Policies, value_name = "WHAT")]
+        part: Aspect,
         #[command(flatten)]
         eds: Eds,
         /// Show the configuration as if policies labelled kuma.io/effect=shadow were in force (config)
@@ -101,7 +101,7 @@ pub enum Inspected {
 
 /// What of a data plane proxy is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Part {
+pub enum Aspect {
     /// Policies that hold for it
     Policies,
     /// What its Envoy has

@@ -4,15 +4,13 @@
 //! reaches the service gets the same one.
 
 use crate::{
+    context::{Generated, Settings},
     destination::{Destination, MeshView, SidecarView, spread::Spread},
     memo::{
         Memo,
         inputs::{Trace, Tracked},
     },
-    sidecar::{
-        context::{Generated, Settings},
-        outbound,
-    },
+    sidecar::outbound,
     wire::{naming::Naming, tls::Membership},
 };
 use ikada_model::Mesh;

@@ -11,11 +11,11 @@ pub(crate) mod spread;
 pub(crate) mod virtual_services;
 
 use crate::{
+    context::{GenerateError, ProxyContext},
     memo::{
         ByPtr, MANY, Memo, Remembered,
         inputs::{Trace, Tracked},
     },
-    sidecar::context::{GenerateError, ProxyContext},
     wire::{naming::Naming, resources::Protocol, tls::Membership},
 };
 

@@ -7,6 +7,7 @@ pub(crate) mod external;
 mod tls;
 
 use crate::{
+    context::ProxyContext,
     destination::{
         Destination, SidecarView,
         endpoints::{self, Localities},
@@ -15,7 +16,6 @@ use crate::{
     },
     memo::ByPtr,
     policies::egress as policies,
-    sidecar::context::ProxyContext,
     wire::resources::Protocol,
     zone_proxy::{Goal, Passage, eds_cluster, generate::Role, pass, passage, subsets},
 };

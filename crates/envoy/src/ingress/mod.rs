@@ -2,6 +2,7 @@
 //! but the SNI, so no policy applies to it: mTLS and permissions are between client and server.
 
 use crate::{
+    context::ProxyContext,
     destination::{
         Destination, SidecarView,
         endpoints::{self, Localities},
@@ -9,7 +10,6 @@ use crate::{
         resource::{is_remote, ports, resource_form},
     },
     memo::ByPtr,
-    sidecar::context::ProxyContext,
     wire::{
         proto::inline,
         resources::{Chain, NetworkFilter, network_filter},

@@ -1,7 +1,7 @@
 //! When which input changed last, in worlds as they are seen one after another.
 
 use super::{HashMap, inputs::Input};
-use crate::sidecar::context::Settings;
+use crate::context::Settings;
 use ikada_world::World;
 
 /// Changes that are remembered. Above, the older half is forgotten, and what was made before them counts as out of date.

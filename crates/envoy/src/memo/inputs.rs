@@ -2,8 +2,8 @@
 
 use super::zones;
 use crate::{
+    context::Settings,
     memo::reach::{Reach, Read, Reader, Reads, print},
-    sidecar::context::Settings,
 };
 use ikada_model::{BackendRef, Dataplane, Key, Kind, Kri, Resource, dataplane::Tags, labels::TAG_SERVICE};
 use ikada_policy::{Backend, backend::is_real, find_by_kri, resolve_backend_ref};

@@ -11,7 +11,7 @@ pub(crate) mod reach;
 mod slots;
 pub(crate) mod zones;
 
-use crate::sidecar::context::Settings;
+use crate::context::Settings;
 use clock::Clock;
 use foldhash::fast::{FixedState, RandomState};
 use ikada_world::World;

@@ -1,8 +1,8 @@
 //! Envoy admin and readiness (data-plane contract §5.4).
 
 use crate::{
+    context::GenerateError,
     destination::SidecarView,
-    sidecar::context::GenerateError,
     wire::{
         hcm::{http, loopback, manager, prefix_route, static_cluster, to_cluster},
         naming::socket_path,

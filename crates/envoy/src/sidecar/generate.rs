@@ -1,6 +1,7 @@
 //! The order in which a sidecar's resources are made (data-plane contract §5.1; policy contract §2).
 
 use crate::{
+    context::{GenerateError, Generated, ProxyContext},
     destination::{
         MeshView, SidecarView,
         assignments::{Assignments, Made},
@@ -9,7 +10,6 @@ use crate::{
     memo::{Memo, inputs::Tracked, reach::Reach},
     policies::{self, Added, matching, outbound_rules::OutboundPolicies, proxy_patch},
     sidecar::{
-        context::{GenerateError, Generated, ProxyContext},
         direct_access,
         dynamic_config::DynamicConfig,
         identity, local,
@@ -41,9 +41,9 @@ pub fn generate_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Vec<Ge
 
 /// The first step of [`generate_shared`] alone: what policies say about the proxy.
 pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, GenerateError> {
-    let place = Place::of(context)?;
+    let own_mesh = MeshOfProxy::of(context)?;
     let options = MatchOptions { include_shadow: context.include_shadow, ..Default::default() };
-    Ok(matching::matched(&sidecar(context, memo, &place)?.mesh_view, context.dataplane, &options))
+    Ok(matching::matched(&sidecar(context, memo, &own_mesh)?.mesh_view, context.dataplane, &options))
 }
 
 /// What came out of a generation, and what the next one of the same proxy can make use of.
@@ -63,11 +63,11 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
         return Generation { resources: zone_proxy::generate::generate(context, memo, role), reach: Reach::default(), assignments: None };
     }
     let failed = |e| Generation { resources: Err(e), reach: Reach { unknown: true, ..Reach::default() }, assignments: None };
-    let place = match Place::of(context) {
-        Ok(place) => place,
+    let own_mesh = match MeshOfProxy::of(context) {
+        Ok(own_mesh) => own_mesh,
         Err(e) => return failed(e),
     };
-    let sidecar = match sidecar(context, memo, &place) {
+    let sidecar = match sidecar(context, memo, &own_mesh) {
         Ok(sidecar) => sidecar,
         Err(e) => return failed(e),
     };
@@ -111,22 +111,22 @@ fn unreadable(r: &Resource) -> GenerateError {
 /// What the generators make before any policy: admin, transparent proxying, DNS and inbounds; no outbounds and no secrets.
 pub fn generate_base(context: &ProxyContext<'_>) -> Result<Vec<Generated>, GenerateError> {
     let memo = Memo::default();
-    let place = Place::of(context)?;
-    let sidecar = sidecar(context, &memo, &place)?;
+    let own_mesh = MeshOfProxy::of(context)?;
+    let sidecar = sidecar(context, &memo, &own_mesh)?;
     let Base { mut set, transparent, .. } = base(&sidecar)?;
     local::generate(&sidecar, &mut set, transparent)?;
     set.finish()
 }
 
 /// The mesh of a proxy, and how it takes part there.
-struct Place<'a> {
+struct MeshOfProxy<'a> {
     mesh: &'a Mesh,
     naming: Naming,
     membership: Arc<Membership>,
 }
 
-impl<'a> Place<'a> {
-    fn of(context: &ProxyContext<'a>) -> Result<Place<'a>, GenerateError> {
+impl<'a> MeshOfProxy<'a> {
+    fn of(context: &ProxyContext<'a>) -> Result<MeshOfProxy<'a>, GenerateError> {
         let name = context.dataplane.mesh();
         let stored = context.world.mesh(name).ok_or_else(|| GenerateError::NoMesh(name.to_owned()))?;
         let mesh = stored.view::<Mesh>().ok_or_else(|| unreadable(stored))?;
@@ -137,18 +137,18 @@ impl<'a> Place<'a> {
         }
         let exclusive = mesh.mesh_services.mode == MeshServicesMode::Exclusive;
         let naming = Naming { unified: exclusive && context.metadata.has_feature("feature-unified-resource-naming") };
-        Ok(Place { mesh, naming, membership: Arc::new(identity::membership(context, mesh, naming)?) })
+        Ok(MeshOfProxy { mesh, naming, membership: Arc::new(identity::membership(context, mesh, naming)?) })
     }
 }
 
-fn sidecar<'a>(context: &'a ProxyContext<'a>, memo: &'a Memo, place: &'a Place<'a>) -> Result<SidecarView<'a>, GenerateError> {
+fn sidecar<'a>(context: &'a ProxyContext<'a>, memo: &'a Memo, own_mesh: &'a MeshOfProxy<'a>) -> Result<SidecarView<'a>, GenerateError> {
     let resource = context.dataplane;
     let mesh_name = resource.mesh();
     let tick = memo.see(context.world, context.settings);
     let world = Tracked::new(context.world, context.settings);
     let dataplane = resource.view::<Dataplane>().ok_or_else(|| unreadable(resource))?;
     world.mesh(mesh_name);
-    let Place { mesh, naming, membership } = place;
+    let MeshOfProxy { mesh, naming, membership } = own_mesh;
     let mesh_view = MeshView { world, memo, tick, mesh_name, mesh, naming: *naming, membership, ipv6: context.metadata.ipv6_enabled };
     let sidecar = SidecarView { mesh_view, context, dataplane };
     supported(&sidecar)?;

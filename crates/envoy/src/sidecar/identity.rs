@@ -1,9 +1,9 @@
 //! Who a proxy is to others, and whom it takes for a member of its mesh (data-plane contract §6.5).
 
 use crate::{
+    context::{GenerateError, ProxyContext},
     destination::SidecarView,
     policies::conf::duration,
-    sidecar::context::{GenerateError, ProxyContext},
     wire::{
         hcm::static_cluster,
         naming::Naming,

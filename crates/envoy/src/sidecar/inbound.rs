@@ -1,8 +1,8 @@
 //! Listeners and clusters of a proxy's own ports (data-plane contract §5.5).
 
 use crate::{
+    context::GenerateError,
     destination::{SidecarView, endpoints::PLACEHOLDER_PORT},
-    sidecar::context::GenerateError,
     wire::{
         hcm::{http, known_internal, manager, prefix_route, static_cluster, tcp_proxy, to_cluster},
         naming::{SENDER, self_inbound},

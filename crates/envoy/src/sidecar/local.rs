@@ -1,14 +1,11 @@
 //! What is a proxy's own and no other's: the admin listener and its inbounds, with what policies say about them.
 
 use crate::{
+    context::{GenerateError, Generated},
     destination::{Refusal, SidecarView},
     memo::{ByPtr, Remembered},
     policies::{self, POLICIES},
-    sidecar::{
-        admin,
-        context::{GenerateError, Generated},
-        inbound, probes,
-    },
+    sidecar::{admin, inbound, probes},
     wire::{resources::ResourceSet, tls::Membership},
 };
 use ikada_model::{Key, Resource};

@@ -1,7 +1,6 @@
 //! What a sidecar gets, part by part. [`generate`] has the order.
 
 pub(crate) mod admin;
-pub(crate) mod context;
 mod direct_access;
 pub(crate) mod dynamic_config;
 pub(crate) mod generate;

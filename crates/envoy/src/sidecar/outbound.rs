@@ -1,6 +1,7 @@
 //! Outbounds: which destinations a proxy opens, and their clusters and endpoints (data-plane contract §5.6, §5.9, §5.13).
 
 use crate::{
+    context::{GenerateError, Generated, type_urls},
     destination::{Destination, MeshView, Refusal, SidecarView, assignments::Made, failover, spread::Spread},
     memo::{ByPtr, Remembered, inputs::Trace},
     policies::{
@@ -8,7 +9,6 @@ use crate::{
         outbound_rules::{Effective, OutboundPolicies},
         tcp_route,
     },
-    sidecar::context::{GenerateError, Generated, type_urls},
     wire::{
         encode::{encode, joined},
         naming::SENDER,

@@ -1,11 +1,9 @@
 //! `probes` of a Dataplane: single paths of the application for checkers that have no certificate (data-plane contract §5.7).
 
 use crate::{
+    context::GenerateError,
     destination::SidecarView,
-    sidecar::{
-        context::GenerateError,
-        inbound::{Inb, inbounds},
-    },
+    sidecar::inbound::{Inb, inbounds},
     wire::{
         hcm::{http, known_internal, manager, to_cluster},
         proto::{boolv, socket},

@@ -1,13 +1,10 @@
 //! Transparent proxying: passthrough listeners, DNS and the outbounds that virtual addresses make (data-plane contract §5.7, §5.10, §5.13).
 
 use crate::{
+    context::{GenerateError, Generated, type_urls},
     destination::{Destination, MeshView, SidecarView, endpoints::PLACEHOLDER_PORT, service_kind, virtual_services},
     memo::{MANY, Remembered, reach::Read},
-    sidecar::{
-        context::{GenerateError, Generated, type_urls},
-        dynamic_config::DynamicConfig,
-        outbound::Outbound,
-    },
+    sidecar::{dynamic_config::DynamicConfig, outbound::Outbound},
     wire::{
         encode::pack,
         hcm::tcp_proxy,

@@ -1,7 +1,7 @@
 //! Inspection: a configuration as JSON, and the difference of two of them (REST contract §4.3).
 
 use crate::{
-    sidecar::context::{Generated, type_urls},
+    context::{Generated, type_urls},
     wire::json::{JsonError, to_value},
 };
 use serde_json::{Map, Value, json};

@@ -2,7 +2,7 @@
 //! comes from. Encoded once, at the end.
 
 use crate::{
-    sidecar::context::{GenerateError, Generated, type_urls},
+    context::{GenerateError, Generated, type_urls},
     wire::{
         encode::{canonical, pack, version},
         proto::{sanitize, seconds, u32v},

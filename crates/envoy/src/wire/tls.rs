@@ -1,7 +1,7 @@
 //! TLS contexts and secrets of members of a mesh (data-plane contract §6.3 to §6.5).
 
 use crate::{
-    sidecar::context::{GenerateError, ProxySecrets},
+    context::{GenerateError, ProxySecrets},
     wire::{
         encode::{pack, unpack},
         naming::Naming,

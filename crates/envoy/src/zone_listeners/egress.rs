@@ -1,6 +1,6 @@
 //! The proxy answers for MeshExternalServices with its own identity, and calls them.
 
-use super::{Way, ways};
+use super::{ServedPort, ways};
 use crate::{
     destination::SidecarView,
     egress::external::{MAX_PRIORITY, Names, of_mesh_external_service, terminate},
@@ -21,7 +21,7 @@ pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet, said: &Outb
     let all = ways(proxy, set, Kind::MeshExternalService, |_| true);
     let mut socket = tls::downstream_by_bundle(proxy.membership);
     said.tls.apply(&mut socket);
-    let chain = |way: Way<'_>| {
+    let chain = |way: ServedPort<'_>| {
         set.add_cluster(cluster(proxy, &way, said)?);
         let names = Names { chain: &way.cluster, service: &way.cluster, routes: &way.cluster, cluster: &way.cluster };
         Some(Chain { transport_socket: Some(socket.clone()), ..terminate(proxy, way.sni, &names, way.destination.protocol, &Tags::new()) })
@@ -30,7 +30,7 @@ pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet, said: &Outb
 }
 
 /// `None`: there is nothing to call. `to` items of the proxy's policies apply as to an outbound.
-fn cluster(proxy: &SidecarView<'_>, way: &Way<'_>, said: &OutboundPolicies) -> Option<ClusterItem> {
+fn cluster(proxy: &SidecarView<'_>, way: &ServedPort<'_>, said: &OutboundPolicies) -> Option<ClusterItem> {
     let mut item = of_mesh_external_service(proxy, &way.cluster, way.resource, &Tags::new());
     // As in Kuma they are in no zone, and the first priority is kept for the own one.
     for group in &mut item.cluster.load_assignment.as_mut().filter(|a| !a.endpoints.is_empty())?.endpoints {

@@ -1,11 +1,11 @@
 //! Connections from other zones go unread to instances in this one.
 
-use super::{Way, ways};
+use super::{ServedPort, ways};
 use crate::{
+    context::{Generated, type_urls},
     destination::{Destination, MeshView, SidecarView, resource::is_remote},
     memo::{ByPtr, Remembered},
     policies,
-    sidecar::context::{Generated, type_urls},
     wire::resources::{Chain, ResourceSet, encoded},
     zone_proxy::{eds_cluster, pass},
 };
@@ -26,7 +26,7 @@ impl Remembered for InstancesKey {
     }
 }
 
-fn instances(mesh_view: &MeshView<'_>, way: &Way<'_>) -> [Generated; 2] {
+fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
     let mut cluster = eds_cluster(&way.cluster);
     policies::egress::track(&mut cluster);
     let endpoints = ClusterLoadAssignment { cluster_name: way.cluster.clone(), ..way.destination.local_endpoints(mesh_view) };
@@ -38,7 +38,7 @@ pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet) -> Vec<Chai
     let mut all = ways(proxy, set, Kind::MeshService, |r| !is_remote(r));
     all.extend(ways(proxy, set, Kind::MeshMultiZoneService, |_| true));
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
-    let chain = |way: Way<'_>| {
+    let chain = |way: ServedPort<'_>| {
         let key = InstancesKey(ByPtr(way.destination.clone()), way.cluster.clone());
         let [cluster, endpoints] = proxy.remembered(key, |mesh_view| Ok(instances(mesh_view, &way))).ok()?;
         set.put_ready_cluster(cluster);

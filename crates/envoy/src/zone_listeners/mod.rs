@@ -5,13 +5,13 @@ mod egress;
 mod ingress;
 
 use crate::{
+    context::GenerateError,
     destination::{
         Destination, SidecarView,
         resource::{kri_form, ports},
     },
     memo::reach::Read,
     policies::{self, outbound_rules::OutboundPolicies},
-    sidecar::context::GenerateError,
     wire::{
         proto::{boolv, socket},
         resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
@@ -23,7 +23,7 @@ use ikada_policy::{InboundKey, Matched};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// A port of a destination that a listener leads to.
-struct Way<'a> {
+struct ServedPort<'a> {
     resource: &'a Arc<Resource>,
     destination: Arc<Destination>,
     sni: String,
@@ -74,7 +74,7 @@ fn listen(proxy: &SidecarView<'_>, spec: &ZoneListener, chains: Vec<Chain>, matc
 }
 
 /// The ports of the destinations of a kind that are `served`. Envoy refuses two chains with one SNI: the first has it.
-fn ways<'a>(proxy: &SidecarView<'a>, set: &ResourceSet, kind: Kind, served: impl Fn(&Resource) -> bool) -> Vec<Way<'a>> {
+fn ways<'a>(proxy: &SidecarView<'a>, set: &ResourceSet, kind: Kind, served: impl Fn(&Resource) -> bool) -> Vec<ServedPort<'a>> {
     proxy.world.reader.read(Read::Labelled(kind, Tags::new()));
     let (mut all, mut taken) = (Vec::new(), BTreeSet::new());
     for resource in proxy.world.list_in(kind, proxy.mesh_name).filter(|r| served(r)) {
@@ -84,7 +84,7 @@ fn ways<'a>(proxy: &SidecarView<'a>, set: &ResourceSet, kind: Kind, served: impl
             // With unified naming an outbound of this proxy may have the name, for a cluster that speaks mTLS.
             let cluster = if set.endpoints.contains_key(kri.as_str()) { format!("self_zone_{kri}") } else { kri };
             if taken.insert(sni.clone()) {
-                all.push(Way { resource, destination: Destination::of_port(proxy, resource, port), sni, cluster });
+                all.push(ServedPort { resource, destination: Destination::of_port(proxy, resource, port), sni, cluster });
             }
         }
     }

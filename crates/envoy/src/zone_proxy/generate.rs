@@ -1,13 +1,10 @@
 //! The order in which the resources of a ZoneIngress or ZoneEgress are made.
 
 use crate::{
+    context::{GenerateError, Generated, ProxyContext, type_urls},
     destination::{MeshView, SidecarView},
     memo::{Memo, inputs::Tracked},
-    sidecar::{
-        admin,
-        context::{GenerateError, Generated, ProxyContext, type_urls},
-        identity,
-    },
+    sidecar::{admin, identity},
     wire::{
         naming::Naming,
         proto::{boolv, host_port, socket},

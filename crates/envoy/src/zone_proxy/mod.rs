@@ -5,9 +5,9 @@ pub(crate) mod generate;
 pub(crate) mod subsets;
 
 use crate::{
+    context::{Generated, type_urls},
     destination::{Destination, SidecarView},
     memo::{ByPtr, Remembered},
-    sidecar::context::{Generated, type_urls},
     wire::{
         hcm::tcp_proxy,
         proto::{ads, string_struct},

@@ -65,7 +65,7 @@ impl Method {
 }
 
 /// The calls of a zone take turns in entering themselves into its insight.
-type Turn = tokio::sync::Mutex<()>;
+type InsightLock = tokio::sync::Mutex<()>;
 
 /// A call that was let in.
 struct Call {
@@ -73,14 +73,14 @@ struct Call {
     caller: Caller,
     token: Option<String>,
     opened: SystemTime,
-    turn: Arc<Turn>,
+    turn: Arc<InsightLock>,
 }
 
 /// Takes zones.
 pub struct Global {
     node: Node,
     tokens: ZoneTokens,
-    turns: Mutex<HashMap<String, Weak<Turn>>>,
+    turns: Mutex<HashMap<String, Weak<InsightLock>>>,
     /// Ids of the subscriptions that this process serves.
     served: Mutex<BTreeSet<String>>,
     tasks: TaskTracker,
@@ -156,7 +156,7 @@ impl Global {
         }
     }
 
-    fn turn(&self, zone: &str) -> Result<Arc<Turn>, Status> {
+    fn turn(&self, zone: &str) -> Result<Arc<InsightLock>, Status> {
         let mut turns = self.turns.lock();
         turns.retain(|_, turn| turn.strong_count() > 0);
         let turn = turns.get(zone).and_then(Weak::upgrade).unwrap_or_default();

@@ -20,10 +20,10 @@ use std::{
 /// How long after Kuma's first response those of the other kinds are waited for: an older one does not know all.
 const ALL_KINDS: Duration = Duration::from_secs(10);
 
-type Shared = Arc<Mutex<Box<dyn Receiver>>>;
+type LockedReceiver = Arc<Mutex<Box<dyn Receiver>>>;
 
 /// Stores and answers until nothing is left to do.
-async fn settle(node: &Node, zone: &str, receiver: &Shared, wire: &Wire, mut incoming: Option<Bytes>) -> Result<(), LinkError> {
+async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire, mut incoming: Option<Bytes>) -> Result<(), LinkError> {
     let mut lost = 0;
     while lost < ATTEMPTS {
         let (world, received) = (node.options.store.world(), incoming.take());
@@ -67,7 +67,7 @@ async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) 
 /// Until the stream has to end. `complete` is called when all that the other side had at the start is stored.
 pub(super) async fn receive(node: &Node, end: End, protocol: Protocol, mut wire: Wire, complete: impl FnOnce()) -> Result<Infallible, LinkError> {
     let _counted = node.counted(&end);
-    let receiver: Shared = Arc::new(Mutex::new(protocol.receiver(end.clone())));
+    let receiver: LockedReceiver = Arc::new(Mutex::new(protocol.receiver(end.clone())));
     let (mut ticks, mut told, mut complete) = (ticks(), None, Some(complete));
     let (mut first_heard, mut last_heard, mut incoming) = (None::<Instant>, Instant::now(), None);
     // A zone of Kuma that has nothing says nothing.

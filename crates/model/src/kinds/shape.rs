@@ -102,7 +102,7 @@ impl KindSpec {
         }
     }
 
-    /// One text for each part of a body that has no effect, and one for a kind that holds proxies. `spec` is what was read from it.
+    /// One text for each part of a body that has no effect. `spec` is what was read from it.
     pub(crate) fn unheeded(&self, body: &Value, spec: &Value) -> Vec<String> {
         let mut unknown = Unknown::default();
         let root = Path::root();

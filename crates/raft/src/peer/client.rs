@@ -1,7 +1,7 @@
 //! Connections to peers: made when they are needed, kept, and made anew when they break.
 
 use super::{MAX_MESSAGE, convert, proto, proto::peer_client::PeerClient};
-use crate::net::{CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_ANSWER, MAX_FRAME, Net, SEND_BUFFER, STREAM_WINDOW};
+use crate::connection::{CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_ANSWER, MAX_FRAME, Net, SEND_BUFFER, STREAM_WINDOW};
 use http::{Request, Response, Uri};
 use hyper::{
     body::Incoming,

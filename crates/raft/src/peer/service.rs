@@ -7,8 +7,8 @@ use super::{
     snapshot::{self, Announced, Incoming},
 };
 use crate::{
+    connection::PeerIdentity,
     forward::{MAX_FORWARDED, Written},
-    net::PeerIdentity,
     store::RaftStore,
     types::{LogId, SnapshotFile, TypeConfig, Vote, mark},
 };

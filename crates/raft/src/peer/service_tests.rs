@@ -2,7 +2,7 @@
 
 use crate::{
     Options, Profile, RaftStore, Settings,
-    net::{Io, Net, PeerIdentity, serve_connection},
+    connection::{Io, Net, PeerIdentity, serve_connection},
     peer::{
         client::{Lane, PeerError, Peers},
         convert, proto,

@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 use ikada_model::Timestamp;
 use ikada_raft::{
     Clock, ClusterId, OpenError, Options, Profile, RaftStore, Settings, Start,
-    net::{PeerIdentity, serve_connection},
+    connection::{PeerIdentity, serve_connection},
 };
 use ikada_store::{StoreError, disk::ScriptedDisk};
 use std::{

@@ -1,7 +1,7 @@
 //! The network of a simulated node. No TLS: whoever connects says who it is and whom it wants.
 
 use async_trait::async_trait;
-use ikada_raft::net::{Io, Net};
+use ikada_raft::connection::{Io, Net};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;

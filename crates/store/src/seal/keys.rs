@@ -126,7 +126,10 @@ impl Keys {
         let mut text = String::new();
         let file = std::fs::File::open(path).map_err(|e| named(&e))?;
         let mode = file.metadata().map_err(|e| named(&e))?.mode();
-        file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|e| named(&e))?;
+        file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|e| match e.kind() {
+            std::io::ErrorKind::InvalidData => named(&"it is not UTF-8 text (UTF-16, or raw bytes?): save it as UTF-8"),
+            _ => named(&e),
+        })?;
         if text.len() as u64 > MAX_FILE_BYTES {
             return Err(named(&format!("it is larger than {MAX_FILE_BYTES} bytes")));
         }

@@ -34,7 +34,7 @@ pub(super) fn split_key(stored: &[u8]) -> Result<(&[u8], u16), CodecError> {
 }
 
 /// A key and a value as sled gets them.
-type Part = (Vec<u8>, Vec<u8>);
+type SledEntry = (Vec<u8>, Vec<u8>);
 
 /// Seals `text` for a place. What [`open_bytes`] opens.
 pub(super) fn seal_bytes(seal: &Seal, nonces: &mut Nonces, place: &[u8], text: &[u8]) -> Result<Vec<u8>, CodecError> {
@@ -63,7 +63,7 @@ pub(super) fn place(stored_key: &[u8], parts: u16) -> Vec<u8> {
 }
 
 /// Splits a value; at least one part. Sealed when there is a seal.
-pub(super) fn split(key: &[u8], value: &[u8], mut sealer: Option<(&Seal, &mut Nonces)>) -> Result<Vec<Part>, CodecError> {
+pub(super) fn split(key: &[u8], value: &[u8], mut sealer: Option<(&Seal, &mut Nonces)>) -> Result<Vec<SledEntry>, CodecError> {
     let count = value.len().div_ceil(MAX_PART_BYTES).max(1);
     let parts = u16::try_from(count).map_err(|_| CodecError::TooLarge(value.len()))?;
     let mut chunks = value.chunks(MAX_PART_BYTES);

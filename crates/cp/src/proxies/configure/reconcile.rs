@@ -248,7 +248,7 @@ impl Proxies {
 
     fn report(&self, proxy: &Proxy, took: Duration, changed: Result<bool, ()>) {
         tracing::debug!(target: TRACE, changed = changed.unwrap_or(false), failed = changed.is_err(), ms = took.as_secs_f64() * 1e3, "generated");
-        self.metrics.generated(&proxy.id.mesh, took, changed);
+        self.metrics.generated(&proxy.id, took, changed);
     }
 
     fn set_error(&self, proxy: &Proxy, error: Option<String>) {

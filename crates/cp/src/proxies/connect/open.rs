@@ -241,7 +241,7 @@ impl Proxies {
             id: id.clone(),
             stream_id: open.stream_id,
             handle: open.handle,
-            said,
+            shared_metadata: said,
             peer: open.peer.map(|p| p.ip().to_canonical()),
             snapshot: watch::channel(None).0,
             registered,

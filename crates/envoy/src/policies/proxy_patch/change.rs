@@ -2,7 +2,7 @@
 
 use super::{Item, json_patch};
 use crate::{
-    sidecar::context::type_urls,
+    context::type_urls,
     wire::{json, merge, naming::Naming, resources::HCM},
 };
 use ikada_model::{

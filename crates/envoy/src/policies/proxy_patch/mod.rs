@@ -8,13 +8,11 @@ mod json_patch;
 mod origin;
 
 use crate::{
+    context::{GenerateError, Generated, type_urls},
     destination::SidecarView,
     memo::{ByPtr, Remembered},
     policies::conf,
-    sidecar::{
-        context::{GenerateError, Generated, type_urls},
-        outbound::Outbound,
-    },
+    sidecar::outbound::Outbound,
     wire::{
         encode::version,
         json::{self, JsonError},

@@ -1,14 +1,9 @@
 //! What a resource was generated for, in the words of policies.
 
 use crate::{
+    context::{GenerateError, Generated, type_urls},
     destination::SidecarView,
-    sidecar::{
-        context::{GenerateError, Generated, type_urls},
-        inbound::inbounds,
-        outbound::Outbound,
-        probes, prometheus,
-        transparent::NO_DESTINATION,
-    },
+    sidecar::{inbound::inbounds, outbound::Outbound, probes, prometheus, transparent::NO_DESTINATION},
 };
 use std::{collections::BTreeMap, sync::Arc};
 

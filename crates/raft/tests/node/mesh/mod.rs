@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use ikada_raft::{
     Member, MembershipError, Options, Profile, RaftStore, Settings, Start,
-    net::{Io, Net, PeerIdentity, serve_connection},
+    connection::{Io, Net, PeerIdentity, serve_connection},
 };
 use parking_lot::Mutex;
 use std::{
