@@ -11,7 +11,13 @@ use ikada_model::{
     dataplane::{Networking, Tags},
     rest,
 };
-use ikada_policy::{InboundKey, MatchOptions, SubsetRule, TypedMatch, cluster_of_tags, match_policies, select::selected_gateway, selection};
+use ikada_policy::{
+    InboundKey, MatchOptions, SubsetRule, TypedMatch, cluster_of_tags,
+    legacy::{Attachment, OlderPolicies},
+    match_policies,
+    select::selected_gateway,
+    selection,
+};
 use ikada_world::World;
 use serde_json::{Map, Value, json};
 use std::{
@@ -36,12 +42,14 @@ fn sidecar<'a>(state: &ApiState, world: &'a World, user: &User, mesh: &str, name
 pub fn of_dataplane(state: &ApiState, world: &World, user: &User, mesh: &str, name: &str) -> Result<Value, ApiError> {
     let r = sidecar(state, world, user, mesh, name)?;
     let matched = match_policies(world, r, &MatchOptions::default());
-    let by_kind = matched.iter().filter(|(_, t)| !t.policies.is_empty());
-    let policies: Map<String, Value> =
-        by_kind.map(|(kind, t)| (kind.name().to_owned(), t.policies.iter().map(|p| Value::Object(rest::meta(p))).collect())).collect();
-    let items =
-        if policies.is_empty() { Vec::new() } else { vec![json!({"type": "dataplane", "name": "", "service": "", "matchedPolicies": policies})] };
-    let mut out = listed(items);
+    let (older, unset) = (OlderPolicies::of(world, mesh), Dataplane::default());
+    let of_older = OlderPolicies::KINDS.into_iter().flat_map(|kind| older.attached(kind, r.view().unwrap_or(&unset)));
+    let mut all: BTreeMap<Attachment, BTreeMap<&str, Vec<Map<String, Value>>>> = BTreeMap::new();
+    for (at, policy) in matched.iter().flat_map(|(_, t)| &t.policies).map(|policy| (Attachment::WHOLE, &**policy)).chain(of_older) {
+        all.entry(at).or_default().entry(policy.kind().name()).or_default().push(rest::meta(policy));
+    }
+    let item = |(at, policies): (Attachment, _)| json!({"type": at.part, "name": at.name, "service": at.service, "matchedPolicies": policies});
+    let mut out = listed(all.into_iter().map(item).collect());
     out["kind"] = "SidecarDataplane".into();
     Ok(out)
 }
@@ -50,16 +58,21 @@ pub fn of_dataplane(state: &ApiState, world: &World, user: &User, mesh: &str, na
 pub fn of_policy(state: &ApiState, world: &World, user: &User, (kind, mesh, name): (Kind, &str, &str)) -> Result<Value, ApiError> {
     crate::read::require_mesh(world, kind, mesh)?;
     state.check(user, Action::get(kind, mesh, name))?;
-    if !kind.is_target_ref_policy() {
+    if !kind.is_target_ref_policy() && !OlderPolicies::KINDS.contains(&kind) {
         return Err(ApiError::not_implemented(title::GET, format_args!("inspecting resources of type {kind}")));
     }
     let Some(policy) = world.find(kind, mesh, name) else { return Ok(listed(Vec::new())) };
-    let selected = world.list_in(Kind::Dataplane, mesh).filter(|dp| !selection(world, dp, policy).is_empty());
+    let older = OlderPolicies::of(world, mesh);
     let shown = |dp: &Arc<Resource>| {
-        let attachments = [json!({"type": "dataplane", "name": "", "service": ""})];
-        json!({"kind": "SidecarDataplane", "dataplane": {"mesh": mesh, "name": dp.name()}, "attachments": attachments})
+        let parts: BTreeSet<Attachment> = if kind.is_target_ref_policy() {
+            (!selection(world, dp, policy).is_empty()).then_some(Attachment::WHOLE).into_iter().collect()
+        } else {
+            older.attached(kind, dp.view()?).into_iter().filter(|(_, winner)| winner.key == policy.key).map(|(at, _)| at).collect()
+        };
+        let attachments: Vec<Value> = parts.iter().map(|at| json!({"type": at.part, "name": at.name, "service": at.service})).collect();
+        (!parts.is_empty()).then(|| json!({"kind": "SidecarDataplane", "dataplane": {"mesh": mesh, "name": dp.name()}, "attachments": attachments}))
     };
-    Ok(listed(selected.map(shown).collect()))
+    Ok(listed(world.list_in(Kind::Dataplane, mesh).filter_map(shown).collect()))
 }
 
 /// `GET …/meshgateways/{name}/dataplanes`: the proxies that serve a builtin gateway.

@@ -54,11 +54,13 @@ pub enum State {
 /// As clients work it out from a proxy's overview.
 pub fn state_of(dp: &Dataplane, insight: Option<&DataplaneInsight>) -> State {
     let online = insight.is_some_and(DataplaneInsight::is_online);
-    let ready = dp.networking.inbound.iter().filter(|i| i.is_healthy()).count();
+    let (inbounds, listeners) = (&dp.networking.inbound, &dp.networking.listeners);
+    let ready =
+        inbounds.iter().filter(|i| i.is_healthy()).count() + listeners.iter().filter(|l| l.state == ikada_model::dataplane::State::Ready).count();
     match (online, dp.is_gateway()) {
         (false, _) => State::Offline,
         (true, true) => State::Online,
-        (true, false) if ready == dp.networking.inbound.len() => State::Online,
+        (true, false) if ready == inbounds.len() + listeners.len() => State::Online,
         (true, false) if ready == 0 => State::Offline,
         (true, false) => State::PartiallyDegraded,
     }

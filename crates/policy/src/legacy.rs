@@ -1,6 +1,9 @@
 //! The older policies, which find proxies by the tags of their inbounds (reference: legacy contract §1.3).
 
+mod attachments;
+
 use crate::select::tags_match;
+pub use attachments::{Attachment, OlderPolicies};
 use ikada_model::{Dataplane, Json, Key, Kind, Mesh, Resource, Tags, View, kinds::mesh_gateway::Selector, mesh::MeshServicesMode};
 use ikada_world::World;
 use serde::Deserialize;

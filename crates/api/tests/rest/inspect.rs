@@ -93,7 +93,42 @@ async fn no_path_that_kumactl_calls_is_unknown() {
         assert!(answer.status == 404 && answer.text.contains("Could not execute admin operation"), "{path}: {} {}", answer.status, answer.text);
     }
     assert_eq!(app.get("/meshes/m/dataplanes/edge/policies").await.status, 501);
-    assert_eq!(app.get("/meshes/m/traffic-permissions/x/dataplanes").await.status, 501);
+    assert_eq!(app.get("/meshes/m/traffic-permissions/x/dataplanes").await.json()["total"], 0);
+}
+
+#[tokio::test]
+async fn older_policies_are_shown_where_they_win() {
+    let app = mesh_with_a_proxy("Disabled").await;
+    let of = |service: &str| json!([{"match": {"kuma.io/service": service}}]);
+    let split = ["*", "spare"].map(|to| json!({"weight": 1, "destination": {"kuma.io/service": to}}));
+    let retries = json!({"tcp": {"maxConnectAttempts": 2}});
+    for (kind, path, name, from, to, conf) in [
+        ("TrafficPermission", "traffic-permissions", "close", "*", "web", Value::Null),
+        ("TrafficPermission", "traffic-permissions", "wide", "*", "*", Value::Null),
+        ("TrafficRoute", "traffic-routes", "split", "web", "db", json!({"split": split})),
+        ("Retry", "retries", "db", "*", "db", retries.clone()),
+        ("Retry", "retries", "any", "*", "*", retries.clone()),
+        ("Retry", "retries", "of-others", "other", "db", retries),
+    ] {
+        let body = json!({"type": kind, "mesh": "m", "name": name, "sources": of(from), "destinations": of(to), "conf": conf});
+        app.store(&format!("/meshes/m/{path}/{name}"), &body).await;
+    }
+    app.store("/meshes/m/traffic-traces/all", &json!({"type": "TrafficTrace", "mesh": "m", "name": "all", "selectors": of("*")})).await;
+    let found = app.get("/meshes/m/dataplanes/web/policies").await.json();
+    let winners = |item: &Value| item["matchedPolicies"].as_object().unwrap().values().map(|of_kind| of_kind[0]["name"].clone()).collect::<Value>();
+    let shown: Value = found["items"].as_array().unwrap().iter().map(|item| json!([item["type"], item["name"], winners(item)])).collect();
+    let expected = json!([
+        ["dataplane", "", ["all"]],
+        ["inbound", "10.0.0.1:80:80", ["close"]],
+        ["outbound", "127.0.0.1:1080", ["split"]],
+        ["outbound", "127.0.0.1:1081", ["split"]],
+        ["service", "db", ["db"]],
+        ["service", "spare", ["any"]]
+    ]);
+    assert_eq!(shown, expected);
+    assert_eq!(app.get("/meshes/m/traffic-permissions/wide/dataplanes").await.json()["total"], 0);
+    let holders = app.get("/meshes/m/retries/any/dataplanes").await.json();
+    assert_eq!(holders["items"][0]["attachments"], json!([{"type": "service", "name": "spare", "service": "spare"}]));
 }
 
 #[tokio::test]
