@@ -1,7 +1,7 @@
 //! Mustache templates (mustache(5)) over a tree of strings: variables, unescaped variables, sections, inverted sections, comments and other
 //! delimiters. Partials render nothing: a template here is one file.
 //!
-//! Not a crate's: files that were written for `kumactl` must render as they do there, and errors must name their line.
+//! Not a crate's: people write these files by hand, and an error has to name its line.
 
 use serde_json::{Map, Value};
 
