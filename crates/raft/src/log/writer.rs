@@ -1,6 +1,6 @@
 //! Writes what queued up, and does what can be done about a full disk.
 
-use super::{FullDisk, Job, Promise, QUEUE, Shared};
+use super::{FullDisk, Job, LogHandles, Promise, QUEUE};
 use crate::timings::Recorder;
 use ikada_store::{Mark, StoreError};
 use std::{io, sync::Arc, time::Duration};
@@ -19,7 +19,7 @@ const FULL_RETRY: Duration = Duration::from_millis(200);
 const FULL_LOOK: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<LogHandles>,
     pub(super) queue: mpsc::Receiver<Job>,
     pub(super) timings: Arc<Recorder>,
     pub(super) own_thread: bool,
