@@ -24,6 +24,8 @@ const KEEPALIVE_BYTES: u64 = 2 * 78 * IDLE.as_secs();
 const CHANGES: usize = 1500;
 
 async fn fill(zone: &Zone, topology: &Topology, dataplanes: usize) -> Result<()> {
+    // Of a first sync that takes several commands, the mesh comes last.
+    shows(&zone.cp, "/meshes", |page| page["total"] == 1).await?;
     let mut writers = JoinSet::new();
     for first in 0..WRITERS {
         let (api, topology) = (Api::new(zone.cp.api.port)?, topology.clone());
