@@ -19,7 +19,7 @@ use ikada_policy::{
     selection,
 };
 use ikada_world::World;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -44,7 +44,7 @@ pub fn of_dataplane(state: &ApiState, world: &World, user: &User, mesh: &str, na
     let matched = match_policies(world, r, &MatchOptions::default());
     let (older, unset) = (OlderPolicies::of(world, mesh), Dataplane::default());
     let of_older = OlderPolicies::KINDS.into_iter().flat_map(|kind| older.attached(kind, r.view().unwrap_or(&unset)));
-    let mut all: BTreeMap<Attachment, BTreeMap<&str, Vec<Map<String, Value>>>> = BTreeMap::new();
+    let mut all: BTreeMap<Attachment, BTreeMap<&str, Vec<_>>> = BTreeMap::new();
     for (at, policy) in matched.iter().flat_map(|(_, t)| &t.policies).map(|policy| (Attachment::WHOLE, &**policy)).chain(of_older) {
         all.entry(at).or_default().entry(policy.kind().name()).or_default().push(rest::meta(policy));
     }

@@ -181,6 +181,11 @@ impl Filter {
             && self.accepts_gateway(r)
     }
 
+    /// It accepts everything.
+    pub fn is_empty(&self) -> bool {
+        self.name.is_none() && self.labels.is_empty() && self.tags.is_empty() && self.gateway.is_none()
+    }
+
     /// All tags on one and the same inbound, or on the gateway; a value counts when it contains the given text.
     fn accepts_tags(&self, r: &Resource) -> bool {
         let fuzzy = |tags: &Tags| self.tags.iter().all(|(k, v)| tags.get(k).is_some_and(|have| v == "*" || have.contains(v.as_str())));

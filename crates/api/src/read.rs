@@ -133,7 +133,8 @@ pub fn list(state: &ApiState, world: &World, user: &User, query: &Query, rq: &Li
     state.check(user, Action::list(rq.kind, rq.mesh))?;
     let page = Page::parse(query)?;
     let filter = Filter::parse(rq.kind, query, rq.template)?;
-    let wanted = |r: &&Arc<Resource>| filter.accepts(r);
+    let wants_all = filter.is_empty();
+    let wanted = |r: &&Arc<Resource>| wants_all || filter.accepts(r);
     let (mut total, mut items) = (0usize, Vec::new());
     let mut take = |r: &Arc<Resource>| {
         if page.holds(total) {

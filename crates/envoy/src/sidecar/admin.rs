@@ -3,22 +3,45 @@
 use crate::{
     context::GenerateError,
     destination::SidecarView,
+    memo::{FEW, Remembered},
     wire::{
         hcm::{http, loopback, manager, prefix_route, static_cluster, to_cluster},
         naming::socket_path,
         proto::{boolv, pipe, socket},
-        resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
+        resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet},
         tls,
     },
 };
 use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
-    listener::v3::{FilterChainMatch, Listener},
-    route::v3::Route,
+    listener::v3::{Filter, FilterChainMatch, Listener},
 };
 
 /// Where old proxies report readiness.
 const READINESS_SOCKET: &str = "kuma-readiness-reporter";
+
+/// No policy edits the filters of the admin listener: they are encoded once for all proxies.
+#[derive(PartialEq, Eq, Hash)]
+struct FiltersKey {
+    unified: bool,
+    ipv6: bool,
+}
+
+impl Remembered for FiltersKey {
+    type Value = [Box<Filter>; 2];
+    const LIMIT: usize = FEW;
+}
+
+/// For everybody, and for the control plane.
+fn filters(sidecar: &SidecarView<'_>) -> [Box<Filter>; 2] {
+    let to = |prefix: &str, cluster: &str| {
+        let mut action = to_cluster(cluster);
+        action.prefix_rewrite = prefix.to_owned();
+        prefix_route(prefix, action)
+    };
+    let (admin, ready) = (sidecar.naming.admin(), to("/ready", &sidecar.naming.readiness()));
+    [vec![ready.clone()], vec![ready, to("/", &admin)]].map(|routes| Box::new(http(manager(&admin, &loopback(sidecar), "", &admin, routes)).finish()))
+}
 
 /// Adds the admin and readiness clusters, and the admin listener when the proxy's address is not that of the admin itself.
 pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) -> Result<(), GenerateError> {
@@ -56,18 +79,8 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) -> Resu
     }
     let server = context.secrets.admin_server.as_ref().ok_or_else(|| GenerateError::NoSecret("Envoy admin server certificate".into()))?;
     let ca = context.secrets.admin_ca.as_ref().ok_or_else(|| GenerateError::NoSecret("envoy-admin-ca".into()))?;
-    let to = |prefix: &str, cluster: &str| {
-        let mut action = to_cluster(cluster);
-        action.prefix_rewrite = prefix.to_owned();
-        prefix_route(prefix, action)
-    };
-    let ready = to("/ready", &naming.readiness());
-    let chain = |routes: Vec<Route>| Chain {
-        filters: vec![http(manager(&naming.admin(), &loopback(sidecar), "", &naming.admin(), routes))],
-        ..Default::default()
-    };
-    let plain = chain(vec![ready.clone()]);
-    let mut secured = chain(vec![ready, to("/", &naming.admin())]);
+    let filters = sidecar.memo.intern(FiltersKey { unified: naming.unified, ipv6: sidecar.ipv6 }, || filters(sidecar));
+    let [plain, mut secured] = filters.map(|filter| Chain { filters: vec![NetworkFilter::Other(filter)], ..Default::default() });
     secured.filter_chain_match = Some(FilterChainMatch { transport_protocol: "tls".into(), ..Default::default() });
     secured.transport_socket = Some(tls::admin(&server.0, &server.1, ca));
     let mut item = ListenerItem {

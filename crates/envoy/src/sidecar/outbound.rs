@@ -43,7 +43,7 @@ pub(crate) struct Outbound {
 
 /// The outbounds that the Dataplane lists. Those whose real destination does not exist are left out.
 pub(crate) fn explicit(sidecar: &SidecarView<'_>) -> Result<Vec<Outbound>, GenerateError> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(sidecar.dataplane.networking.outbound.len());
     for o in &sidecar.dataplane.networking.outbound {
         let text = if o.address.is_empty() { "127.0.0.1" } else { &o.address };
         let address = sidecar

@@ -17,6 +17,9 @@ use std::sync::OnceLock;
 /// Names and numbers of fields are the same in every process, and a look at one must be quick.
 type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
 
+/// A type URL is this and the full name of the type.
+pub(crate) const TYPE_PREFIX: &str = "type.googleapis.com/";
+
 /// What the walk needs of a message type.
 #[derive(Default)]
 struct Shape {
@@ -170,7 +173,7 @@ pub fn encode<M: Message + Name>(message: &M) -> Vec<u8> {
 /// A message as `Any` with the type URL `type.googleapis.com/…` and a canonical value.
 pub fn pack<M: Message + Name>(message: &M) -> Any {
     let name = M::full_name();
-    Any { type_url: ["type.googleapis.com/", &name].concat(), value: canonical(&name, message.encode_to_vec()) }
+    Any { type_url: [TYPE_PREFIX, &name].concat(), value: canonical(&name, message.encode_to_vec()) }
 }
 
 /// The message inside an `Any`, if it is of this type and can be read.

@@ -103,7 +103,9 @@ pub(crate) fn host_port(address: &str, port: u32) -> String {
 }
 /// A name as stat prefix: every character outside of `[A-Za-z0-9_-]` becomes `_`.
 pub(crate) fn sanitize(name: &str) -> String {
-    name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' || c == '-' { c } else { '_' }).collect()
+    let mut out = String::with_capacity(name.len());
+    out.extend(name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' || c == '-' { c } else { '_' }));
+    out
 }
 
 #[cfg(test)]

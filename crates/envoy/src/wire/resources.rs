@@ -4,7 +4,7 @@
 use crate::{
     context::{GenerateError, Generated, type_urls},
     wire::{
-        encode::{canonical, pack, version},
+        encode::{TYPE_PREFIX, canonical, pack, version},
         proto::{sanitize, seconds, u32v},
     },
 };
@@ -24,7 +24,6 @@ use envoy_types::pb::envoy::{
                 tcp_proxy::v3::TcpProxy,
             },
         },
-        transport_sockets::tls::v3::Secret,
         upstreams::http::v3::{
             HttpProtocolOptions,
             http_protocol_options::{ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
@@ -199,6 +198,16 @@ pub(crate) enum NetworkFilter {
     Other(Box<Filter>),
 }
 
+impl NetworkFilter {
+    pub(crate) fn finish(self) -> Filter {
+        match self {
+            NetworkFilter::Hcm(h) => network_filter(HCM, &h.finish()),
+            NetworkFilter::TcpProxy(t) => network_filter(TCP_PROXY, t.as_ref()),
+            NetworkFilter::Other(f) => *f,
+        }
+    }
+}
+
 /// A network filter from its name and typed config.
 pub(crate) fn network_filter<M: Message + Name>(name: &str, config: &M) -> Filter {
     Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(pack(config))) }
@@ -244,15 +253,10 @@ impl Chain {
         })
     }
     pub(crate) fn finish(self) -> FilterChain {
-        let filters = self.filters.into_iter().map(|f| match f {
-            NetworkFilter::Hcm(h) => network_filter(HCM, &h.finish()),
-            NetworkFilter::TcpProxy(t) => network_filter(TCP_PROXY, t.as_ref()),
-            NetworkFilter::Other(f) => *f,
-        });
         FilterChain {
             name: self.name,
             filter_chain_match: self.filter_chain_match,
-            filters: filters.collect(),
+            filters: self.filters.into_iter().map(NetworkFilter::finish).collect(),
             transport_socket: self.transport_socket,
             ..Default::default()
         }
@@ -287,10 +291,11 @@ impl ListenerItem {
 /// two inbounds of the same service port).
 #[derive(Debug, Default)]
 pub(crate) struct ResourceSet {
-    pub(crate) clusters: BTreeMap<String, ClusterItem>,
+    /// Boxed, as listeners are: a node of the map has room for eleven, of kilobytes each.
+    pub(crate) clusters: BTreeMap<String, Box<ClusterItem>>,
     pub(crate) endpoints: BTreeMap<Arc<str>, Generated>,
-    pub(crate) listeners: BTreeMap<String, ListenerItem>,
-    pub(crate) secrets: BTreeMap<String, Secret>,
+    pub(crate) listeners: BTreeMap<String, Box<ListenerItem>>,
+    pub(crate) secrets: BTreeMap<String, Generated>,
     /// Inbounds that an older policy of a kind has edited.
     pub(crate) older: BTreeSet<(Kind, InboundKey)>,
     /// Clusters and listeners of outbounds, shared with other proxies.
@@ -304,12 +309,12 @@ impl ResourceSet {
     /// Adds or replaces a cluster.
     pub(crate) fn add_cluster(&mut self, item: ClusterItem) {
         self.ready_clusters.remove(item.cluster.name.as_str());
-        self.clusters.insert(item.cluster.name.clone(), item);
+        self.clusters.insert(item.cluster.name.clone(), Box::new(item));
     }
     /// Adds or replaces a listener.
     pub(crate) fn add_listener(&mut self, item: ListenerItem) {
         self.ready_listeners.remove(item.listener.name.as_str());
-        self.listeners.insert(item.listener.name.clone(), item);
+        self.listeners.insert(item.listener.name.clone(), Box::new(item));
     }
     /// Adds or replaces a listener that is ready.
     pub(crate) fn add_ready_listener(&mut self, listener: Generated) {
@@ -323,11 +328,11 @@ impl ResourceSet {
     }
     /// Adds a cluster that is ready, unless one of the name is there.
     pub(crate) fn add_ready_cluster(&mut self, cluster: &Generated) -> bool {
-        let new = !self.clusters.contains_key(&*cluster.name) && !self.ready_clusters.contains_key(&cluster.name);
-        if new {
-            self.ready_clusters.insert(cluster.name.clone(), cluster.clone());
+        let before = self.ready_clusters.len();
+        if !self.clusters.contains_key(&*cluster.name) {
+            self.ready_clusters.entry(cluster.name.clone()).or_insert_with(|| cluster.clone());
         }
-        new
+        self.ready_clusters.len() > before
     }
     /// Encodes what is not ready, and gives everything ordered by type and name. Every EDS cluster must have its endpoints.
     pub(crate) fn finish(self) -> Result<Vec<Generated>, GenerateError> {
@@ -343,9 +348,7 @@ impl ResourceSet {
         out.extend(self.endpoints.into_values());
         let listeners = self.listeners.into_iter().map(|(name, item)| encoded(type_urls::LISTENER, &name, &item.finish()));
         merge(listeners, self.ready_listeners.into_values(), &mut out);
-        for (name, secret) in self.secrets {
-            out.push(encoded(type_urls::SECRET, &name, &secret));
-        }
+        out.extend(self.secrets.into_values());
         Ok(out)
     }
 }
@@ -361,8 +364,8 @@ fn merge(a: impl Iterator<Item = Generated>, b: impl Iterator<Item = Generated>,
 }
 
 /// A resource, encoded.
-pub(crate) fn encoded<M: Message + Name>(type_url: &'static str, name: &str, message: &M) -> Generated {
-    of_bytes(type_url, name, canonical(&M::full_name(), message.encode_to_vec()))
+pub(crate) fn encoded<M: Message>(type_url: &'static str, name: &str, message: &M) -> Generated {
+    of_bytes(type_url, name, canonical(type_url.trim_start_matches(TYPE_PREFIX), message.encode_to_vec()))
 }
 
 /// A resource with these canonical bytes.

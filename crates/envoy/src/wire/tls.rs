@@ -1,12 +1,12 @@
 //! TLS contexts and secrets of members of a mesh (data-plane contract §6.3 to §6.5).
 
 use crate::{
-    context::{GenerateError, ProxySecrets},
+    context::{GenerateError, ProxySecrets, type_urls},
     wire::{
         encode::{pack, unpack},
         naming::Naming,
         proto::{ads, boolv, exact, grpc, inline, prefix, string_struct, transport_socket},
-        resources::{ResourceSet, TLS},
+        resources::{ResourceSet, TLS, encoded},
     },
 };
 use envoy_types::pb::envoy::{
@@ -294,7 +294,7 @@ pub(crate) fn add_secrets(
         (&membership.certificate, secret::Type::TlsCertificate(certificate_of(chain, key))),
         (&membership.authorities, secret::Type::ValidationContext(context)),
     ] {
-        set.secrets.insert(name.clone(), Secret { name: name.clone(), r#type: Some(secret) });
+        set.secrets.insert(name.clone(), encoded(type_urls::SECRET, name, &Secret { name: name.clone(), r#type: Some(secret) }));
     }
     Ok(())
 }

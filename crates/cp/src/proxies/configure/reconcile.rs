@@ -148,7 +148,9 @@ impl Proxies {
 
     /// Generates proxies of one mesh, on as many threads as there are cores.
     async fn generate_mesh(self: Arc<Self>, inputs: Arc<Inputs>, mesh: Arc<str>, proxies: Vec<(Arc<Proxy>, Changed)>) -> Round {
-        let workers = std::thread::available_parallelism().map_or(2, |n| n.get()).min(proxies.len());
+        // Asking reads files of the cgroup.
+        static CORES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::thread::available_parallelism().map_or(2, |n| n.get()));
+        let workers = proxies.len().min(*CORES);
         let work = Arc::new((proxies, AtomicUsize::new(0)));
         let tasks: Vec<_> = (0..workers)
             .map(|_| {

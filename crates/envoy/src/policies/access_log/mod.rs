@@ -93,6 +93,9 @@ pub(super) fn zone_listener(proxy: &SidecarView<'_>, chains: &mut [Chain], key: 
 
 /// The clusters of collectors.
 pub(super) fn clusters(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
+    if rules.policies.is_empty() {
+        return;
+    }
     let reporter = Reporter::new(sidecar, rules, &TypedMatch::default());
     for (name, target) in reporter.collectors.values() {
         to.dynamic.relays.add(target.relay.as_ref(), "logs", None);
