@@ -67,7 +67,8 @@ pub fn of_policy(state: &ApiState, world: &World, user: &User, (kind, mesh, name
         let parts: BTreeSet<Attachment> = if kind.is_target_ref_policy() {
             (!selection(world, dp, policy).is_empty()).then_some(Attachment::WHOLE).into_iter().collect()
         } else {
-            older.attached(kind, dp.view()?).into_iter().filter(|(_, winner)| winner.key == policy.key).map(|(at, _)| at).collect()
+            let sidecar = dp.view::<Dataplane>().filter(|dp| !dp.is_builtin_gateway())?;
+            older.attached(kind, sidecar).into_iter().filter(|(_, winner)| winner.key == policy.key).map(|(at, _)| at).collect()
         };
         let attachments: Vec<Value> = parts.iter().map(|at| json!({"type": at.part, "name": at.name, "service": at.service})).collect();
         (!parts.is_empty()).then(|| json!({"kind": "SidecarDataplane", "dataplane": {"mesh": mesh, "name": dp.name()}, "attachments": attachments}))

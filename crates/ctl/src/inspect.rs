@@ -51,6 +51,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
             match part {
                 Aspect::Policies => {
                     let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.json()?;
+                    dataplane::kinds(&reply).for_each(crate::effect::warn_if_inert);
                     output::write(dataplane::matched(&reply).as_bytes())
                 }
                 Aspect::ConfigDump => raw(client, &format!("{proxy}/xds?include_eds={}", eds.include_eds)).await,

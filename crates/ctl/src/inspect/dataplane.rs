@@ -1,7 +1,7 @@
 //! `inspect dataplane`: the policies of one proxy, as kumactl writes them (reference: §4.9).
 
 use super::{connections::list, holders::place};
-use ikada_model::{escape::escape, labels::TAG_SERVICE};
+use ikada_model::{Kind, escape::escape, labels::TAG_SERVICE};
 use serde_json::Value;
 
 fn text(value: &Value) -> String {
@@ -35,6 +35,11 @@ fn gateway(reply: &Value) -> String {
         }
     }
     out
+}
+
+/// The kinds of the policies of a sidecar.
+pub fn kinds(reply: &Value) -> impl Iterator<Item = Kind> {
+    Kind::all().filter(|kind| list(reply, "items").iter().any(|item| item["matchedPolicies"].get(kind.name()).is_some()))
 }
 
 /// The reply for people.

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     cli::Format,
     client::Client,
-    effect::warn_if_idle,
+    effect::{warn_if_idle, warn_if_inert},
     get::{all_items, locate, print_list},
     output, table,
 };
@@ -86,6 +86,7 @@ pub async fn run(client: &Client, Holders { kind, holder }: &Holders) -> anyhow:
     let Holder { name, mesh, new_api, output } = holder;
     let resource = locate(client, *kind, mesh, name).await?;
     warn_if_idle(client, *kind, name, &resource).await;
+    warn_if_inert(*kind);
     let proxies = format!("{resource}/_resources/dataplanes");
     if *new_api {
         let (total, items) = all_items(client, &proxies).await?;
