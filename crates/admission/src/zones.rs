@@ -38,7 +38,7 @@ pub enum Membership {
 pub struct Peer {
     /// The one connection that may write what the other side sends.
     pub session: String,
-    /// Id of the cluster that this connection was made with: another one than this when the record is from a backup.
+    /// Id of the cluster that it has last sent all its resources to: another one than this when the record is from a backup.
     pub heard_by: String,
     /// Id of its Raft cluster; empty for Kuma.
     pub cluster: String,

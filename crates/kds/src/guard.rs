@@ -7,6 +7,9 @@ use ikada_world::{Op, World};
 use serde_json::json;
 use std::collections::BTreeSet;
 
+/// The doubt about a cluster that is the same as before.
+pub(crate) const OLDER_DISK: &str = "it has come back with older data than it had";
+
 /// Who sends.
 #[derive(Clone, Default)]
 pub(crate) struct Source {
@@ -106,7 +109,7 @@ impl Source {
         if !self.cluster.is_empty() && !known.cluster.is_empty() {
             return match (self.cluster == known.cluster, self.diverged) {
                 (true, false) => None,
-                (true, true) => Some("it has come back with older data than it had".to_owned()),
+                (true, true) => Some(OLDER_DISK.to_owned()),
                 (false, _) => Some(format!("it was replaced or restored: it is the cluster {}, and was {}", self.cluster, known.cluster)),
             };
         }

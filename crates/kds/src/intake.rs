@@ -273,7 +273,7 @@ impl Intake {
 
     fn claim(&self, world: &World) -> Vec<Op> {
         let known = Peer::read(world, self.sender()).unwrap_or_default();
-        let claim = Peer { session: self.end.session.clone(), heard_by: self.end.cluster.clone(), ..known }.write(world, self.sender());
+        let claim = Peer { session: self.end.session.clone(), ..known }.write(world, self.sender());
         self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim]).chain(Lineage::note(world, &self.end.cluster)).collect()
     }
 
@@ -286,8 +286,6 @@ impl Intake {
             self.replacing.extend(guarded.filter_map(|((_, key), item)| Some((key, item?))));
         }
         if let Some(source) = &self.source {
-            let fresh = self.replacing.extract_if(.., |_, item| source.has_first_hand(item));
-            self.queue.extend(fresh.map(|(key, item)| ((stage(key.kind), key), Some(item))));
             if is_first && self.sender().is_none() && zones::membership(world).is_some() {
                 // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
                 let agreed = self.lacking.extract_if(.., |key| has_flags(key.kind, kds::G2Z));
@@ -298,7 +296,12 @@ impl Intake {
                 (next.doubt, next.confirmed) = (doubt, false);
             }
             (next.cluster, next.deployment, next.stranger) = (source.cluster.clone(), source.deployment.clone(), String::new());
+            next.heard_by.clone_from(&self.end.cluster);
+            // An older disk also says that its zones were heard.
+            let fresh = self.replacing.extract_if(.., |_, item| next.doubt != guard::OLDER_DISK && source.has_first_hand(item));
+            self.queue.extend(fresh.map(|(key, item)| ((stage(key.kind), key), Some(item))));
         }
+        self.keep_meshes_with_their_keys(world);
         let is_settled = self.is_complete && (next.confirmed || next.doubt.is_empty());
         if is_settled || (self.is_complete && next.doubt == NOT_ALL_JOINED) {
             self.queue.extend(std::mem::take(&mut self.replacing).into_iter().map(|(key, item)| ((stage(key.kind), key), Some(item))));
@@ -309,6 +312,16 @@ impl Intake {
         }
         self.doubt.clone_from(&next.doubt);
         next
+    }
+
+    /// A mesh may need a CA that waits: then so does the mesh.
+    fn keep_meshes_with_their_keys(&mut self, world: &World) {
+        let missing = self.replacing.keys().filter(|key| key.kind == Kind::Secret && world.get(key).is_none());
+        for mesh in missing.map(|key| Key::new(Kind::Mesh, "", &key.mesh)).collect::<BTreeSet<_>>() {
+            if let Some(item) = self.queue.remove(&(Stage::Meshes, mesh.clone())).flatten() {
+                self.replacing.insert(mesh, item);
+            }
+        }
     }
 
     fn unblock(&mut self, world: &World) {

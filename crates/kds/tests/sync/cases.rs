@@ -84,11 +84,14 @@ fn a_global_from_a_backup_or_an_old_disk_deletes_nothing() {
         }
         (0..writes_since).for_each(|i| old.put([secret(&format!("s{i}"), i)]));
         let mut stream = Stream::open(Ikada, &mut old, &mut zone);
-        assert_eq!((zone.names(Kind::MeshTimeout), zone.names(Kind::Secret).len()), (vec!["later"], writes_since));
-        assert!(stream.sender.progress().report.held.unwrap().examples[0].contains("later"), "the global is told");
+        assert_eq!((zone.names(Kind::MeshTimeout), zone.names(Kind::Secret).len()), (vec!["later"], 0));
+        let held = stream.sender.progress().report.held.unwrap();
+        assert_eq!(held.count, 1 + writes_since as u64, "the global is told");
+        assert!(held.examples[0].contains(if writes_since == 0 { "later" } else { "s0" }));
         assert!(zone.confirm(GLOBAL));
         stream.settle(&mut old, &mut zone).unwrap();
         assert_eq!((zone.names(Kind::MeshTimeout), stream.sender.progress().report.held), (vec![], None));
+        assert_eq!(zone.names(Kind::Secret).len(), writes_since);
     }
 }
 

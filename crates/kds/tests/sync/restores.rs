@@ -37,6 +37,9 @@ fn a_restored_global_takes_no_policy_back_and_revives_no_key() {
     let mut stream = Stream::open(Ikada, &mut old, &mut east);
     assert_eq!(stream.held(), 3);
     assert!(has(&east, Kind::MeshTimeout, "22s") && east.names(Kind::Secret).is_empty());
+    old.put([json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}})]);
+    stream.settle(&mut old, &mut east).unwrap();
+    assert!(stream.held() == 4 && !has(&east, Kind::Mesh, "Exclusive"), "it may need the secret");
     assert!(east.confirm(GLOBAL));
     stream.settle(&mut old, &mut east).unwrap();
     assert!(stream.held() == 0 && has(&east, Kind::MeshTimeout, "11s") && has(&east, Kind::Secret, "AAAA"));
@@ -60,6 +63,20 @@ fn services_of_other_zones_only_go_forward_whoever_reconnects_first() {
         let mut stream = early.unwrap_or_else(|| Stream::open(Ikada, &mut old, &mut east));
         stream.settle(&mut old, &mut east).unwrap();
         assert!(stream.held() == 0 && has(&east, Kind::MeshService, "8003"), "{is_west_first}");
+    }
+}
+
+#[test]
+fn an_older_disk_does_not_take_services_of_other_zones_back() {
+    let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+    west.put([service("web", 8001)]);
+    Stream::open(Ikada, &mut west, &mut global);
+    let mut old = global.copy();
+    west.put([service("web", 8002)]);
+    Stream::open(Ikada, &mut west, &mut global);
+    Stream::open(Ikada, &mut global, &mut east);
+    for _link in 0..2 {
+        assert!(Stream::open(Ikada, &mut old, &mut east).held() == 1 && has(&east, Kind::MeshService, "8002"));
     }
 }
 
