@@ -84,7 +84,7 @@ fn to_external_service(proxy: &SidecarView<'_>, service: &str) -> Passage {
     cluster.speak_as(protocol);
     let endpoints = cluster.cluster.load_assignment.take().unwrap_or_default();
     let subsets = subsets::divide(proxy, service, &mut cluster, &endpoints);
-    policies::track(&mut cluster);
+    crate::policies::track(&mut cluster);
     cluster.cluster.load_assignment = Some(endpoints);
     let names = Names { chain: &format!("{service}_{}", proxy.mesh_name), service, routes: &format!("outbound:{service}"), cluster: &name };
     let mut chains: Vec<_> = subsets.into_iter().map(|(sni, subset)| external::terminate(proxy, sni, &names, protocol, &subset)).collect();

@@ -37,7 +37,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
 }
 
 /// A cluster that is added later counts as well.
-pub(super) fn track(item: &mut ClusterItem) {
+pub(crate) fn track(item: &mut ClusterItem) {
     thresholds(item).track_remaining = true;
 }
 

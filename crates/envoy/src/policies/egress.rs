@@ -1,6 +1,6 @@
 //! What policies do on a ZoneEgress (policy contract §1.13). They are matched against the service that is called, not against the proxy.
 
-use super::{OnOutbounds, POLICIES, circuit_breaker, conf, matching, older, outbound_rules::OutboundPolicies, outgoing};
+use super::{OnOutbounds, POLICIES, conf, matching, older, outbound_rules::OutboundPolicies, outgoing, track};
 use crate::{
     destination::{Destination, SidecarView, spread::Spread},
     memo::inputs::Input,
@@ -20,11 +20,6 @@ use std::sync::Arc;
 
 fn matched(proxy: &SidecarView<'_>, kind: Kind, tags: &Tags) -> TypedMatch {
     match_egress(proxy.world.unrecorded(), tags, proxy.world.list_in(kind, proxy.mesh_name), &MatchOptions::default())
-}
-
-/// Has a cluster count what is left of its limits.
-pub(crate) fn track(cluster: &mut ClusterItem) {
-    circuit_breaker::track(cluster);
 }
 
 /// Which of the other zones are preferred for a legacy service. The egress does not know the client, so policies for the whole mesh count.

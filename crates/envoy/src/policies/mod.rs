@@ -36,6 +36,7 @@ use crate::{
     sidecar::dynamic_config::DynamicConfig,
     wire::resources::{Chain, ClusterItem, ResourceSet},
 };
+pub(crate) use circuit_breaker::track;
 use http_route::service_of;
 use ikada_model::{Kind, Kri};
 use ikada_policy::{Matched, TypedMatch};

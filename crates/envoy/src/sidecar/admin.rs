@@ -1,14 +1,15 @@
 //! Envoy admin and readiness (data-plane contract §5.4).
 
 use crate::{
-    context::GenerateError,
+    context::{GenerateError, Generated, type_urls},
     destination::SidecarView,
     memo::{FEW, Remembered},
+    policies,
     wire::{
         hcm::{http, loopback, manager, prefix_route, static_cluster, to_cluster},
         naming::socket_path,
         proto::{boolv, pipe, socket},
-        resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet},
+        resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, encoded},
         tls,
     },
 };
@@ -19,6 +20,40 @@ use envoy_types::pb::envoy::config::{
 
 /// Where old proxies report readiness.
 const READINESS_SOCKET: &str = "kuma-readiness-reporter";
+
+/// Where something on the proxy's own machine listens.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Local {
+    Port(&'static str, u32),
+    Socket(String),
+}
+
+/// The cluster of the admin or of readiness. Most proxies have the same.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct LocalCluster {
+    name: String,
+    at: Local,
+    counts: bool,
+}
+
+impl Remembered for LocalCluster {
+    type Value = Generated;
+    const LIMIT: usize = FEW;
+}
+
+impl LocalCluster {
+    fn encoded(&self) -> Generated {
+        let address = match &self.at {
+            Local::Port(ip, port) => socket(ip, *port),
+            Local::Socket(path) => pipe(path),
+        };
+        let mut item = static_cluster(&self.name, address, ProxyPart::System);
+        if self.counts {
+            policies::track(&mut item);
+        }
+        encoded(type_urls::CLUSTER, &self.name, &item.finish())
+    }
+}
 
 /// No policy edits the filters of the admin listener: they are encoded once for all proxies.
 #[derive(PartialEq, Eq, Hash)]
@@ -44,7 +79,8 @@ fn filters(sidecar: &SidecarView<'_>) -> [Box<Filter>; 2] {
 }
 
 /// Adds the admin and readiness clusters, and the admin listener when the proxy's address is not that of the admin itself.
-pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) -> Result<(), GenerateError> {
+/// `counts`: the clusters count what is left of their limits, as all of a sidecar do.
+pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, counts: bool) -> Result<(), GenerateError> {
     let (context, meta, naming) = (sidecar.context, sidecar.context.metadata, sidecar.naming);
     if meta.admin_port == 0 {
         return Ok(());
@@ -55,15 +91,15 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) -> Resu
         "::1" | "::" => "::1",
         other => return Err(sidecar.invalid(format!("admin address {other:?} must be one of 127.0.0.1, 0.0.0.0, ::1, ::"))),
     };
-    let admin = if meta.admin_socket_path.is_empty() { socket(admin_address, meta.admin_port) } else { pipe(&meta.admin_socket_path) };
-    set.add_cluster(static_cluster(&naming.admin(), admin, ProxyPart::System));
+    let admin =
+        if meta.admin_socket_path.is_empty() { Local::Port(admin_address, meta.admin_port) } else { Local::Socket(meta.admin_socket_path.clone()) };
     let networking = &sidecar.dataplane.networking;
     let address = sidecar
         .world
         .resolve(&networking.address)
         .ok_or_else(|| sidecar.invalid(format!("address {:?} is not an IP address and could not be resolved", networking.address)))?;
     let readiness = if meta.has_feature("feature-readiness-unix-socket") {
-        pipe(&socket_path(&meta.workdir, READINESS_SOCKET))
+        Local::Socket(socket_path(&meta.workdir, READINESS_SOCKET))
     } else {
         let port = if meta.readiness_port == 0 { context.settings.readiness_port } else { meta.readiness_port };
         if port == 0 || port > 65535 {
@@ -71,9 +107,12 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) -> Resu
         }
         // With the admin on a socket the reporter listens on the loopback of the proxy's address family.
         let on_socket = !meta.admin_socket_path.is_empty() && meta.admin_address.is_empty();
-        socket(if on_socket && address.contains(':') { "::1" } else { admin_address }, port)
+        Local::Port(if on_socket && address.contains(':') { "::1" } else { admin_address }, port)
     };
-    set.add_cluster(static_cluster(&naming.readiness(), readiness, ProxyPart::System));
+    for (name, at) in [(naming.admin(), admin), (naming.readiness(), readiness)] {
+        let cluster = LocalCluster { name, at, counts };
+        set.put_ready_cluster(sidecar.memo.intern(cluster.clone(), || cluster.encoded()));
+    }
     if address == admin_address {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use crate::{
     memo::{Memo, inputs::Tracked, reach::Reach},
     policies::{self, Added, matching, outbound_rules::OutboundPolicies, proxy_patch},
     sidecar::{
-        direct_access,
+        admin, direct_access,
         dynamic_config::DynamicConfig,
         identity, local,
         outbound::{self, Outbound},
@@ -114,6 +114,7 @@ pub fn generate_base(context: &ProxyContext<'_>) -> Result<Vec<Generated>, Gener
     let own_mesh = MeshOfProxy::of(context)?;
     let sidecar = sidecar(context, &memo, &own_mesh)?;
     let Base { mut set, transparent, .. } = base(&sidecar)?;
+    admin::generate(&sidecar, &mut set, false)?;
     local::generate(&sidecar, &mut set, transparent)?;
     set.finish()
 }

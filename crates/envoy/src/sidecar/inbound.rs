@@ -3,6 +3,7 @@
 use crate::{
     context::GenerateError,
     destination::{SidecarView, endpoints::PLACEHOLDER_PORT},
+    memo::{FEW, Remembered},
     wire::{
         hcm::{http, known_internal, manager, prefix_route, static_cluster, tcp_proxy, to_cluster},
         naming::{SENDER, self_inbound},
@@ -16,7 +17,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{BindConfig, HttpProtocolOptions, TrafficDirection},
+        core::v3::{BindConfig, HttpProtocolOptions, TrafficDirection, TransportSocket},
         listener::v3::{FilterChainMatch, Listener},
         rbac::v3::Rbac as Rules,
     },
@@ -30,12 +31,21 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{dataplane::Inbound, mesh::TlsMode};
 use ikada_policy::InboundKey;
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 /// Route table entries and timeouts before policies: twice those of outbounds, so that the client's side gives up first.
 const CONNECT: i64 = 10;
 const IDLE: i64 = 7200;
 const STREAM_IDLE: i64 = 3600;
+
+/// The TLS of inbounds before policies.
+#[derive(PartialEq, Eq, Hash)]
+struct ServerKey(Arc<tls::Membership>);
+
+impl Remembered for ServerKey {
+    type Value = TransportSocket;
+    const LIMIT: usize = FEW;
+}
 
 /// An inbound with what its names are made of.
 pub(crate) struct Inb<'a> {
@@ -164,7 +174,7 @@ fn add_listener(sidecar: &SidecarView<'_>, set: &mut ResourceSet, i: &Inb<'_>, t
         // With mTLS and nothing that allows, everything is denied.
         let rbac = Rbac { rules: Some(Rules::default()), stat_prefix: format!("{}.", sanitize(&i.listener)), ..Default::default() };
         chain.filters.insert(0, NetworkFilter::Other(Box::new(network_filter(NETWORK_RBAC, &rbac))));
-        chain.transport_socket = Some(tls::downstream(sidecar.membership));
+        chain.transport_socket = Some(sidecar.memo.intern(ServerKey(sidecar.membership.clone()), || tls::downstream(sidecar.membership)));
     }
     let metadata = if i.inbound.tags.is_empty() { unified_name_metadata(&self_inbound(&i.section)) } else { tags_metadata(&i.inbound.tags) };
     let mut item = ListenerItem {

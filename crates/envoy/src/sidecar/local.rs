@@ -77,9 +77,8 @@ fn key(sidecar: &SidecarView<'_>, transparent: bool, matched: &Matched) -> Local
     }
 }
 
-/// Adds admin and inbounds, without targetRef policies.
+/// Adds probes and inbounds, without targetRef policies.
 pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transparent: bool) -> Result<(), GenerateError> {
-    admin::generate(sidecar, set)?;
     probes::generate(sidecar, set, transparent)?;
     inbound::generate(sidecar, set, transparent)?;
     policies::older::edit_inbounds(sidecar, set);
@@ -103,6 +102,7 @@ pub(crate) fn add(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transparent:
 
 fn make(sidecar: &SidecarView<'_>, transparent: bool, matched: &Matched) -> Result<LocalResources, GenerateError> {
     let mut set = ResourceSet::default();
+    admin::generate(sidecar, &mut set, true)?;
     generate(sidecar, &mut set, transparent)?;
     policies::edit_own(sidecar, &mut set, matched);
     let uses_mesh_secrets = set.uses_mesh_secrets;

@@ -23,7 +23,11 @@ use envoy_types::pb::envoy::{
     r#type::matcher::v3::StringMatcher,
 };
 use ikada_model::{Kri, labels::ZONE};
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    hash::{Hash, Hasher},
+    net::IpAddr,
+};
 
 /// Sent by mesh clients, so that a PERMISSIVE server tells mesh traffic from the application's own TLS.
 pub(crate) const ALPN: &str = "kuma";
@@ -48,7 +52,7 @@ pub(crate) enum Issuer {
 
 /// How a proxy shows who it is, and how it finds out who others are. The same for all proxies with the same identity, so that they share what is
 /// made with it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub(crate) issuer: Issuer,
     /// Secret with its own certificate.
@@ -59,6 +63,13 @@ pub(crate) struct Membership {
     domains: Vec<String>,
     /// A trust domain of MeshIdentities is called like the mesh.
     pub(crate) shares_domain: bool,
+}
+
+/// It is in the key of every outbound and cluster, and the name of the certificate tells nearly all apart.
+impl Hash for Membership {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.certificate.hash(state);
+    }
 }
 
 impl Membership {

@@ -28,7 +28,7 @@ impl Remembered for InstancesKey {
 
 fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
     let mut cluster = eds_cluster(&way.cluster);
-    policies::egress::track(&mut cluster);
+    policies::track(&mut cluster);
     let endpoints = ClusterLoadAssignment { cluster_name: way.cluster.clone(), ..way.destination.local_endpoints(mesh_view) };
     [encoded(type_urls::CLUSTER, &way.cluster, &cluster.finish()), encoded(type_urls::ENDPOINT, &way.cluster, &endpoints)]
 }

@@ -50,7 +50,7 @@ pub(crate) fn generate(context: &ProxyContext<'_>, memo: &Memo, role: Role<'_>) 
     };
     let proxy = SidecarView { mesh_view, context, dataplane: &dataplane };
     let (mut set, mut chains) = (ResourceSet::default(), Vec::new());
-    admin::generate(&proxy, &mut set)?;
+    admin::generate(&proxy, &mut set, false)?;
     for (mesh_name, mesh) in context.world.list(Kind::Mesh).filter_map(|r| Some((r.name(), r.view::<Mesh>()?))) {
         let trusted = if has_identities(mesh) { trust_bundles(context.world, mesh_name) } else { Default::default() };
         let membership = &Arc::new(Membership::of_mesh(naming, mesh_name, trusted.keys()).among_meshes(mesh_name));
