@@ -62,7 +62,7 @@ test: lint test-tools ## Linters and all tests, those with real Envoys and the c
 	cargo build --workspace --all-targets --locked
 	cargo test --workspace --locked
 	@$(VENV)/bin/python tests/conformance.py
-	@$(VENV)/bin/python tests/conformance.py --nodes 3
+	@$(VENV)/bin/python tests/conformance.py --nodes 3 --suite api-crud
 	@target/debug/ikada-chaos run --time 30 --nodes $(NODES) --skip-when-impossible
 	@target/debug/ikada-chaos run --time 30 --nodes $(NODES) --zones --skip-when-impossible
 

@@ -46,6 +46,7 @@ import conformance_proxies
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 # A group of cases that share a process is cut into pieces of this size, so that the workers stay busy until the end.
 PIECE = 40
+ATTEMPTS = 3
 START_TIMEOUT = 30
 # What asks for the recorded replies of kumactl-inspect, and where.
 INSPECTIONS = {
@@ -163,19 +164,32 @@ class Worker:
         class Cp(run.Cp):
             key = None
             data = None
+            others = ()
 
             def launch(self, case, bundle):
                 key = worker.key(case, bundle)
-                if self.proc and self.key == key and self.proc.poll() is None:
-                    return
-                self.stop_for_good()
-                self.key = key
-                for attempt in range(3):
-                    if self.start(case, bundle):
-                        return
-                raise run.Fail("control plane did not start: " + self.last_words())
+                conformance_nodes.end_case()
+                if not (self.proc and self.key == key and self.proc.poll() is None):
+                    self.stop_for_good()
+                    self.insist(case, bundle)
+                    if options.nodes > 1:
+                        self.grow(case)
+                    self.key, seen.replies = key, []
+                nodes = [node.own for node in (self, *self.others)]
+                self.api, self.dp = nodes[conformance_nodes.begin_case([api for api, _ in nodes])]
 
-            def start(self, case, bundle):
+            def insist(self, case, bundle, joining=None):
+                if not any(self.start(case, bundle, joining) for _ in range(ATTEMPTS)):
+                    raise run.Fail("control plane did not start: " + self.last_words())
+
+            def grow(self, case):
+                self.others = [Cp(o) for _ in range(options.nodes - 1)]
+                joining = conformance_nodes.invitation(run, self.api, self.peer, ATTEMPTS * len(self.others))
+                for other in self.others:
+                    other.insist(case, os.devnull, joining)
+                conformance_nodes.await_votes(run, self.api, options.nodes)
+
+            def start(self, case, bundle, joining=None):
                 """False when the process ended at once, which a port taken in between explains"""
                 api, dp = free_port(), free_port()
                 self.data = tempfile.mkdtemp(dir=worker.scratch)
@@ -184,10 +198,10 @@ class Worker:
                 argv = [worker.options.cp, "run", "--api-only"]
                 if bundle != os.devnull:
                     argv += ["--load", bundle]
+                env = environment(case, api, dp, os.path.join(self.data, "store")) | (joining or {})
+                self.own, self.peer = (self.api, self.dp), env["IKADA_RAFT_LISTEN"]
                 with open(self.log, "wb") as log:
-                    self.proc = subprocess.Popen(
-                        argv, env=environment(case, api, dp, os.path.join(self.data, "store")), stdout=log, stderr=log, stdin=subprocess.DEVNULL
-                    )
+                    self.proc = subprocess.Popen(argv, env=env, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
                 with running_lock:
                     running.add(self.proc)
                 end = time.monotonic() + START_TIMEOUT
@@ -215,8 +229,12 @@ class Worker:
                 """called by run.py before every launch: the process stays"""
 
             def stop_for_good(self):
+                for other in self.others:
+                    other.stop_for_good()
+                self.others = ()
                 if self.proc:
-                    self.proc.terminate()
+                    # A member would wait to hand over to those that are gone.
+                    self.proc.send_signal(signal.SIGKILL if options.nodes > 1 else signal.SIGTERM)
                     try:
                         self.proc.wait(5)
                     except subprocess.TimeoutExpired:
@@ -356,7 +374,10 @@ def read_cases(run, corpus, options):
         with open(os.path.join(d, "case.yaml"), encoding="utf-8") as f:
             c = run.yload(f)
         c["_dir"] = d
-        cases += [c] if options.nodes else [c, *conformance_proxies.derived(c)]
+        if options.nodes == 1:
+            cases += [c, *conformance_proxies.derived(c)]
+        elif c["kind"] in ("rest", "kumactl") and not conformance_proxies.group_of(c):
+            cases.append(c)
 
     def wanted(name, patterns):
         return not patterns or any(fnmatch.fnmatch(name, p) for p in patterns)
@@ -390,7 +411,7 @@ def main():
     a.add_argument(
         "--kumactl", default=str(ROOT / "target/debug/ikadactl"), metavar="FILE", help="runs the suites kumactl-*; may be stock kumactl [%(default)s]"
     )
-    a.add_argument("--nodes", type=int, metavar="N", help="only REST cases, against a cluster of N nodes that take requests in turn")
+    a.add_argument("--nodes", type=int, choices=(1, 3, 5), default=1, help="several: only cases of REST and kumactl, spread over a cluster")
     a.add_argument("--envoy", default=os.environ.get("IKADA_ENVOY") or str(ROOT / ".venv/envoy"), metavar="FILE", help="[%(default)s]")
     a.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     a.add_argument("--keep", action="store_true", help="keep data directories and logs")
@@ -413,7 +434,7 @@ def main():
     cases = read_cases(run, corpus, o)
     if not cases:
         die("no such cases")
-    unknown = [] if o.suite or o.case else sorted(set(complete) - {c["suite"] for c in cases})
+    unknown = [] if o.suite or o.case or o.nodes > 1 else sorted(set(complete) - {c["suite"] for c in cases})
     if unknown:
         die("tests/conformance.toml names suites that the corpus lacks: " + ", ".join(unknown))
 
@@ -421,9 +442,8 @@ def main():
         del os.environ[name]  # settings of the caller's ikadactl
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     scratch = tempfile.mkdtemp(prefix="ikada-conformance-")
-    if o.nodes:
-        _, total = table(conformance_nodes.run_cases(run, o, cases, scratch, environment, free_port), ())
-        return 1 if total["failed"] or not total["passed"] else 0
+    if o.nodes > 1:
+        conformance_nodes.spread_requests(run)
     results, started = [], time.monotonic()
     pool = concurrent.futures.ThreadPoolExecutor(o.jobs)
     try:
@@ -460,6 +480,8 @@ def main():
         print(f"left {n:4}: {path}")
     for remark, n in collections.Counter(message.split(":")[0] for _, result, message in results if result == "passed" and message).most_common():
         print(f"passed {n:4}: {remark}")
+    if o.nodes > 1:
+        print("requests to the API by node:", *(conformance_nodes.answered[n] for n in range(o.nodes)))
     print(f"{len(results)} cases in {time.monotonic() - started:.0f} s")
     if o.json:
         out = [{"id": c["id"], "result": r, "message": m} for c, r, m in sorted(results, key=lambda x: x[0]["id"])]
