@@ -60,7 +60,7 @@ demo-zones: setup programs ## A global and two zones: traffic between them, a po
 .PHONY: test
 test: lint test-tools ## Linters and all tests, those with real Envoys and the conformance corpus among them.
 	cargo build --workspace --all-targets --locked
-	cargo test --workspace --locked
+	cargo test --workspace --locked --no-fail-fast
 	@$(VENV)/bin/python tests/conformance.py
 	@$(VENV)/bin/python tests/conformance.py --nodes 3 --suite api-crud
 	@target/debug/ikada-chaos run --time 30 --nodes $(NODES) --skip-when-impossible

@@ -181,7 +181,7 @@ impl Builder {
             return *id;
         }
         let id = number(&self.functions);
-        let (name, filename) = (self.string(&symbol.name), self.string(&symbol.file));
+        let (name, filename) = (self.string(if symbol.name.is_empty() { "[unknown]" } else { &symbol.name }), self.string(&symbol.file));
         self.profile.function.push(Function { id, name, system_name: name, filename });
         self.functions.insert(key, id);
         id
@@ -199,6 +199,9 @@ impl Builder {
     }
     /// A stack, its end first, with its values and labels.
     pub fn sample(&mut self, stack: &[Frame], value: Vec<i64>, labels: &[(&str, &str)]) {
+        // Taken in a library without symbols or frame pointers: viewers would leave its time out.
+        let unknown = [vec![Symbol::default()]];
+        let stack = if stack.is_empty() { &unknown } else { stack };
         let location_id = stack.iter().map(|f| self.location(f)).collect();
         let label = labels.iter().map(|(key, value)| Label { key: self.string(key), str: self.string(value) }).collect();
         self.profile.sample.push(Sample { location_id, value, label });

@@ -63,6 +63,14 @@ async fn what_is_refused() {
     assert_eq!(d.turn.available_permits(), 1);
 }
 
+#[test]
+fn a_sample_without_a_stack_is_shown_as_unknown() {
+    let mut builder = super::profile::Builder::new(&[("samples", "count")]);
+    builder.sample(&[], vec![1], &[]);
+    let p = read(&builder.finish().unwrap());
+    assert_eq!((p.sample[0].location_id.len(), &*p.string_table[usize::try_from(p.function[0].name).unwrap()]), (1, "[unknown]"));
+}
+
 #[inline(never)]
 fn burn_the_processor(stop: &std::sync::atomic::AtomicBool) -> u64 {
     let mut n = 1u64;
