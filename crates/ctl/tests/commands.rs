@@ -350,8 +350,8 @@ async fn every_kind_has_every_command() {
         assert!(!ok && err == format!("Error: there is no {kind} with name \"nothing\"\n"), "{kind}: {err}");
         if d.is_inspectable() && d.policy.is_some() {
             let (ok, out, err) = run(format!("inspect {singular} nothing")).await;
-            // Proxies of the older kinds are known by another endpoint, which misses the policy.
-            let shown = if kind.is_target_ref_policy() { ok && out == "Affected data plane proxies:\n\n" } else { err.contains("(Not found)") };
+            // Proxies of a MeshGatewayRoute are known by another endpoint, which misses the policy.
+            let shown = if kind == Kind::MeshGatewayRoute { err.contains("(Not found)") } else { ok && out == "Affected data plane proxies:\n\n" };
             assert!(shown, "{kind}: {out}{err}");
         }
     }
