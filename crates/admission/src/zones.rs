@@ -4,6 +4,7 @@
 use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::collections::BTreeSet;
 
 const MEMBERSHIP: &str = "ikada-sync-membership";
 const LINEAGE: &str = "ikada-sync-lineage";
@@ -48,6 +49,9 @@ pub struct Peer {
     pub stranger: String,
     /// Why what it lacks is not deleted here; empty when it is.
     pub doubt: String,
+    /// While there is a doubt: hashes of the keys that it lacks. What else it lacks at the next link, it has deleted. `None`: not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<BTreeSet<u64>>,
     /// An operator has said that it is right as it is.
     pub confirmed: bool,
 }
@@ -137,14 +141,31 @@ pub fn may_sync(world: &World) -> bool {
     }
 }
 
+fn write_membership(membership: &Membership) -> Op {
+    Op::Put(put(Key::new(Kind::Config, "", MEMBERSHIP), membership))
+}
+
 fn decide(membership: &Membership) -> Vec<Op> {
     // Without the record of the global nothing that an open link still proposes takes effect.
-    vec![Op::Put(put(Key::new(Kind::Config, "", MEMBERSHIP), membership)), Op::Delete { key: Peer::key(None), expect: Expect::Any }]
+    vec![write_membership(membership), Op::Delete { key: Peer::key(None), expect: Expect::Any }]
 }
 
 /// Makes a zone a member. Its first sync deletes the meshes, and the resources of the other kinds of the global alone, that the global lacks.
 pub fn join(access: GlobalAccess) -> Vec<Op> {
     decide(&Membership::Joined(access))
+}
+
+/// [`join`], after which the zone takes nothing of another global than the one with this `kuma-cluster-id`. A member of that very global gets a new
+/// link and keeps its record, by which it notices a restore.
+pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) -> Vec<Op> {
+    match Peer::read(world, None).filter(|known| !deployment.is_empty() && known.deployment == deployment) {
+        Some(known) => {
+            let unlinked = Peer { session: String::new(), heard_by: String::new(), ..known };
+            vec![write_membership(&Membership::Joined(access)), unlinked.write(world, None)]
+        }
+        // The former record is gone by then.
+        None => join(access).into_iter().chain([Peer { deployment, ..Peer::default() }.write(&World::empty(), None)]).collect(),
+    }
 }
 
 /// Ends the link of a zone. It keeps what it has.

@@ -99,8 +99,8 @@ fn status(state: &ApiState, world: &World) -> Value {
         None => "waiting",
     };
     let insight = world.find(Kind::ZoneInsight, "", &state.options.zone).map(|i| i.spec.parsed());
-    // The record has a status from the first sync on.
-    let global = Peer::read(world, None).filter(|_| world.status_overlay(&Peer::key(None)).is_some()).map(|peer| peer.deployment);
+    // From the first sync after the last join on.
+    let global = Peer::read(world, None).filter(|peer| !peer.heard_by.is_empty()).map(|peer| peer.deployment);
     json!({"name": state.options.zone, "state": standing, "globalClusterId": global, "zoneInsight": insight})
 }
 
@@ -156,9 +156,7 @@ fn join(state: &ApiState, world: &World, request: JoinRequest) -> Result<Vec<Op>
     if request.digest != digest(world) {
         return Err(conflict("meshes, secrets or policies of the zone have changed since they were compared with the global's: join again"));
     }
-    let mut ops = zones::join(request.global);
-    // The former record is gone by then.
-    ops.push(Peer { deployment: request.global_cluster_id, ..Peer::default() }.write(&World::empty(), None));
+    let mut ops = zones::join_deployment(world, request.global, request.global_cluster_id);
     for (mesh, name) in &request.replace_secrets {
         let kind = if mesh.is_empty() { Kind::GlobalSecret } else { Kind::Secret };
         let secret = concerned(world)

@@ -89,12 +89,13 @@ impl Catalog {
         renewed.iter().filter(|name| self.publish(name)).count() > 0 || is_handed_over
     }
 
-    /// True: the lineage names another cluster than before.
+    /// True: the lineage names another cluster than before, or other zones have been heard.
     fn follow_records(&mut self) -> bool {
         let heard_by = |zone: &str| Some((zone.to_owned(), Peer::read(&self.world, Some(zone))?.heard_by));
-        self.snapshot.heard_by = self.world.list(Kind::Zone).filter_map(|zone| heard_by(zone.name())).collect();
+        let heard_by = self.world.list(Kind::Zone).filter_map(|zone| heard_by(zone.name())).collect();
+        let heard_before = std::mem::replace(&mut self.snapshot.heard_by, heard_by);
         let before = std::mem::replace(&mut self.snapshot.cluster, Lineage::read(&self.world).map(|own| own.cluster.into()));
-        before != self.snapshot.cluster
+        before != self.snapshot.cluster || heard_before != self.snapshot.heard_by
     }
 
     /// Looks at one resource again. Gives the names that it had and has on the other side.

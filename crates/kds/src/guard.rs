@@ -1,14 +1,20 @@
 //! Whether the other side has deleted what it lacks when it comes back, or has lost it.
 
-use crate::{item::Item, proto::ikada::Position, rules::Direction};
+use crate::{
+    item::{Item, hash_of},
+    proto::ikada::Position,
+    rules::{Direction, has_flags},
+};
 use ikada_admission::zones::Peer;
-use ikada_model::{Json, Key, Kind, labels};
+use ikada_model::{Json, Key, Kind, kind::kds, labels};
 use ikada_world::{Op, World};
 use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The doubt about a cluster that is the same as before.
 pub(crate) const OLDER_DISK: &str = "it has come back with older data than it had";
+/// Of more deletions that wait the record does not say which they are: then all that the other side lacks at the next link waits with them.
+const MOST_LOST: usize = 4096;
 
 /// Who sends.
 #[derive(Clone, Default)]
@@ -20,6 +26,8 @@ pub(crate) struct Source {
     pub diverged: bool,
     /// Of a global: the zones whose resources it has from themselves, not from a backup.
     pub heard: BTreeSet<String>,
+    /// Of an Ikada: hashes of the keys that it has written since the position that was applied here.
+    pub recent: BTreeSet<u64>,
 }
 
 /// What was applied last of the peer with this record; `None` before its first sync. It is the status of the record: it changes with every batch,
@@ -67,21 +75,50 @@ pub(crate) fn is_guarded(world: &World, global: &Peer, item: &Item) -> bool {
     let decides_trust = DECIDE_TRUST.contains(&kind);
     // A Kuma does not tell of a restore, and may leave kinds unanswered: what is guarded waits for those after every reconnect.
     let is_ikada = !global.cluster.is_empty();
-    let Some(stored) = world.get(&item.key) else { return decides_trust && is_ikada };
     // Insights are computed, and by the id of the deployment a global is known.
     let has_past = kind != Kind::Config && !kind.descriptor().insight;
-    (decides_trust || (is_ikada && has_past)) && stored.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(stored)
+    match world.get(&item.key) {
+        Some(stored) => (decides_trust || (is_ikada && has_past)) && stored.label(labels::ORIGIN) == Some("global") && !item.is_stored_as(stored),
+        // It may have been deleted after the backup. A service or an ingress too many does less harm than one too few.
+        None => is_ikada && has_past && has_flags(kind, kds::G2Z),
+    }
+}
+
+/// The zone of which it says where that is, or whom that trusts.
+pub(crate) fn described_zone(item: &Item) -> Option<&str> {
+    let label = match item.key.kind {
+        Kind::MeshService | Kind::ZoneIngress | Kind::MeshZoneAddress => labels::ZONE,
+        Kind::MeshTrust => labels::TRUST_OF_ZONE,
+        _ => return None,
+    };
+    item.labels.get(label).map(String::as_str)
+}
+
+/// Deletions that wait, as [`Peer::lost`] has them.
+pub(crate) fn lost(lacking: &BTreeSet<Key>) -> Option<BTreeSet<u64>> {
+    (lacking.len() <= MOST_LOST).then(|| lacking.iter().map(hash_of).collect())
 }
 
 impl Source {
     /// It says where another zone is or whom that trusts, and the global has it from that zone itself.
     pub fn has_first_hand(&self, item: &Item) -> bool {
-        let label = match item.key.kind {
-            Kind::MeshService | Kind::ZoneIngress | Kind::MeshZoneAddress => labels::ZONE,
-            Kind::MeshTrust => labels::TRUST_OF_ZONE,
-            _ => return false,
-        };
-        item.labels.get(label).is_some_and(|zone| self.heard.contains(zone))
+        described_zone(item).is_some_and(|zone| self.heard.contains(zone))
+    }
+
+    /// It is the Ikada of the last link, and has lost nothing since. After an older disk that cannot be told: a less old one looks like its future.
+    fn continues(&self, known: &Peer) -> bool {
+        let is_same = !self.cluster.is_empty() && self.cluster == known.cluster && !self.is_other_deployment(known);
+        is_same && !self.diverged && known.doubt != OLDER_DISK
+    }
+
+    /// It was written between the last link and this one, as it might have been while a link was open.
+    pub fn has_written(&self, known: &Peer, key: &Key) -> bool {
+        self.continues(known) && self.recent.contains(&hash_of(key))
+    }
+
+    /// It lacks this, and still had it during the last link.
+    pub fn has_deleted(&self, known: &Peer, key: &Key) -> bool {
+        self.continues(known) && known.lost.as_ref().is_some_and(|lost| !lost.contains(&hash_of(key)))
     }
 
     fn is_vouched_for(&self, known: &Peer) -> bool {

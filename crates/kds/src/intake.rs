@@ -287,19 +287,20 @@ impl Intake {
         }
         if let Some(source) = &self.source {
             if is_first && self.sender().is_none() && zones::membership(world).is_some() {
-                // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
-                let agreed = self.lacking.extract_if(.., |key| has_flags(key.kind, kds::G2Z));
-                self.queue.extend(agreed.map(|key| ((Stage::Deletions, key), None)));
                 NOT_ALL_JOINED.clone_into(&mut next.doubt);
             }
             if let Some(doubt) = source.doubt(known, &self.lacking, self.had).filter(|_| !is_first) {
                 (next.doubt, next.confirmed) = (doubt, false);
             }
             (next.cluster, next.deployment, next.stranger) = (source.cluster.clone(), source.deployment.clone(), String::new());
-            next.heard_by.clone_from(&self.end.cluster);
             // An older disk also says that its zones were heard.
-            let fresh = self.replacing.extract_if(.., |_, item| next.doubt != guard::OLDER_DISK && source.has_first_hand(item));
+            let is_fresh = |item: &Item| source.has_written(known, &item.key) || (next.doubt != guard::OLDER_DISK && source.has_first_hand(item));
+            let fresh = self.replacing.extract_if(.., |_, item| is_fresh(item));
             self.queue.extend(fresh.map(|(key, item)| ((stage(key.kind), key), Some(item))));
+            // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
+            let is_agreed = |key: &Key| next.doubt == NOT_ALL_JOINED && has_flags(key.kind, kds::G2Z);
+            let deleted = self.lacking.extract_if(.., |key| is_agreed(key) || source.has_deleted(known, key));
+            self.queue.extend(deleted.map(|key| ((Stage::Deletions, key), None)));
         }
         self.keep_meshes_with_their_keys(world);
         let is_settled = self.is_complete && (next.confirmed || next.doubt.is_empty());
@@ -309,6 +310,9 @@ impl Intake {
         if is_settled || (self.is_complete && self.waiting() == 0) {
             self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Stage::Deletions, key), None)));
             (next.doubt, next.confirmed) = (String::new(), false);
+        }
+        if self.is_complete {
+            next.lost = guard::lost(&self.lacking).filter(|_| !next.doubt.is_empty());
         }
         self.doubt.clone_from(&next.doubt);
         next
@@ -403,7 +407,11 @@ impl Intake {
     pub fn record(&self, world: &World) -> Result<(Peer, u64), LinkError> {
         let version = world.get(&Peer::key(self.sender())).map(|r| r.version);
         let (known, version) = Peer::read(world, self.sender()).zip(version).ok_or("the zone was deleted, or has joined anew")?;
-        if known.session == self.end.session { Ok((known, version)) } else { Err("a newer connection of this zone has taken over".into()) }
+        match known.session.as_str() {
+            own if own == self.end.session => Ok((known, version)),
+            "" => Err("the zone has joined anew".into()),
+            _ => Err("a newer connection of this zone has taken over".into()),
+        }
     }
 
     /// The next command; `None` when all that has come is stored.
@@ -421,9 +429,13 @@ impl Intake {
         {
             return Err(LinkError(format!("{key} is the global's, and was changed in this zone: a new link brings it back")));
         }
-        let next = self.review(world, &known);
+        let mut next = self.review(world, &known);
         self.unblock(world);
         let changes = self.changes(world);
+        // Of a first batch that takes several commands, with the last: until then the rest is as a backup had it.
+        if self.is_complete && self.proposed.queued == self.queue.len() {
+            next.heard_by.clone_from(&self.end.cluster);
+        }
         if changes.is_empty() && next == known && self.source.is_none() {
             self.committed();
             return Ok(None);

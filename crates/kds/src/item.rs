@@ -59,3 +59,8 @@ impl Item {
         self.labels == r.labels && self.spec == r.spec && self.status.as_ref().is_none_or(|status| *status == r.status)
     }
 }
+
+/// Stands for a key in an offer, and in the record of a peer.
+pub(crate) fn hash_of(key: &Key) -> u64 {
+    ikada_model::kri::fnv1a64(&[key.kind.name(), "/", &key.mesh, "/", &key.name])
+}

@@ -8,8 +8,9 @@ use base64::{
 use hyper::{Request, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_tests::{
-    process::{ControlPlane, eventually, free_port},
-    zones::{Global, PATIENCE, Zone, dataplane, ikadactl, mesh, permission, shows},
+    apps::App,
+    process::{ControlPlane, envoy_or_skip, eventually, free_port},
+    zones::{Global, PATIENCE, Traffic, Zone, answers, dataplane, ikadactl, mesh, outbound, permission, shows},
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -180,6 +181,7 @@ async fn a_restored_global_sends_kuma_nothing_until_it_is_confirmed() -> Result<
     ikadactl(&global.cp, &["cluster", "snapshot", "restore", &backup, "--data-dir", &data]).await?;
     global.cp.restart().await?;
     tells(&global.cp, "east", "withheld", "was restored").await?;
+    shows(&global.cp, "/zone-insights/east", |insight| insight["sync"]["behind"].as_u64() > Some(0)).await?;
     assert!(ikadactl(&global.cp, &["inspect", "zones"]).await?.contains("sends nothing to Kuma"));
     assert_eq!(east.cp.api.get(PERMISSIONS).await?.json()?["total"], 1);
     ikadactl(&global.cp, &["zone", "confirm", "east", "--yes"]).await?;
@@ -234,4 +236,37 @@ async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
     println!("after the global's node: {:?}", follows(&global[0], &zone[0], "Allow").await?);
     frozen.process.kill();
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_zone_without_its_majority_keeps_its_proxies_and_catches_up() -> Result<()> {
+    let Some(envoy) = envoy_or_skip("a zone without its majority") else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let global = Global::start(dir.path(), &[]).await?;
+    global.cp.api.apply(&mesh()).await?;
+    let link = global.link(dir.path(), "west").await?;
+    let env: Vec<_> = link.iter().map(|(key, value)| (*key, value.as_str())).chain([("KUMA_MULTIZONE_ZONE_NAME", "west")]).collect();
+    let mut others = three(dir.path(), &env, [0; 3]).await?;
+    let zone = Zone { cp: others.remove(0), name: "west".to_owned(), dir: dir.path().to_owned() };
+    follows(&global.cp, &zone.cp, "Allow").await?;
+    let (app, port, out) = (App::start("web").await?, free_port()?, free_port()?);
+    let _web = zone.sidecar(&envoy, &dataplane("web", port, app.port, &[])?).await?;
+    let _client = zone.sidecar(&envoy, &dataplane("client", free_port()?, app.port, &[outbound(out, "west", "web", port)])?).await?;
+    answers(out, 20, |answer| answer.status == 200).await?;
+    has(&global.cp, "/dataplanes", 2).await?;
+
+    let traffic = Traffic::to(out);
+    others.iter_mut().for_each(|node| node.process.kill());
+    let is_offline = |insight: &Value| insight["subscriptions"].as_array().is_some_and(|all| all.iter().all(|s| s["disconnectTime"].is_string()));
+    shows(&global.cp, "/zone-insights/west", is_offline).await?;
+    global.cp.api.apply(&permission("Deny")).await?;
+    assert!(zone.cp.api.apply(&dataplane("late", 8080, 80, &[])?).await.is_err(), "nothing is written without a majority");
+    let (sent, failed) = traffic.end().await?;
+    assert!(failed.is_empty(), "of {sent}: {failed:?}");
+    has(&global.cp, "/dataplanes", 2).await?;
+
+    others[0].restart().await?;
+    answers(out, 20, |answer| answer.status != 200).await?;
+    follows(&global.cp, &zone.cp, "Allow").await?;
+    answers(out, 20, |answer| answer.status == 200).await
 }

@@ -47,7 +47,7 @@ fn remarks(zone: &Value) -> Vec<String> {
     for (refused, held, side) in [("refused", "held", "here"), ("refusedByPeer", "heldByPeer", "on the other side")] {
         all.extend(list(sync, refused).iter().map(|why| format!("refused {side}: {}", text(why))));
         if let Some(held) = sync.get(held) {
-            all.push(format!("{} deletions are held back {side}: {}", number(&held["count"]), text(&held["reason"])));
+            all.push(format!("{} deletions or older versions are held back {side}: {}", number(&held["count"]), text(&held["reason"])));
             all.extend(list(held, "examples").iter().map(|example| format!("  {}", text(example))));
             all.push(format!("to let them happen, run {side}: ikadactl zone confirm {}", text(&zone["name"])));
         }
@@ -62,7 +62,7 @@ pub fn links(zones: &[Value]) -> String {
         return String::new();
     }
     let rows: Vec<_> = known.iter().map(|zone| row(zone)).collect();
-    let mut out = format!("\n{}", table::render(&["NAME", "CONNECTED SINCE", "BEHIND", "REFUSED", "HELD DELETIONS"], &rows));
+    let mut out = format!("\n{}", table::render(&["NAME", "CONNECTED SINCE", "BEHIND", "REFUSED", "HELD BACK"], &rows));
     for (zone, remarks) in known.iter().map(|zone| (zone, remarks(zone))).filter(|(_, remarks)| !remarks.is_empty()) {
         out.push_str(&format!("\n{}:\n", escape(text(&zone["name"]))));
         remarks.iter().for_each(|remark| out.push_str(&format!("  {}\n", escape(remark))));
@@ -81,8 +81,8 @@ mod tests {
             json!({"behind": 3, "behindSince": "T2", "refusedByPeer": ["Secret a\nb"], "held": {"count": 2, "reason": "new", "examples": ["web"]}});
         assert_eq!(
             links(&[json!({"name": "west", "zoneInsight": {"subscriptions": [{"connectTime": "T1"}], "sync": sync}})]),
-            "\nNAME   CONNECTED SINCE   BEHIND       REFUSED   HELD DELETIONS\nwest   T1                3 since T2   1         2\n\nwest:\n  \
-             2 deletions are held back here: new\n    web\n  to let them happen, run here: ikadactl zone confirm west\n  \
+            "\nNAME   CONNECTED SINCE   BEHIND       REFUSED   HELD BACK\nwest   T1                3 since T2   1         2\n\nwest:\n  \
+             2 deletions or older versions are held back here: new\n    web\n  to let them happen, run here: ikadactl zone confirm west\n  \
              refused on the other side: Secret a\\nb\n"
         );
     }

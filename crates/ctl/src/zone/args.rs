@@ -21,10 +21,10 @@ pub enum What {
     /// Make this zone stand alone, with all it has; the global need not answer
     #[command(after_help = "Example:\n  ikadactl zone leave --context west\n  ikadactl delete zone west --context global")]
     Leave(Consent),
-    /// Let deletions happen that this control plane holds back because either side came back with less than it had
+    /// Apply the deletions and older versions that are held back because either side came back with less than it had
     #[command(after_help = "Examples:
   ikadactl zone confirm west --context global   # west was set up anew: the global forgets what west no longer has
-  ikadactl zone confirm --context west          # the global was restored: west deletes what the global no longer has
+  ikadactl zone confirm --context west          # the global was restored: west goes back to its meshes, keys and policies
   ikadactl zone confirm east --context global   # the global was restored, and east is a Kuma: all Kumas get its state")]
     Confirm {
         /// The zone; needed on a global

@@ -78,7 +78,7 @@ async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Resul
     }
     if !is_withheld || !held.is_null() {
         consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes, keys and policies replace the zone's.")?;
-        effects.push("what the other side no longer has is deleted here");
+        effects.push("what the other side no longer has is deleted here, and its versions are taken");
     }
     client.call(Method::POST, "/zone/confirm", Some(&request)).await?.ok()?;
     output::line(&format!("Confirmed: {}.", effects.join("; ")))

@@ -1,18 +1,11 @@
 //! Sums of fingerprints, by which two sides find where they differ.
 
-use ikada_model::{Key, kri::fnv1a64};
-
 /// Resources in a bucket. Each bucket costs 8 bytes; one that differs costs 8 more for each of its resources.
 const PER_BUCKET: usize = 64;
 pub(super) const MAX_BUCKETS: usize = 1 << 16;
 
 pub(super) fn count_for(resources: usize) -> usize {
     resources.div_ceil(PER_BUCKET).clamp(1, MAX_BUCKETS)
-}
-
-/// Two keys with one hash cost some bytes, and nothing else.
-pub(super) fn hash_of(key: &Key) -> u64 {
-    fnv1a64(&[key.kind.name(), "/", &key.mesh, "/", &key.name])
 }
 
 pub(super) fn bucket_of(fingerprint: u64, count: usize) -> u32 {

@@ -4,7 +4,7 @@ use super::buckets;
 use crate::{
     guard::{self, Source},
     intake::{Intake, Sent, parse_json},
-    item::fingerprint_of,
+    item::{fingerprint_of, hash_of},
     machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
     proto::ikada::{Ack, Batch, FromReceiver, FromSender, Hello, Inventory, Offer, Resource, from_receiver::Said, from_sender},
 };
@@ -64,7 +64,8 @@ impl BatchReceiver {
         }
         let deployment = if self.intake.sender().is_none() { shortened(&offer.deployment) } else { String::new() };
         let heard = if self.intake.sender().is_none() { offer.heard.iter().cloned().collect() } else { Default::default() };
-        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged, heard };
+        let recent = offer.recent.iter().copied().collect();
+        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged, heard, recent };
         if Peer::read(world, self.intake.sender()).is_some_and(|known| source.is_stranger(&known)) {
             return Ok(State::Refuses(source.deployment));
         }
@@ -73,8 +74,7 @@ impl BatchReceiver {
         let copies = kinds.into_iter().flat_map(|kind| direction.copies(zone, world, kind));
         // One without its owner counts as another, so that it comes again.
         let own: Vec<(u64, &Key)> = copies.map(|r| (fingerprint_of(r, *direction) ^ u64::from(self.intake.lacks_owner(r)), &r.key)).collect();
-        let recent: BTreeSet<u64> = offer.recent.iter().copied().collect();
-        let is_recent = |key: &Key| recent.contains(&buckets::hash_of(key));
+        let is_recent = |key: &Key| source.recent.contains(&hash_of(key));
         let sums = buckets::sums(own.iter().filter(|(_, key)| !is_recent(key)).map(|(fingerprint, _)| *fingerprint), count);
         let differing: BTreeSet<u32> = (0..).zip(sums.iter().zip(&offer.sums)).filter(|(_, (a, b))| a != b).map(|(bucket, _)| bucket).collect();
         let listed = own.iter().filter(|(fingerprint, key)| is_recent(key) || differing.contains(&buckets::bucket_of(*fingerprint, count)));

@@ -5,7 +5,7 @@ use crate::{
     catalog::Snapshot,
     export::{Entry, FEATURES},
     guard,
-    item::key_size,
+    item::{hash_of, key_size},
     machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
     proto::ikada::{Ack, Batch, FromReceiver, FromSender, Held, Hello, Inventory, Offer, Resource, from_receiver, from_sender},
     rules::{self, Direction},
@@ -108,17 +108,37 @@ impl BatchSender {
     }
 
     fn is_recent(&self, entry: &Entry) -> bool {
-        self.recent.contains(&buckets::hash_of(&entry.item.key))
+        self.recent.contains(&hash_of(&entry.item.key))
     }
 
     fn offer(&mut self, offer: Offer, applied: u64) -> Bytes {
         self.sent = self.latest.clone();
-        self.recent = self.offered().filter(|entry| entry.version > applied).map(|entry| buckets::hash_of(&entry.item.key)).collect();
+        self.recent = self.offered().filter(|entry| entry.version > applied).map(|entry| hash_of(&entry.item.key)).collect();
         let count = buckets::count_for(self.offered().count());
         let sums = buckets::sums(self.offered().filter(|entry| !self.is_recent(entry)).map(|entry| entry.fingerprint), count);
         self.state = State::AwaitsInventory(count);
-        let heard = self.sent.heard_by.iter().filter(|(_, cluster)| *cluster == self.end.cluster).map(|(zone, _)| zone.clone()).collect();
+        let heard = self.heard(&self.sent).into_iter().map(str::to_owned).collect();
         message(from_sender::Said::Offer(Offer { sums, heard, recent: self.recent.iter().copied().collect(), ..offer }))
+    }
+
+    /// The zones that have synced with this very cluster.
+    fn heard<'s>(&self, snapshot: &'s Snapshot) -> BTreeSet<&'s str> {
+        snapshot.heard_by.iter().filter(|(_, cluster)| *cluster == self.end.cluster).map(|(zone, _)| zone.as_str()).collect()
+    }
+
+    /// What the receiver has to be sent to get from the last batch to this snapshot.
+    fn news(&self, snapshot: &Snapshot) -> Vec<(Key, Option<Arc<Entry>>)> {
+        let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
+        let newly_heard = if self.report.held.is_some() { &self.heard(snapshot) - &self.heard(&self.sent) } else { BTreeSet::new() };
+        if newly_heard.is_empty() {
+            return changes;
+        }
+        // The receiver may hold these back as those of a backup. Now their zones have vouched for them, also for those that stay as they are.
+        // Not the copy of a zone's CAs: the global brings that up to date in a later commit.
+        let is_zones_own = |entry: &Entry| self.gets(entry) && entry.item.key.kind != Kind::MeshTrust;
+        let is_vouched_for = |entry: &Entry| is_zones_own(entry) && guard::described_zone(&entry.item).is_some_and(|zone| newly_heard.contains(zone));
+        let again = snapshot.entries.iter().filter(|(_, entry)| is_vouched_for(entry)).map(|(key, entry)| (key.clone(), Some(entry.clone())));
+        again.chain(changes).collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
     fn on_inventory(&mut self, inventory: Inventory, count: usize) {
@@ -188,7 +208,7 @@ impl Sender for BatchSender {
                 return Some(self.offer(offer, applied));
             }
             State::Idle => {
-                let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
+                let changes = self.news(snapshot);
                 self.sent = snapshot.clone();
                 if !changes.is_empty() {
                     self.begin(&changes, Vec::new());

@@ -94,11 +94,13 @@ impl<'a> Sending<'a> {
             ledger.counts.add(event);
             self.node.observe(&self.end.zone, event);
         }
-        if progress.waiting != ledger.progress.waiting {
-            if let Some((since, _)) = ledger.since {
+        // What cannot or may not be sent is behind too, and waits for no answer.
+        let is_behind = |progress: &Progress| progress.waiting.is_some() || progress.behind > 0;
+        if progress.waiting != ledger.progress.waiting || is_behind(&progress) != is_behind(&ledger.progress) {
+            if let Some((since, _)) = ledger.since.filter(|_| ledger.progress.waiting.is_some()) {
                 self.node.observe(&self.end.zone, Event::Delivered(since.elapsed()));
             }
-            ledger.since = progress.waiting.as_ref().map(|_| (Instant::now(), now()));
+            ledger.since = is_behind(&progress).then(|| (Instant::now(), now()));
         }
         if progress.steps != ledger.progress.steps {
             ledger.stepped = Some(Instant::now());
