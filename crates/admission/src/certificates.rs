@@ -1,8 +1,8 @@
 //! Warnings about certificates that make requests fail. Kuma takes all of these writes, so none is refused.
 
 use crate::{hidden, mesh_ca, system_time};
-use ikada_model::{Json, Key, Kind, Labels, Mesh, Resource, Timestamp, mesh::CaBackend};
-use ikada_pki::{CertInfo, parse_chain};
+use ikada_model::{Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, mesh::CaBackend};
+use ikada_pki::{Ca, CertInfo, parse_chain};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ pub struct Issuer {
     backend: String,
     /// Empty when it is not there, or not made yet.
     chain: Vec<CertInfo>,
+    /// Why nothing can be issued with its certificate and key.
+    flaw: Option<String>,
 }
 
 fn enabled_backend<'w>(world: &'w World, mesh: &str) -> Option<&'w CaBackend> {
@@ -29,8 +31,10 @@ impl Issuer {
     /// `None`: mTLS is off.
     pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
         let backend = enabled_backend(world, mesh)?;
-        let chain = mesh_ca::load(world, mesh, backend).ok().and_then(|ca| parse_chain(&ca.cert_pem).ok()).unwrap_or_default();
-        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain })
+        let pair = mesh_ca::load(world, mesh, backend).ok();
+        let chain = pair.as_ref().and_then(|ca| parse_chain(&ca.cert_pem).ok()).unwrap_or_default();
+        let flaw = pair.and_then(|ca| Ca::from_pair(&ca).err()).map(|e| e.to_string());
+        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain, flaw })
     }
 
     /// A certificate that is renewed with its key is no other CA, nor is another intermediate one under the same root.
@@ -40,7 +44,7 @@ impl Issuer {
         self.backend == before.backend && !before.chain.is_empty() && !ends.into_iter().flatten().any(is_same)
     }
 
-    /// About its dates, and that it has taken the place of another one without a rotation.
+    /// About its key and its dates, and that it has taken the place of another one without a rotation.
     pub fn warnings(&self, before: Option<&Issuer>, now: Timestamp) -> Vec<String> {
         let now = system_time(now);
         let untimely = |(i, certificate): (usize, &CertInfo)| match certificate.not_after.duration_since(now) {
@@ -54,7 +58,8 @@ impl Issuer {
         let replaced = before.filter(|before| self.replaces(before)).map(|_| {
             "it is replaced without overlap, so requests fail until all proxies have the new one. `ikadactl ca rotate` avoids that".to_owned()
         });
-        let all = replaced.into_iter().chain(self.chain.iter().enumerate().filter_map(untimely));
+        let unusable = self.flaw.as_ref().map(|why| format!("it cannot issue, so proxies get no changes and no new certificates: {why}"));
+        let all = unusable.into_iter().chain(replaced).chain(self.chain.iter().enumerate().filter_map(untimely));
         all.map(|what| format!("CA {:?} of mesh {:?}: {what}", self.backend, self.mesh)).collect()
     }
 }
@@ -74,10 +79,13 @@ fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option
 }
 
 /// For whoever writes this spec. `world`: before the write.
-pub fn of_write(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Vec<String> {
+pub fn of_write(world: &World, mode: Mode, key: &Key, spec: &Json, now: Timestamp) -> Vec<String> {
     let is_concerned = matches!(key.kind, Kind::Mesh | Kind::Secret) || SERVICES.contains(&key.kind);
     let Some(after) = is_concerned.then(|| with_written(world, key, spec, now)).flatten() else { return Vec::new() };
     let of_ca = |mesh: &str| Issuer::of(&after, mesh).map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now)).unwrap_or_default();
+    // A global has no egress, and not the Secrets of its zones.
+    let is_left_to_zones = |warning: &String| mode == Mode::Global && warning.contains("there is no Secret");
+    let of_service = |r: &Resource| of_service(&after, r).filter(|warning| !is_left_to_zones(warning));
     let mut all = match key.kind {
         Kind::Mesh => of_ca(&key.name),
         Kind::Secret => {
@@ -85,10 +93,10 @@ pub fn of_write(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Vec<St
             let mut all = if is_of_ca { of_ca(&key.mesh) } else { Vec::new() };
             let reference = format!("\"secret\":{:?}", key.name);
             let users = SERVICES.into_iter().flat_map(|kind| after.list_in(kind, &key.mesh)).filter(|r| r.spec.text().contains(&reference));
-            all.extend(users.take(MOST).filter_map(|r| of_service(&after, r)));
+            all.extend(users.take(MOST).filter_map(|r| of_service(r)));
             all
         }
-        _ => after.get(key).and_then(|r| of_service(&after, r)).into_iter().collect(),
+        _ => after.get(key).and_then(|r| of_service(r)).into_iter().collect(),
     };
     all.truncate(MOST);
     all
@@ -110,7 +118,7 @@ mod tests {
 
     fn write(world: &mut World, kind: Kind, name: &str, spec: &Value) -> String {
         let (key, spec) = (Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name), Json::from_value(spec));
-        let said = of_write(world, &key, &spec, NOW).join("; ");
+        let said = of_write(world, Mode::Zone { federated: false }, &key, &spec, NOW).join("; ");
         *world = with_written(world, &key, &spec, NOW).unwrap();
         said
     }
@@ -119,27 +127,50 @@ mod tests {
         write(world, Kind::Secret, name, &secrets::spec(text.as_bytes()).parsed())
     }
 
-    fn mesh(world: &mut World, kind: &str, cert: &Value) -> String {
-        let backend = json!({"name": "ca", "type": kind, "conf": {"cert": cert, "key": {"inlineString": "key"}}});
+    fn mesh(world: &mut World, kind: &str, cert: &Value, key: &str) -> String {
+        let backend = json!({"name": "ca", "type": kind, "conf": {"cert": cert, "key": {"inlineString": key}}});
         write(world, Kind::Mesh, "m", &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}))
     }
 
     #[test]
     fn another_ca_under_the_same_name_is_warned_of() {
-        let (world, first, second) = (&mut World::empty(), pair().cert_pem, pair().cert_pem);
-        assert_eq!(mesh(world, "provided", &json!({"inlineString": first})), "");
-        assert!(mesh(world, "provided", &json!({"inlineString": second})).contains("without overlap"));
-        assert_eq!(secret(world, "cert", &second), "");
-        assert_eq!(mesh(world, "provided", &json!({"secret": "cert"})), "", "the same CA in another place");
-        assert!(secret(world, "cert", &first).contains("without overlap"));
-        assert!(mesh(world, "builtin", &Value::Null).contains("without overlap"));
+        let (world, first, second) = (&mut World::empty(), pair(), pair());
+        assert_eq!(mesh(world, "provided", &json!({"inlineString": first.cert_pem}), &first.key_pem), "");
+        assert!(mesh(world, "provided", &json!({"inlineString": second.cert_pem}), &second.key_pem).contains("without overlap"));
+        assert_eq!(secret(world, "cert", &second.cert_pem), "");
+        assert_eq!(mesh(world, "provided", &json!({"secret": "cert"}), &second.key_pem), "", "the same CA in another place");
+        assert!(secret(world, "cert", &first.cert_pem).contains("without overlap"));
+        assert!(mesh(world, "builtin", &Value::Null, "").contains("without overlap"));
+    }
+
+    #[test]
+    fn a_key_with_which_the_ca_cannot_issue_is_warned_of() {
+        let (world, own) = (&mut World::empty(), pair());
+        let backend = json!({"name": "ca", "type": "provided", "conf": {"cert": {"inlineString": own.cert_pem}, "key": {"secret": "key"}}});
+        write(world, Kind::Mesh, "m", &json!({"mtls": {"enabledBackend": "ca", "backends": [backend]}}));
+        for wrong in [&pair().key_pem, "no key"] {
+            assert!(secret(world, "key", wrong).contains("cannot issue"));
+        }
+        assert_eq!(secret(world, "key", &own.key_pem), "");
+    }
+
+    #[test]
+    fn a_global_does_not_miss_the_secrets_of_its_zones() {
+        let world = &mut World::empty();
+        write(world, Kind::Mesh, "m", &json!({}));
+        let said = |ca: Value| {
+            let spec = Json::from_value(&json!({"tls": {"enabled": true, "verification": {"caCert": ca}}}));
+            of_write(world, Mode::Global, &Key::new(Kind::MeshExternalService, "m", "db"), &spec, NOW).len()
+        };
+        assert_eq!([said(json!({"secret": "of-a-zone"})), said(json!({"inlineString": "no certificate"}))], [0, 1]);
     }
 
     #[test]
     fn the_dates_of_a_whole_chain_are_looked_at() {
         for (age, said) in [(400, "cert[1] has ended"), (-2, "cert[1] is not valid yet"), (350, "cert[1] ends within 30 days")] {
             let root = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), system_time(Timestamp(NOW.0 - age * DAY))).unwrap();
-            let found = mesh(&mut World::empty(), "provided", &json!({"inlineString": pair().cert_pem + &root.cert_pem}));
+            let own = pair();
+            let found = mesh(&mut World::empty(), "provided", &json!({"inlineString": own.cert_pem + &root.cert_pem}), &own.key_pem);
             assert!(found.contains(said) && !found.contains("cert[0]"), "{found}");
         }
     }

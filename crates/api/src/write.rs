@@ -227,7 +227,7 @@ fn written(status: StatusCode, applied: &Applied, body: &Value) -> Response {
     r
 }
 
-fn put_answer(world: &World, key: &Key, d: &Decoded, warnings: &[String], applied: &Applied) -> Response {
+fn put_answer(state: &ApiState, world: &World, key: &Key, d: &Decoded, warnings: &[String], applied: &Applied) -> Response {
     let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
     let mut response = written(status, applied, &if warnings.is_empty() { json!({}) } else { json!({"warnings": warnings}) });
     response.headers_mut().insert(header::ETAG, etag(applied.index));
@@ -238,7 +238,7 @@ fn put_answer(world: &World, key: &Key, d: &Decoded, warnings: &[String], applie
     let all: Vec<String> = inert
         .into_iter()
         .chain(cautions)
-        .chain(ikada_admission::certificates::of_write(world, key, &d.spec, now()))
+        .chain(ikada_admission::certificates::of_write(world, state.options.mode, key, &d.spec, now()))
         .chain(kind.map(|kind| (kind.unused)(d.spec.value())).unwrap_or_default())
         .collect();
     if let Some(what) = Some(all.join("; ")).filter(|all| !all.is_empty()).and_then(|all| HeaderValue::from_str(&all).ok()) {
@@ -255,7 +255,7 @@ pub async fn put(state: &ApiState, user: &User, key: &Key, bytes: &[u8], ids: &I
     if let Some(applied) = ids.check(&world)? {
         state.check(user, Action::put(key))?;
         let decoded = decode_body(key.kind, bytes)?;
-        return Ok(put_answer(&world, key, &decoded, &warnings(state, &world, key, &decoded), &applied));
+        return Ok(put_answer(state, &world, key, &decoded, &warnings(state, &world, key, &decoded), &applied));
     }
     require_mesh(&world, key.kind, &key.mesh)?;
     let decoded = decode_body(key.kind, bytes)?;
@@ -282,7 +282,7 @@ pub async fn put(state: &ApiState, user: &User, key: &Key, bytes: &[u8], ids: &I
         // Before the commit: they read what validation has just read, which is out of the processor's caches after it.
         let warnings = warnings(state, &world, key, &decoded);
         match state.replicator.propose(Command { id: ids.id(state, attempt), ops }).await {
-            Ok(applied) => return Ok(put_answer(&world, key, &decoded, &warnings, &applied)),
+            Ok(applied) => return Ok(put_answer(state, &world, key, &decoded, &warnings, &applied)),
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
             Err(e) => return Err(ApiError::from_store(title, &e)),
