@@ -31,6 +31,11 @@ pub fn warn_if_inert(kind: Kind) {
     }
 }
 
+/// Warns of a RateLimit that is shown on an outbound, as Kuma shows it.
+pub fn warn_of_outbound_limits() {
+    warn("RateLimit in Ikada: acts on the inbounds of the destination, not on outbounds");
+}
+
 /// `ikadactl inspect idle-policies`.
 ///
 /// # Errors

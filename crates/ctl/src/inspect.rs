@@ -52,6 +52,9 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
                 Aspect::Policies => {
                     let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.json()?;
                     dataplane::kinds(&reply).for_each(crate::effect::warn_if_inert);
+                    if dataplane::limits_outbound(&reply) {
+                        crate::effect::warn_of_outbound_limits();
+                    }
                     output::write(dataplane::matched(&reply).as_bytes())
                 }
                 Aspect::ConfigDump => raw(client, &format!("{proxy}/xds?include_eds={}", eds.include_eds)).await,

@@ -42,6 +42,11 @@ pub fn kinds(reply: &Value) -> impl Iterator<Item = Kind> {
     Kind::all().filter(|kind| list(reply, "items").iter().any(|item| item["matchedPolicies"].get(kind.name()).is_some()))
 }
 
+/// A RateLimit is matched to an outbound.
+pub fn limits_outbound(reply: &Value) -> bool {
+    list(reply, "items").iter().any(|item| item["type"] == "outbound" && item["matchedPolicies"].get(Kind::RateLimit.name()).is_some())
+}
+
 /// The reply for people.
 pub fn matched(reply: &Value) -> String {
     if reply["kind"] == "MeshGatewayDataplane" {
