@@ -133,10 +133,13 @@ impl Metrics {
     }
 
     async fn exposition(&self, request: &Parts) -> anyhow::Result<String> {
+        let asked = std::time::Instant::now();
         let slot = &self.slot().await?;
         let patience = request.headers.get("x-prometheus-scrape-timeout-seconds").and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
         // Less than Prometheus waits: a silent application must not cost it the other metrics.
         let timeout = patience.and_then(|seconds| Duration::try_from_secs_f64(seconds * 0.8).ok()).unwrap_or(TIMEOUT).min(TIMEOUT);
+        // The wait for a slot is part of it. Envoy and applications that answer at once always get their moment.
+        let timeout = timeout.saturating_sub(asked.elapsed()).max(timeout / 8);
         let (scopes, labels) = if request.uri.path().starts_with("/meshmetric") {
             self.of_policy(timeout, slot).await.context("the MeshMetric has not arrived yet")?
         } else {
