@@ -36,6 +36,21 @@ REFUSED = "Envoy refuses the expected output too"
 # The configurations name files in /tmp and addresses of other machines.
 MACHINE = """set -e; echo; read _; mount -t tmpfs own /tmp; cd /tmp; ip link set lo up; ip link set eth0 up; ip address add $1 peer $2 dev eth0
 for v in 4 6; do echo 1 > /proc/sys/net/ipv$v/ip_nonlocal_bind || true; done; shift 2; exec "$@" """
+# What the valid policies of the corpus are turned towards, beside the two proxies of the sidecars' suite.
+SERVER = {"kind": "MeshService", "name": "test-server"}
+ROUTE = {"matches": [{"path": {"type": "PathPrefix", "value": "/api"}}], "default": {"backendRefs": [SERVER | {"port": 80}]}}
+TARGETS = {
+    "MeshHTTPRoute": {"to": [{"targetRef": SERVER, "rules": [ROUTE]}]},
+    "MeshExternalService": {
+        "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
+        "endpoints": [{"address": "192.0.2.250", "port": 80}],
+    },
+    "MeshMultiZoneService": {
+        "selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "test-server"}}},
+        "ports": [{"port": 80, "appProtocol": "http"}],
+    },
+}
+EGRESS = {"type": "ZoneEgress", "name": "egress", "networking": {"address": "192.0.2.251", "port": 10002}}
 
 
 def derived(case):
@@ -109,31 +124,33 @@ class Bed:
     def documents(self, case, field):
         return self.run.yload_all(self.runner.read(case, case[field])) if case.get(field) else []
 
-    def bootstrap(self, dataplane, features):
+    def bootstrap(self, dataplane, features, params):
         who = {"mesh": dataplane["mesh"], "name": dataplane["name"]}
         workload = dataplane.get("labels", {}).get("kuma.io/workload", "")
         request = who | {
             "dataplaneToken": self.call("POST", API + "/tokens/dataplane", who | {"validFor": "24h", "workload": workload}),
             "features": features,
             "workdir": "/tmp",
-            "readinessPort": 9902,
+            "readinessPort": params.get("readinessPort", 9902),
             "dnsPort": 15054,
-            "ipv6Enabled": False,
+            "ipv6Enabled": ":" in params.get("adminAddress", ""),
             "systemCaPath": "/etc/ssl/certs/ca-certificates.crt",
             "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}},
         }
         config = self.run.yload(self.call("POST", DP + "/bootstrap", request))
         self.run.walk(config, lambda d, k: d.update(address=CONTROL_PLANE) if k == "portValue" and d[k] == 5678 else None)
+        if "adminAddress" in params:
+            config["node"]["metadata"] |= {"dataplane.admin.address": params["adminAddress"], "dataplane.admin.socketPath": ""}
         return json.dumps(config)
 
-    def connect(self, dataplane, features):
+    def connect(self, dataplane, features, params=None):
         self.links += 1
         link, address, log = f"p{self.links}", f"192.0.2.{self.links + 1}", self.dir / f"{dataplane['mesh']}.{dataplane['name']}.log"
         flags = ["--concurrency", "1", "--disable-hot-restart", "--drain-time-s", "1", "-l", "warning", "--config-yaml"]
         # By its descriptor, as its path may be below /tmp.
         with open(self.envoy, "rb") as envoy, open(log, "wb") as errors:
             argv = ["unshare", "--net", "--mount", "sh", "-c", MACHINE, "sh", address, CONTROL_PLANE, f"/proc/self/fd/{envoy.fileno()}", *flags]
-            argv.append(self.bootstrap(dataplane, features))
+            argv.append(self.bootstrap(dataplane, features, params or {}))
             proxy = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, pass_fds=[envoy.fileno()], bufsize=0)
         proxy.stdout.readline()
         wire = f"link add {link} up type veth peer eth0 netns {proxy.pid}\naddress add {CONTROL_PLANE} peer {address} dev {link}\n"
@@ -174,12 +191,28 @@ class Bed:
         if lines := self.until(refusals):
             raise self.run.Fail("Envoy: " + "".join(text[max(text.find("rejected"), 0) :] for text in lines))
 
-    def in_force(self, policies):
+    def add_targets(self):
+        """a route and a destination of each kind, all called `target`"""
+        self.cp.put_docs([EGRESS, *({"type": kind, "mesh": "envoyconfig", "name": "target", "spec": spec} for kind, spec in TARGETS.items())])
+
+        def reached():
+            if missing := [name for name in ("kri_mhttpr", "extsvc_80", "mzsvc_80") if name not in self.configs()[0]]:
+                raise self.run.Fail(f"the client has nothing of {missing}")
+
+        self.until(reached)
+        self.accepted()
+
+    def configs(self):
+        return [self.call("GET", f"{API}/meshes/envoyconfig/dataplanes/{name}/_config") for name in ("demo-client", "test-server")]
+
+    def in_force(self, policies, look=lambda: None):
+        """Envoy accepts what the policies make; gives what `look` sees meanwhile"""
         for policy in policies:
             (policy.get("labels") or {}).pop("kuma.io/effect", None)
         try:
             self.cp.put_docs(policies)
             self.accepted()
+            return look()
         finally:
             for policy in policies:
                 self.run.http("DELETE", API + self.cp.path(policy))
@@ -235,15 +268,27 @@ class Bed:
     def policy(self, case):
         """a valid policy of any target, turned towards the proxies and services that are here"""
         policy = json.loads(self.runner.read(case, "request.json")) | {"mesh": "envoyconfig"}
-        if policy["spec"].get("targetRef", {}).get("kind", "Mesh") not in ("Mesh", "MeshGateway", "MeshHTTPRoute"):
-            policy["spec"]["targetRef"] = {"kind": "Dataplane"}
-        for item in policy["spec"].get("to") or []:
-            if item["targetRef"]["kind"] == "MeshService":
-                item["targetRef"] = {"kind": "MeshService", "name": "test-server"}
+        spec = policy["spec"]
+        top = spec.get("targetRef", {"kind": "Mesh"})
+        is_for_gateways = top["kind"] == "MeshGateway" or top.get("proxyTypes") == ["Gateway"]
+        if top["kind"] == "MeshHTTPRoute":
+            spec["targetRef"] = {"kind": "MeshHTTPRoute", "name": "target"}
+        elif top["kind"] != "Mesh" or is_for_gateways:
+            spec["targetRef"] = {"kind": "Dataplane"}
+        for item in spec.get("to") or []:
+            kind = item["targetRef"]["kind"]
+            item["targetRef"] = {"kind": kind, "name": "target"} if kind in TARGETS else SERVER if kind == "MeshService" else item["targetRef"]
         self.run.walk(policy, lambda d, k: d[k].update(path="/tmp/access.log") if k == "file" else None)
-        if policy["spec"].get("targetRef", {}).get("kind") != "MeshGateway" and '"op": "replace", "path": "/foo/' in json.dumps(policy):
+        if '"op": "replace", "path": "/foo/' in json.dumps(policy):
             return self.held_back(policy, "there is nothing at")
-        return self.in_force([policy])
+        before = self.configs()
+        try:
+            is_idle = self.in_force([policy], self.configs) == before
+        except self.run.Fail as refusal:
+            if not is_for_gateways or ": 400 " not in str(refusal):
+                raise
+            return "is valid for gateways alone, so Envoy gets nothing of it"
+        return "changes nothing for these proxies, so Envoy gets nothing of it" if is_idle else None
 
     def held_back(self, policy, reason):
         """a patch of which no configuration can be made: the control plane has to say why"""
@@ -296,7 +341,7 @@ class Bed:
         features = params.get("features") or params.get("dataplaneMeta", {}).get("Features") or {}
         self.cp.put_docs([mesh, *others, own])
         try:
-            self.connect(own, [f for f, on in features.items() if on])
+            self.connect(own, [f for f, on in features.items() if on], params)
             self.accepted()
         finally:
             self.disconnect()
@@ -312,6 +357,8 @@ def inside(run, corpus):
         bed.start_mesh(first)
     elif first.get("function") != "xds-part":
         bed.start_mesh({"_dir": min((corpus / "envoyconfig-sidecars").iterdir()), "resources": "resources.yaml"})
+    if group_of(first) == "rest":
+        bed.add_targets()
     for case in task["cases"]:
         try:
             judge = {"rest": bed.policy, "xds-part": bed.dataplane, "apply-modifications": bed.patched}.get(group_of(case), bed.configuration)

@@ -96,6 +96,16 @@ fn names(dump: &Value, section: &str, kind: &str) -> Vec<String> {
     all
 }
 
+/// A request fails, and the server's Envoy counts a denial: its client sees a denied connection as it sees any outage.
+async fn is_denied(port: u16, server: &StockEnvoy) -> bool {
+    let denials = async || -> u64 {
+        let stats = server.admin("/stats?filter=rbac").await.unwrap();
+        stats.lines().filter_map(|line| line.split_once("rbac.denied: ")?.1.parse::<u64>().ok()).sum()
+    };
+    let before = denials().await;
+    apps::get(port, "/").await.is_ok_and(|a| a.status == 403 || a.status == 503) && denials().await > before
+}
+
 async fn two_stock_sidecars(dir: &Path, envoy: &Path, features: Features) {
     let mut cp = ControlPlane::start(dir, &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
@@ -151,7 +161,7 @@ async fn two_stock_sidecars(dir: &Path, envoy: &Path, features: Features) {
 
     // A policy acts, and acts back.
     cp.api.apply(&permission("Deny")).await.unwrap();
-    eventually("denied", LIMIT, || async { apps::get(out, "/").await.is_ok_and(|a| a.status == 403 || a.status == 503) }).await.unwrap();
+    eventually("denied", LIMIT, || is_denied(out, &web)).await.unwrap();
     let revision = cp.api.apply(&permission("Allow")).await.unwrap();
     eventually("allowed", LIMIT, || async { apps::get(out, "/").await.is_ok_and(|a| a.status == 200) }).await.unwrap();
     assert!(cp.propagation_ms(revision).await.unwrap() < 15_000.0);
@@ -169,9 +179,7 @@ async fn two_stock_sidecars(dir: &Path, envoy: &Path, features: Features) {
     .unwrap();
     assert_eq!(apps::get(out, "/").await.unwrap().status, 200);
     cp.api.apply(&permission("Deny")).await.unwrap();
-    eventually("denied after the restart", LIMIT, || async { apps::get(out, "/").await.is_ok_and(|a| a.status == 403 || a.status == 503) })
-        .await
-        .unwrap();
+    eventually("denied after the restart", LIMIT, || is_denied(out, &web)).await.unwrap();
 
     // A proxy that leaves is deregistered.
     cli.process.kill();
