@@ -67,8 +67,10 @@ impl Query {
 /// Which items of a list are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page {
-    offset: usize,
-    size: usize,
+    /// Index of the first.
+    pub offset: usize,
+    /// At most so many.
+    pub size: usize,
 }
 
 impl Page {
@@ -110,6 +112,12 @@ impl Page {
     /// Whether the item at this index is on the page.
     pub fn holds(&self, index: usize) -> bool {
         index >= self.offset && index - self.offset < self.size
+    }
+    /// How many there are, and those on the page.
+    pub fn of<T>(&self, all: impl Iterator<Item = T>) -> (usize, Vec<T>) {
+        let mut total = 0;
+        let shown = all.inspect(|_| total += 1).enumerate().filter(|(index, _)| self.holds(*index)).map(|(_, item)| item).collect();
+        (total, shown)
     }
     /// Offset of the next page when there is one.
     pub fn next(&self, total: usize) -> Option<usize> {

@@ -12,7 +12,6 @@ use ikada_admission::hidden;
 use ikada_model::{Kind, Kri, Mode, Resource, kri::synced_name, rest};
 use ikada_world::World;
 use serde_json::Value;
-use std::sync::Arc;
 
 /// The resource as this API shows it.
 pub fn render(world: &World, r: &Resource) -> Ordered {
@@ -133,19 +132,12 @@ pub fn list(state: &ApiState, world: &World, user: &User, query: &Query, rq: &Li
     state.check(user, Action::list(rq.kind, rq.mesh))?;
     let page = Page::parse(query)?;
     let filter = Filter::parse(rq.kind, query, rq.template)?;
-    let wants_all = filter.is_empty();
-    let wanted = |r: &&Arc<Resource>| wants_all || filter.accepts(r);
-    let (mut total, mut items) = (0usize, Vec::new());
-    let mut take = |r: &Arc<Resource>| {
-        if page.holds(total) {
-            items.push(if rq.overview { render_overview(world, r) } else { render(world, r) });
-        }
-        total += 1;
+    let (total, shown) = match rq.mesh {
+        mesh if filter.is_empty() => world.page(rq.kind, mesh, page.offset, page.size),
+        Some(mesh) => page.of(world.list_in(rq.kind, mesh).filter(|r| filter.accepts(r))),
+        None => page.of(world.list(rq.kind).filter(|r| filter.accepts(r))),
     };
-    match rq.mesh {
-        Some(mesh) => world.list_in(rq.kind, mesh).filter(wanted).for_each(&mut take),
-        None => world.list(rq.kind).filter(wanted).for_each(&mut take),
-    }
+    let items = shown.into_iter().map(|r| if rq.overview { render_overview(world, r) } else { render(world, r) }).collect();
     let next = page.next(total).map(|offset| query.link(rq.url, offset));
     Ok(List { total, items, next })
 }

@@ -139,7 +139,10 @@ impl World {
             self.by_service.extend(service_keys(&after));
         }
         let map = if insight { &mut self.status } else { &mut self.policy };
-        map.insert(after.key.clone(), after);
+        let key = after.key.clone();
+        if map.insert(key.clone(), after).is_none() {
+            self.stripes.add(&key, map);
+        }
     }
 
     fn unindex(&mut self, r: &Arc<Resource>) {
@@ -162,6 +165,7 @@ impl World {
             let Some(before) = map.remove(&key) else { continue };
             self.digest.leave_out(insight, &before);
             self.unindex(&before);
+            self.stripes.remove(&key);
             todo.extend(self.owned_by(&key).cloned().collect::<Vec<_>>());
             let change = Change { before: Some(before), after: None };
             if insight {

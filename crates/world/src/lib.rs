@@ -14,6 +14,7 @@ mod history;
 mod outcome;
 pub mod record;
 mod replicator;
+mod stripes;
 mod world;
 
 pub use change::{Change, ChangeSet};

@@ -5,6 +5,7 @@ use crate::{
     command::CommandId,
     digest::Digest,
     outcome::Remembered,
+    stripes::Stripes,
 };
 use ikada_model::{Dataplane, Json, Key, Kind, Resource};
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
@@ -23,6 +24,7 @@ pub struct World {
     pub(crate) owned: OrdSet<(Key, Key)>,
     /// (mesh, `kuma.io/service` value, dataplane name) of inbounds and gateways.
     pub(crate) by_service: OrdSet<(Arc<str>, Arc<str>, Arc<str>)>,
+    pub(crate) stripes: Stripes,
     pub(crate) outcomes: OrdMap<CommandId, Remembered>,
     /// (index, id): oldest first, to forget in order.
     pub(crate) outcome_order: OrdSet<(u64, CommandId)>,
@@ -77,6 +79,20 @@ impl World {
         let end = Key { kind, mesh: [mesh, "\0"].concat().into(), name: Arc::default() };
         let from = Key { kind, mesh: mesh.into(), name: Arc::default() };
         self.map(kind).range(from..end).map(|(_, r)| r)
+    }
+    /// The length of [`World::list_in`], or of [`World::list`] without a mesh, and at most `size` of it from `offset` on.
+    pub fn page(&self, kind: Kind, mesh: Option<&str>, offset: usize, size: usize) -> (usize, Vec<&Arc<Resource>>) {
+        let least = Key { kind, mesh: mesh.unwrap_or_default().into(), name: Arc::default() };
+        let is_listed = |key: &Key| key.kind == kind && mesh.is_none_or(|mesh| *key.mesh == *mesh);
+        let (mut total, mut page) = (0, Vec::new());
+        for (start, count) in self.stripes.from(least).take_while(|(start, _)| is_listed(start)) {
+            if (total..total + count).contains(&offset) {
+                let rest = self.map(kind).range(start.clone()..).skip(offset - total);
+                page.extend(rest.take_while(|(key, _)| is_listed(key)).take(size).map(|(_, r)| r));
+            }
+            total += count;
+        }
+        (total, page)
     }
     /// Dataplanes of a mesh that have an inbound or gateway with this `kuma.io/service`, ordered by name.
     pub fn dataplanes_of_service<'a>(&'a self, mesh: &str, service: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
