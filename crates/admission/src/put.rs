@@ -92,7 +92,7 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
         // Also what Kuma leaves behind (user's Secrets, ExternalServices, RateLimits) goes with its mesh. An owner stays.
         owner: (kind.is_mesh_scoped() && current.is_none_or(|r| r.owner.is_none())).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
         expect: current.map_or(Expect::Absent, |r| Expect::Version(r.version)),
-        ..Put::new(key.clone(), computed, Json::from_value(&spec))
+        ..Put::new(key.clone(), computed, if spec == *wish.spec.value() { wish.spec.clone() } else { Json::from_value(&spec) })
     };
     match (kind, current) {
         (Kind::Mesh, None) => mesh::create_mesh(settings, world, put, now).await,

@@ -79,7 +79,7 @@ pub fn decode(kind: Kind, body: &Value) -> Result<Decoded, DecodeError> {
         mesh => mesh,
     };
     let unheeded = known.unheeded(body, &spec);
-    Ok(Decoded { type_name: meta.type_name, name: meta.name, mesh, labels: meta.labels, spec: Json::from_value(&spec), unheeded })
+    Ok(Decoded { type_name: meta.type_name, name: meta.name, mesh, labels: meta.labels, spec: spec.into(), unheeded })
 }
 
 /// Mesh of a body that names none, for kinds with `spec` (a default of their schema).

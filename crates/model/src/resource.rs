@@ -91,6 +91,12 @@ impl Clone for Json {
         Json { text: self.text.clone(), value: OnceLock::new() }
     }
 }
+/// Keeps the value, for who reads it next. A clone has the text alone.
+impl From<Value> for Json {
+    fn from(value: Value) -> Self {
+        Json { text: value.to_string().into(), value: value.into() }
+    }
+}
 impl PartialEq for Json {
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text
