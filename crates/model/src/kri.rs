@@ -5,10 +5,10 @@ use crate::{
     labels::{self, Labels},
     resource::Resource,
 };
-use std::{fmt, str::FromStr};
+use std::{cmp::Ordering, fmt, str::FromStr};
 
 /// `kri_<short>_<mesh>_<zone>_<namespace>_<name>_<section>`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kri {
     /// Kind.
     pub kind: Kind,
@@ -44,6 +44,26 @@ impl Kri {
     /// The same without a section.
     pub fn without_section(&self) -> Kri {
         Kri { section: String::new(), ..self.clone() }
+    }
+}
+
+/// In the order of the fields. Most have empty ones, which point nowhere: glibc's `memcmp` for AVX-512 takes hundreds of cycles to read none of those.
+impl Ord for Kri {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let texts = |a: &str, b: &str| if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) };
+        self.kind
+            .cmp(&other.kind)
+            .then_with(|| texts(&self.mesh, &other.mesh))
+            .then_with(|| texts(&self.zone, &other.zone))
+            .then_with(|| texts(&self.namespace, &other.namespace))
+            .then_with(|| texts(&self.name, &other.name))
+            .then_with(|| texts(&self.section, &other.section))
+    }
+}
+
+impl PartialOrd for Kri {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 

@@ -29,7 +29,8 @@ pub use matching::{Build, Built, MatchOptions, Outgoing, RuleSource, match_egres
 pub use merge::merge;
 pub use resource::{ResolvedRef, find_by_kri, resolve_target_ref};
 pub use rules::{
-    ClientRules, GatewayRules, InboundKey, InboundRule, ListenerKey, Matched, ResourceRule, RuleOrigin, SubsetRule, SubsetTag, ToRules, TypedMatch,
+    ClientRules, GatewayRules, InboundKey, InboundRule, ListenerKey, Matched, ResourceRule, RuleOrigin, SubsetRule, SubsetRules, SubsetTag, ToRules,
+    TypedMatch,
 };
 pub use select::{Proxy, Selection};
 pub use spec::PolicySpec;

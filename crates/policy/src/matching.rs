@@ -261,10 +261,10 @@ impl RuleSource for Build<'_> {
     }
 }
 
-fn or_warn(what: &str, rules: Result<Vec<SubsetRule>, String>, warnings: &mut Vec<String>) -> Vec<SubsetRule> {
+fn or_warn<T: Default>(what: &str, rules: Result<T, String>, warnings: &mut Vec<String>) -> T {
     rules.unwrap_or_else(|e| {
         warnings.push(format!("couldn't create {what} rules: {e}"));
-        Vec::new()
+        T::default()
     })
 }
 
@@ -310,7 +310,7 @@ impl Build<'_> {
             Outgoing::To => "To",
             Outgoing::Gateway => "Gateway",
         };
-        let subset = or_warn(what, subset::without_negations(&items, self.options.disable_cliques), warnings);
+        let subset = or_warn(what, subset::when_needed(items, self.options.disable_cliques), warnings);
         ToRules { subset, resource: resource_rules(self.world, policies.iter().copied()) }
     }
 
@@ -386,7 +386,7 @@ pub fn match_egress<'a>(
         t.from.insert(InboundKey::default(), Arc::new(ClientRules { subsets: rules, ..ClientRules::default() }));
     }
     if info.to {
-        t.to = Arc::new(ToRules { subset: Vec::new(), resource: resource_rules(world, all.iter().map(|(p, _)| *p)) });
+        t.to = Arc::new(ToRules { resource: resource_rules(world, all.iter().map(|(p, _)| *p)), ..ToRules::default() });
     }
     t.warnings = warnings;
     t

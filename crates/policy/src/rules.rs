@@ -6,6 +6,7 @@ use serde_json::Value;
 use std::{
     collections::BTreeMap,
     fmt,
+    ops::Deref,
     sync::{Arc, LazyLock},
 };
 
@@ -55,6 +56,36 @@ pub struct SubsetRule {
     pub origins: Vec<Arc<Resource>>,
     /// MeshHTTPRoute: by hash of a rule's `matches`, the policy that contributed it last.
     pub origin_by_matches: BTreeMap<String, Arc<Resource>>,
+}
+
+type Deferred = LazyLock<Vec<SubsetRule>, Box<dyn FnOnce() -> Vec<SubsetRule> + Send>>;
+
+/// A list of rules that may be merged only when somebody looks at it. Where all outbounds lead to real resources, nobody does.
+#[derive(Clone, Debug, Default)]
+pub struct SubsetRules(Option<Arc<Deferred>>);
+
+impl SubsetRules {
+    /// `make` gives at least one.
+    pub(crate) fn deferred(make: impl FnOnce() -> Vec<SubsetRule> + Send + 'static) -> Self {
+        SubsetRules(Some(Arc::new(Deferred::new(Box::new(make)))))
+    }
+    /// Merges nothing.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl From<Vec<SubsetRule>> for SubsetRules {
+    fn from(rules: Vec<SubsetRule>) -> Self {
+        if rules.is_empty() { SubsetRules::default() } else { SubsetRules::deferred(|| rules) }
+    }
+}
+
+impl Deref for SubsetRules {
+    type Target = [SubsetRule];
+    fn deref(&self) -> &[SubsetRule] {
+        self.0.as_deref().map_or(&[], |rules| rules.as_slice())
+    }
 }
 
 /// What `from` lists say about clients, in two forms.
@@ -113,7 +144,7 @@ pub struct InboundRule {
 #[derive(Clone, Debug, Default)]
 pub struct ToRules {
     /// For legacy outbounds, see [`ToRules::for_tags`].
-    pub subset: Vec<SubsetRule>,
+    pub subset: SubsetRules,
     /// For real resources, see [`ToRules::resource_context`] and [`ToRules::compute`].
     pub resource: BTreeMap<Kri, ResourceRule>,
 }

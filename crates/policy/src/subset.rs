@@ -3,7 +3,7 @@
 use crate::{
     groups::{Budget, Items, MAX_SUBSETS},
     http_route::conf_list,
-    rules::{SubsetRule, SubsetTag},
+    rules::{SubsetRule, SubsetRules, SubsetTag},
     spec::{Item, tags_of},
 };
 use ikada_model::{Resource, Tags};
@@ -52,10 +52,23 @@ pub(crate) fn with_negations(items: &[TagItem], disable_cliques: bool) -> Result
 
 /// Rules without negations when at most one tag key occurs, else as [`with_negations`].
 pub(crate) fn without_negations(items: &[TagItem], disable_cliques: bool) -> Result<Vec<SubsetRule>, String> {
-    let keys: BTreeSet<&String> = items.iter().flat_map(|i| i.tags.keys()).collect();
-    if keys.len() > 1 {
-        return with_negations(items, disable_cliques);
+    if has_several_keys(items) { with_negations(items, disable_cliques) } else { Ok(of_one_key(items)) }
+}
+
+/// [`without_negations`]; what cannot fail is left until it is needed.
+pub(crate) fn when_needed(items: Vec<TagItem>, disable_cliques: bool) -> Result<SubsetRules, String> {
+    if items.is_empty() || has_several_keys(&items) {
+        return without_negations(&items, disable_cliques).map(SubsetRules::from);
     }
+    Ok(SubsetRules::deferred(move || of_one_key(&items)))
+}
+
+fn has_several_keys(items: &[TagItem]) -> bool {
+    let mut keys = items.iter().flat_map(|i| i.tags.keys());
+    keys.next().is_some_and(|first| keys.any(|key| key != first))
+}
+
+fn of_one_key(items: &[TagItem]) -> Vec<SubsetRule> {
     let mut seen = BTreeSet::new();
     let mut rules = Vec::new();
     // The value of the one key decides what is relevant; going over all items per subset would be quadratic.
@@ -78,7 +91,7 @@ pub(crate) fn without_negations(items: &[TagItem], disable_cliques: bool) -> Res
         push_rules(&mut rules, subset, &relevant);
     }
     rules.sort_by_key(|r: &SubsetRule| std::cmp::Reverse(r.subset.len()));
-    Ok(rules)
+    rules
 }
 
 /// The rule of kinds with one `default`.

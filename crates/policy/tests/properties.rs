@@ -167,7 +167,7 @@ proptest! {
                 prop_assert!(!rule.origins.is_empty());
                 prop_assert_eq!(t.to.compute(key).map(|r| &r.section), Some(&rule.section));
             }
-            for rules in t.from.values().map(|r| &r.subsets).chain(std::iter::once(&t.to.subset)) {
+            for rules in t.from.values().map(|r| &*r.subsets).chain(std::iter::once(&*t.to.subset)) {
                 for r in rules {
                     prop_assert!(!r.origins.is_empty());
                 }

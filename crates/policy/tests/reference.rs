@@ -68,7 +68,7 @@ fn rules_by_resource_and_both_lookups() {
     ];
     let w = world(&[backend.clone(), other.clone(), policies[0].clone(), policies[1].clone()]);
     let policies: Vec<Arc<Resource>> = policies.into_iter().map(Arc::new).collect();
-    let rules = ikada_policy::ToRules { subset: Vec::new(), resource: resource_rules(&w, &policies) };
+    let rules = ikada_policy::ToRules { subset: Default::default(), resource: resource_rules(&w, &policies) };
     let whole = Kri::of(&backend);
     let port = |section: &str| whole.clone().with_section(section);
     let confs: Vec<_> = rules.resource.iter().map(|(k, r)| (k.clone(), r.first().clone())).collect();

@@ -17,8 +17,8 @@ use ikada_model::{
     labels,
     policy::common::IntOrString,
 };
+use ikada_pki::sha256;
 use prost::Message;
-use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const TAGS: &str = "envoy.lb";
@@ -159,7 +159,7 @@ impl Groups {
             ZoneSet::AnyExcept(zones) if zones.is_empty() => format!("{priority}:Any;"),
             ZoneSet::AnyExcept(zones) => format!("{priority}:AnyExcept:{};", list(zones)),
         });
-        format!("egress_{:.8}", STANDARD.encode(Sha256::digest(rules.collect::<String>())))
+        format!("egress_{:.8}", STANDARD.encode(sha256(rules.collect::<String>().as_bytes())))
     }
 
     /// Priority of another zone.

@@ -38,13 +38,14 @@ impl RouteRules {
             about.extend(routes.flat_map(|rule| &rule.origins).map(|origin| Kri::of(&origin.policy)));
         }
         let service = service_of(destination);
-        let may_hold = |rule: &&SubsetRule| service.is_some_and(|s| rule.subset.iter().all(|t| t.key != TAG_SERVICE || (t.value == s) != t.not));
+        let may_hold = |rule: &SubsetRule, service| rule.subset.iter().all(|t| t.key != TAG_SERVICE || (t.value == service) != t.not);
+        let of_service = |rules: &ToRules, service| rules.subset.iter().filter(|rule| may_hold(rule, service)).cloned().collect::<Vec<_>>().into();
         let rules: [ToRules; POLICIES.len()] = array::from_fn(|i| {
             if !POLICIES[i].shapes_chains() {
                 return ToRules::default();
             }
             let resource = about.iter().filter_map(|kri| all[i].resource.get(kri).map(|rule| (kri.clone(), rule.clone()))).collect();
-            ToRules { subset: all[i].subset.iter().filter(may_hold).cloned().collect(), resource }
+            ToRules { subset: service.map(|service| of_service(&all[i], service)).unwrap_or_default(), resource }
         });
         let content = rules.iter().enumerate().flat_map(|(kind, rules)| content(rules).map(move |c| (kind, c))).collect();
         RouteRules { rules, content }

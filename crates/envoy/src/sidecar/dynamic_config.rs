@@ -15,7 +15,7 @@ use envoy_types::pb::envoy::config::{
     listener::v3::Listener,
     route::v3::{DirectResponseAction, HeaderMatcher, Route, RouteMatch, header_matcher::HeaderMatchSpecifier, route, route_match::PathSpecifier},
 };
-use sha2::{Digest, Sha256};
+use ikada_pki::sha256;
 use std::collections::BTreeMap;
 
 /// Socket in the proxy's work directory.
@@ -56,7 +56,7 @@ impl DynamicConfig {
 }
 
 fn routes(sidecar: &SidecarView<'_>, listener: &str, path: &str, body: &str) -> [Route; 2] {
-    let etag: String = Sha256::digest(body.as_bytes()).iter().map(|b| format!("{b:02x}")).collect();
+    let etag: String = sha256(body.as_bytes()).iter().map(|b| format!("{b:02x}")).collect();
     let at =
         |headers: Vec<HeaderMatcher>| Some(RouteMatch { path_specifier: Some(PathSpecifier::Path(path.to_owned())), headers, ..Default::default() });
     let answer = |status: u32, body: Option<&str>| {

@@ -9,9 +9,9 @@
 
 use crate::wire::json;
 use envoy_types::pb::google::protobuf::Any;
+use ikada_pki::sha256;
 use prost::{Message, Name};
 use prost_reflect::Kind;
-use sha2::{Digest, Sha256};
 use std::sync::OnceLock;
 
 /// Names and numbers of fields are the same in every process, and a look at one must be quick.
@@ -186,8 +186,7 @@ pub fn unpack<M: Message + Name + Default>(any: &Any) -> Option<M> {
 
 /// Content version: the first 64 bits of SHA-256.
 pub fn version(bytes: &[u8]) -> u64 {
-    let digest = Sha256::digest(bytes);
-    digest.iter().take(8).fold(0, |v, b| v << 8 | u64::from(*b))
+    sha256(bytes).iter().take(8).fold(0, |v, b| v << 8 | u64::from(*b))
 }
 
 #[cfg(test)]
