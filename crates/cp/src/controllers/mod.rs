@@ -33,7 +33,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use vips::Allocator;
 
-/// Changes within this time are worked on together.
+/// Changes within this time after a plan are worked on together. One that comes alone does not wait.
 const GATHER: Duration = Duration::from_millis(20);
 /// A plan of a whole mesh costs as much as that is large. The next one waits for so many times as long as the last one took, ...
 const SHARE: u32 = 9;
@@ -249,7 +249,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
     let mut memory = Memory::new(&options, &mut faults);
     faults.iter().for_each(|fault| tracing::error!("{fault}"));
     let options = Arc::new(options);
-    let mut gather = GATHER;
+    let mut gathered = tokio::time::Instant::now();
     let mut dirty = Dirty { all: true, ..Dirty::default() };
     let mut deadlines: HashMap<Arc<str>, Timestamp> = HashMap::new();
     let mut noted: BTreeSet<String> = BTreeSet::new();
@@ -295,7 +295,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
             }
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(gather) => {}
+                () = tokio::time::sleep_until(gathered) => {}
             }
         }
         loop {
@@ -352,7 +352,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
                 }
             }
         }
-        gather = (took * SHARE).clamp(GATHER, LONGEST_GATHER);
+        gathered = tokio::time::Instant::now() + (took * SHARE).clamp(GATHER, LONGEST_GATHER);
         if failed.is_empty() {
             retry = RETRY;
         } else {
