@@ -18,11 +18,41 @@ use ikada_world::World;
 use std::sync::Arc;
 
 /// Something about a destination, by what it was made from.
+#[derive(Clone)]
 pub(crate) struct Made {
     pub(crate) destination: Arc<Destination>,
     /// How the proxy groups its endpoints.
     pub(crate) spread: Option<Arc<Spread>>,
     pub(crate) trace: Arc<Trace>,
+}
+
+/// That of all outbounds of a proxy.
+#[derive(Clone)]
+pub(crate) struct MadeList {
+    each: Arc<[Made]>,
+    /// Of all of them.
+    pub(crate) trace: Arc<Trace>,
+}
+
+impl MadeList {
+    /// All are right at this tick.
+    pub(crate) fn new(tick: u64, each: Vec<Made>) -> Self {
+        MadeList { trace: Trace::of_all(tick, each.iter().map(|made| made.trace.clone())), each: each.into() }
+    }
+    /// All are right in this world.
+    pub(crate) fn is_right(&self, mesh_view: &MeshView<'_>) -> bool {
+        mesh_view.memo.is_right(&self.trace, mesh_view.tick)
+    }
+}
+
+/// Makes those anew that are out of date. A list stays shared with other proxies until one is.
+fn renew_stale(all: &mut Arc<[Made]>, mesh_view: &MeshView<'_>, mut anew: impl FnMut(&Made) -> Option<Arc<Trace>>) -> Option<()> {
+    let is_stale = |made: &Made| !mesh_view.memo.is_right(&made.trace, mesh_view.tick);
+    let Some(first) = all.iter().position(is_stale) else { return Some(()) };
+    for made in Arc::make_mut(all).iter_mut().skip(first).filter(|made| is_stale(made)) {
+        made.trace = anew(made)?;
+    }
+    Some(())
 }
 
 /// What the endpoints of a proxy were made from, and what else depends on the Dataplanes of others.
@@ -31,15 +61,15 @@ pub struct Assignments {
     membership: Arc<Membership>,
     ipv6: bool,
     /// Those of legacy outbounds, which are found by the inbounds behind them.
-    protocols: Box<[Made]>,
-    endpoints: Box<[Made]>,
+    protocols: Arc<[Made]>,
+    endpoints: Arc<[Made]>,
     others: Box<[Arc<Trace>]>,
 }
 
 impl Assignments {
-    pub(crate) fn new(sidecar: &SidecarView<'_>, protocols: Vec<Made>, endpoints: Vec<Made>, others: Vec<Arc<Trace>>) -> Self {
+    pub(crate) fn new(sidecar: &SidecarView<'_>, protocols: MadeList, endpoints: MadeList, others: Vec<Arc<Trace>>) -> Self {
         let (naming, membership, ipv6) = (sidecar.naming, sidecar.membership.clone(), sidecar.ipv6);
-        Assignments { naming, membership, ipv6, protocols: protocols.into(), endpoints: endpoints.into(), others: others.into() }
+        Assignments { naming, membership, ipv6, protocols: protocols.each, endpoints: endpoints.each, others: others.into() }
     }
 
     /// Goes on to a later world, in which nothing that concerns the proxy has changed but other Dataplanes. Gives the assignments that are others
@@ -53,24 +83,17 @@ impl Assignments {
         let mesh = world.mesh(mesh_name)?.view::<Mesh>()?;
         let world = Tracked::new(world, settings);
         let mesh_view = MeshView { world, memo, tick, mesh_name, mesh, naming: self.naming, membership: &self.membership, ipv6: self.ipv6 };
-        let stale = |made: &&mut Made| !memo.is_right(&made.trace, tick);
-        for made in self.protocols.iter_mut().filter(stale) {
+        renew_stale(&mut self.protocols, &mesh_view, |made| {
             let (protocol, trace) = made.destination.legacy_protocol(&mesh_view)?;
-            if protocol != made.destination.protocol {
-                return None;
-            }
-            made.trace = trace;
-        }
+            (protocol == made.destination.protocol).then_some(trace)
+        })?;
         let mut changed = Vec::new();
-        for made in self.endpoints.iter_mut().filter(stale) {
+        renew_stale(&mut self.endpoints, &mesh_view, |made| {
             let (endpoints, trace) = outbound::endpoints(&mesh_view, &made.destination, made.spread.clone()).ok()?;
-            // Should they ever leave traces of their own, the planner has to know the new ones.
-            if trace.print != made.trace.print {
-                return None;
-            }
-            made.trace = trace;
             changed.push(endpoints);
-        }
+            // Should they ever leave traces of their own, the planner has to know the new ones.
+            (trace.print == made.trace.print).then_some(trace)
+        })?;
         Some(changed)
     }
 }

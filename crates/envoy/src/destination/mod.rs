@@ -143,12 +143,26 @@ impl<'a> MeshView<'a> {
         key: K,
         make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<(K::Value, Arc<Trace>), Refusal> {
-        if let Some(known) = self.memo.get(self.tick, &key) {
-            return Ok(known);
-        }
+        self.memo.get(self.tick, &key).map_or_else(|| self.made(key, make), Ok)
+    }
+    /// [`MeshView::remembered`] of something that has traces of its own, which are left to the caller to note. `holds`: they are right.
+    pub(crate) fn remembered_while<K: Remembered>(
+        &self,
+        key: K,
+        holds: impl FnOnce(&K::Value) -> bool,
+        make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
+    ) -> Result<K::Value, Refusal> {
+        let known = self.memo.get(self.tick, &key).filter(|(value, _)| holds(value));
+        let (value, trace) = known.map_or_else(|| self.made(key, make), Ok)?;
+        self.world.note_all(trace);
+        Ok(value)
+    }
+    fn made<K: Remembered>(&self, key: K, make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();
-        let value = make(&mesh_view)?;
+        let value = make(&mesh_view);
         let trace = mesh_view.world.trace(self.tick);
+        // A refusal depends on what was read too.
+        let value = value.inspect_err(|_| self.world.note_all(trace.clone()))?;
         self.memo.put(key, value.clone(), trace.clone());
         Ok((value, trace))
     }

@@ -1,7 +1,7 @@
 //! Which endpoints of a destination a client prefers for where they are (policy contract §4.7, `localityAwareness`).
 
 use crate::{
-    destination::{Destination, SidecarView, gates},
+    destination::{Destination, MeshView, SidecarView, gates},
     wire::proto::u32v,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -13,11 +13,13 @@ use envoy_types::pb::{
     google::protobuf::{Struct, value::Kind},
 };
 use ikada_model::{
+    Tags,
     kinds::mesh_load_balancing_strategy::{AffinityTag, CrossZone, LocalityAwareness, ToZones, ZonesType},
     labels,
     policy::common::IntOrString,
 };
 use ikada_pki::sha256;
+use ikada_policy::{PolicySpec, TypedMatch};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,16 +75,29 @@ impl ZoneSet {
     }
 }
 
+/// What a client has under the keys that its strategies group endpoints by: a tag, else a label.
+pub(crate) fn whereabouts(sidecar: &SidecarView<'_>, strategies: &TypedMatch) -> Tags {
+    let items = strategies.policies.iter().filter_map(|p| p.view::<PolicySpec>()).flat_map(|spec| &spec.to);
+    let wanted = items.filter_map(|item| item.conf.get("localityAwareness")?.get("localZone")?.get("affinityTags")?.as_array());
+    let keys: BTreeSet<&str> = wanted.flatten().filter_map(|tag| tag.get("key")?.as_str()).collect();
+    if keys.is_empty() {
+        return Tags::new();
+    }
+    let tags = sidecar.dataplane.tag_set();
+    let value = |key: &str| tags.get(key).and_then(BTreeSet::first).map(String::as_str).or_else(|| sidecar.context.dataplane.label(key));
+    keys.into_iter().filter_map(|key| Some((key.to_owned(), value(key)?.to_owned()))).collect()
+}
+
 impl Spread {
-    /// What a conf comes to for one client.
-    pub(crate) fn of(sidecar: &SidecarView<'_>, conf: Option<&LocalityAwareness>) -> Spread {
-        let zone = sidecar.world.settings().zone.clone();
+    /// What a conf comes to for a client with these [`whereabouts`].
+    pub(crate) fn of(mesh_view: &MeshView<'_>, client: &Tags, conf: Option<&LocalityAwareness>) -> Spread {
+        let zone = mesh_view.world.settings().zone.clone();
         let nothing = LocalityAwareness::default();
         let conf = conf.unwrap_or(&nothing);
         let groups = (conf.local_zone.is_some() || conf.cross_zone.is_some()).then(|| {
             let wanted = conf.local_zone.as_ref().and_then(|l| l.affinity_tags.as_deref()).unwrap_or_default();
             Groups {
-                affinity: affinity(sidecar, wanted),
+                affinity: affinity(client, wanted),
                 keys: wanted.iter().map(|t| t.key.clone()).collect(),
                 failover: failover(&zone, conf.cross_zone.as_ref()),
                 overprovisioning: conf.cross_zone.as_ref().map_or(OVERPROVISIONING, overprovisioning),
@@ -92,8 +107,8 @@ impl Spread {
     }
 
     /// The same for one destination.
-    pub(crate) fn towards(self, sidecar: &SidecarView<'_>, destination: &Destination) -> Spread {
-        Spread { by_egress: destination.kri.is_none() && gates::by_egress(sidecar), ..self }
+    pub(crate) fn towards(self, mesh_view: &MeshView<'_>, destination: &Destination) -> Spread {
+        Spread { by_egress: destination.kri.is_none() && gates::by_egress(mesh_view), ..self }
     }
 
     /// Groups the endpoints.
@@ -204,13 +219,11 @@ fn usual_weight(after: usize, all: usize) -> f64 {
 }
 
 /// The tags that the client has. Without weights nine of ten requests go to the first group, nine of ten of the rest to the second, and so on.
-fn affinity(sidecar: &SidecarView<'_>, wanted: &[AffinityTag]) -> Vec<(String, String, u32)> {
-    let tags = sidecar.dataplane.tag_set();
-    let label = |key: &str| sidecar.context.dataplane.label(key).map(str::to_owned);
+fn affinity(client: &Tags, wanted: &[AffinityTag]) -> Vec<(String, String, u32)> {
     let with_place = wanted.iter().zip((0..wanted.len()).rev());
     let (had, wished): (Vec<_>, Vec<_>) = with_place
         .filter_map(|(t, after)| {
-            let value = tags.get(&t.key).and_then(|values| values.first().cloned()).or_else(|| label(&t.key))?;
+            let value = client.get(&t.key)?.clone();
             Some(((t.key.clone(), value), t.weight.map_or_else(|| usual_weight(after, wanted.len()), f64::from)))
         })
         .unzip();

@@ -1,6 +1,6 @@
 //! What of the world a piece of configuration was made from, recorded while it is read.
 
-use super::zones;
+use super::{clock::Clock, zones};
 use crate::{
     context::Settings,
     memo::reach::{Reach, Read, Reader, Reads, print},
@@ -11,9 +11,10 @@ use ikada_world::{Change, World};
 use serde_json::Value;
 use std::{
     cell::RefCell,
+    collections::BTreeSet,
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, PoisonError, RwLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -103,29 +104,56 @@ pub(crate) struct Tracked<'a> {
 pub(crate) struct Trace {
     /// The latest tick at which what was made is known to be up to date.
     tick: AtomicU64,
-    /// Nothing else decides whether it is still right.
-    pub(crate) inputs: Box<[Input]>,
+    /// Nothing but these and the parts decides whether it is still right.
+    inputs: Box<[Input]>,
     /// Whom it concerns further on.
-    pub(crate) reads: Box<[Read]>,
-    /// Of the reads.
+    reads: Box<[Read]>,
+    /// Of what was remembered and went into it.
+    parts: Box<[Arc<Trace>]>,
+    /// Of the reads, those of the parts included.
     pub(crate) print: u64,
     /// A change of a Dataplane may change some input.
     of_dataplanes: bool,
 }
 
 impl Trace {
+    fn new(tick: u64, inputs: Box<[Input]>, reads: Box<[Read]>, parts: Box<[Arc<Trace>]>) -> Arc<Trace> {
+        let of_dataplanes = inputs.iter().any(Input::is_of_dataplanes) || parts.iter().any(|t| t.of_dataplanes);
+        let print = parts.iter().fold(print(&reads), |p, t| p.wrapping_add(t.print));
+        Arc::new(Trace { tick: tick.into(), inputs, reads, parts, print, of_dataplanes })
+    }
+    /// Several as one. All are right at this tick.
+    pub(crate) fn of_all(tick: u64, parts: impl IntoIterator<Item = Arc<Trace>>) -> Arc<Trace> {
+        Trace::new(tick, Box::default(), Box::default(), parts.into_iter().collect())
+    }
     pub(crate) fn tick(&self) -> u64 {
         self.tick.load(Ordering::Relaxed)
     }
-    /// What was made is up to date at this tick. `last_change`: of its inputs.
-    pub(crate) fn is_right(&self, tick: u64, last_change: impl FnOnce(&[Input]) -> u64) -> bool {
+    /// What was made is up to date at this tick.
+    pub(super) fn is_right(&self, tick: u64, clock: &RwLock<Clock>) -> bool {
+        self.tick() == tick || self.has_stayed(tick, &clock.read().unwrap_or_else(PoisonError::into_inner))
+    }
+    fn has_stayed(&self, tick: u64, clock: &Clock) -> bool {
         let known = self.tick();
         // Up to date at the one tick, and nothing has changed between the two: then at the other too, whichever is earlier.
-        let right = known == tick || last_change(&self.inputs) <= known.min(tick);
+        let right = known == tick || (clock.last_change(&self.inputs) <= known.min(tick) && self.parts.iter().all(|t| t.has_stayed(tick, clock)));
         if right && known < tick {
             self.tick.fetch_max(tick, Ordering::Relaxed);
         }
         right
+    }
+    /// Adds its reads, and those of its parts.
+    pub(super) fn add_reads<'t>(&'t self, to: &mut BTreeSet<&'t Read>) {
+        to.extend(&self.reads);
+        self.parts.iter().for_each(|t| t.add_reads(to));
+    }
+    /// Adds what of it depends on Dataplanes, and as little else as can be told apart.
+    fn add_of_dataplanes(self: &Arc<Self>, to: &mut Vec<Arc<Trace>>) {
+        if self.inputs.iter().any(Input::is_of_dataplanes) {
+            to.push(self.clone());
+        } else {
+            self.parts.iter().filter(|t| t.of_dataplanes).for_each(|t| t.add_of_dataplanes(to));
+        }
     }
 }
 
@@ -134,27 +162,24 @@ impl<'a> Tracked<'a> {
     pub(crate) fn new(world: &'a World, settings: &'a Settings) -> Self {
         Tracked { world, settings, reader: Reader::default(), inputs: RefCell::default(), others: RefCell::default() }
     }
-    /// What has been read at this tick, each once; to be asked at the end.
+    /// What has been read at this tick; to be asked at the end.
     pub(crate) fn trace(&self, tick: u64) -> Arc<Trace> {
-        let mut inputs = self.inputs.borrow().clone();
-        inputs.extend(self.others.borrow().iter().flat_map(|t| t.inputs.iter().cloned()));
+        let (mut inputs, mut parts) = (self.inputs.take(), self.others.take());
         inputs.sort_unstable();
         inputs.dedup();
-        let reads: Box<[Read]> = self.reads().all().into_iter().collect();
-        let of_dataplanes = inputs.iter().any(Input::is_of_dataplanes);
-        Arc::new(Trace { tick: tick.into(), of_dataplanes, inputs: inputs.into(), print: print(&reads), reads })
-    }
-    fn reads(&self) -> Reads {
-        Reads::new(self.reader.take(), self.others.take())
+        parts.sort_unstable_by_key(Arc::as_ptr);
+        parts.dedup_by(|a, b| Arc::ptr_eq(a, b));
+        Trace::new(tick, inputs.into(), self.reader.take().into_iter().collect(), parts.into())
     }
     /// What has been read by way of references; to be asked at the end. `failed`: the generation ended early.
     pub(crate) fn reach(&self, failed: bool) -> Reach {
-        Reach { reads: self.reads(), unknown: failed }
+        Reach { reads: Reads::new(self.reader.take(), self.others.take()), unknown: failed }
     }
     /// What depends on Dataplanes, of what was remembered. `None`: something else does too.
     pub(crate) fn on_dataplanes(&self) -> Option<Vec<Arc<Trace>>> {
-        let depends = |inputs: &[Input]| inputs.iter().any(Input::is_of_dataplanes);
-        (!depends(&self.inputs.borrow())).then(|| self.others.borrow().iter().filter(|t| t.of_dataplanes).cloned().collect())
+        let mut all = Vec::new();
+        self.others.borrow().iter().filter(|t| t.of_dataplanes).for_each(|t| t.add_of_dataplanes(&mut all));
+        (!self.inputs.borrow().iter().any(Input::is_of_dataplanes)).then_some(all)
     }
     /// Notes what was read by other means.
     pub(crate) fn note(&self, input: Input) {

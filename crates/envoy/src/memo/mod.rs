@@ -70,7 +70,7 @@ impl Memo {
     }
     /// What was made from these inputs is right at this tick.
     pub(crate) fn is_right(&self, trace: &Trace, tick: u64) -> bool {
-        trace.is_right(tick, |inputs| self.clock.read().unwrap_or_else(PoisonError::into_inner).last_change(inputs))
+        trace.is_right(tick, &self.clock)
     }
     /// What is known under a key and right at this tick.
     pub(crate) fn get<K: Remembered>(&self, tick: u64, key: &K) -> Option<(K::Value, Arc<Trace>)> {

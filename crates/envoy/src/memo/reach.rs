@@ -14,7 +14,7 @@ use std::{
     cell::RefCell,
     collections::BTreeSet,
     fmt,
-    hash::{BuildHasher, Hash, Hasher, RandomState},
+    hash::{BuildHasher, RandomState},
     sync::{Arc, LazyLock},
 };
 
@@ -68,7 +68,9 @@ impl Reads {
     }
     /// Each look once.
     pub fn all(&self) -> BTreeSet<Read> {
-        self.own.iter().chain(self.memo.iter().flat_map(|t| &t.reads)).cloned().collect()
+        let mut all = self.own.iter().collect();
+        self.memo.iter().for_each(|t| t.add_reads(&mut all));
+        all.into_iter().cloned().collect()
     }
 }
 
@@ -94,9 +96,7 @@ impl fmt::Debug for Reads {
 /// Hash of looks, with a random key: nobody can choose others that look the same.
 pub(crate) fn print<'r>(reads: impl IntoIterator<Item = &'r Read>) -> u64 {
     static STATE: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    let mut h = STATE.build_hasher();
-    reads.into_iter().for_each(|r| r.hash(&mut h));
-    h.finish()
+    reads.into_iter().fold(0, |sum, r| sum.wrapping_add(STATE.hash_one(r)))
 }
 
 /// Everything that one generation read.

@@ -104,8 +104,7 @@ impl<K: Hash + Eq, V: Clone> Slots<K, V> {
     /// What is known under the key and is right at this tick, with what it was made from.
     pub(crate) fn get(&self, clock: &RwLock<Clock>, tick: u64, key: &K) -> Option<(V, Arc<Trace>)> {
         let (value, trace) = lock(&self.0).get(key, |slot| (slot.value.clone(), slot.trace.clone()))?;
-        let right = trace.is_right(tick, |inputs| clock.read().unwrap_or_else(PoisonError::into_inner).last_change(inputs));
-        right.then_some((value, trace))
+        trace.is_right(tick, clock).then_some((value, trace))
     }
 
     /// Puts what was made, unless something later is there.

@@ -2,7 +2,10 @@
 
 use super::{OnOutbounds, POLICIES, conf, matching, older, outbound_rules::OutboundPolicies, outgoing, track};
 use crate::{
-    destination::{Destination, SidecarView, spread::Spread},
+    destination::{
+        Destination, SidecarView,
+        spread::{self, Spread},
+    },
     memo::inputs::Input,
     wire::resources::{Chain, ClusterItem, ListenerItem, Protocol, ProxyPart, ResourceSet},
 };
@@ -32,7 +35,9 @@ pub(crate) fn edit_service(
     track(cluster);
     let rules = matched(proxy, Kind::MeshLoadBalancingStrategy, &Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]));
     match rules.from.values().find_map(|from| first_containing(&from.subsets, &Tags::new())) {
-        Some(rule) => Spread::of(proxy, conf::read::<Conf>(&rule.conf).locality_awareness.as_ref()).arrange(endpoints),
+        Some(rule) => {
+            Spread::of(proxy, &spread::whereabouts(proxy, &rules), conf::read::<Conf>(&rule.conf).locality_awareness.as_ref()).arrange(endpoints)
+        }
         None => endpoints,
     }
 }

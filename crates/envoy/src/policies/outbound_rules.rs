@@ -1,18 +1,24 @@
 //! What policies say about outgoing traffic, reduced to what they say about one destination.
 
 use crate::{
-    destination::{Destination, MeshView, SidecarView, spread::Spread},
-    memo::{ByPtr, Interned, MANY, Memo, Remembered},
+    destination::{
+        Destination, MeshView, SidecarView,
+        spread::{self, Spread},
+    },
+    memo::{ByPtr, FEW, Interned, MANY, Memo, Remembered},
     policies::{POLICIES, Reporter, conf, http_route::service_of, older, routed::RouteRules, tls},
     wire::tls::Limits,
 };
-use ikada_model::{Kind, Kri, kinds::mesh_load_balancing_strategy};
+use ikada_model::{Kind, Kri, Tags, kinds::mesh_load_balancing_strategy};
 use ikada_policy::{Matched, ResourceRule, ToRules};
 use serde_json::Value;
 use std::{
     array,
     hash::{Hash, Hasher},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 /// Destinations whose rules one list of policies remembers.
@@ -96,14 +102,31 @@ impl Effective {
 /// What policies say about the outbounds of one proxy.
 pub(crate) struct OutboundPolicies {
     rules: Arc<OutboundRules>,
+    pub(crate) client: Client,
+}
+
+/// All that outbounds depend on of the proxy that has them. What no policy asks for is left out, so that many proxies are the same client.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Client {
+    /// Stands for its [`OutboundRules`], without keeping them alive.
+    rules: u64,
+    /// See [`spread::whereabouts`].
+    whereabouts: Tags,
     /// Its tags, as headers have them; empty where no policy needs them.
-    client: Arc<str>,
+    tags: Arc<str>,
     /// The same for requests; empty where they do not say who sends them.
     pub(crate) sender: Arc<str>,
     /// What it speaks with the others of the mesh.
     pub(crate) tls: Arc<Limits>,
     /// The proxy, where policies have it log or trace.
     reporter: Option<Arc<Reporter>>,
+}
+
+impl Client {
+    /// No other proxy is the same.
+    pub(crate) fn is_unique(&self) -> bool {
+        self.reporter.is_some()
+    }
 }
 
 impl OutboundPolicies {
@@ -115,16 +138,18 @@ impl OutboundPolicies {
         let (to_destinations, in_requests) =
             (lists.names_client(), POLICIES.iter().filter(|p| p.marks_requests).map(|p| p.kind).chain(older::MARKING).any(marked));
         let tags: Arc<str> = if to_destinations || in_requests { tags().collect::<String>().into() } else { Arc::default() };
-        let [client, sender] = [to_destinations, in_requests].map(|said| if said { tags.clone() } else { Arc::default() });
-        let rules = sidecar.memo.intern(lists.clone(), || Arc::new(OutboundRules::new(lists)));
+        let [tags, sender] = [to_destinations, in_requests].map(|said| if said { tags.clone() } else { Arc::default() });
+        let rules = sidecar.memo.intern(lists.clone(), || Arc::new(OutboundRules::new(lists, sidecar.memo)));
         let (logs, traces) = (matched.of(Kind::MeshAccessLog), matched.of(Kind::MeshTrace));
         let reports = !logs.to.is_empty() || traces.single.is_some();
         let reporter = reports.then(|| Arc::new(Reporter::new(sidecar, logs, traces)));
-        OutboundPolicies { rules, client, sender, tls: Arc::new(tls::limits(matched.of(Kind::MeshTLS))), reporter }
+        let whereabouts = spread::whereabouts(sidecar, matched.of(Kind::MeshLoadBalancingStrategy));
+        let tls = Arc::new(tls::limits(matched.of(Kind::MeshTLS)));
+        OutboundPolicies { client: Client { rules: rules.number, whereabouts, tags, sender, tls, reporter }, rules }
     }
     /// The proxy, if an outbound is made for it alone.
     pub(crate) fn reporter(&self, effective: &Effective) -> Option<Arc<Reporter>> {
-        let reporter = self.reporter.as_ref()?;
+        let reporter = self.client.reporter.as_ref()?;
         let logs = POLICIES.iter().zip(&effective.confs).any(|(policy, conf)| policy.reports() && conf.is_some());
         (logs || reporter.traces() || effective.routes.is_some()).then(|| reporter.clone())
     }
@@ -137,18 +162,18 @@ impl OutboundPolicies {
         self.rules.of.get_or(ByPtr(destination.clone()), || self.rules.look_up(destination, mesh_view.mesh_name).parts(mesh_view.memo))
     }
     /// How the proxy groups the endpoints of a destination; `None` where no policy says anything about it.
-    pub(crate) fn spread(&self, sidecar: &SidecarView<'_>, destination: &Arc<Destination>) -> Option<Spread> {
+    pub(crate) fn spread(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Option<Spread> {
         let kind = POLICIES.iter().position(|p| p.kind == Kind::MeshLoadBalancingStrategy)?;
         if self.rules.lists.at(kind).is_empty() {
             return None;
         }
-        let effective = self.effective(sidecar, destination);
+        let effective = self.effective(mesh_view, destination);
         let conf: mesh_load_balancing_strategy::Conf = conf::read(effective.confs.get(kind)?.as_deref()?);
-        Some(Spread::of(sidecar, conf.locality_awareness.as_ref()).towards(sidecar, destination))
+        Some(Spread::of(mesh_view, &self.client.whereabouts, conf.locality_awareness.as_ref()).towards(mesh_view, destination))
     }
     /// For whom the cluster of a destination is made: nobody in particular where it is the same for all.
     pub(crate) fn client_of_cluster(&self, effective: &Effective) -> Arc<str> {
-        if effective.names_client() { self.client.clone() } else { Arc::default() }
+        if effective.names_client() { self.client.tags.clone() } else { Arc::default() }
     }
 }
 
@@ -158,6 +183,15 @@ impl Remembered for Arc<Lists> {
     const LIMIT: usize = 64;
 }
 
+/// Lists keep their number far longer than their [`OutboundRules`].
+#[derive(PartialEq, Eq, Hash)]
+struct NumberKey(Arc<Lists>);
+
+impl Remembered for NumberKey {
+    type Value = u64;
+    const LIMIT: usize = FEW;
+}
+
 impl Remembered for Effective {
     type Value = Arc<Effective>;
     const LIMIT: usize = MANY;
@@ -165,6 +199,8 @@ impl Remembered for Effective {
 
 /// Rules by destination.
 pub(crate) struct OutboundRules {
+    /// No other lists ever have it.
+    number: u64,
     lists: Arc<Lists>,
     of: Interned<ByPtr<Destination>, Parts>,
 }
@@ -182,8 +218,10 @@ fn conf_of(rule: &ResourceRule) -> Arc<Value> {
 
 impl OutboundRules {
     /// Nothing is looked up yet.
-    fn new(lists: Arc<Lists>) -> Self {
-        OutboundRules { lists, of: Interned::new(DESTINATIONS) }
+    fn new(lists: Arc<Lists>, memo: &Memo) -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = memo.intern(NumberKey(lists.clone()), || NEXT.fetch_add(1, Ordering::Relaxed));
+        OutboundRules { number, lists, of: Interned::new(DESTINATIONS) }
     }
 
     fn look_up(&self, destination: &Destination, mesh: &str) -> Effective {

@@ -4,7 +4,7 @@ use crate::{
     context::{GenerateError, Generated, ProxyContext},
     destination::{
         MeshView, SidecarView,
-        assignments::{Assignments, Made},
+        assignments::{Assignments, MadeList},
     },
     egress, ingress,
     memo::{Memo, inputs::Tracked, reach::Reach},
@@ -13,7 +13,8 @@ use crate::{
         admin, direct_access,
         dynamic_config::DynamicConfig,
         identity, local,
-        outbound::{self, Outbound},
+        outbound::Outbound,
+        outbounds::Outbounds,
         transparent::{Transparent, virtual_outbounds},
     },
     wire::{
@@ -71,20 +72,24 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
         Ok(sidecar) => sidecar,
         Err(e) => return failed(e),
     };
-    let (mut protocols, mut assigned) = (Vec::new(), Vec::new());
+    let (mut protocols, mut assigned) = (None, None);
     let resources = generate_in(&sidecar, &mut protocols, &mut assigned);
     let others = sidecar.world.on_dataplanes().filter(|_| resources.is_ok());
     protocols.iter().chain(&assigned).for_each(|made| sidecar.world.note_all(made.trace.clone()));
     let reach = sidecar.world.reach(resources.is_err());
-    Generation { resources, reach, assignments: others.map(|others| Assignments::new(&sidecar, protocols, assigned, others)) }
+    Generation { resources, reach, assignments: others.and_then(|others| Some(Assignments::new(&sidecar, protocols?, assigned?, others))) }
 }
 
-/// `protocols` and `assigned`: what those of legacy outbounds and the endpoints are made from; to be noted.
-fn generate_in(sidecar: &SidecarView<'_>, protocols: &mut Vec<Made>, assigned: &mut Vec<Made>) -> Result<Vec<Generated>, GenerateError> {
+/// `protocols` and `assigned`: what those of legacy outbounds and the endpoints are made from; to be noted, also after an error.
+fn generate_in(
+    sidecar: &SidecarView<'_>,
+    protocols: &mut Option<MadeList>,
+    assigned: &mut Option<MadeList>,
+) -> Result<Vec<Generated>, GenerateError> {
     let context = sidecar.context;
     let Base { mut set, outbounds, mut dynamic, transparent } = base(sidecar)?;
     identity::add_agent(sidecar, &mut set);
-    protocols.extend(outbounds.iter().filter_map(|o| Some(Made { destination: o.destination.clone(), spread: None, trace: o.protocol.clone()? })));
+    *protocols = Some(outbounds.protocols.clone());
     let options = MatchOptions { include_shadow: context.include_shadow, ..Default::default() };
     let matched = matching::matched(sidecar, context.dataplane, &options);
     // Matching leaves out what it cannot read.
@@ -94,14 +99,12 @@ fn generate_in(sidecar: &SidecarView<'_>, protocols: &mut Vec<Made>, assigned: &
     policies::edit_own(sidecar, &mut set, &matched);
     local::add(sidecar, &mut set, transparent, &matched)?;
     let said = OutboundPolicies::of(sidecar, &matched);
-    for o in &outbounds {
-        outbound::add(sidecar, &mut set, &said, o, assigned)?;
-    }
+    *assigned = Some(outbounds.add(sidecar, &mut set, &said).map_err(|r| sidecar.refused(r))?);
     zone_listeners::add(sidecar, &mut set, &matched, &said)?;
     policies::add_own(sidecar, &mut Added { set: &mut set, dynamic: &mut dynamic }, &matched);
     dynamic.generate(sidecar, &mut set);
     tls::add_secrets(&mut set, sidecar.membership, context.secrets, || identity::trusted(sidecar, context.secrets.mesh_ca.as_ref()))?;
-    proxy_patch::patch(sidecar, matched.of(Kind::MeshProxyPatch), &outbounds, set.finish()?)
+    proxy_patch::patch(sidecar, matched.of(Kind::MeshProxyPatch), &outbounds.all, set.finish()?)
 }
 
 fn unreadable(r: &Resource) -> GenerateError {
@@ -158,7 +161,7 @@ fn sidecar<'a>(context: &'a ProxyContext<'a>, memo: &'a Memo, own_mesh: &'a Mesh
 
 struct Base {
     set: ResourceSet,
-    outbounds: Vec<Outbound>,
+    outbounds: Outbounds,
     dynamic: DynamicConfig,
     /// Traffic is redirected to the proxy.
     transparent: bool,
@@ -171,15 +174,15 @@ fn base(sidecar: &SidecarView<'_>) -> Result<Base, GenerateError> {
     let outbounds = match transparent {
         // Virtual addresses are the machine's own, and nothing is redirected to get there.
         _ if sidecar.context.metadata.has_feature("feature-bind-outbounds") => {
-            virtual_outbounds(sidecar).0.into_iter().map(|outbound| Outbound { bind: true, ..outbound }).collect()
+            Outbounds::of(sidecar, virtual_outbounds(sidecar).0.into_iter().map(|outbound| Outbound { bind: true, ..outbound }).collect())
         }
-        None => outbound::explicit(sidecar)?,
+        None => Outbounds::listed(sidecar)?,
         Some(t) => {
             let (outbounds, domains) = virtual_outbounds(sidecar);
             t.generate(sidecar, &mut set);
             direct_access::generate(sidecar, &mut set, &outbounds);
             t.dns(sidecar, &mut set, &mut dynamic, &domains);
-            outbounds
+            Outbounds::of(sidecar, outbounds)
         }
     };
     Ok(Base { set, outbounds, dynamic, transparent: transparent.is_some() })

@@ -8,6 +8,7 @@ pub(crate) mod identity;
 pub(crate) mod inbound;
 pub(crate) mod local;
 pub(crate) mod outbound;
+mod outbounds;
 pub(crate) mod probes;
 pub(crate) mod prometheus;
 pub(crate) mod relay;

@@ -1,8 +1,8 @@
-//! Outbounds: which destinations a proxy opens, and their clusters and endpoints (data-plane contract §5.6, §5.9, §5.13).
+//! One outbound: its listener, its clusters and their endpoints (data-plane contract §5.6, §5.9, §5.13).
 
 use crate::{
-    context::{GenerateError, Generated, type_urls},
-    destination::{Destination, MeshView, Refusal, SidecarView, assignments::Made, failover, spread::Spread},
+    context::{Generated, type_urls},
+    destination::{Destination, MeshView, Refusal, assignments::Made, failover, spread::Spread},
     memo::{ByPtr, Remembered, inputs::Trace},
     policies::{
         self, Reporter, http_route,
@@ -22,8 +22,12 @@ use envoy_types::pb::envoy::config::{
     core::v3::{HeaderValue, HeaderValueOption},
     listener::v3::Listener,
 };
-use ikada_model::{dataplane::Tags, labels::TAG_SERVICE};
-use std::sync::Arc;
+use ikada_model::dataplane::Tags;
+use std::{
+    collections::BTreeSet,
+    hash::{Hash, Hasher},
+    sync::Arc,
+};
 
 /// One outbound.
 pub(crate) struct Outbound {
@@ -41,35 +45,25 @@ pub(crate) struct Outbound {
     pub(crate) protocol: Option<Arc<Trace>>,
 }
 
-/// The outbounds that the Dataplane lists. Those whose real destination does not exist are left out.
-pub(crate) fn explicit(sidecar: &SidecarView<'_>) -> Result<Vec<Outbound>, GenerateError> {
-    let mut out = Vec::with_capacity(sidecar.dataplane.networking.outbound.len());
-    for o in &sidecar.dataplane.networking.outbound {
-        let text = if o.address.is_empty() { "127.0.0.1" } else { &o.address };
-        let address = sidecar
-            .world
-            .resolve(text)
-            .ok_or_else(|| sidecar.invalid(format!("outbound address {text:?} is not an IP address and could not be resolved")))?
-            .to_owned();
-        if o.port == 0 || o.port > 65535 {
-            return Err(sidecar.invalid(format!("outbound port {} is not in [1, 65535]", o.port)));
-        }
-        let (destination, protocol) = match &o.backend_ref {
-            Some(r) => match Destination::of_outbound(sidecar, r).map_err(|r| sidecar.refused(r))? {
-                Some(d) => (d, None),
-                None => continue,
-            },
-            None => match o.tags.get(TAG_SERVICE).filter(|s| !s.is_empty()) {
-                Some(service) => {
-                    sidecar.world.reader.service(service);
-                    Destination::legacy_traced(sidecar, o.tags.clone())
-                }
-                None => return Err(sidecar.invalid(format!("outbound on port {} has neither backendRef nor tag {TAG_SERVICE}", o.port))),
-            },
-        };
-        out.push(Outbound { address, port: o.port, destination, bind: true, tags: o.tags.clone(), protocol });
+impl Outbound {
+    /// All that its resources are made from.
+    fn identity(&self) -> (&str, u32, *const Destination, bool, &Arc<Tags>) {
+        (&self.address, self.port, Arc::as_ptr(&self.destination), self.bind, &self.tags)
     }
-    Ok(out)
+}
+
+impl PartialEq for Outbound {
+    fn eq(&self, other: &Self) -> bool {
+        self.identity() == other.identity()
+    }
+}
+impl Eq for Outbound {}
+/// Without the tags: the destination tells nearly all apart.
+impl Hash for Outbound {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let (address, port, destination, ..) = self.identity();
+        (address, port, destination).hash(state);
+    }
 }
 
 /// What an outbound comes to, ready to be sent; the same for all proxies that have it.
@@ -165,23 +159,24 @@ impl Remembered for EndpointsKey {
     }
 }
 
-/// Adds listener, clusters and endpoints of an outbound. `assigned`: the endpoints, with what they are made from.
-pub(crate) fn add(
-    sidecar: &SidecarView<'_>,
+/// Adds listener, clusters and endpoints of an outbound. `taken`: names of clusters that the proxy has for something else. `assigned`: the
+/// endpoints, with what they are made from.
+pub(super) fn add(
+    mesh_view: &MeshView<'_>,
     set: &mut ResourceSet,
-    said: &OutboundPolicies,
+    (said, taken): (&OutboundPolicies, &BTreeSet<String>),
     outbound: &Outbound,
     assigned: &mut Vec<Made>,
-) -> Result<(), GenerateError> {
-    let ready = ready(sidecar, said, outbound).map_err(|r| sidecar.refused(r))?;
+) -> Result<(), Refusal> {
+    let ready = ready(mesh_view, said, outbound)?;
     for destination in ready.leads_to.iter() {
-        let c = cluster(sidecar, said, destination).map_err(|r| sidecar.refused(r))?;
-        if !set.add_ready_cluster(&c.cluster) {
+        let c = cluster(mesh_view, said, destination)?;
+        if taken.contains(&*c.cluster.name) || !set.add_ready_cluster(&c.cluster) {
             continue;
         }
         set.uses_mesh_secrets |= c.uses_mesh_secrets;
-        let spread = said.spread(sidecar, &c.destination).map(Arc::new);
-        let (endpoints, trace) = endpoints(sidecar, &c.destination, spread.clone()).map_err(|r| sidecar.refused(r))?;
+        let spread = said.spread(mesh_view, &c.destination).map(Arc::new);
+        let (endpoints, trace) = endpoints(mesh_view, &c.destination, spread.clone())?;
         assigned.push(Made { destination: c.destination.clone(), spread, trace });
         set.endpoints.insert(c.cluster.name.clone(), endpoints);
     }
@@ -196,7 +191,7 @@ fn ready(mesh_view: &MeshView<'_>, said: &OutboundPolicies, outbound: &Outbound)
     let way = TrafficPathKey {
         destination: ByPtr(outbound.destination.clone()),
         rules: ByPtr(effective.clone()),
-        sender: said.sender.clone(),
+        sender: said.client.sender.clone(),
         reporter: said.reporter(&effective),
         unified: mesh_view.naming.unified,
         membership: mesh_view.membership.clone(),
@@ -228,8 +223,8 @@ fn make_way(mesh_view: &MeshView<'_>, said: &OutboundPolicies, effective: &Effec
     }
     let chains = chain.map(|mut chain| {
         policies::edit_chain(mesh_view, &mut chain, destination, effective, said.reporter(effective).as_deref());
-        if !said.sender.is_empty() {
-            let header = HeaderValue { key: SENDER.to_owned(), value: said.sender.to_string(), ..Default::default() };
+        if !said.client.sender.is_empty() {
+            let header = HeaderValue { key: SENDER.to_owned(), value: said.client.sender.to_string(), ..Default::default() };
             let header = HeaderValueOption { header: Some(header), ..Default::default() };
             chain.hcms_mut().for_each(|hcm| hcm.routes.request_headers_to_add.push(header.clone()));
         }
@@ -245,7 +240,7 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
         destination: ByPtr(destination.clone()),
         rules: ByPtr(effective.clone()),
         client: client.clone(),
-        tls: said.tls.clone(),
+        tls: said.client.tls.clone(),
         unified: mesh_view.naming.unified,
         membership: mesh_view.membership.clone(),
     };
@@ -266,7 +261,7 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
             let servers = destination.servers(mesh_view);
             let socket = |sni: &str| {
                 let mut socket = tls::upstream(mesh_view.membership, &servers, sni);
-                said.tls.apply(&mut socket);
+                said.client.tls.apply(&mut socket);
                 socket
             };
             item.cluster.transport_socket = Some(socket(&destination.sni(mesh_view)));

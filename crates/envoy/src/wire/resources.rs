@@ -298,14 +298,57 @@ pub(crate) struct ResourceSet {
     pub(crate) secrets: BTreeMap<String, Generated>,
     /// Inbounds that an older policy of a kind has edited.
     pub(crate) older: BTreeSet<(Kind, InboundKey)>,
-    /// Clusters and listeners of outbounds, shared with other proxies.
+    /// Clusters and listeners that are encoded already.
     ready_clusters: BTreeMap<Arc<str>, Generated>,
     ready_listeners: BTreeMap<Arc<str>, Generated>,
+    /// Takes the place of listeners that were there before it, and gives way to what comes after.
+    shared: Option<Arc<SharedResources>>,
     /// Some TLS context refers to the secrets of the mesh.
     pub(crate) uses_mesh_secrets: bool,
 }
 
+/// Resources that proxies have as a whole, each type in the order of names.
+#[derive(Debug, Default)]
+pub(crate) struct SharedResources {
+    clusters: Box<[Generated]>,
+    endpoints: Box<[Generated]>,
+    listeners: Box<[Generated]>,
+    uses_mesh_secrets: bool,
+}
+
+impl SharedResources {
+    /// All of them.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Generated> {
+        self.clusters.iter().chain(&self.endpoints).chain(&self.listeners)
+    }
+}
+
+fn has(ordered: &[Generated], name: &str) -> bool {
+    ordered.binary_search_by(|g| (*g.name).cmp(name)).is_ok()
+}
+
 impl ResourceSet {
+    /// What is ready in it, for many proxies.
+    pub(crate) fn into_shared(self) -> SharedResources {
+        let [clusters, endpoints, listeners] = [self.ready_clusters, self.endpoints, self.ready_listeners].map(|all| all.into_values().collect());
+        SharedResources { clusters, endpoints, listeners, uses_mesh_secrets: self.uses_mesh_secrets }
+    }
+    /// Names of its clusters that these have too.
+    pub(crate) fn clusters_among(&self, shared: &SharedResources) -> BTreeSet<String> {
+        let names = self.clusters.keys().map(String::as_str).chain(self.ready_clusters.keys().map(|name| &**name));
+        names.filter(|name| has(&shared.clusters, name)).map(str::to_owned).collect()
+    }
+    /// Adds these; once for a proxy.
+    pub(crate) fn share(&mut self, shared: Arc<SharedResources>) {
+        self.listeners.retain(|name, _| !has(&shared.listeners, name));
+        self.ready_listeners.retain(|name, _| !has(&shared.listeners, name));
+        self.uses_mesh_secrets |= shared.uses_mesh_secrets;
+        self.shared = Some(shared);
+    }
+    /// There are endpoints under this name.
+    pub(crate) fn has_endpoints(&self, name: &str) -> bool {
+        self.endpoints.contains_key(name) || self.shared.as_ref().is_some_and(|shared| has(&shared.endpoints, name))
+    }
     /// Adds or replaces a cluster.
     pub(crate) fn add_cluster(&mut self, item: ClusterItem) {
         self.ready_clusters.remove(item.cluster.name.as_str());
@@ -336,31 +379,35 @@ impl ResourceSet {
     }
     /// Encodes what is not ready, and gives everything ordered by type and name. Every EDS cluster must have its endpoints.
     pub(crate) fn finish(self) -> Result<Vec<Generated>, GenerateError> {
-        let ready = self.ready_clusters.len() + self.ready_listeners.len() + self.endpoints.len();
+        let nothing = SharedResources::default();
+        let shared = self.shared.as_deref().unwrap_or(&nothing);
+        let ready = self.ready_clusters.len() + self.ready_listeners.len() + self.endpoints.len() + shared.iter().count();
         let mut out = Vec::with_capacity(ready + self.clusters.len() + self.listeners.len() + self.secrets.len());
         for (name, item) in &self.clusters {
-            if item.cluster.eds_cluster_config.is_some() && !self.endpoints.contains_key(name.as_str()) {
+            if item.cluster.eds_cluster_config.is_some() && !self.has_endpoints(name) {
                 return Err(GenerateError::Invalid { resource: format!("cluster {name:?}"), message: "has no endpoints resource".into() });
             }
         }
         let clusters = self.clusters.into_iter().map(|(name, item)| encoded(type_urls::CLUSTER, &name, &item.finish()));
-        merge(clusters, self.ready_clusters.into_values(), &mut out);
-        out.extend(self.endpoints.into_values());
+        merge(clusters.chain(self.ready_clusters.into_values()).collect(), &shared.clusters, &mut out);
+        merge(self.endpoints.into_values().collect(), &shared.endpoints, &mut out);
         let listeners = self.listeners.into_iter().map(|(name, item)| encoded(type_urls::LISTENER, &name, &item.finish()));
-        merge(listeners, self.ready_listeners.into_values(), &mut out);
+        merge(listeners.chain(self.ready_listeners.into_values()).collect(), &shared.listeners, &mut out);
         out.extend(self.secrets.into_values());
         Ok(out)
     }
 }
 
-/// Two lists in the order of names, as one.
-fn merge(a: impl Iterator<Item = Generated>, b: impl Iterator<Item = Generated>, out: &mut Vec<Generated>) {
-    let (mut a, mut b) = (a.peekable(), b.peekable());
-    while let (Some(x), Some(y)) = (a.peek(), b.peek()) {
-        out.extend(if x.name < y.name { a.next() } else { b.next() });
+/// Adds both in the order of names. Of two with the same name the proxy's own stays.
+fn merge(mut own: Vec<Generated>, mut shared: &[Generated], out: &mut Vec<Generated>) {
+    own.sort_by(|a, b| a.name.cmp(&b.name));
+    for resource in own {
+        let (before, rest) = shared.split_at(shared.partition_point(|g| g.name < resource.name));
+        out.extend_from_slice(before);
+        shared = rest.split_first().filter(|(same, _)| same.name == resource.name).map_or(rest, |(_, after)| after);
+        out.push(resource);
     }
-    out.extend(a);
-    out.extend(b);
+    out.extend_from_slice(shared);
 }
 
 /// A resource, encoded.

@@ -20,7 +20,7 @@ pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet, said: &Outb
     }
     let all = ways(proxy, set, Kind::MeshExternalService, |_| true);
     let mut socket = tls::downstream_by_bundle(proxy.membership);
-    said.tls.apply(&mut socket);
+    said.client.tls.apply(&mut socket);
     let chain = |way: ServedPort<'_>| {
         set.add_cluster(cluster(proxy, &way, said)?);
         let names = Names { chain: &way.cluster, service: &way.cluster, routes: &way.cluster, cluster: &way.cluster };

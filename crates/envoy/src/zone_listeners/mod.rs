@@ -82,7 +82,7 @@ fn ways<'a>(proxy: &SidecarView<'a>, set: &ResourceSet, kind: Kind, served: impl
         for port in ports(resource).unwrap_or_default().iter() {
             let (sni, kri) = (kri_form(resource, &port.section()), Kri::of(resource).with_section(port.section()).to_string());
             // With unified naming an outbound of this proxy may have the name, for a cluster that speaks mTLS.
-            let cluster = if set.endpoints.contains_key(kri.as_str()) { format!("self_zone_{kri}") } else { kri };
+            let cluster = if set.has_endpoints(&kri) { format!("self_zone_{kri}") } else { kri };
             if taken.insert(sni.clone()) {
                 all.push(ServedPort { resource, destination: Destination::of_port(proxy, resource, port), sni, cluster });
             }

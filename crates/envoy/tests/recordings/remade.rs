@@ -19,8 +19,12 @@ fn mesh() -> Filler {
 }
 
 fn generate(w: &Filler, memo: &Memo, features: &[&str]) -> Vec<Generated> {
+    generate_for("cli", w, memo, features)
+}
+
+fn generate_for(name: &str, w: &Filler, memo: &Memo, features: &[&str]) -> Vec<Generated> {
     let (world, metadata) = (&w.world, &ProxyMetadata::from_json(&json!({"features": features})));
-    let (dataplane, settings, secrets) = (world.find(Kind::Dataplane, "default", "cli").unwrap(), &Settings::default(), &ProxySecrets::dummy());
+    let (dataplane, settings, secrets) = (world.find(Kind::Dataplane, "default", name).unwrap(), &Settings::default(), &ProxySecrets::dummy());
     generate_shared(&ProxyContext { world, dataplane, metadata, settings, secrets, include_shadow: false }, memo).unwrap()
 }
 
@@ -52,4 +56,41 @@ fn bound_outbounds_are_those_of_the_virtual_addresses() {
     let listeners = view["xds"][type_urls::LISTENER].as_object().unwrap();
     assert_eq!(listeners.keys().collect::<Vec<_>>(), ["inbound:10.0.0.1:9", "outbound:127.1.0.1:80", "outbound:127.1.0.2:80"]);
     assert!(listeners.values().all(|l| l["bindToPort"].is_null()));
+}
+
+/// Proxies `one` and `two` with one outbound to this service, and an inbound each.
+fn twins(service: &str, inbounds: [Value; 2]) -> Filler {
+    let mut w = Filler::default();
+    w.put(&json!({"type": "Mesh", "name": "default"}));
+    for (name, inbound) in ["one", "two"].into_iter().zip(inbounds) {
+        let networking = json!({"address": "10.0.0.1", "inbound": [inbound], "outbound": [{"port": 1, "tags": {"kuma.io/service": service}}]});
+        w.put(&json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": networking}));
+    }
+    w
+}
+
+#[test]
+fn a_service_that_is_called_like_a_cluster_of_one_proxy_stays_a_service_for_the_other() {
+    let (w, memo) = (twins("localhost:80", [json!({"port": 80}), json!({"port": 81})]), Memo::default());
+    for (name, discovery) in [("one", "STATIC"), ("two", "EDS"), ("one", "STATIC")] {
+        let all = generate_for(name, &w, &memo, &[]);
+        let xds = &config_view(&all).unwrap()["xds"];
+        assert_eq!(xds[type_urls::CLUSTER]["localhost:80"]["type"], discovery, "{name}");
+        // Its cluster, and endpoints only where that takes them.
+        assert_eq!(all.iter().filter(|r| &*r.name == "localhost:80").count(), if discovery == "EDS" { 2 } else { 1 }, "{name}");
+    }
+}
+
+#[test]
+fn proxies_with_the_same_outbounds_prefer_each_its_own_rack() {
+    let inbound = |port: u32, rack: &str| json!({"port": port, "tags": {"kuma.io/service": "web", "rack": rack}});
+    let (mut w, memo) = (twins("web", [inbound(80, "left"), inbound(81, "right")]), Memo::default());
+    let near = json!({"localityAwareness": {"localZone": {"affinityTags": [{"key": "rack"}]}}});
+    w.put(&json!({"type": "MeshLoadBalancingStrategy", "mesh": "default", "name": "near", "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": near}]}}));
+    for (name, port) in [("one", 80), ("two", 81)] {
+        let view = config_view(&generate_for(name, &w, &memo, &[])).unwrap();
+        let groups = view["xds"][type_urls::ENDPOINT]["web"]["endpoints"].as_array().unwrap();
+        let preferred = groups.iter().max_by_key(|group| group["loadBalancingWeight"].as_u64()).unwrap();
+        assert_eq!(preferred["lbEndpoints"][0]["endpoint"]["address"]["socketAddress"]["portValue"], port, "{name}: {groups:?}");
+    }
 }

@@ -16,6 +16,8 @@ enum Step {
     Put(Value),
     /// As data that got around every check.
     Raw(Value),
+    /// A Dataplane, and another one with its outbounds that differs in this tag and this label.
+    Twins(Value, &'static str, &'static str),
     Delete(Kind, &'static str),
     Status(&'static str, &'static str),
     Host(Option<&'static str>),
@@ -139,6 +141,7 @@ fn labelled(name: &'static str) -> impl Strategy<Value = Value> {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => prop_oneof![labelled("web"), labelled("db"), labelled("third")].prop_map(Step::Put),
+        4 => (labelled("web"), select(vec!["web", "db"]), select(vec!["a", "b"])).prop_map(|(dp, version, app)| Step::Twins(dp, version, app)),
         4 => service().prop_map(Step::Put),
         6 => sensible().prop_map(Step::Put),
         1 => policy().prop_map(Step::Raw),
@@ -168,6 +171,12 @@ proptest! {
             let mut world = None;
             match step {
                 Step::Put(body) => filler.put(&body),
+                Step::Twins(mut body, version, app) => {
+                    filler.put(&body);
+                    (body["name"], body["labels"]) = (json!("twin"), json!({ "app": app }));
+                    body["networking"]["inbound"] = json!([{"port": 80, "tags": {"kuma.io/service": "web", "version": version}}]);
+                    filler.put(&body);
+                }
                 Step::Raw(body) => filler.put_raw(&body),
                 Step::Delete(kind, name) => filler.delete(kind, name),
                 Step::Status(name, tls) => filler.status(Kind::MeshService, name, &json!({"tls": {"status": tls}})),

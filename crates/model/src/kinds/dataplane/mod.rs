@@ -63,8 +63,9 @@ pub struct Networking {
     pub advertised_address: String,
     /// Ports that the proxy serves.
     pub inbound: Vec<Inbound>,
-    /// Ports that the proxy opens for its application.
-    pub outbound: Box<[Outbound]>,
+    /// Ports that the proxy opens for its application. Equal lists of all dataplanes are one object.
+    #[serde(deserialize_with = "crate::once::outbounds")]
+    pub outbound: Arc<Vec<Outbound>>,
     /// Set for gateways.
     pub gateway: Option<Gateway>,
     /// Transparent proxying.
@@ -122,7 +123,7 @@ pub struct Inbound {
 }
 
 /// `networking.outbound[]`.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Outbound {
     /// Address to bind, empty = 127.0.0.1.
@@ -137,7 +138,7 @@ pub struct Outbound {
 }
 
 /// `networking.outbound[].backendRef`.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct OutboundBackendRef {
     /// MeshService, MeshExternalService or MeshMultiZoneService.

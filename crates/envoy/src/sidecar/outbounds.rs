@@ -1,0 +1,150 @@
+//! All outbounds of a proxy. The instances of a service have the same, and so have transparent proxies that reach the same services: the first
+//! of them puts the list and its resources together, and the others take them whole.
+
+use crate::{
+    context::GenerateError,
+    destination::{
+        Destination, MeshView, Refusal, SidecarView,
+        assignments::{Made, MadeList},
+    },
+    memo::{ByPtr, Remembered},
+    policies::outbound_rules::{Client, OutboundPolicies},
+    sidecar::outbound::{self, Outbound},
+    wire::{
+        resources::{ResourceSet, SharedResources},
+        tls::Membership,
+    },
+};
+use ikada_model::{dataplane, labels::TAG_SERVICE};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// Bytes that an outbound takes in a list, about.
+const OUTBOUND_WEIGHT: usize = 256;
+
+/// The outbounds of a proxy.
+#[derive(Clone)]
+pub(super) struct Outbounds {
+    pub(super) all: Arc<[Outbound]>,
+    /// Of the legacy ones; to be noted.
+    pub(super) protocols: MadeList,
+}
+
+/// What Dataplanes say about their outbounds.
+#[derive(PartialEq, Eq, Hash)]
+struct ListKey {
+    listed: ByPtr<Vec<dataplane::Outbound>>,
+    mesh: String,
+    unified: bool,
+}
+
+impl Remembered for ListKey {
+    /// With the number of those that the key keeps alive.
+    type Value = (Outbounds, usize);
+    const LIMIT: usize = 32 << 20;
+    fn weight((_, listed): &(Outbounds, usize)) -> usize {
+        1024 + 2 * OUTBOUND_WEIGHT * listed
+    }
+}
+
+/// Everything but inputs that the resources of outbounds are made from.
+#[derive(PartialEq, Eq, Hash)]
+struct ResourcesKey {
+    outbounds: Arc<[Outbound]>,
+    client: Client,
+    taken: BTreeSet<String>,
+    mesh: String,
+    unified: bool,
+    membership: Arc<Membership>,
+    ipv6: bool,
+}
+
+impl Remembered for ResourcesKey {
+    /// With what the endpoints are made from.
+    type Value = (Arc<SharedResources>, MadeList);
+    /// Most of the bytes are those of the single resources, which are remembered anyway.
+    const LIMIT: usize = 128 << 20;
+    fn weight((resources, _): &Self::Value) -> usize {
+        2048 + resources.iter().map(|g| OUTBOUND_WEIGHT + g.bytes.len()).sum::<usize>()
+    }
+}
+
+impl Outbounds {
+    /// These, which have just been found.
+    pub(super) fn of(mesh_view: &MeshView<'_>, all: Vec<Outbound>) -> Outbounds {
+        let protocol = |o: &Outbound| Some(Made { destination: o.destination.clone(), spread: None, trace: o.protocol.clone()? });
+        Outbounds { protocols: MadeList::new(mesh_view.tick, all.iter().filter_map(protocol).collect()), all: all.into() }
+    }
+
+    /// Those that the Dataplane lists.
+    pub(super) fn listed(sidecar: &SidecarView<'_>) -> Result<Outbounds, GenerateError> {
+        let listed = &sidecar.dataplane.networking.outbound;
+        // Each proxy without any has an empty list of its own.
+        if listed.is_empty() {
+            return Ok(Outbounds::of(sidecar, Vec::new()));
+        }
+        let key = ListKey { listed: ByPtr(listed.clone()), mesh: sidecar.mesh_name.to_owned(), unified: sidecar.naming.unified };
+        let make = |mesh_view: &MeshView<'_>| {
+            let found = listed.iter().filter_map(|o| resolve(mesh_view, o).transpose());
+            Ok((Outbounds::of(mesh_view, found.collect::<Result<_, _>>()?), listed.len()))
+        };
+        let found = sidecar.remembered_while(key, |(known, _)| known.protocols.is_right(sidecar), make);
+        found.map(|(outbounds, _)| outbounds).map_err(|r| sidecar.refused(r))
+    }
+
+    /// Adds their listeners, clusters and endpoints, and gives what the endpoints are made from; that is to be noted.
+    pub(super) fn add(&self, mesh_view: &MeshView<'_>, set: &mut ResourceSet, said: &OutboundPolicies) -> Result<MadeList, Refusal> {
+        let (mut resources, mut assigned) = self.resources(mesh_view, said, &BTreeSet::new())?;
+        // A service may be called like a cluster of the proxy's own, which stays.
+        let taken = set.clusters_among(&resources);
+        if !taken.is_empty() {
+            (resources, assigned) = self.resources(mesh_view, said, &taken)?;
+        }
+        set.share(resources);
+        Ok(assigned)
+    }
+
+    fn resources(
+        &self,
+        mesh_view: &MeshView<'_>,
+        said: &OutboundPolicies,
+        taken: &BTreeSet<String>,
+    ) -> Result<(Arc<SharedResources>, MadeList), Refusal> {
+        let make = |mesh_view: &MeshView<'_>| {
+            let (mut set, mut assigned) = (ResourceSet::default(), Vec::new());
+            self.all.iter().try_for_each(|o| outbound::add(mesh_view, &mut set, (said, taken), o, &mut assigned))?;
+            Ok((Arc::new(set.into_shared()), MadeList::new(mesh_view.tick, assigned)))
+        };
+        if said.client.is_unique() {
+            return make(mesh_view);
+        }
+        let key = ResourcesKey {
+            outbounds: self.all.clone(),
+            client: said.client.clone(),
+            taken: taken.clone(),
+            mesh: mesh_view.mesh_name.to_owned(),
+            unified: mesh_view.naming.unified,
+            membership: mesh_view.membership.clone(),
+            ipv6: mesh_view.ipv6,
+        };
+        mesh_view.remembered_while(key, |(_, assigned)| assigned.is_right(mesh_view), make)
+    }
+}
+
+/// `None`: its real destination does not exist.
+fn resolve(mesh_view: &MeshView<'_>, o: &dataplane::Outbound) -> Result<Option<Outbound>, Refusal> {
+    let text = if o.address.is_empty() { "127.0.0.1" } else { &o.address };
+    let unknown = || Refusal::Invalid(format!("outbound address {text:?} is not an IP address and could not be resolved"));
+    let address = mesh_view.world.resolve(text).ok_or_else(unknown)?.to_owned();
+    if o.port == 0 || o.port > 65535 {
+        return Err(Refusal::Invalid(format!("outbound port {} is not in [1, 65535]", o.port)));
+    }
+    let found = match (&o.backend_ref, o.tags.get(TAG_SERVICE).filter(|s| !s.is_empty())) {
+        (Some(r), _) => Destination::of_outbound(mesh_view, r)?.map(|destination| (destination, None)),
+        (None, Some(service)) => {
+            mesh_view.world.reader.service(service);
+            Some(Destination::legacy_traced(mesh_view, o.tags.clone()))
+        }
+        (None, None) => return Err(Refusal::Invalid(format!("outbound on port {} has neither backendRef nor tag {TAG_SERVICE}", o.port))),
+    };
+    Ok(found.map(|(destination, protocol)| Outbound { address, port: o.port, destination, bind: true, tags: o.tags.clone(), protocol }))
+}
