@@ -26,8 +26,8 @@ pub(crate) struct Response {
 /// Parts of a resource.
 const PARTS: usize = 3;
 
-/// Most bytes in one piece: a TLS record.
-const PIECE: usize = 16 * 1024;
+/// Most bytes in one piece: a TLS record, less the header of a frame of HTTP/2. With one byte more a piece takes two records.
+const PIECE: usize = 16 * 1024 - 9;
 /// Uncompressed message, length of four bytes.
 const GRPC_PREFIX: usize = 5;
 

@@ -69,9 +69,11 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// The names of a response are asked for in order, and by the very texts that the slots have: then no text is compared.
+    /// The names of a response are asked for in order, mostly by the very texts that the slots have: then no text is compared. Clusters name
+    /// their endpoints in order too, by texts of their own.
     fn find(&self, name: &str) -> Result<usize, usize> {
         let near = (self.last.get()..self.last.get() + 2).find(|at| self.slots.get(*at).is_some_and(|s| std::ptr::eq(&*s.name, name)));
+        let near = near.or_else(|| Some(self.last.get() + 1).filter(|at| self.slots.get(*at).is_some_and(|s| *s.name == *name)));
         near.map_or_else(|| self.slots.binary_search_by(|s| (*s.name).cmp(name)), Ok).inspect(|at| self.last.set(*at))
     }
     pub fn get(&self, name: &str) -> Option<&Slot> {
