@@ -1,6 +1,7 @@
 //! Warnings about certificates that make requests fail. Kuma takes all of these writes, so none is refused.
 
 use crate::{hidden, mesh_ca, system_time};
+use ikada_envoy::{CredentialsFlaw, credentials_flaw};
 use ikada_model::{Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, mesh::CaBackend};
 use ikada_pki::{Ca, CertInfo, parse_chain};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
@@ -66,7 +67,11 @@ impl Issuer {
 
 /// About a resource of one of [`SERVICES`].
 pub fn of_service(world: &World, service: &Resource) -> Option<String> {
-    ikada_envoy::credentials_flaw(world, service).map(|why| format!("no egress calls {}: {why}", service.key))
+    credentials_flaw(world, service).map(|flaw| not_called(service, &flaw))
+}
+
+fn not_called(service: &Resource, flaw: &CredentialsFlaw) -> String {
+    format!("no egress calls {}: {}", service.key, flaw.why)
 }
 
 fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option<World> {
@@ -84,8 +89,8 @@ pub fn of_write(world: &World, mode: Mode, key: &Key, spec: &Json, now: Timestam
     let Some(after) = is_concerned.then(|| with_written(world, key, spec, now)).flatten() else { return Vec::new() };
     let of_ca = |mesh: &str| Issuer::of(&after, mesh).map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now)).unwrap_or_default();
     // A global has no egress, and not the Secrets of its zones.
-    let is_left_to_zones = |warning: &String| mode == Mode::Global && warning.contains("there is no Secret");
-    let of_service = |r: &Resource| of_service(&after, r).filter(|warning| !is_left_to_zones(warning));
+    let is_left_to_zones = |flaw: &CredentialsFlaw| mode == Mode::Global && flaw.lacks_secret;
+    let of_service = |r: &Resource| credentials_flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw)).map(|flaw| not_called(r, &flaw));
     let mut all = match key.kind {
         Kind::Mesh => of_ca(&key.name),
         Kind::Secret => {

@@ -28,7 +28,7 @@ mod zone_proxy;
 
 pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
-pub use egress::credentials::credentials_flaw;
+pub use egress::credentials::{CredentialsFlaw, credentials_flaw};
 pub use memo::{
     Memo,
     reach::{Reach, Read, Reads},

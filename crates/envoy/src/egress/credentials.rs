@@ -12,6 +12,7 @@ use ikada_model::{
 };
 use ikada_pki::{PemPair, check_bundle, forbids_handshakes, key_matches, parse_chain};
 use ikada_world::World;
+use std::cell::Cell;
 
 /// Those that the settings of a service name and use, as PEM.
 #[derive(Default)]
@@ -69,12 +70,26 @@ fn text(source: &DataSource, secret: &impl Fn(&str) -> Option<Json>) -> Result<S
     }
 }
 
-/// What is wrong with the certificates of a MeshExternalService or ExternalService, so that no egress calls it.
-pub fn credentials_flaw(world: &World, service: &Resource) -> Option<String> {
+/// Why no egress calls a service.
+pub struct CredentialsFlaw {
+    /// For people.
+    pub why: String,
+    /// A Secret is not there; what comes after it has not been looked at.
+    pub lacks_secret: bool,
+}
+
+/// What is wrong with the certificates of a MeshExternalService or ExternalService.
+pub fn credentials_flaw(world: &World, service: &Resource) -> Option<CredentialsFlaw> {
     let tls = match service.kind() {
         Kind::ExternalService => of_legacy(&service.view::<ExternalService>()?.networking.tls),
         _ => service.view::<MeshExternalService>()?.tls.clone()?,
     };
-    let secret = |name: &str| world.find(Kind::Secret, service.mesh(), name).map(|r| r.spec.clone());
-    tls.enabled.then(|| Credentials::load(&tls, &secret))?.err()
+    let lacks_secret = Cell::new(false);
+    let secret = |name: &str| {
+        let found = world.find(Kind::Secret, service.mesh(), name);
+        lacks_secret.set(found.is_none());
+        found.map(|r| r.spec.clone())
+    };
+    let why = tls.enabled.then(|| Credentials::load(&tls, &secret))?.err()?;
+    Some(CredentialsFlaw { why, lacks_secret: lacks_secret.get() })
 }
