@@ -319,6 +319,32 @@ async fn a_policy_that_does_nothing_says_so() {
     assert!(!run("inspect idle-policies").await.contains("second"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rate_limit_that_is_shown_on_an_outbound_says_where_it_acts() {
+    let (server, dir) = (serve(App::started(ApiOptions::default()).await).await, tempfile::tempdir().unwrap());
+    let run = async |line: &str| {
+        let args: Vec<String> = line.split(' ').chain(["--address", &server.url]).map(str::to_owned).collect();
+        let output = ikadactl(dir.path(), &args).await;
+        assert!(output.status.success(), "{output:?}");
+        (text(&output.stdout), text(&output.stderr))
+    };
+    let service = |name: &str| json!({"kuma.io/service": name});
+    let dataplane = |name: &str, outbound: Value| {
+        let networking = json!({"address": "10.0.0.1", "inbound": [{"port": 80, "tags": service(name)}], "outbound": outbound});
+        json!({"type": "Dataplane", "name": name, "networking": networking})
+    };
+    let limit = json!({"type": "RateLimit", "name": "slow", "sources": [{"match": service("*")}], "destinations": [{"match": service("db")}],
+        "conf": {"http": {"requests": 1, "interval": "1s"}}});
+    let all = json!([limit, dataplane("web", json!([{"port": 81, "tags": service("db")}])), dataplane("db", json!([]))]);
+    fs::write(dir.path().join("all.json"), all.to_string()).unwrap();
+    run("apply -f all.json").await;
+    for (name, is_warned) in [("web", true), ("db", false)] {
+        let (shown, warnings) = run(&format!("inspect dataplane {name}")).await;
+        assert!(shown.contains("slow"), "{name}: {shown}");
+        assert_eq!(warnings.contains("acts on the inbounds of the destination"), is_warned, "{name}: {warnings}");
+    }
+}
+
 /// What kumactl says and does of a kind follows from the registry, so it is tried for all of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_has_every_command() {

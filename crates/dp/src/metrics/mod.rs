@@ -133,7 +133,7 @@ impl Metrics {
     }
 
     async fn exposition(&self, request: &Parts) -> anyhow::Result<String> {
-        let asked = std::time::Instant::now();
+        let asked = tokio::time::Instant::now();
         let slot = &self.slot().await?;
         let patience = request.headers.get("x-prometheus-scrape-timeout-seconds").and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
         // Less than Prometheus waits: a silent application must not cost it the other metrics.
@@ -237,6 +237,22 @@ mod tests {
         for path in ["/", "/meshmetric"] {
             let text = without_envoy().exposition(&http::Request::get(path).body(()).unwrap().into_parts().0).await.unwrap();
             assert!(text.ends_with("ikada_dp_scrape_up{source=\"envoy\"} 0\n"), "{path}: {text}");
+        }
+    }
+
+    /// On a clock that only moves when everything waits.
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_application_is_given_up_before_prometheus_gives_up() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let application = serde_json::json!([{"name": "silent", "address": "127.0.0.1", "port": silent.local_addr().unwrap().port(), "path": "/"}]);
+        let scraper = Scraper { admin: None, address: String::new(), dns: Arc::default(), complaint: Default::default() };
+        let metrics = Metrics::new("web", scraper, tokio::sync::watch::channel(None).1, serde_json::from_value(application).unwrap());
+        for (patience, seconds) in [("2.5", 2), ("3600", 10), ("-1", 10), ("soon", 10)] {
+            let request = http::Request::get("/").header("x-prometheus-scrape-timeout-seconds", patience).body(()).unwrap();
+            let asked = tokio::time::Instant::now();
+            let text = metrics.exposition(&request.into_parts().0).await.unwrap();
+            assert!(text.contains("ikada_dp_scrape_up{source=\"silent\"} 0\n"), "{patience}: {text}");
+            assert_eq!(asked.elapsed().as_secs(), seconds, "{patience}");
         }
     }
 
