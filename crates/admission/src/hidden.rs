@@ -7,7 +7,7 @@ use ikada_model::{
 };
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 /// What stands for a key. Its digest tells the keys of a resource apart, wherever they are moved, and tells nothing about them: they have too many
 /// bits to be guessed.
@@ -84,7 +84,8 @@ fn replace(value: &mut Value, path: &mut String, keys: &Keys, unknown: &mut Vec<
 
 /// Whether JSON text might have a stand-in.
 pub fn may_stand_in(text: &str) -> bool {
-    text.contains(MARK) || text.contains(&hidden::write(MARK, Form::Base64))
+    static ENCODED: LazyLock<String> = LazyLock::new(|| hidden::write(MARK, Form::Base64));
+    text.contains(MARK) || text.contains(&*ENCODED)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use ikada_model::{
 };
 use ikada_world::{Expect, Op, Put, World};
 use serde_json::Value;
+use std::borrow::Cow;
 
 /// Who wants it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +65,11 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
         labels::check_immutable(&computed_labels(settings, key, &r.labels, &Value::Null), &computed, &mut out);
         refused(out, Refusal::Immutable)?;
     }
-    let mut value = spec.value().clone();
+    let mut given = Cow::Borrowed(spec.value());
     if hidden::may_stand_in(spec.text()) {
-        hidden::restore(&mut value, current.map(|r| r.spec.parsed())).map_err(Refusal::Invalid)?;
+        hidden::restore(given.to_mut(), current.map(|r| r.spec.parsed())).map_err(Refusal::Invalid)?;
     }
-    let mut spec = decode::default_spec(kind, value);
+    let mut spec = decode::default_spec(kind, &given);
     let mut out = Violations::new();
     out.extend(decode::validate(kind, &key.mesh, &key.name, &computed, &spec));
     if kind == Kind::Mesh && current.is_none() {
@@ -84,19 +85,21 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
     let mesh = world.mesh(&key.mesh).and_then(|m| m.view::<Mesh>());
     if let (Kind::Dataplane, Some(mesh)) = (kind, mesh) {
         if settings.complete_dataplanes && matches!(settings.mode, Mode::Zone { .. }) {
-            spec = prepare_dataplane(&settings.zone, mesh.mesh_services.mode, current.is_none(), spec);
+            spec = Cow::Owned(prepare_dataplane(&settings.zone, mesh.mesh_services.mode, current.is_none(), spec.into_owned()));
         }
         check_membership(&key.mesh, mesh, &spec).map_err(Refusal::Membership)?;
     }
+    let is_as_wished = std::ptr::eq(&*spec, wish.spec.value()) || *spec == *wish.spec.value();
     let put = Put {
         // Also what Kuma leaves behind (user's Secrets, ExternalServices, RateLimits) goes with its mesh. An owner stays.
         owner: (kind.is_mesh_scoped() && current.is_none_or(|r| r.owner.is_none())).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
         expect: current.map_or(Expect::Absent, |r| Expect::Version(r.version)),
-        ..Put::new(key.clone(), computed, if spec == *wish.spec.value() { wish.spec.clone() } else { Json::from_value(&spec) })
+        ..Put::new(key.clone(), computed, if is_as_wished { wish.spec.clone() } else { Json::from_value(&spec) })
     };
     match (kind, current) {
-        (Kind::Mesh, None) => mesh::create_mesh(settings, world, put, now).await,
-        (Kind::Mesh, Some(before)) => mesh::update_mesh(world, before, put, now).await,
+        // Boxed: every write would carry their state around.
+        (Kind::Mesh, None) => Box::pin(mesh::create_mesh(settings, world, put, now)).await,
+        (Kind::Mesh, Some(before)) => Box::pin(mesh::update_mesh(world, before, put, now)).await,
         _ => Ok(vec![Op::Put(put)]),
     }
 }

@@ -10,12 +10,12 @@ use serde_json::Value;
 /// # Errors
 /// The secret is such a list, and not all in it is an id.
 pub fn check(key: &Key, spec: &Value) -> Result<(), Violation> {
-    let of_dataplanes = KeyScope::Dataplane { mesh: key.mesh.to_string() }.revocations_name();
+    let of_dataplanes = || KeyScope::Dataplane { mesh: key.mesh.to_string() }.revocations_name();
     let listed = match key.kind {
         Kind::GlobalSecret => {
-            [KeyScope::User, KeyScope::Zone].iter().any(|s| *key.name == *s.revocations_name()) || key.name.starts_with(&of_dataplanes)
+            [KeyScope::User, KeyScope::Zone].iter().any(|s| *key.name == *s.revocations_name()) || key.name.starts_with(&of_dataplanes())
         }
-        Kind::Secret => *key.name == *of_dataplanes,
+        Kind::Secret => *key.name == *of_dataplanes(),
         _ => false,
     };
     let data = spec.get("data").and_then(Value::as_str).filter(|_| listed).and_then(|d| STANDARD.decode(d).ok());

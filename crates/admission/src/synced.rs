@@ -35,7 +35,7 @@ fn check_meta(key: &Key, all: &Labels, out: &mut Violations) {
 /// # Errors
 /// It cannot be read as one of this kind.
 pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, String> {
-    let mut canonical = kinds::spec_of(kind).filter(|_| spec.is_object()).ok_or("the spec must be an object")?.canonical(spec)?;
+    let mut canonical = kinds::spec_of(kind).canonical(Some(spec).filter(|s| s.is_object()).ok_or("the spec must be an object")?)?;
     // Its zone has not looked yet: the default would say that the service is down.
     if let (Kind::MeshService, None, Some(fields)) = (kind, spec.get("state"), canonical.as_object_mut()) {
         fields.remove("state");

@@ -63,14 +63,19 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     with_type(status, "application/json", bytes)
 }
 
+/// The JSON answer of a write that has nothing to say.
+pub fn nothing(status: StatusCode) -> Response {
+    with_type(status, "application/json", "{}\n")
+}
+
 /// A plain-text answer of the router itself; not the JSON error body.
 pub fn plain(status: StatusCode, text: &'static str) -> Response {
-    with_type(status, "text/plain; charset=utf-8", text.as_bytes().to_vec())
+    with_type(status, "text/plain; charset=utf-8", text)
 }
 
 /// Any answer.
-pub fn with_type(status: StatusCode, content_type: &'static str, bytes: Vec<u8>) -> Response {
-    let mut r = Response::new(Body::from(bytes));
+pub fn with_type(status: StatusCode, content_type: &'static str, bytes: impl Into<Body>) -> Response {
+    let mut r = Response::new(bytes.into());
     *r.status_mut() = status;
     r.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     r

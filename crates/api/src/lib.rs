@@ -1,6 +1,6 @@
 //! REST API of the control plane (port 5681/5682), as Kuma 2.14.3 speaks it on Universal.
 //!
-//! [`router`] is the whole of it; `ikada-admission` judges what is written.
+//! [`handle`] is the whole of it; `ikada-admission` judges what is written.
 
 mod attachments;
 pub mod auth;
@@ -41,5 +41,5 @@ pub use headers::{IDEMPOTENCY_KEY, REVISION};
 pub use insights::service_insight;
 pub use origin::OverSocket;
 pub use route::EnvoyPage;
-pub use router::{OverTls, router};
+pub use router::{OverTls, handle};
 pub use state::{ApiOptions, ApiState, ConfigInspector, EnvoyQuestion, Envoys, Gui, Index, InspectError, now};

@@ -22,9 +22,8 @@ use crate::{
     system, tokens, watch, write,
 };
 use axum::{
-    Router,
-    body::Body,
-    extract::{Request, State},
+    body::{Body, HttpBody},
+    extract::Request,
     response::{IntoResponse, Response},
 };
 use http::{HeaderValue, Method, StatusCode, header, request::Parts};
@@ -39,13 +38,18 @@ use tracing::{Instrument, field};
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
 
-/// All endpoints. The server has to insert [`ConnectInfo`](axum::extract::ConnectInfo) of the peer or [`OverSocket`] (without either nobody is
+/// Answers a request to any endpoint. The server has to insert [`ConnectInfo`](axum::extract::ConnectInfo) of the peer or [`OverSocket`] (without either nobody is
 /// local), and [`OverTls`] for TLS.
-pub fn router(state: ApiState) -> Router {
-    Router::new().fallback(handle).with_state(state)
+pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
+    let is_head = request.method() == Method::HEAD;
+    let mut response = guarded(state, request).await;
+    if is_head && let Some(length) = std::mem::take(response.body_mut()).size_hint().exact() {
+        response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
+    }
+    response
 }
 
-async fn handle(State(state): State<ApiState>, request: Request) -> Response {
+async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     let replicator = state.replicator.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     // The GUI is outside of the pipeline: no authentication, no other methods than reading.
@@ -69,11 +73,10 @@ async fn handle(State(state): State<ApiState>, request: Request) -> Response {
     response
 }
 
-async fn answer(state: ApiState, request: Request) -> Response {
-    let base = state.options.base_path.clone();
+async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path();
-    let Some(route) = route::parse(path, &base, state.options.user_tokens) else {
+    let Some(route) = route::parse(path, &state.options.base_path, state.options.user_tokens) else {
         return body::plain(StatusCode::NOT_FOUND, "404: Page Not Found");
     };
     let (user, proven) = match identify(&state, &parts, &route) {
@@ -94,7 +97,12 @@ async fn answer(state: ApiState, request: Request) -> Response {
     if matches!(parts.method, Method::PUT | Method::POST) && !is_json(&parts) {
         return body::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, "415: Unsupported Media Type");
     }
-    dispatch(&state, &parts, body, &user, route).await.unwrap_or_else(IntoResponse::into_response)
+    let answered = match route {
+        Route::One { kind, mesh, name } if parts.method != Method::GET => change(&state, &parts, body, user, Key::new(kind, &mesh, &name)).await,
+        // Boxed: its state takes kilobytes, which every write would move into its task.
+        route => Box::pin(dispatch(&state, &parts, body, &user, route)).await,
+    };
+    answered.unwrap_or_else(IntoResponse::into_response)
 }
 
 fn is_json(parts: &Parts) -> bool {
@@ -227,6 +235,29 @@ async fn show(state: &ApiState, parts: &Parts, user: &User, query: Query, route:
     }
 }
 
+/// PUT or DELETE of a resource.
+async fn change(state: &Arc<ApiState>, parts: &Parts, body: Body, user: User, key: Key) -> Result<Response, ApiError> {
+    let is_put = parts.method == Method::PUT;
+    write::check_writable(state, key.kind)?;
+    state.check(&user, if is_put { Action::put(&key) } else { Action::delete(&key) })?;
+    let read = if is_put { Some(read_body(state, parts, body, usize::MAX).await?) } else { None };
+    let bytes = read.as_ref().map(|r| r.bytes.clone()).unwrap_or_default();
+    let wanted = write::Precondition::parse(&parts.headers)?;
+    let header = parts.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
+    let ids = write::Ids::new(header, &user, parts.method.as_str(), parts.uri.path(), &bytes, wanted);
+    let span = tracing::debug_span!(target: "ikada_trace", "write", method = %parts.method, %key, revision = field::Empty, status = field::Empty);
+    let (of, body) = (state.clone(), bytes.clone());
+    let written = Box::pin(async move {
+        if is_put { write::put(&of, &user, &key, &body, &ids, wanted).await } else { write::delete(&of, &user, &key, &ids, wanted).await }
+    });
+    let response = state.load.work(&bytes, written.instrument(span.clone())).await.map_err(ApiError::busy)??;
+    span.record("status", response.status().as_u16());
+    if let Some(revision) = response.headers().get(REVISION).and_then(|v| v.to_str().ok()) {
+        span.record("revision", revision);
+    }
+    Ok(response)
+}
+
 async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, route: Route) -> Result<Response, ApiError> {
     let query = Query::parse(parts.uri.query().unwrap_or(""));
     if parts.method == Method::GET {
@@ -263,8 +294,9 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
         }
         Route::Policies => Ok(body::json(StatusCode::OK, &system::policies(state))),
         Route::Resources => Ok(body::json(StatusCode::OK, &system::resources(state))),
-        // Reads, which do not come here.
+        // Reads and writes of resources, which do not come here.
         Route::Watch
+        | Route::One { .. }
         | Route::Kri(_)
         | Route::List { .. }
         | Route::Overview { .. }
@@ -281,31 +313,6 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
         | Route::Hostnames { .. }
         | Route::Config { .. } => Err(ApiError::not_found(title::GET)),
         Route::Envoy(key, page) => envoy_admin::answer(state, user, &query, &key, page).await,
-        Route::One { kind, mesh, name } => {
-            write::check_writable(state, kind)?;
-            let key = Key::new(kind, &mesh, &name);
-            state.check(user, if parts.method == Method::PUT { Action::put(&key) } else { Action::delete(&key) })?;
-            let read = if parts.method == Method::PUT { Some(read_body(state, parts, body, usize::MAX).await?) } else { None };
-            let bytes = read.as_ref().map(|r| r.bytes.clone()).unwrap_or_default();
-            let wanted = write::Precondition::parse(&parts.headers)?;
-            let header = parts.headers.get(IDEMPOTENCY_KEY).map(HeaderValue::as_bytes);
-            let ids = write::Ids::new(header, user, parts.method.as_str(), parts.uri.path(), &bytes, wanted);
-            let span =
-                tracing::debug_span!(target: "ikada_trace", "write", method = %parts.method, %key, revision = field::Empty, status = field::Empty);
-            let is_put = parts.method == Method::PUT;
-            let (of, user, body) = (state.clone(), user.clone(), bytes.clone());
-            let written = async move {
-                if is_put { write::put(&of, &user, &key, &body, &ids, wanted).await } else { write::delete(&of, &user, &key, &ids, wanted).await }
-            };
-            let written = state.load.work(&bytes, written.instrument(span.clone())).await.unwrap_or_else(|e| Err(ApiError::busy(e)));
-            if let Ok(response) = &written {
-                span.record("status", response.status().as_u16());
-                if let Some(revision) = response.headers().get(REVISION).and_then(|v| v.to_str().ok()) {
-                    span.record("revision", revision);
-                }
-            }
-            written
-        }
         Route::Cluster(route) => {
             state.check(user, Action::Cluster)?;
             let read = if parts.method == Method::POST { Some(read_body(state, parts, body, SMALL_REQUEST).await?) } else { None };

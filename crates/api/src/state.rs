@@ -219,7 +219,10 @@ impl Turns {
     pub(crate) async fn of(&self, key: &Key) -> Option<MutexGuard<'_, ()>> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         let slot = self.0.get(usize::try_from(hash % Self::SLOTS as u64).ok()?)?;
-        tokio::time::timeout(Self::PATIENCE, slot.lock()).await.ok()
+        match slot.try_lock() {
+            Ok(turn) => Some(turn),
+            Err(_) => tokio::time::timeout(Self::PATIENCE, slot.lock()).await.ok(),
+        }
     }
 }
 
@@ -251,10 +254,10 @@ impl ApiState {
         ApiState { replicator, inspector, options: Arc::new(options), cluster: None, envoys: None, load: Load::default(), turns, feed, stop }
     }
     /// For one request: a zone joins and leaves its global while it runs.
-    pub(crate) fn in_current_mode(mut self) -> Self {
+    pub(crate) fn in_current_mode(mut self: Arc<Self>) -> Arc<Self> {
         let mode = ikada_admission::zones::mode(self.options.mode, &self.replicator.world());
         if mode != self.options.mode {
-            Arc::make_mut(&mut self.options).mode = mode;
+            Arc::make_mut(&mut Arc::make_mut(&mut self).options).mode = mode;
         }
         self
     }

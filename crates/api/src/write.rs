@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ikada_admission::{Author, Refusal, Wish};
 use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Resource, Violation, Violations, access, decode, ident, kinds, labels};
 use ikada_world::{Applied, Command, CommandId, Expect, Op, OpResult, ProposeError, Reason, World};
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 /// How often a write is built anew after somebody else changed the resource in between. PUT is last-writer-wins on the wire.
@@ -131,7 +131,7 @@ impl Precondition {
 
 /// Entity tag of a resource at a version.
 pub fn etag(version: u64) -> HeaderValue {
-    HeaderValue::from_str(&format!("\"{version}\"")).unwrap_or_else(|_| HeaderValue::from(version))
+    HeaderValue::from_str(&["\"", &version.to_string(), "\""].concat()).unwrap_or_else(|_| HeaderValue::from(version))
 }
 
 fn precondition_failed(title: &str) -> ApiError {
@@ -163,7 +163,6 @@ fn decode_body(kind: Kind, bytes: &[u8]) -> Result<Decoded, ApiError> {
     decode::parse(kind, bytes).and_then(|v| decode::decode(kind, &v)).map_err(|e| match e {
         DecodeError::Malformed(detail) => ApiError::bad_request(detail),
         DecodeError::Invalid(v) => ApiError::invalid(title::PROCESS, parameters(v)),
-        DecodeError::NotImplemented(kind) => ApiError::not_implemented(title::PROCESS, format_args!("writing resources of type {kind}")),
     })
 }
 
@@ -192,7 +191,7 @@ fn check_meta(state: &ApiState, key: &Key, d: &Decoded) -> Result<(), ApiError> 
 /// Warnings of a body, and of what it does together with what is stored.
 fn warnings(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Vec<String> {
     let labels = ikada_admission::computed_labels(&state.options.admission(), key, &d.labels, d.spec.value());
-    let spec = decode::default_spec(key.kind, d.spec.value().clone());
+    let spec = decode::default_spec(key.kind, d.spec.value());
     let mut all = decode::warnings(key.kind, &key.mesh, &key.name, &labels, &spec);
     all.extend(d.unheeded.iter().cloned());
     if key.kind == Kind::MeshTrafficPermission {
@@ -221,30 +220,42 @@ fn is_race(e: &ProposeError) -> bool {
     matches!(e, ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists))
 }
 
-fn written(status: StatusCode, applied: &Applied, body: &Value) -> Response {
-    let mut r = body::json(status, body);
+fn written(status: StatusCode, applied: &Applied, warnings: &[String]) -> Response {
+    let mut r = if warnings.is_empty() { body::nothing(status) } else { body::json(status, &json!({ "warnings": warnings })) };
     r.headers_mut().insert(REVISION, HeaderValue::from(applied.index));
     r
 }
 
-fn put_answer(state: &ApiState, world: &World, key: &Key, d: &Decoded, warnings: &[String], applied: &Applied) -> Response {
-    let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
-    let mut response = written(status, applied, &if warnings.is_empty() { json!({}) } else { json!({"warnings": warnings}) });
-    response.headers_mut().insert(header::ETAG, etag(applied.index));
-    // What Kuma's answers do not have: programs may compare them.
-    let kind = kinds::spec_of(key.kind);
-    let inert = kind.and_then(|kind| kind.inert).map(|what| format!("{}: {what}", key.kind));
-    let cautions = ikada_policy::legacy::cautions(world, key, &d.spec);
-    let all: Vec<String> = inert
-        .into_iter()
-        .chain(cautions)
-        .chain(ikada_admission::certificates::of_write(world, state.options.mode, key, &d.spec, now()))
-        .chain(kind.map(|kind| (kind.unused)(d.spec.value())).unwrap_or_default())
-        .collect();
-    if let Some(what) = Some(all.join("; ")).filter(|all| !all.is_empty()).and_then(|all| HeaderValue::from_str(&all).ok()) {
-        response.headers_mut().insert(WARNING, what);
+/// What is said to whoever writes a resource.
+struct Remarks {
+    /// In the body, as Kuma has them.
+    warnings: Vec<String>,
+    /// In a header, as Kuma's answers do not have them: programs may compare those.
+    cautions: Vec<String>,
+}
+
+impl Remarks {
+    /// `world`: before the write.
+    fn of(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Self {
+        let kind = kinds::spec_of(key.kind);
+        let mut cautions = Vec::from_iter(kind.inert.map(|what| format!("{}: {what}", key.kind)));
+        cautions.extend(ikada_policy::legacy::cautions(world, key, &d.spec));
+        cautions.extend(ikada_admission::certificates::of_write(world, state.options.mode, key, &d.spec, now()));
+        cautions.extend((kind.unused)(d.spec.value()));
+        Remarks { warnings: warnings(state, world, key, d), cautions }
     }
-    response
+
+    fn answer(&self, applied: &Applied) -> Response {
+        let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
+        let mut response = written(status, applied, &self.warnings);
+        response.headers_mut().insert(header::ETAG, etag(applied.index));
+        if !self.cautions.is_empty()
+            && let Ok(what) = HeaderValue::from_str(&self.cautions.join("; "))
+        {
+            response.headers_mut().insert(WARNING, what);
+        }
+        response
+    }
 }
 
 /// `PUT …/{name}`; the kind is writable.
@@ -255,7 +266,7 @@ pub async fn put(state: &ApiState, user: &User, key: &Key, bytes: &[u8], ids: &I
     if let Some(applied) = ids.check(&world)? {
         state.check(user, Action::put(key))?;
         let decoded = decode_body(key.kind, bytes)?;
-        return Ok(put_answer(state, &world, key, &decoded, &warnings(state, &world, key, &decoded), &applied));
+        return Ok(Remarks::of(state, &world, key, &decoded).answer(&applied));
     }
     require_mesh(&world, key.kind, &key.mesh)?;
     let decoded = decode_body(key.kind, bytes)?;
@@ -280,9 +291,11 @@ pub async fn put(state: &ApiState, user: &User, key: &Key, bytes: &[u8], ids: &I
             }
         }
         // Before the commit: they read what validation has just read, which is out of the processor's caches after it.
-        let warnings = warnings(state, &world, key, &decoded);
+        let remarks = Remarks::of(state, &world, key, &decoded);
+        // Writes that wait for the store keep no old worlds alive.
+        drop((world, current));
         match state.replicator.propose(Command { id: ids.id(state, attempt), ops }).await {
-            Ok(applied) => return Ok(put_answer(state, &world, key, &decoded, &warnings, &applied)),
+            Ok(applied) => return Ok(remarks.answer(&applied)),
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
             Err(e) => return Err(ApiError::from_store(title, &e)),
@@ -298,7 +311,7 @@ pub async fn delete(state: &ApiState, user: &User, key: &Key, ids: &Ids, wanted:
         let world = fresh(state, title::DELETE).await?;
         if let Some(applied) = ids.check(&world)? {
             state.check(user, Action::delete(key))?;
-            return Ok(written(StatusCode::OK, &applied, &json!({})));
+            return Ok(written(StatusCode::OK, &applied, &[]));
         }
         require_mesh(&world, key.kind, &key.mesh)?;
         state.check(user, Action::delete(key))?;
@@ -330,7 +343,7 @@ pub async fn delete(state: &ApiState, user: &User, key: &Key, ids: &Ids, wanted:
             }
         }
         match state.replicator.propose(Command { id: ids.id(state, attempt), ops }).await {
-            Ok(applied) => return Ok(written(StatusCode::OK, &applied, &json!({}))),
+            Ok(applied) => return Ok(written(StatusCode::OK, &applied, &[])),
             Err(e) if strict.is_some() && is_race(&e) => return Err(precondition_failed(title::DELETE)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => {}
             Err(e) => return Err(ApiError::from_store(title::DELETE, &e)),

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use axum::body::Body;
 use http::{Method, Request};
 use http_body_util::BodyExt;
-use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, router};
+use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
 use ikada_bench::report::Row;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{Options, RaftStore};
@@ -21,7 +21,6 @@ use std::{
     time::Instant,
 };
 use tokio::sync::{broadcast, watch};
-use tower::ServiceExt;
 
 const RESOURCES: usize = 100_000;
 const BATCH: usize = 1000;
@@ -95,13 +94,13 @@ async fn fill(store: &RaftStore) -> Result<()> {
 }
 
 /// Microseconds of each request beside the store, in order.
-async fn ask(timed: &Timed, service: &axum::Router, request: impl Fn(usize) -> Result<Request<Body>>) -> Result<Vec<f64>> {
+async fn ask(timed: &Timed, service: &Arc<ApiState>, request: impl Fn(usize) -> Result<Request<Body>>) -> Result<Vec<f64>> {
     let mut times = Vec::new();
     for i in 0..REQUESTS {
         let request = request(i)?;
         timed.nanos.store(0, Ordering::Relaxed);
         let start = Instant::now();
-        let response = service.clone().oneshot(request).await?;
+        let response = handle(service.clone(), request).await;
         let status = response.status();
         let body = response.into_body().collect().await?.to_bytes();
         let all = start.elapsed().as_secs_f64() * 1e6;
@@ -124,7 +123,7 @@ async fn measure(options: Options) -> Result<Vec<Row>> {
     let store = RaftStore::open(options).await?;
     fill(&store).await?;
     let timed = Arc::new(Timed { store: store.clone(), nanos: AtomicU64::new(0) });
-    let service = router(ApiState::new(timed.clone(), Arc::new(NoProxies), ApiOptions::default()));
+    let service = Arc::new(ApiState::new(timed.clone(), Arc::new(NoProxies), ApiOptions::default()));
     let host = ("host", "localhost:5681");
     let page = ask(&timed, &service, |i| {
         let offset = i * 97 % RESOURCES;

@@ -160,7 +160,6 @@ impl DpServer {
         let decoded = decode::decode(kind, &body).map_err(|e| match e {
             DecodeError::Malformed(t) => BootstrapError::Invalid(t),
             DecodeError::Invalid(v) => BootstrapError::invalid(v.iter().map(|v| (&v.field, &v.message))),
-            DecodeError::NotImplemented(k) => BootstrapError::Invalid(format!("proxies of type {k} are not supported in this version")),
         })?;
         let mesh = decoded.mesh.clone().unwrap_or_default();
         let mut all = decoded.labels;

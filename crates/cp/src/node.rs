@@ -37,7 +37,6 @@ use std::{
     time::Duration,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tower::ServiceExt;
 
 /// How long open API requests may take to end at shutdown.
 const API_GRACE: Duration = Duration::from_secs(5);
@@ -234,8 +233,8 @@ impl Node {
         let api = ApiOptions { names, complete_dataplanes: !args.api_only, waiters: (budget / 8).min(4096), ..self.api_options(&instance_id) };
         let state = ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), api).until(self.stop.clone()).with_load(proxies.load());
         let envoys = self.envoy_admin();
-        let router = ikada_api::router(state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone()))));
-        let handler = move |request: Request<Incoming>| api_request(router.clone(), request);
+        let state = Arc::new(state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone()))));
+        let handler = move |request: Request<Incoming>| api_request(state.clone(), request);
         if let Some(l) = listeners.http {
             self.tracker.spawn(tasks.named(
                 "listener api",
@@ -398,7 +397,7 @@ fn absolute(path: &std::path::Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
 }
 
-async fn api_request(router: axum::Router, request: Request<Incoming>) -> Reply {
+async fn api_request(state: Arc<ApiState>, request: Request<Incoming>) -> Reply {
     let mut request = request.map(axum::body::Body::new);
     if let Some(peer) = request.extensions().get::<Peer>().copied() {
         request.extensions_mut().insert(ConnectInfo(peer.address));
@@ -406,9 +405,6 @@ async fn api_request(router: axum::Router, request: Request<Incoming>) -> Reply 
             request.extensions_mut().insert(OverTls);
         }
     }
-    let response = match router.oneshot(request).await {
-        Ok(r) => r,
-        Err(never) => match never {},
-    };
+    let response = ikada_api::handle(state, request).await;
     response.map(|b| b.map_err(Into::into).boxed_unsync())
 }

@@ -98,7 +98,7 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
         Ok(decoded) => {
             let mut violations = Violations::new();
             ident::validate(kind, &mesh, &name, &mut violations);
-            let spec = decode::default_spec(kind, decoded.spec.value().clone());
+            let spec = decode::default_spec(kind, decoded.spec.value());
             violations.extend(decode::validate(kind, &mesh, &name, &decoded.labels, &spec));
             if !violations.is_empty() {
                 return Err(violations.into_vec().iter().map(ToString::to_string).collect());
@@ -106,8 +106,6 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
             warnings.extend(decoded.unheeded);
             warnings.extend(decode::warnings(kind, &mesh, &name, &decoded.labels, &spec));
         }
-        // The control plane may know the kind though this program does not.
-        Err(DecodeError::NotImplemented(_)) => {}
         Err(DecodeError::Malformed(reason)) => return Err(one(format!("failed to parse resource: {reason}"))),
         Err(DecodeError::Invalid(violations)) => return Err(violations.iter().map(ToString::to_string).collect()),
     }

@@ -26,7 +26,7 @@ pub async fn warn_if_idle(client: &Client, kind: Kind, name: &str, path: &str) {
 
 /// Warns of a kind that is stored and matched, and changes no proxy yet.
 pub fn warn_if_inert(kind: Kind) {
-    if let Some(why) = ikada_model::kinds::spec_of(kind).and_then(|known| known.inert) {
+    if let Some(why) = ikada_model::kinds::spec_of(kind).inert {
         warn(&format!("{kind} in Ikada: {why}"));
     }
 }

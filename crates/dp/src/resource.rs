@@ -100,7 +100,7 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_addre
     }
     let mut wrong: Vec<String> = ident::name_error(&name).map(|e| format!("* name: {e}")).into_iter().collect();
     match decode::decode(kind, &resource) {
-        Ok(_) | Err(DecodeError::NotImplemented(_)) => {}
+        Ok(_) => {}
         Err(DecodeError::Malformed(reason)) => wrong.push(format!("* {reason}")),
         Err(DecodeError::Invalid(violations)) => wrong.extend(violations.iter().map(|v| format!("* {v}"))),
     }

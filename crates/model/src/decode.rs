@@ -14,6 +14,7 @@ use crate::{
     violation::{Violation, Violations},
 };
 use serde_json::Value;
+use std::borrow::Cow;
 
 /// A decoded body.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,9 +42,6 @@ pub enum DecodeError {
     /// 400, title `Could not process a resource`, detail `Resource is not valid`.
     #[error("resource is not valid: {}", .0.iter().map(Violation::to_string).collect::<Vec<_>>().join("; "))]
     Invalid(Vec<Violation>),
-    /// 501: the kind is known, but this version does not handle it.
-    #[error("resources of type {0} are not supported by this version")]
-    NotImplemented(Kind),
 }
 
 impl From<ReadError> for DecodeError {
@@ -53,11 +51,6 @@ impl From<ReadError> for DecodeError {
             ReadError::Invalid(violations) => DecodeError::Invalid(violations),
         }
     }
-}
-
-/// Whether [`decode`] and [`validate`] know the kind.
-pub fn is_implemented(kind: Kind) -> bool {
-    kinds::spec_of(kind).is_some()
 }
 
 /// Reads the bytes of a body as JSON. The error is `Malformed` with Go's text for the syntax error.
@@ -71,7 +64,7 @@ pub fn parse(kind: Kind, body: &[u8]) -> Result<Value, DecodeError> {
 
 /// Step 3 of a PUT. Also what a client does before it sends.
 pub fn decode(kind: Kind, body: &Value) -> Result<Decoded, DecodeError> {
-    let known = kinds::spec_of(kind).ok_or(DecodeError::NotImplemented(kind))?;
+    let known = kinds::spec_of(kind);
     let spec = known.read(body)?;
     let meta = Meta::read(body).map_err(|e| known.malformed(&e))?;
     let mesh = match meta.mesh {
@@ -87,27 +80,20 @@ pub const DEFAULT_MESH: &str = "default";
 
 /// Defaults that the control plane fills into a canonical spec before it validates and stores it (step 7). Kinds whose defaults come
 /// from their schema are complete after [`decode`] already.
-pub fn default_spec(kind: Kind, spec: Value) -> Value {
-    match kinds::spec_of(kind) {
-        Some(known) => (known.defaults)(spec),
-        None => spec,
-    }
+pub fn default_spec(kind: Kind, spec: &Value) -> Cow<'_, Value> {
+    kinds::spec_of(kind).defaults.map_or(Cow::Borrowed(spec), |fill| Cow::Owned(fill(spec.clone())))
 }
 
-/// The kind's validator with the real meta data (step 7). `spec` is canonical. Empty for kinds that are not implemented.
+/// The kind's validator with the real meta data (step 7). `spec` is canonical.
 pub fn validate(kind: Kind, mesh: &str, name: &str, labels: &Labels, spec: &Value) -> Vec<Violation> {
-    let ctx = ValidateContext { mesh, name, labels: Some(labels) };
     let mut out = Violations::new();
-    if let Some(known) = kinds::spec_of(kind) {
-        (known.validate)(&ctx, spec, &mut out);
-    }
+    (kinds::spec_of(kind).validate)(&ValidateContext { mesh, name, labels: Some(labels) }, spec, &mut out);
     out.into_vec()
 }
 
 /// Deprecation warnings for the answer to a PUT (§2.4). `spec` is canonical.
 pub fn warnings(kind: Kind, mesh: &str, name: &str, labels: &Labels, spec: &Value) -> Vec<String> {
-    let ctx = ValidateContext { mesh, name, labels: Some(labels) };
-    kinds::spec_of(kind).map(|known| (known.warnings)(&ctx, spec)).unwrap_or_default()
+    (kinds::spec_of(kind).warnings)(&ValidateContext { mesh, name, labels: Some(labels) }, spec)
 }
 
 #[cfg(test)]
@@ -165,9 +151,6 @@ mod tests {
         let item = json!({"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}});
         let policy = json!({"type": "MeshTimeout", "name": "t", "spec": {"to": [item]}});
         assert_eq!(decode(Kind::MeshTimeout, &policy).unwrap().mesh.as_deref(), Some(DEFAULT_MESH));
-        for kind in Kind::all().filter(|k| !is_implemented(*k)) {
-            assert_eq!(decode(kind, &json!({})), Err(DecodeError::NotImplemented(kind)));
-        }
         assert!(matches!(decode(Kind::Dataplane, &json!({})), Err(DecodeError::Invalid(v)) if v[..] == must_be_defined));
     }
 

@@ -3,6 +3,7 @@
 //! Everything that depends on what a kind *is* (path, scope, who may write it, how it travels between zones) is read from
 //! [`Descriptor`]; nothing else in the code base may list kinds.
 
+use crate::kinds::{self, KindSpec};
 use std::fmt;
 
 /// Where a resource lives.
@@ -112,6 +113,8 @@ pub struct Descriptor {
     pub policy: Option<PolicyInfo>,
     /// Status that changes all the time: kept in the status map of the world.
     pub insight: bool,
+    /// Shape, rules, defaults and warnings.
+    pub home: &'static KindSpec,
 }
 
 impl Descriptor {
@@ -140,7 +143,7 @@ impl Descriptor {
 const NO: &[&str] = &[];
 
 macro_rules! registry {
-    ($( $kind:ident { $path:literal $alt:expr, $scope:ident $body:ident $short:literal, $sing:literal $plur:literal $aliases:expr,
+    ($( $kind:ident in $module:ident :: $home:ident { $path:literal $alt:expr, $scope:ident $body:ident $short:literal, $sing:literal $plur:literal $aliases:expr,
         $kds:expr, $flags:expr, $disp:literal $displ:literal, $policy:expr } )*) => {
         /// A resource kind. The order is that of the registry and is not part of any format.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -151,7 +154,7 @@ macro_rules! registry {
             kind: Kind::$kind, name: stringify!($kind), path: $path, alt_path: $alt, scope: Scope::$scope, body: Body::$body, short: $short,
             singular: $sing, plural: $plur, aliases: $aliases, kds: $kds,
             read_only: $flags & RO != 0, admin_only: $flags & ADMIN != 0, overview: $flags & OV != 0, insight: $flags & INSIGHT != 0,
-            display: $disp, display_plural: $displ, policy: $policy,
+            home: &kinds::$module::$home, display: $disp, display_plural: $displ, policy: $policy,
         } ),* ];
     };
 }
@@ -172,60 +175,60 @@ use EgressRole::{Client, Server};
 use kds::{G2Z, POLICY, PROVIDED_BY_GLOBAL as PG, PROVIDED_BY_ZONE as PZ, SYNCED_ACROSS_ZONES as X, Z2G};
 
 registry! {
-    Mesh { "meshes" None, Global Flat "m", "mesh" "meshes" NO, G2Z, 0, "Mesh" "Meshes", None }
-    Dataplane { "dataplanes" None, Mesh Flat "dp", "dataplane" "dataplanes" NO, Z2G, OV, "Dataplane" "Dataplanes", None }
-    DataplaneInsight { "dataplane-insights" None, Mesh Flat "", "" "" NO, Z2G, INS, "Dataplane Insight" "Dataplane Insights", None }
-    MeshInsight { "mesh-insights" None, Global Flat "", "" "" NO, PG, INS, "Mesh Insight" "Mesh Insights", None }
-    ServiceInsight { "service-insights" None, Mesh Flat "", "" "" NO, G2Z, INS, "Service Insight" "Service Insights", None }
-    Zone { "zones" None, Global Flat "z", "zone" "zones" NO, PG | PZ, OV, "Zone" "Zones", None }
-    ZoneInsight { "zone-insights" None, Global Flat "", "" "" NO, PG | PZ, INS, "Zone Insight" "Zone Insights", None }
-    ZoneIngress { "zoneingresses" Some("zone-ingresses"), Global Flat "zi", "zoneingress" "zoneingresses" &["zone-ingress", "zone-ingresses"], Z2G | X, OV, "Zone Ingress" "Zone Ingresses", None }
-    ZoneIngressInsight { "zone-ingress-insights" None, Global Flat "", "" "" NO, Z2G, INS, "Zone Ingress Insight" "Zone Ingress Insights", None }
-    ZoneEgress { "zoneegresses" None, Global Flat "ze", "zoneegress" "zoneegresses" NO, Z2G, OV, "Zone Egress" "Zone Egresses", None }
-    ZoneEgressInsight { "zoneegressinsights" None, Global Flat "", "" "" NO, Z2G, INS, "Zone Egress Insight" "Zone Egress Insights", None }
-    Secret { "secrets" None, Mesh Flat "", "secret" "secrets" NO, G2Z | PZ, ADMIN, "Secret" "Secrets", None }
-    GlobalSecret { "globalsecrets" Some("global-secrets"), Global Flat "", "globalsecret" "globalsecrets" &["global-secret", "global-secrets"], G2Z | PZ, ADMIN, "Global Secret" "Global Secrets", None }
-    ExternalService { "external-services" None, Mesh Flat "", "external-service" "external-services" NO, G2Z, 0, "External Service" "External Services", None }
-    MeshGateway { "meshgateways" None, Mesh Flat "mgw", "meshgateway" "meshgateways" NO, G2Z | Z2G, 0, "Mesh Gateway" "Mesh Gateways", None }
-    HostnameGenerator { "hostnamegenerators" None, Global Spec "hg", "hostnamegenerator" "hostnamegenerators" NO, G2Z | Z2G, 0, "Hostname Generator" "Hostname Generators", None }
-    MeshService { "meshservices" None, Mesh SpecStatus "msvc", "meshservice" "meshservices" NO, Z2G | X, 0, "Mesh Service" "Mesh Services", None }
-    MeshExternalService { "meshexternalservices" None, Mesh SpecStatus "extsvc", "meshexternalservice" "meshexternalservices" NO, G2Z | Z2G, 0, "Mesh External Service" "Mesh External Services", None }
-    MeshMultiZoneService { "meshmultizoneservices" None, Mesh SpecStatus "mzsvc", "meshmultizoneservice" "meshmultizoneservices" NO, G2Z, 0, "Mesh Multi Zone Service" "Mesh Multi Zone Services", None }
-    MeshIdentity { "meshidentities" None, Mesh SpecStatus "mid", "meshidentity" "meshidentities" NO, G2Z | Z2G, 0, "Mesh Identity" "Mesh Identities", None }
-    MeshTrust { "meshtrusts" None, Mesh SpecStatus "mtrust", "meshtrust" "meshtrusts" NO, G2Z | Z2G, 0, "Mesh Trust" "Mesh Trusts", None }
-    MeshOpenTelemetryBackend { "meshopentelemetrybackends" None, Mesh SpecStatus "motb", "meshopentelemetrybackend" "meshopentelemetrybackends" NO, G2Z | Z2G, 0, "Mesh OpenTelemetry Backend" "Mesh OpenTelemetry Backends", None }
-    MeshZoneAddress { "meshzoneaddresses" None, Mesh Spec "mza", "meshzoneaddress" "meshzoneaddresses" NO, Z2G | X, 0, "Mesh Zone Address" "Mesh Zone Addresses", None }
-    Workload { "workloads" None, Mesh SpecStatus "wl", "workload" "workloads" NO, Z2G, 0, "Workload" "Workloads", None }
-    MeshHTTPRoute { "meshhttproutes" None, Mesh Spec "mhttpr", "meshhttproute" "meshhttproutes" NO, POLICY, 0, "Mesh HTTP Route" "Mesh HTTP Routes", tr(1, 0, 0, 0, 100, None) }
-    MeshTCPRoute { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200, None) }
-    MeshTLS { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300, None) }
-    MeshLoadBalancingStrategy { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client)) }
-    MeshPassthrough { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None) }
-    MeshAccessLog { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None) }
-    MeshTrace { "meshtraces" None, Mesh Spec "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None) }
-    MeshFaultInjection { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800, Some(Server)) }
-    MeshRateLimit { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900, Some(Server)) }
-    MeshTimeout { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000, None) }
-    MeshTrafficPermission { "meshtrafficpermissions" None, Mesh Spec "mtp", "meshtrafficpermission" "meshtrafficpermissions" NO, POLICY, 0, "Mesh Traffic Permission" "Mesh Traffic Permissions", tr(0, 1, 1, 0, 1100, Some(Server)) }
-    MeshHealthCheck { "meshhealthchecks" None, Mesh Spec "mhc", "meshhealthcheck" "meshhealthchecks" NO, POLICY, 0, "Mesh Health Check" "Mesh Health Checks", tr(1, 0, 0, 0, 1200, Some(Client)) }
-    MeshCircuitBreaker { "meshcircuitbreakers" None, Mesh Spec "mcb", "meshcircuitbreaker" "meshcircuitbreakers" NO, POLICY, 0, "Mesh Circuit Breaker" "Mesh Circuit Breakers", tr(1, 1, 1, 1, 1300, Some(Client)) }
-    MeshRetry { "meshretries" None, Mesh Spec "mr", "meshretry" "meshretries" NO, POLICY, 0, "Mesh Retry" "Mesh Retries", tr(1, 0, 0, 0, 1400, None) }
-    MeshMetric { "meshmetrics" None, Mesh SpecStatus "mm", "meshmetric" "meshmetrics" NO, POLICY, 0, "Mesh Metric" "Mesh Metrics", tr(0, 0, 0, 0, 1500, None) }
-    MeshProxyPatch { "meshproxypatches" None, Mesh Spec "mpp", "meshproxypatch" "meshproxypatches" NO, POLICY, 0, "Mesh Proxy Patch" "Mesh Proxy Patches", tr(0, 0, 0, 0, 9999, None) }
-    CircuitBreaker { "circuit-breakers" None, Mesh Flat "", "circuit-breaker" "circuit-breakers" NO, G2Z, 0, "Circuit Breaker" "Circuit Breakers", LEGACY }
-    FaultInjection { "fault-injections" None, Mesh Flat "", "fault-injection" "fault-injections" NO, G2Z, 0, "Fault Injection" "Fault Injections", LEGACY }
-    HealthCheck { "health-checks" None, Mesh Flat "", "healthcheck" "healthchecks" NO, G2Z, 0, "Health Check" "Health Checks", LEGACY }
-    ProxyTemplate { "proxytemplates" None, Mesh Flat "", "proxytemplate" "proxytemplates" NO, G2Z, 0, "Proxy Template" "Proxy Templates", LEGACY }
-    RateLimit { "rate-limits" None, Mesh Flat "", "rate-limit" "rate-limits" NO, G2Z, 0, "Rate Limit" "Rate Limits", LEGACY }
-    Retry { "retries" None, Mesh Flat "", "retry" "retries" NO, G2Z, 0, "Retry" "Retries", LEGACY }
-    Timeout { "timeouts" None, Mesh Flat "", "timeout" "timeouts" NO, G2Z, 0, "Timeout" "Timeouts", LEGACY }
-    TrafficLog { "traffic-logs" None, Mesh Flat "", "traffic-log" "traffic-logs" NO, G2Z, 0, "Traffic Log" "Traffic Logs", LEGACY }
-    TrafficPermission { "traffic-permissions" None, Mesh Flat "", "traffic-permission" "traffic-permissions" NO, G2Z, 0, "Traffic Permission" "Traffic Permissions", LEGACY }
-    TrafficRoute { "traffic-routes" None, Mesh Flat "", "traffic-route" "traffic-routes" NO, G2Z, 0, "Traffic Route" "Traffic Routes", LEGACY }
-    TrafficTrace { "traffic-traces" None, Mesh Flat "", "traffic-trace" "traffic-traces" NO, G2Z, 0, "Traffic Trace" "Traffic Traces", LEGACY }
-    VirtualOutbound { "virtual-outbounds" None, Mesh Flat "", "virtual-outbound" "virtual-outbounds" NO, G2Z, 0, "Virtual Outbound" "Virtual Outbounds", LEGACY }
-    MeshGatewayRoute { "meshgatewayroutes" None, Mesh Flat "", "meshgatewayroute" "meshgatewayroutes" NO, G2Z, 0, "Mesh Gateway Route" "Mesh Gateway Routes", LEGACY }
-    Config { "" None, Global Flat "", "" "" NO, G2Z | PZ, 0, "Config" "Configs", None }
+    Mesh in mesh::KIND { "meshes" None, Global Flat "m", "mesh" "meshes" NO, G2Z, 0, "Mesh" "Meshes", None }
+    Dataplane in dataplane::KIND { "dataplanes" None, Mesh Flat "dp", "dataplane" "dataplanes" NO, Z2G, OV, "Dataplane" "Dataplanes", None }
+    DataplaneInsight in dataplane_insight::KIND { "dataplane-insights" None, Mesh Flat "", "" "" NO, Z2G, INS, "Dataplane Insight" "Dataplane Insights", None }
+    MeshInsight in mesh_insight::KIND { "mesh-insights" None, Global Flat "", "" "" NO, PG, INS, "Mesh Insight" "Mesh Insights", None }
+    ServiceInsight in service_insight::KIND { "service-insights" None, Mesh Flat "", "" "" NO, G2Z, INS, "Service Insight" "Service Insights", None }
+    Zone in zone::KIND { "zones" None, Global Flat "z", "zone" "zones" NO, PG | PZ, OV, "Zone" "Zones", None }
+    ZoneInsight in zone_insight::KIND { "zone-insights" None, Global Flat "", "" "" NO, PG | PZ, INS, "Zone Insight" "Zone Insights", None }
+    ZoneIngress in zone_ingress::KIND { "zoneingresses" Some("zone-ingresses"), Global Flat "zi", "zoneingress" "zoneingresses" &["zone-ingress", "zone-ingresses"], Z2G | X, OV, "Zone Ingress" "Zone Ingresses", None }
+    ZoneIngressInsight in zone_proxy_insight::INGRESS { "zone-ingress-insights" None, Global Flat "", "" "" NO, Z2G, INS, "Zone Ingress Insight" "Zone Ingress Insights", None }
+    ZoneEgress in zone_egress::KIND { "zoneegresses" None, Global Flat "ze", "zoneegress" "zoneegresses" NO, Z2G, OV, "Zone Egress" "Zone Egresses", None }
+    ZoneEgressInsight in zone_proxy_insight::EGRESS { "zoneegressinsights" None, Global Flat "", "" "" NO, Z2G, INS, "Zone Egress Insight" "Zone Egress Insights", None }
+    Secret in secret::KIND { "secrets" None, Mesh Flat "", "secret" "secrets" NO, G2Z | PZ, ADMIN, "Secret" "Secrets", None }
+    GlobalSecret in secret::GLOBAL { "globalsecrets" Some("global-secrets"), Global Flat "", "globalsecret" "globalsecrets" &["global-secret", "global-secrets"], G2Z | PZ, ADMIN, "Global Secret" "Global Secrets", None }
+    ExternalService in external_service::KIND { "external-services" None, Mesh Flat "", "external-service" "external-services" NO, G2Z, 0, "External Service" "External Services", None }
+    MeshGateway in mesh_gateway::KIND { "meshgateways" None, Mesh Flat "mgw", "meshgateway" "meshgateways" NO, G2Z | Z2G, 0, "Mesh Gateway" "Mesh Gateways", None }
+    HostnameGenerator in hostname_generator::KIND { "hostnamegenerators" None, Global Spec "hg", "hostnamegenerator" "hostnamegenerators" NO, G2Z | Z2G, 0, "Hostname Generator" "Hostname Generators", None }
+    MeshService in mesh_service::KIND { "meshservices" None, Mesh SpecStatus "msvc", "meshservice" "meshservices" NO, Z2G | X, 0, "Mesh Service" "Mesh Services", None }
+    MeshExternalService in mesh_external_service::KIND { "meshexternalservices" None, Mesh SpecStatus "extsvc", "meshexternalservice" "meshexternalservices" NO, G2Z | Z2G, 0, "Mesh External Service" "Mesh External Services", None }
+    MeshMultiZoneService in mesh_multi_zone_service::KIND { "meshmultizoneservices" None, Mesh SpecStatus "mzsvc", "meshmultizoneservice" "meshmultizoneservices" NO, G2Z, 0, "Mesh Multi Zone Service" "Mesh Multi Zone Services", None }
+    MeshIdentity in mesh_identity::KIND { "meshidentities" None, Mesh SpecStatus "mid", "meshidentity" "meshidentities" NO, G2Z | Z2G, 0, "Mesh Identity" "Mesh Identities", None }
+    MeshTrust in mesh_trust::KIND { "meshtrusts" None, Mesh SpecStatus "mtrust", "meshtrust" "meshtrusts" NO, G2Z | Z2G, 0, "Mesh Trust" "Mesh Trusts", None }
+    MeshOpenTelemetryBackend in mesh_open_telemetry_backend::KIND { "meshopentelemetrybackends" None, Mesh SpecStatus "motb", "meshopentelemetrybackend" "meshopentelemetrybackends" NO, G2Z | Z2G, 0, "Mesh OpenTelemetry Backend" "Mesh OpenTelemetry Backends", None }
+    MeshZoneAddress in mesh_zone_address::KIND { "meshzoneaddresses" None, Mesh Spec "mza", "meshzoneaddress" "meshzoneaddresses" NO, Z2G | X, 0, "Mesh Zone Address" "Mesh Zone Addresses", None }
+    Workload in workload::KIND { "workloads" None, Mesh SpecStatus "wl", "workload" "workloads" NO, Z2G, 0, "Workload" "Workloads", None }
+    MeshHTTPRoute in mesh_http_route::KIND { "meshhttproutes" None, Mesh Spec "mhttpr", "meshhttproute" "meshhttproutes" NO, POLICY, 0, "Mesh HTTP Route" "Mesh HTTP Routes", tr(1, 0, 0, 0, 100, None) }
+    MeshTCPRoute in mesh_tcp_route::KIND { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200, None) }
+    MeshTLS in mesh_tls::KIND { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300, None) }
+    MeshLoadBalancingStrategy in mesh_load_balancing_strategy::KIND { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client)) }
+    MeshPassthrough in mesh_passthrough::KIND { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None) }
+    MeshAccessLog in mesh_access_log::KIND { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None) }
+    MeshTrace in mesh_trace::KIND { "meshtraces" None, Mesh Spec "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None) }
+    MeshFaultInjection in mesh_fault_injection::KIND { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800, Some(Server)) }
+    MeshRateLimit in mesh_rate_limit::KIND { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900, Some(Server)) }
+    MeshTimeout in mesh_timeout::KIND { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000, None) }
+    MeshTrafficPermission in mesh_traffic_permission::KIND { "meshtrafficpermissions" None, Mesh Spec "mtp", "meshtrafficpermission" "meshtrafficpermissions" NO, POLICY, 0, "Mesh Traffic Permission" "Mesh Traffic Permissions", tr(0, 1, 1, 0, 1100, Some(Server)) }
+    MeshHealthCheck in mesh_health_check::KIND { "meshhealthchecks" None, Mesh Spec "mhc", "meshhealthcheck" "meshhealthchecks" NO, POLICY, 0, "Mesh Health Check" "Mesh Health Checks", tr(1, 0, 0, 0, 1200, Some(Client)) }
+    MeshCircuitBreaker in mesh_circuit_breaker::KIND { "meshcircuitbreakers" None, Mesh Spec "mcb", "meshcircuitbreaker" "meshcircuitbreakers" NO, POLICY, 0, "Mesh Circuit Breaker" "Mesh Circuit Breakers", tr(1, 1, 1, 1, 1300, Some(Client)) }
+    MeshRetry in mesh_retry::KIND { "meshretries" None, Mesh Spec "mr", "meshretry" "meshretries" NO, POLICY, 0, "Mesh Retry" "Mesh Retries", tr(1, 0, 0, 0, 1400, None) }
+    MeshMetric in mesh_metric::KIND { "meshmetrics" None, Mesh SpecStatus "mm", "meshmetric" "meshmetrics" NO, POLICY, 0, "Mesh Metric" "Mesh Metrics", tr(0, 0, 0, 0, 1500, None) }
+    MeshProxyPatch in mesh_proxy_patch::KIND { "meshproxypatches" None, Mesh Spec "mpp", "meshproxypatch" "meshproxypatches" NO, POLICY, 0, "Mesh Proxy Patch" "Mesh Proxy Patches", tr(0, 0, 0, 0, 9999, None) }
+    CircuitBreaker in circuit_breaker::KIND { "circuit-breakers" None, Mesh Flat "", "circuit-breaker" "circuit-breakers" NO, G2Z, 0, "Circuit Breaker" "Circuit Breakers", LEGACY }
+    FaultInjection in fault_injection::KIND { "fault-injections" None, Mesh Flat "", "fault-injection" "fault-injections" NO, G2Z, 0, "Fault Injection" "Fault Injections", LEGACY }
+    HealthCheck in health_check::KIND { "health-checks" None, Mesh Flat "", "healthcheck" "healthchecks" NO, G2Z, 0, "Health Check" "Health Checks", LEGACY }
+    ProxyTemplate in proxy_template::KIND { "proxytemplates" None, Mesh Flat "", "proxytemplate" "proxytemplates" NO, G2Z, 0, "Proxy Template" "Proxy Templates", LEGACY }
+    RateLimit in rate_limit::KIND { "rate-limits" None, Mesh Flat "", "rate-limit" "rate-limits" NO, G2Z, 0, "Rate Limit" "Rate Limits", LEGACY }
+    Retry in retry::KIND { "retries" None, Mesh Flat "", "retry" "retries" NO, G2Z, 0, "Retry" "Retries", LEGACY }
+    Timeout in timeout::KIND { "timeouts" None, Mesh Flat "", "timeout" "timeouts" NO, G2Z, 0, "Timeout" "Timeouts", LEGACY }
+    TrafficLog in traffic_log::KIND { "traffic-logs" None, Mesh Flat "", "traffic-log" "traffic-logs" NO, G2Z, 0, "Traffic Log" "Traffic Logs", LEGACY }
+    TrafficPermission in traffic_permission::KIND { "traffic-permissions" None, Mesh Flat "", "traffic-permission" "traffic-permissions" NO, G2Z, 0, "Traffic Permission" "Traffic Permissions", LEGACY }
+    TrafficRoute in traffic_route::KIND { "traffic-routes" None, Mesh Flat "", "traffic-route" "traffic-routes" NO, G2Z, 0, "Traffic Route" "Traffic Routes", LEGACY }
+    TrafficTrace in traffic_trace::KIND { "traffic-traces" None, Mesh Flat "", "traffic-trace" "traffic-traces" NO, G2Z, 0, "Traffic Trace" "Traffic Traces", LEGACY }
+    VirtualOutbound in virtual_outbound::KIND { "virtual-outbounds" None, Mesh Flat "", "virtual-outbound" "virtual-outbounds" NO, G2Z, 0, "Virtual Outbound" "Virtual Outbounds", LEGACY }
+    MeshGatewayRoute in mesh_gateway_route::KIND { "meshgatewayroutes" None, Mesh Flat "", "meshgatewayroute" "meshgatewayroutes" NO, G2Z, 0, "Mesh Gateway Route" "Mesh Gateway Routes", LEGACY }
+    Config in config::KIND { "" None, Global Flat "", "" "" NO, G2Z | PZ, 0, "Config" "Configs", None }
 }
 
 impl Kind {
@@ -290,7 +293,7 @@ mod tests {
     fn registry_is_consistent() {
         for k in Kind::all() {
             let d = k.descriptor();
-            assert_eq!(d.kind, k);
+            assert_eq!((d.kind, d.home.kind), (k, k));
             assert_eq!(Kind::by_name(d.name), Some(k));
             if !d.path.is_empty() {
                 assert_eq!(Kind::by_path(d.path), Some(k));

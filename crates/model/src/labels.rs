@@ -4,7 +4,7 @@
 use crate::{
     ident,
     kind::{Kind, kds},
-    violation::{Path, Violations},
+    violation::{Path, Place, Violations},
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -96,7 +96,7 @@ pub fn validate(rules: &Rules<'_>, kind: Kind, mesh: &str, labels: &Labels, out:
     if let Some(v) = origin.filter(|v| !matches!(*v, "global" | "zone")) {
         out.add(at.key(ORIGIN), format!("unknown resource origin {}", crate::go::quote(v)));
     }
-    check_origin(rules, kind, origin, &at.key(ORIGIN), out);
+    check_origin(rules, kind, origin, Place::Key(&Place::Root("labels"), ORIGIN), out);
     if matches!(rules.mode, Mode::Zone { .. }) && origin != Some("global") {
         if get(ZONE).is_some_and(|z| z != rules.zone) {
             out.add(at.key(ZONE), format!("{ZONE} label should have {} value", rules.zone));
@@ -117,10 +117,10 @@ pub fn validate(rules: &Rules<'_>, kind: Kind, mesh: &str, labels: &Labels, out:
 
 /// The rule on DELETE: only the origin counts, taken from the stored labels. The field is `["kuma.io/origin"]` without prefix.
 pub fn validate_delete(rules: &Rules<'_>, kind: Kind, stored: &Labels, out: &mut Violations) {
-    check_origin(rules, kind, stored.get(ORIGIN).map(String::as_str), &Path::root().key(ORIGIN), out);
+    check_origin(rules, kind, stored.get(ORIGIN).map(String::as_str), Place::Key(&Place::Root(""), ORIGIN), out);
 }
 
-fn check_origin(rules: &Rules<'_>, kind: Kind, origin: Option<&str>, at: &Path, out: &mut Violations) {
+fn check_origin(rules: &Rules<'_>, kind: Kind, origin: Option<&str>, at: Place<'_>, out: &mut Violations) {
     if rules.disable_origin_validation {
         return;
     }
@@ -135,7 +135,7 @@ fn check_origin(rules: &Rules<'_>, kind: Kind, origin: Option<&str>, at: &Path, 
 pub fn check_immutable(before: &Labels, after: &Labels, out: &mut Violations) {
     for key in [ORIGIN, ZONE, DISPLAY_NAME] {
         let Some(old) = before.get(key) else { continue };
-        let at = Path::of("labels").key(key);
+        let at = Place::Key(&Place::Root("labels"), key);
         match after.get(key) {
             None => out.add(at, format!("is immutable, cannot be removed (was {})", crate::go::quote(old))),
             Some(new) if new != old => {

@@ -51,10 +51,15 @@ pub struct Json {
     value: OnceLock<Value>,
 }
 
+/// Not by `Display`, which takes every piece through a formatter. A tree has nothing that cannot be written.
+fn text_of(value: &Value) -> Arc<str> {
+    serde_json::to_string(value).map_or_else(|_| "null".into(), Into::into)
+}
+
 impl Json {
     /// From a tree.
     pub fn from_value(value: &Value) -> Self {
-        Json { text: value.to_string().into(), value: OnceLock::new() }
+        Json { text: text_of(value), value: OnceLock::new() }
     }
     /// From text that must be JSON. Errors when it is not.
     pub fn from_text(text: &str) -> Result<Self, serde_json::Error> {
@@ -94,7 +99,7 @@ impl Clone for Json {
 /// Keeps the value, for who reads it next. A clone has the text alone.
 impl From<Value> for Json {
     fn from(value: Value) -> Self {
-        Json { text: value.to_string().into(), value: value.into() }
+        Json { text: text_of(&value), value: value.into() }
     }
 }
 impl PartialEq for Json {

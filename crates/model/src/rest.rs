@@ -118,10 +118,7 @@ pub fn from_value_verbatim(body: &Value) -> Result<Resource, String> {
         }
         _ => {
             let spec = m.get("spec").cloned().unwrap_or_else(|| json!({}));
-            let spec = match kinds::spec_of(kind) {
-                Some(known) => known.canonical(&spec).map_err(|e| format!("spec of {kind} {name:?}: {e}"))?,
-                None => spec,
-            };
+            let spec = kinds::spec_of(kind).canonical(&spec).map_err(|e| format!("spec of {kind} {name:?}: {e}"))?;
             (spec, m.get("status").cloned().unwrap_or(Value::Null))
         }
     };

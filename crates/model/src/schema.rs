@@ -5,7 +5,7 @@
 use crate::{
     go,
     unknown::Unknown,
-    violation::{Path, Violation},
+    violation::{Place, Violation},
 };
 use serde::Serialize;
 use serde_json::{Map, Number, Value};
@@ -53,6 +53,8 @@ pub struct Schema {
     ty: Type,
     default: Option<Value>,
     one_of: Vec<Value>,
+    /// Something inside of it has a default.
+    has_defaults: bool,
 }
 
 /// A field of an object.
@@ -143,7 +145,12 @@ impl Property {
 
 impl Schema {
     fn of(ty: Type) -> Self {
-        Schema { ty, default: None, one_of: Vec::new() }
+        let has_defaults = match &ty {
+            Type::Object(fields) => fields.iter().any(|p| p.schema.default.is_some() || p.schema.has_defaults),
+            Type::Map(inner) | Type::List { items: inner, .. } => inner.has_defaults,
+            _ => false,
+        };
+        Schema { ty, default: None, one_of: Vec::new(), has_defaults }
     }
     /// Value when the field is absent or null.
     pub fn or(mut self, default: impl Into<Value>) -> Self {
@@ -183,6 +190,9 @@ impl Schema {
 
     /// Writes the defaults of absent (and null) fields into the objects that are there.
     pub fn fill_defaults(&self, value: &mut Value) {
+        if !self.has_defaults {
+            return;
+        }
         match (&self.ty, value) {
             (Type::Object(fields), Value::Object(map)) => {
                 for p in fields {
@@ -204,6 +214,10 @@ impl Schema {
 
     /// Collects the errors of `value`, found at `path`, as kube-openapi words them.
     pub fn check(&self, value: &Value, path: &str, errors: &mut Vec<String>) {
+        self.check_at(value, &Place::Root(path), errors);
+    }
+
+    fn check_at(&self, value: &Value, path: &Place<'_>, errors: &mut Vec<String>) {
         if errors.len() >= MAX_ERRORS {
             return;
         }
@@ -229,7 +243,7 @@ impl Schema {
             (Type::Object(fields), Value::Object(map)) => {
                 for p in fields {
                     match map.get(p.name) {
-                        Some(v) => p.schema.check(v, &join(path, p.name), errors),
+                        Some(v) => p.schema.check_at(v, &Place::Field(path, p.name), errors),
                         None if p.required => errors.push(format!("{path}.{} in body is required", p.name)),
                         None => {}
                     }
@@ -237,7 +251,7 @@ impl Schema {
             }
             (Type::Map(values), Value::Object(map)) => {
                 for (k, v) in map {
-                    values.check(v, &join(path, k), errors);
+                    values.check_at(v, &Place::Field(path, k), errors);
                 }
             }
             (Type::List { items, min, max }, Value::Array(list)) => {
@@ -248,7 +262,7 @@ impl Schema {
                     errors.push(format!("{path} in body should have at most {max} items"));
                 }
                 for (i, v) in list.iter().enumerate() {
-                    items.check(v, &format!("{path}[{i}]"), errors);
+                    items.check_at(v, &Place::Index(path, i), errors);
                 }
             }
             (Type::Text { min, max, pattern }, Value::String(s)) => {
@@ -290,20 +304,20 @@ impl Schema {
     }
 
     /// Reports fields that the schema does not have.
-    pub fn unknown_fields(&self, value: &Value, at: &Path, unknown: &mut Unknown) {
+    pub fn unknown_fields(&self, value: &Value, at: &Place<'_>, unknown: &mut Unknown) {
         match (&self.ty, value) {
             (Type::Object(fields), Value::Object(map)) => {
                 for (name, value) in map.iter().filter(|(_, v)| !v.is_null()) {
                     match fields.iter().find(|p| p.name == name) {
-                        Some(p) if p.schema.has_fields() => p.schema.unknown_fields(value, &at.field(name), unknown),
+                        Some(p) if p.schema.has_fields() => p.schema.unknown_fields(value, &Place::Field(at, name), unknown),
                         Some(_) => {}
-                        None => unknown.add(at, name, fields.iter().map(|p| p.name)),
+                        None => unknown.add(&at.path(), name, fields.iter().map(|p| p.name)),
                     }
                 }
             }
-            (Type::Map(values), Value::Object(map)) => map.iter().for_each(|(k, v)| values.unknown_fields(v, &at.key(k), unknown)),
+            (Type::Map(values), Value::Object(map)) => map.iter().for_each(|(k, v)| values.unknown_fields(v, &Place::Key(at, k), unknown)),
             (Type::List { items, .. }, Value::Array(list)) => {
-                list.iter().enumerate().for_each(|(i, v)| items.unknown_fields(v, &at.index(i), unknown));
+                list.iter().enumerate().for_each(|(i, v)| items.unknown_fields(v, &Place::Index(at, i), unknown));
             }
             _ => {}
         }
@@ -323,22 +337,14 @@ impl Schema {
     pub fn canonicalize(&self, value: &mut Value) -> Result<(), String> {
         match &self.ty {
             Type::Object(fields) => {
-                let mut old = match value.take() {
-                    Value::Object(map) => map,
-                    other => {
-                        *value = other;
-                        return Ok(());
-                    }
-                };
-                let mut new = Map::new();
+                let Value::Object(map) = value else { return Ok(()) };
+                map.retain(|name, v| fields.iter().any(|p| p.name == name && !p.drops(v)));
                 for p in fields {
-                    let given = old.remove(p.name).filter(|v| !p.drops(v));
-                    if let Some(mut v) = given.or_else(|| p.always.then(|| Value::Object(Map::new()))) {
-                        p.schema.canonicalize(&mut v)?;
-                        new.insert(p.name.to_owned(), v);
+                    if p.always && !map.contains_key(p.name) {
+                        map.insert(p.name.to_owned(), Value::Object(Map::new()));
                     }
+                    map.get_mut(p.name).map_or(Ok(()), |v| p.schema.canonicalize(v))?;
                 }
-                *value = Value::Object(new);
                 Ok(())
             }
             Type::Map(values) => value.as_object_mut().into_iter().flatten().try_for_each(|(_, v)| values.canonicalize(v)),
@@ -437,10 +443,6 @@ fn type_of(value: &Value) -> &'static str {
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     }
-}
-
-fn join(path: &str, name: &str) -> String {
-    if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
 #[cfg(test)]

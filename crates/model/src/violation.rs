@@ -41,17 +41,17 @@ impl Path {
     /// `<path>.name`, or `name` below the root.
     #[must_use]
     pub fn field(&self, name: &str) -> Self {
-        if self.0.is_empty() { Path(name.to_owned()) } else { Path(format!("{}.{name}", self.0)) }
+        if self.0.is_empty() { Path(name.to_owned()) } else { Path([&self.0, ".", name].concat()) }
     }
     /// `<path>[index]`.
     #[must_use]
     pub fn index(&self, index: usize) -> Self {
-        Path(format!("{}[{index}]", self.0))
+        Path([&self.0, "[", &index.to_string(), "]"].concat())
     }
     /// `<path>["key"]`.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Path(format!("{}[{}]", self.0, go::quote(key)))
+        Path([&self.0, "[", &go::quote(key), "]"].concat())
     }
     /// As text.
     pub fn as_str(&self) -> &str {
@@ -67,6 +67,37 @@ impl Display for Path {
 impl From<&str> for Path {
     fn from(path: &str) -> Self {
         Path(path.to_owned())
+    }
+}
+
+/// Where a walk is in a body. It costs nothing until something is found there.
+#[derive(Clone, Copy, Debug)]
+pub enum Place<'a> {
+    /// A path as written.
+    Root(&'a str),
+    /// See [`Path::field`].
+    Field(&'a Place<'a>, &'a str),
+    /// See [`Path::index`].
+    Index(&'a Place<'a>, usize),
+    /// See [`Path::key`].
+    Key(&'a Place<'a>, &'a str),
+}
+
+impl Place<'_> {
+    /// Written out.
+    pub fn path(&self) -> Path {
+        match *self {
+            Place::Root(path) => Path::of(path),
+            Place::Field(of, name) => of.path().field(name),
+            Place::Index(of, index) => of.path().index(index),
+            Place::Key(of, key) => of.path().key(key),
+        }
+    }
+}
+
+impl Display for Place<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path().fmt(f)
     }
 }
 

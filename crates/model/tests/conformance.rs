@@ -56,7 +56,7 @@ fn files(dir: &Path, endings: &[&str]) -> Vec<PathBuf> {
 }
 
 fn is_flat(kind: Kind) -> bool {
-    spec_of(kind).is_some_and(|k| matches!(k.shape, Shape::Flat(_)))
+    matches!(spec_of(kind).shape, Shape::Flat(_))
 }
 
 /// All objects within `value` that are whole resources of an implemented kind.
@@ -77,9 +77,7 @@ fn resources<'a>(value: &'a Value, found: &mut Vec<(Kind, &'a Value)>) {
             found.extend(parts.into_iter().filter_map(|(key, kind)| Some((kind, m.get(key)?))));
         }
         Value::Object(m) => match m.get("type").and_then(Value::as_str).and_then(Kind::by_name) {
-            Some(kind) if m.contains_key("name") && (is_flat(kind) || (spec_of(kind).is_some() && m.contains_key("spec"))) => {
-                found.push((kind, value))
-            }
+            Some(kind) if m.contains_key("name") && (is_flat(kind) || m.contains_key("spec")) => found.push((kind, value)),
             _ => m.values().for_each(|v| resources(v, found)),
         },
         _ => {}
@@ -124,15 +122,13 @@ fn statuses(step: &Value) -> Vec<u64> {
     }
 }
 
-/// What a PUT of `body` by mode `rules` answers as far as this crate decides it: status and violations. `None` = kind not implemented.
-fn put(rules: &labels::Rules<'_>, path: &str, body: &str) -> Option<(u64, Vec<Violation>)> {
+/// What a PUT of `body` by mode `rules` answers as far as this crate decides it: status and violations.
+fn put(rules: &labels::Rules<'_>, path: &str, body: &str) -> (u64, Vec<Violation>) {
     let (kind, mesh, name) = target(path);
-    assert_eq!(decode::is_implemented(kind), !matches!(decode::decode(kind, &Value::Null), Err(DecodeError::NotImplemented(_))));
     let answer = decode::parse(kind, body.as_bytes()).and_then(|body| decode::decode(kind, &body));
     let decoded = match answer {
-        Err(DecodeError::NotImplemented(_)) => return None,
-        Err(DecodeError::Malformed(detail)) => return Some((400, vec![Violation::new("", detail)])),
-        Err(DecodeError::Invalid(violations)) => return Some((400, violations)),
+        Err(DecodeError::Malformed(detail)) => return (400, vec![Violation::new("", detail)]),
+        Err(DecodeError::Invalid(violations)) => return (400, violations),
         Ok(decoded) => decoded,
     };
     let mut out = Violations::new();
@@ -149,10 +145,10 @@ fn put(rules: &labels::Rules<'_>, path: &str, body: &str) -> Option<(u64, Vec<Vi
     // The identifiers of the body are judged, not those of the path.
     ident::validate(kind, decoded.mesh.as_deref().unwrap_or(""), &decoded.name, &mut out);
     if out.is_empty() {
-        let spec = decode::default_spec(kind, decoded.spec.value().clone());
+        let spec = decode::default_spec(kind, decoded.spec.value());
         out.extend(decode::validate(kind, &mesh, &name, &decoded.labels, &spec));
     }
-    Some(if out.is_empty() { (201, Vec::new()) } else { (400, out.into_vec()) })
+    if out.is_empty() { (201, Vec::new()) } else { (400, out.into_vec()) }
 }
 
 fn sorted(mut violations: Vec<Violation>) -> Vec<Violation> {
@@ -172,18 +168,15 @@ fn expected_violations(dir: &Path, step: &Value, list: &str, message: &str) -> (
 fn validation_legacy() {
     let Some(corpus) = corpus() else { return };
     let rules = labels::Rules { mode: Mode::Zone { federated: false }, zone: "default", disable_origin_validation: false };
-    let mut counts: BTreeMap<Kind, (usize, usize)> = BTreeMap::new();
+    let mut counts: BTreeMap<Kind, usize> = BTreeMap::new();
     let mut failures = Vec::new();
     for (dir, case) in cases(&corpus.join("validation-legacy")) {
         let id = text(&case, "id").to_owned();
         assert_eq!(text(&case, "drivable"), "rest", "{id}: the suite is read as plain REST");
         for step in case["steps"].as_array().unwrap().iter().filter(|s| text(s, "method") == "PUT") {
             let (kind, ..) = target(text(step, "path"));
-            let Some((status, violations)) = put(&rules, text(step, "path"), &read(&dir.join(text(step, "body")))) else {
-                counts.entry(kind).or_default().1 += 1;
-                continue;
-            };
-            counts.entry(kind).or_default().0 += 1;
+            let (status, violations) = put(&rules, text(step, "path"), &read(&dir.join(text(step, "body"))));
+            *counts.entry(kind).or_default() += 1;
             let allowed = statuses(step);
             let (wanted, schema_first) = expected_violations(&dir, step, "violations", "message");
             // A valid body may be created or updated.
@@ -194,12 +187,12 @@ fn validation_legacy() {
             }
         }
     }
-    for (kind, (judged, left)) in &counts {
-        println!("validation-legacy {kind}: {judged} judged, {left} left out");
+    for (kind, judged) in &counts {
+        println!("validation-legacy {kind}: {judged} judged");
     }
     assert!(failures.is_empty(), "{} cases fail:\n{}", failures.len(), failures.join("\n"));
     for kind in [Kind::Mesh, Kind::Dataplane, Kind::MeshGateway, Kind::MeshGatewayRoute, Kind::ZoneIngress, Kind::ZoneEgress] {
-        assert!(counts.get(&kind).is_some_and(|c| c.0 > 0), "no case of {kind} was judged");
+        assert!(counts.contains_key(&kind), "no case of {kind} was judged");
     }
 }
 
@@ -286,7 +279,7 @@ fn what_kuma_prints_is_canonical() {
             let part = spec_part(kind, resource);
             let mut spec = part.clone();
             spec.as_object_mut().unwrap().retain(|k, _| !META_KEYS.contains(&k.as_str()));
-            let canonical = spec_of(kind).unwrap().canonical(part).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+            let canonical = spec_of(kind).canonical(part).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
             assert_eq!(canonical, spec, "{kind} in {}", path.display());
             if let Some(status) = resource.get("status") {
                 assert_eq!(status_through_types(kind, status).as_ref().unwrap_or(status), status, "{kind} in {}", path.display());
@@ -309,7 +302,7 @@ fn stored_resources_decode() {
         let mut found = Vec::new();
         resources(&documents, &mut found);
         for (kind, resource) in found {
-            let canonicalize = |v: &Value| spec_of(kind).unwrap().canonical(v).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
+            let canonicalize = |v: &Value| spec_of(kind).canonical(v).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
             let once = canonicalize(spec_part(kind, resource));
             assert_eq!(canonicalize(&once), once, "{kind} in {}", path.display());
             let stored = Resource::new(Key::new(kind, text(resource, "mesh"), text(resource, "name")), Json::from_value(&once));

@@ -1,8 +1,7 @@
 //! Decoding of arbitrary bodies: never a panic, and a canonical spec stays what it is.
 
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Mesh, MeshService, Resource,
-    decode::{self, DecodeError},
+    Dataplane, Json, Key, Kind, Labels, Mesh, MeshService, Resource, decode,
     kinds::{
         Shape, mesh_gateway::MeshGateway, mesh_gateway_route::MeshGatewayRoute, service_insight::ServiceInsight, spec_of, zone_egress::ZoneEgress,
         zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight,
@@ -13,13 +12,9 @@ use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-fn implemented() -> Vec<Kind> {
-    Kind::all().filter(|k| decode::is_implemented(*k)).collect()
-}
-
 /// The fields of a flat kind.
 fn flat_message(kind: Kind) -> Option<&'static Message> {
-    match spec_of(kind)?.shape {
+    match spec_of(kind).shape {
         Shape::Flat(message) => Some(message),
         Shape::Spec(_) => None,
     }
@@ -43,7 +38,7 @@ fn names(message: &Message, all: &mut BTreeSet<String>) {
 /// JSON whose keys are mostly field names of flat kinds or of policies, and whose texts are mostly meaningful somewhere.
 fn body() -> impl Strategy<Value = Value> {
     let mut keys: BTreeSet<String> = BTreeSet::new();
-    for kind in implemented() {
+    for kind in Kind::all() {
         if let Some(message) = flat_message(kind) {
             names(message, &mut keys);
         }
@@ -165,26 +160,23 @@ proptest! {
 
     #[test]
     fn decoding_never_panics(body in body(), name in "\\PC{0,8}") {
-        for kind in implemented() {
-            match decode::decode(kind, &body) {
-                Ok(decoded) => {
-                    prop_assert!(has_view(kind, decoded.spec.value()), "{} {:?}", kind, decoded.spec);
-                    let spec = decode::default_spec(kind, decoded.spec.value().clone());
-                    decode::validate(kind, "m", &name, &decoded.labels, &spec);
-                    decode::warnings(kind, "m", &name, &decoded.labels, &spec);
-                }
-                Err(DecodeError::NotImplemented(k)) => prop_assert!(false, "{} is said to be implemented", k),
-                Err(_) => {}
+        for kind in Kind::all() {
+            if let Ok(decoded) = decode::decode(kind, &body) {
+                prop_assert!(has_view(kind, decoded.spec.value()), "{} {:?}", kind, decoded.spec);
+                let spec = decode::default_spec(kind, decoded.spec.value());
+                decode::validate(kind, "m", &name, &decoded.labels, &spec);
+                decode::warnings(kind, "m", &name, &decoded.labels, &spec);
             }
             // Validators must bear a spec that bypassed decoding.
             decode::validate(kind, "m", &name, &Labels::new(), &body);
-            decode::default_spec(kind, body.clone());
+            decode::default_spec(kind, &body);
         }
     }
 
     #[test]
     fn canonical_form_is_a_fixed_point((kind, body) in flat_spec()) {
-        if let Some(flat) = spec_of(kind) && let Ok(once) = flat.canonical(&body) {
+        let flat = spec_of(kind);
+        if let Ok(once) = flat.canonical(&body) {
             prop_assert_eq!(flat.canonical(&once), Ok(once.clone()), "{}", kind);
             prop_assert!(has_view(kind, &once), "{} {}", kind, once);
             if let Some(message) = flat_message(kind) {
@@ -192,16 +184,16 @@ proptest! {
                 prop_assert_eq!(wire::decode(message, &sent).unwrap(), once.clone(), "{}", kind);
             }
             decode::validate(kind, "m", "x", &Labels::new(), &once);
-            let filled = (flat.defaults)(once);
+            let filled = decode::default_spec(kind, &once).into_owned();
             prop_assert_eq!(flat.canonical(&filled), Ok(filled.clone()));
-            prop_assert_eq!((flat.defaults)(filled.clone()), filled);
+            prop_assert_eq!(decode::default_spec(kind, &filled).into_owned(), filled);
         }
     }
 
     #[test]
     fn bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
         let _ = decode::parse(Kind::Dataplane, &bytes);
-        for message in implemented().into_iter().filter_map(flat_message) {
+        for message in Kind::all().filter_map(flat_message) {
             // What can be read can be sent on.
             if let Ok(value) = wire::decode(message, &bytes) {
                 prop_assert!(wire::encode(message, &value).is_ok(), "{}", value);

@@ -351,7 +351,7 @@ fn recorded_inputs_are_valid() {
     for file in fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).filter(|p| p.extension().is_some_and(|e| e == "yaml")) {
         for body in yaml::parse_documents(&fs::read_to_string(&file).unwrap()).unwrap() {
             let kind = Kind::by_name(body["type"].as_str().unwrap()).unwrap();
-            if decode::is_implemented(kind) && body.get("spec").is_some() {
+            if body.get("spec").is_some() {
                 assert_eq!(found(kind, body["spec"].clone()), Vec::<String>::new(), "{}", file.display());
                 count += 1;
             }

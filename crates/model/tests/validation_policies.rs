@@ -86,7 +86,7 @@ fn tags_as_texts(value: &mut Value) {
 
 /// The kind's validator alone, on the body as written.
 fn semantic(kind: Kind, body: &Value) -> Result<Vec<Violation>, String> {
-    let spec = spec_of(kind).ok_or("not a kind with spec")?;
+    let spec = spec_of(kind);
     let labels = Labels::new();
     let name = body["name"].as_str().unwrap_or_default();
     let mut out = Violations::new();
@@ -129,7 +129,6 @@ fn validation_policies() {
     let mut cases: Vec<PathBuf> = fs::read_dir(&dir).unwrap().filter_map(|e| e.ok().map(|e| e.path())).filter(|p| p.is_dir()).collect();
     cases.sort();
     let mut passed: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut left: BTreeMap<String, usize> = BTreeMap::new();
     let mut failed = Vec::new();
     for dir in &cases {
         let case = yaml(&dir.join("case.yaml"));
@@ -137,10 +136,6 @@ fn validation_policies() {
         let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
         let plural = if segments.first() == Some(&"meshes") { segments.get(2) } else { segments.first() };
         let Some(kind) = plural.and_then(|p| Kind::by_path(p)) else { panic!("{}: no kind in path {path}", dir.display()) };
-        if spec_of(kind).is_none() {
-            *left.entry(kind.name().to_owned()).or_default() += 1;
-            continue;
-        }
         match check(kind, dir, &case) {
             Ok(()) => *passed.entry(kind.name()).or_default() += 1,
             Err(e) => failed.push(format!("{}: {e}", dir.file_name().unwrap_or_default().to_string_lossy())),
@@ -148,7 +143,6 @@ fn validation_policies() {
     }
     println!("validation-policies: {} cases", cases.len());
     println!("passed {}: {passed:?}", passed.values().sum::<usize>());
-    println!("left (kind not built) {}: {left:?}", left.values().sum::<usize>());
     assert!(failed.is_empty(), "{} failed:\n{}", failed.len(), failed.join("\n"));
     for kind in BUILT {
         assert!(passed.get(kind.name()).is_some_and(|n| *n > 0), "no case of {kind} was found");

@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use ikada_model::{
-    Kind, decode,
+    Kind,
     kinds::{Shape, spec_of},
     protobuf::{Message, Type, field, wire},
 };
@@ -62,8 +62,8 @@ fn recorded_specs_keep_their_bytes() {
             }
             let response = wire::decode(&RESPONSE, &raw).unwrap();
             let kind = response["typeUrl"].as_str().and_then(Kind::by_name);
-            let Some(kind) = kind.filter(|k| decode::is_implemented(*k)) else { continue };
-            let Some(Shape::Flat(message)) = spec_of(kind).map(|k| k.shape) else { continue };
+            let Some(kind) = kind else { continue };
+            let Shape::Flat(message) = spec_of(kind).shape else { continue };
             for resource in response["resources"].as_array().into_iter().flatten() {
                 let spec = wire::decode(&RESOURCE, &bytes(&resource["resource"]["value"])).unwrap()["spec"].clone();
                 assert_eq!(spec["typeUrl"], format!("type.googleapis.com/{}", message.name));

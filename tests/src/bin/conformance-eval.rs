@@ -3,7 +3,7 @@
 //!
 //! Exit status: 0 printed, 77 the function is not built yet, 2 the case cannot be evaluated (the reason is on stderr).
 
-use ikada_model::{Kind, decode};
+use ikada_model::Kind;
 use ikada_tests::{
     corpus::Case,
     functions::{EvalError, evaluate},
@@ -20,7 +20,7 @@ fn main() -> ExitCode {
         return ExitCode::from(BAD_INPUT);
     };
     if dir == "--kinds" {
-        for kind in Kind::all().filter(|k| decode::is_implemented(*k)) {
+        for kind in Kind::all() {
             println!("{kind}");
         }
         return ExitCode::SUCCESS;

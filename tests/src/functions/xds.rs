@@ -22,7 +22,7 @@ pub fn part(case: &Case) -> Result<Value, EvalError> {
     if !case.field("resources").is_empty() {
         resources.extend(case.resources("resources")?.into_iter().filter(|r| r.kind() != Kind::Mesh).map(|r| attached(r, &dataplane)));
     }
-    if let Some(r) = resources.iter().find(|r| spec_of(r.kind()).is_none_or(|kind| kind.inert.is_some())) {
+    if let Some(r) = resources.iter().find(|r| spec_of(r.kind()).inert.is_some()) {
         return Err(EvalError::Unsupported(format!("the case needs {}, which is not built yet", r.kind())));
     }
     resources.extend(services(case, &dataplane)?);

@@ -5,7 +5,7 @@ use axum::{Router, body::Body, extract::ConnectInfo};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use ikada_admission::{DefaultsOptions, Ensure, ensure_defaults};
-use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, router};
+use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
 use ikada_model::{Resource, Timestamp, rest};
 use ikada_world::{Applied, ChangeSet, Command, Contact, EntryMeta, Op, ProposeError, Put, Replicator, World};
 use serde_json::Value;
@@ -154,7 +154,8 @@ impl App {
     pub fn of(options: ApiOptions, change: impl FnOnce(ApiState) -> ApiState) -> App {
         let store = LocalReplicator::new();
         let state = change(ApiState::new(store.clone(), Arc::new(FixedInspector), options));
-        App { store, router: router(state.clone()), state }
+        let shared = Arc::new(state.clone());
+        App { store, router: Router::new().fallback(move |request| handle(shared.clone(), request)), state }
     }
     /// A zone with everything that a control plane makes at start. The keys are made once for all tests of a binary.
     pub async fn started(options: ApiOptions) -> App {

@@ -3,14 +3,12 @@
 
 use crate::common::{App, HOST, bundle, diff, mask, read, shared, yaml};
 use ikada_api::ApiOptions;
-use ikada_model::{Kind, Mode, decode::is_implemented};
+use ikada_model::Mode;
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, fs, path::Path};
 
 enum Outcome {
     Passed,
-    /// Writes a kind that is not implemented, and was told so; or reads what such a kind says.
-    Left,
     /// For the semantic check alone, or about generated configuration.
     Elsewhere,
     Failed(String),
@@ -35,13 +33,6 @@ fn options(case: &Value) -> ApiOptions {
         }
     }
     o
-}
-
-/// Kind that a step writes.
-fn written_kind(step: &Value) -> Option<Kind> {
-    let path = text(step, "path").trim_matches('/');
-    let parts: Vec<_> = path.split('/').collect();
-    (text(step, "method") == "PUT").then(|| Kind::by_path(if parts.len() == 4 { parts[2] } else { parts[0] })).flatten()
 }
 
 fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
@@ -91,13 +82,8 @@ async fn run(dir: &Path) -> Outcome {
     }
     let app = App::new(options(&case));
     let loaded = case.get("resources").and_then(Value::as_str).map(|f| bundle(&read(&dir.join(f)))).unwrap_or_default();
-    let policies = loaded.iter().map(|r| r.kind()).filter(|k| k.descriptor().policy.is_some());
-    let unknown_policy = policies.into_iter().any(|k| !is_implemented(k));
     app.store.preload(loaded).await;
-    match steps(dir, &case, &app).await {
-        Outcome::Failed(_) if unknown_policy => Outcome::Left,
-        outcome => outcome,
-    }
+    steps(dir, &case, &app).await
 }
 
 async fn steps(dir: &Path, case: &Value, app: &App) -> Outcome {
@@ -121,15 +107,6 @@ async fn steps(dir: &Path, case: &Value, app: &App) -> Outcome {
             Value::Array(a) => a.iter().filter_map(Value::as_u64).collect(),
             v => v.as_u64().into_iter().collect(),
         };
-        let kind = written_kind(step);
-        // 405 comes before everything else, also for kinds that are not implemented.
-        if kind.is_some_and(|k| !is_implemented(k)) && !want.contains(&405) {
-            return if answer.status == 501 {
-                Outcome::Left
-            } else {
-                Outcome::Failed(format!("{at}want status 501 got {} {}", answer.status, answer.text))
-            };
-        }
         if !want.contains(&u64::from(answer.status)) {
             return Outcome::Failed(format!("{at}want status {want:?} got {} {}", answer.status, answer.text.replace('\n', " ")));
         }
@@ -166,7 +143,7 @@ const SUITES: &[&str] = &[
 async fn rest_suites() {
     let Some(corpus) = shared("IKADA_CONFORMANCE_DIR", "conformance") else { return };
     let mut failures = Vec::new();
-    let mut counts: BTreeMap<&str, [usize; 4]> = BTreeMap::new();
+    let mut counts: BTreeMap<&str, [usize; 3]> = BTreeMap::new();
     for suite in SUITES {
         let mut dirs: Vec<_> = fs::read_dir(corpus.join(suite)).unwrap().map(|d| d.unwrap().path()).filter(|d| d.is_dir()).collect();
         dirs.sort();
@@ -174,18 +151,17 @@ async fn rest_suites() {
             let n = counts.entry(suite).or_default();
             match run(&dir).await {
                 Outcome::Passed => n[0] += 1,
-                Outcome::Left => n[1] += 1,
-                Outcome::Elsewhere => n[2] += 1,
+                Outcome::Elsewhere => n[1] += 1,
                 Outcome::Failed(why) => {
-                    n[3] += 1;
+                    n[2] += 1;
                     failures.push(format!("{suite}/{}\n     {why}", dir.file_name().unwrap().to_string_lossy()));
                 }
             }
         }
     }
-    println!("{:<28} {:>7} {:>7} {:>9} {:>7}", "suite", "passed", "left", "elsewhere", "failed");
+    println!("{:<28} {:>7} {:>9} {:>7}", "suite", "passed", "elsewhere", "failed");
     for (suite, n) in &counts {
-        println!("{suite:<28} {:>7} {:>7} {:>9} {:>7}", n[0], n[1], n[2], n[3]);
+        println!("{suite:<28} {:>7} {:>9} {:>7}", n[0], n[1], n[2]);
     }
     assert!(failures.is_empty(), "{} cases failed:\n{}", failures.len(), failures.join("\n"));
 }

@@ -2,7 +2,7 @@
 
 use crate::common::{App, diff, read, shared, yaml};
 use ikada_api::{ApiOptions, Index};
-use ikada_model::{Kind, Mode, Timestamp, decode::is_implemented, rest};
+use ikada_model::{Mode, Timestamp, rest};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -69,9 +69,6 @@ async fn like_the_recording(inputs: &Path, rest_dir: &Path) -> App {
 #[tokio::test]
 async fn answers_of_stock_kuma() {
     let Some(live) = shared("IKADA_LIVE_DIR", "live") else { return };
-    let kinds = [Kind::Mesh, Kind::Dataplane, Kind::MeshTrafficPermission, Kind::MeshTimeout];
-    let missing: Vec<_> = kinds.into_iter().filter(|k| !is_implemented(*k)).collect();
-    assert_eq!(missing, [], "these kinds must be writable to make the state of the recording");
     let dir = live.join("01-defaults/rest");
     let app = like_the_recording(&live.join("inputs"), &dir).await;
     let timeout = |name: &str, spec: Value| json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": spec}).to_string();

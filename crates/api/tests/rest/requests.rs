@@ -625,3 +625,17 @@ async fn envoy_resources_in_specs_have_to_be_some() {
     let refused = app.put("/meshes/default/proxytemplates/t", &template).await;
     assert_eq!((refused.status, &refused.json()["invalid_parameters"][0]["field"]), (400, &json!("conf.resources[0].resource")));
 }
+
+/// Not through a router, which would do it too.
+#[tokio::test]
+async fn an_answer_to_head_has_the_length_and_no_body() {
+    let state = Arc::new(App::new(ApiOptions::default()).state);
+    let ask = async |method: &str| {
+        let request = http::Request::builder().method(method).uri("/nothing").body(axum::body::Body::empty()).unwrap();
+        let (parts, body) = ikada_api::handle(state.clone(), request).await.into_parts();
+        (parts, axum::body::to_bytes(body, usize::MAX).await.unwrap())
+    };
+    let ((get, text), (head, nothing)) = (ask("GET").await, ask("HEAD").await);
+    assert!(get.status == head.status && !text.is_empty() && nothing.is_empty());
+    assert_eq!(head.headers["content-length"], text.len().to_string());
+}

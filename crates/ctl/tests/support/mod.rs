@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use axum::Router;
 use ikada_admission::{DefaultsOptions, ensure_defaults};
-use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, router};
+use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
 use ikada_model::{Resource, rest};
 use ikada_world::{Applied, ChangeSet, Command, EntryMeta, Op, ProposeError, Put, Replicator, World};
 use serde_json::Value;
@@ -89,7 +89,8 @@ impl App {
             changes: broadcast::channel(1024).0,
             leader: watch::channel(true).0,
         });
-        let router = router(ApiState::new(store.clone(), Arc::new(NoInspector), options));
+        let state = Arc::new(ApiState::new(store.clone(), Arc::new(NoInspector), options));
+        let router = Router::new().fallback(move |request| handle(state.clone(), request));
         App { store, router }
     }
     /// A zone with everything that a control plane makes at start.

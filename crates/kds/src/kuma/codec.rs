@@ -45,7 +45,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<Value, LinkError> {
 
 /// Of kinds whose spec is protobuf on the wire; that of the others is JSON.
 pub fn message_of(kind: Kind) -> Option<&'static Message> {
-    match kinds::spec_of(kind)?.shape {
+    match kinds::spec_of(kind).shape {
         Shape::Flat(message) => Some(message),
         Shape::Spec(_) => None,
     }

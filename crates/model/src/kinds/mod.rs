@@ -1,19 +1,19 @@
 //! Everything that is known of a kind has one home here: the shape of its body, its rules, defaults and warnings, and the typed reading of its
 //! spec.
 //!
-//! To add a kind: a module with its [`KindSpec`], and its row in `KINDS`. What many kinds share is in [`crate::policy`] (references, matches,
+//! To add a kind: a module with its [`KindSpec`], and its row in [`crate::kind`]. What many kinds share is in [`crate::policy`] (references, matches,
 //! confs), [`crate::checks`] (rules of flat kinds) and `selectors` (of the older policies).
 
-mod circuit_breaker;
-mod config;
+pub(crate) mod circuit_breaker;
+pub(crate) mod config;
 mod data_source;
 pub mod dataplane;
 pub mod dataplane_insight;
 mod endpoint;
 pub mod extension;
 pub mod external_service;
-mod fault_injection;
-mod health_check;
+pub(crate) mod fault_injection;
+pub(crate) mod health_check;
 pub mod hostname_generator;
 pub mod label_selector;
 pub mod mesh;
@@ -26,7 +26,7 @@ pub mod mesh_gateway_route;
 pub mod mesh_health_check;
 pub mod mesh_http_route;
 pub mod mesh_identity;
-mod mesh_insight;
+pub(crate) mod mesh_insight;
 pub mod mesh_load_balancing_strategy;
 pub mod mesh_metric;
 pub mod mesh_multi_zone_service;
@@ -43,25 +43,25 @@ pub mod mesh_trace;
 pub mod mesh_traffic_permission;
 pub mod mesh_trust;
 pub mod mesh_zone_address;
-mod proxy_template;
-mod rate_limit;
-mod retry;
-mod secret;
+pub(crate) mod proxy_template;
+pub(crate) mod rate_limit;
+pub(crate) mod retry;
+pub(crate) mod secret;
 mod selectors;
 pub mod service_insight;
 mod shape;
 pub mod status;
-mod timeout;
-mod traffic_log;
-mod traffic_permission;
-mod traffic_route;
-mod traffic_trace;
-mod virtual_outbound;
+pub(crate) mod timeout;
+pub(crate) mod traffic_log;
+pub(crate) mod traffic_permission;
+pub(crate) mod traffic_route;
+pub(crate) mod traffic_trace;
+pub(crate) mod virtual_outbound;
 pub mod workload;
-mod zone;
+pub(crate) mod zone;
 pub mod zone_egress;
 pub mod zone_ingress;
-mod zone_insight;
+pub(crate) mod zone_insight;
 pub mod zone_proxy_insight;
 
 pub use shape::{ReadError, Shape, malformed};
@@ -69,63 +69,6 @@ pub use shape::{ReadError, Shape, malformed};
 use crate::{kind::Kind, meta::ValidateContext, protobuf::Message, schema::Schema, violation::Violations};
 use serde_json::Value;
 use std::fmt;
-
-static KINDS: &[&KindSpec] = &[
-    &mesh::KIND,
-    &dataplane::KIND,
-    &dataplane_insight::KIND,
-    &zone::KIND,
-    &zone_insight::KIND,
-    &secret::KIND,
-    &secret::GLOBAL,
-    &config::KIND,
-    &circuit_breaker::KIND,
-    &external_service::KIND,
-    &fault_injection::KIND,
-    &health_check::KIND,
-    &proxy_template::KIND,
-    &rate_limit::KIND,
-    &retry::KIND,
-    &timeout::KIND,
-    &traffic_log::KIND,
-    &traffic_permission::KIND,
-    &traffic_route::KIND,
-    &traffic_trace::KIND,
-    &virtual_outbound::KIND,
-    &mesh_service::KIND,
-    &mesh_http_route::KIND,
-    &mesh_tcp_route::KIND,
-    &mesh_rate_limit::KIND,
-    &mesh_timeout::KIND,
-    &mesh_traffic_permission::KIND,
-    &mesh_health_check::KIND,
-    &mesh_circuit_breaker::KIND,
-    &mesh_retry::KIND,
-    &hostname_generator::KIND,
-    &mesh_external_service::KIND,
-    &mesh_multi_zone_service::KIND,
-    &mesh_identity::KIND,
-    &mesh_trust::KIND,
-    &mesh_open_telemetry_backend::KIND,
-    &mesh_zone_address::KIND,
-    &workload::KIND,
-    &mesh_gateway::KIND,
-    &mesh_gateway_route::KIND,
-    &zone_ingress::KIND,
-    &zone_egress::KIND,
-    &zone_proxy_insight::INGRESS,
-    &zone_proxy_insight::EGRESS,
-    &mesh_insight::KIND,
-    &service_insight::KIND,
-    &mesh_tls::KIND,
-    &mesh_passthrough::KIND,
-    &mesh_load_balancing_strategy::KIND,
-    &mesh_access_log::KIND,
-    &mesh_trace::KIND,
-    &mesh_fault_injection::KIND,
-    &mesh_metric::KIND,
-    &mesh_proxy_patch::KIND,
-];
 
 /// What is specific to a kind.
 pub struct KindSpec {
@@ -136,7 +79,7 @@ pub struct KindSpec {
     /// The kind's own rules, on a canonical spec. One that was just read from a flat body still has its empty maps.
     pub validate: fn(&ValidateContext<'_>, &Value, &mut Violations),
     /// Fills in what is stored with a canonical spec though nobody wrote it. Defaults of a schema are there already.
-    pub defaults: fn(Value) -> Value,
+    pub defaults: Option<fn(Value) -> Value>,
     /// Deprecation warnings of a canonical spec.
     pub warnings: fn(&ValidateContext<'_>, &Value) -> Vec<String>,
     /// Fields that are stored for other control planes and later versions, and have no effect yet.
@@ -166,22 +109,13 @@ impl KindSpec {
         KindSpec::plain(kind, Shape::Spec(schema))
     }
     const fn plain(kind: Kind, shape: Shape) -> KindSpec {
-        KindSpec {
-            kind,
-            shape,
-            validate: |_, _, _| {},
-            defaults: |spec| spec,
-            warnings: |_, _| Vec::new(),
-            later: &[],
-            unused: |_| Vec::new(),
-            inert: None,
-        }
+        KindSpec { kind, shape, validate: |_, _, _| {}, defaults: None, warnings: |_, _| Vec::new(), later: &[], unused: |_| Vec::new(), inert: None }
     }
 }
 
-/// What is known of a kind; `None` for those that this version does not handle.
-pub fn spec_of(kind: Kind) -> Option<&'static KindSpec> {
-    KINDS.iter().copied().find(|k| k.kind == kind)
+/// What is known of a kind.
+pub fn spec_of(kind: Kind) -> &'static KindSpec {
+    kind.descriptor().home
 }
 
 #[cfg(test)]

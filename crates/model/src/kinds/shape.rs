@@ -8,7 +8,7 @@ use crate::{
     protobuf::{self, Message},
     schema::{self, Schema},
     unknown::Unknown,
-    violation::{Path, Violation, Violations},
+    violation::{Path, Place, Violation, Violations},
 };
 use serde_json::Value;
 
@@ -115,7 +115,7 @@ impl KindSpec {
                     unknown.add(&root, name, own.into_iter());
                 }
                 if let Some(spec) = map.get("spec") {
-                    schema().unknown_fields(spec, &Path::of("spec"), &mut unknown);
+                    schema().unknown_fields(spec, &Place::Root("spec"), &mut unknown);
                 }
             }
             (Shape::Spec(_), _) => {}

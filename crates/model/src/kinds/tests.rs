@@ -13,7 +13,7 @@ use serde_json::{Map, json};
 
 /// Kinds with a schema.
 fn with_schema() -> Vec<&'static KindSpec> {
-    KINDS.iter().copied().filter(|k| matches!(k.shape, Shape::Spec(_))).collect()
+    Kind::all().map(spec_of).filter(|k| matches!(k.shape, Shape::Spec(_))).collect()
 }
 
 fn schema(kind: &KindSpec) -> &'static Schema {
@@ -24,7 +24,7 @@ fn schema(kind: &KindSpec) -> &'static Schema {
 }
 
 fn read(kind: Kind, body: &Value) -> Result<Value, ReadError> {
-    spec_of(kind).unwrap().read(body)
+    spec_of(kind).read(body)
 }
 
 /// What the rules of a flat kind say about the conf in a body.
@@ -259,7 +259,7 @@ proptest! {
 
 fn unheeded(kind: Kind, body: Value) -> Vec<String> {
     let spec = decode::decode(kind, &body).map(|d| d.spec.value().clone()).unwrap_or_default();
-    spec_of(kind).unwrap().unheeded(&body, &spec)
+    spec_of(kind).unheeded(&body, &spec)
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn what_is_not_done_yet_is_said() {
 #[test]
 fn answers_to_kinds_without_an_effect_are_those_of_later() {
     for kind in [Kind::TrafficLog, Kind::TrafficTrace] {
-        assert_eq!(spec_of(kind).unwrap().inert, Some(NO_EFFECT));
+        assert_eq!(spec_of(kind).inert, Some(NO_EFFECT));
         assert_eq!(unheeded(kind, json!({"type": kind.name(), "mesh": "m", "name": "n"})), Vec::<String>::new());
     }
 }

@@ -120,7 +120,6 @@ pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status
     let decoded = decode::decode(kind, &body).map_err(|e| match e {
         DecodeError::Malformed(t) => invalid(t),
         DecodeError::Invalid(v) => invalid(v.iter().map(|v| format!("{}: {}", v.field, v.message)).collect::<Vec<_>>().join("; ")),
-        DecodeError::NotImplemented(k) => invalid(format!("{k} is not supported")),
     })?;
     let mesh = if kind.is_mesh_scoped() { decoded.mesh.as_deref().unwrap_or("default") } else { "" };
     if decoded.name != *id.name || mesh != &*id.mesh {

@@ -140,7 +140,7 @@ pub struct MeshServices {
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
     validate: rules::validate,
-    defaults: rules::default_spec,
+    defaults: Some(rules::default_spec),
     warnings: |ctx, _| ident::dns1035_warning(Kind::Mesh, ctx.display_name()).into_iter().collect(),
     ..KindSpec::flat(Kind::Mesh, &rules::MESH)
 };
