@@ -47,9 +47,12 @@ TARGETS = {
     },
     "MeshMultiZoneService": {
         "selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "test-server"}}},
-        "ports": [{"port": 80, "appProtocol": "http"}],
+        "ports": [{"port": 80, "appProtocol": "http"}, {"port": 81, "appProtocol": "grpc"}],
     },
+    "MeshOpenTelemetryBackend": {"endpoint": {"address": "192.0.2.252", "port": 4317}},
 }
+# A name is looked for in the zone of the policy, and a MeshMultiZoneService is of none.
+LABELS = {"role": "target"}
 EGRESS = {"type": "ZoneEgress", "name": "egress", "networking": {"address": "192.0.2.251", "port": 10002}}
 
 
@@ -192,8 +195,10 @@ class Bed:
             raise self.run.Fail("Envoy: " + "".join(text[max(text.find("rejected"), 0) :] for text in lines))
 
     def add_targets(self):
-        """a route and a destination of each kind, all called `target`"""
-        self.cp.put_docs([EGRESS, *({"type": kind, "mesh": "envoyconfig", "name": "target", "spec": spec} for kind, spec in TARGETS.items())])
+        """a route, a collector and a destination of each kind, all called `target`"""
+        self.cp.put_docs(
+            [EGRESS, *({"type": kind, "mesh": "envoyconfig", "name": "target", "labels": LABELS, "spec": spec} for kind, spec in TARGETS.items())]
+        )
 
         def reached():
             if missing := [name for name in ("kri_mhttpr", "extsvc_80", "mzsvc_80") if name not in self.configs()[0]]:
@@ -277,7 +282,12 @@ class Bed:
             spec["targetRef"] = {"kind": "Dataplane"}
         for item in spec.get("to") or []:
             kind = item["targetRef"]["kind"]
-            item["targetRef"] = {"kind": kind, "name": "target"} if kind in TARGETS else SERVER if kind == "MeshService" else item["targetRef"]
+            item["targetRef"] = {"kind": kind, "labels": LABELS} if kind in TARGETS else SERVER if kind == "MeshService" else item["targetRef"]
+            # The server has an HTTP route, which wins.
+            if policy["type"] == "MeshTCPRoute":
+                item["targetRef"] = {"kind": "MeshService", "name": "demo-client"} if kind == "MeshService" else item["targetRef"]
+                self.run.walk(item, lambda d, k: d.update(backendRefs=[SERVER | {"port": 80}]) if k == "backendRefs" else None)
+        self.run.walk(spec, lambda d, k: d[k].update(labels=LABELS) if k == "backendRef" and "labels" in d[k] else None)
         self.run.walk(policy, lambda d, k: d[k].update(path="/tmp/access.log") if k == "file" else None)
         if '"op": "replace", "path": "/foo/' in json.dumps(policy):
             return self.held_back(policy, "there is nothing at")
