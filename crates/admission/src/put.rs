@@ -59,7 +59,7 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
     if kind == Kind::Dataplane && current.is_none() && author == Author::Client {
         labels::check_workload(settings.mode, labels).map_err(Refusal::Workload)?;
     }
-    if let Some(r) = current.filter(|_| author == Author::Client) {
+    if let Some(r) = current.filter(|r| author == Author::Client && r.labels != computed) {
         let mut out = Violations::new();
         // No immutable label is computed from the spec.
         labels::check_immutable(&computed_labels(settings, key, &r.labels, &Value::Null), &computed, &mut out);
@@ -82,8 +82,9 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
     native::check(kind, &spec).await.map_err(Refusal::Invalid)?;
     revocations::check(key, &spec).map_err(|v| Refusal::Invalid(vec![v]))?;
     external_services::check(world, kind, &key.mesh, &spec).map_err(|v| Refusal::Invalid(vec![v]))?;
-    let mesh = world.mesh(&key.mesh).and_then(|m| m.view::<Mesh>());
-    if let (Kind::Dataplane, Some(mesh)) = (kind, mesh) {
+    if kind == Kind::Dataplane
+        && let Some(mesh) = world.mesh(&key.mesh).and_then(|m| m.view::<Mesh>())
+    {
         if settings.complete_dataplanes && matches!(settings.mode, Mode::Zone { .. }) {
             spec = Cow::Owned(prepare_dataplane(&settings.zone, mesh.mesh_services.mode, current.is_none(), spec.into_owned()));
         }

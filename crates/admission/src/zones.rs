@@ -5,6 +5,7 @@ use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 const MEMBERSHIP: &str = "ikada-sync-membership";
 const LINEAGE: &str = "ikada-sync-lineage";
@@ -121,7 +122,9 @@ impl Lineage {
 
 /// `None`: nobody has decided, and the configuration counts.
 pub fn membership(world: &World) -> Option<Membership> {
-    read(world, &Key::new(Kind::Config, "", MEMBERSHIP))
+    // Every request asks.
+    static KEY: LazyLock<Key> = LazyLock::new(|| Key::new(Kind::Config, "", MEMBERSHIP));
+    read(world, &KEY)
 }
 
 /// The mode that holds now.

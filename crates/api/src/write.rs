@@ -160,7 +160,7 @@ async fn fresh(state: &ApiState, title: &str) -> Result<std::sync::Arc<World>, A
 }
 
 fn decode_body(kind: Kind, bytes: &[u8]) -> Result<Decoded, ApiError> {
-    decode::parse(kind, bytes).and_then(|v| decode::decode(kind, &v)).map_err(|e| match e {
+    decode::from_bytes(kind, bytes).map_err(|e| match e {
         DecodeError::Malformed(detail) => ApiError::bad_request(detail),
         DecodeError::Invalid(v) => ApiError::invalid(title::PROCESS, parameters(v)),
     })

@@ -64,14 +64,25 @@ pub fn parse(kind: Kind, body: &[u8]) -> Result<Value, DecodeError> {
 
 /// Step 3 of a PUT. Also what a client does before it sends.
 pub fn decode(kind: Kind, body: &Value) -> Result<Decoded, DecodeError> {
+    consume(kind, body.clone())
+}
+
+/// [`parse`], then [`decode`], without a copy in between.
+pub fn from_bytes(kind: Kind, body: &[u8]) -> Result<Decoded, DecodeError> {
+    consume(kind, parse(kind, body)?)
+}
+
+fn consume(kind: Kind, body: Value) -> Result<Decoded, DecodeError> {
     let known = kinds::spec_of(kind);
+    let (meta, mut unheeded) = (Meta::read(&body), known.unknown(&body));
     let spec = known.read(body)?;
-    let meta = Meta::read(body).map_err(|e| known.malformed(&e))?;
+    // What the schema says about meta data comes first.
+    let meta = meta.map_err(|e| known.malformed(&e))?;
     let mesh = match meta.mesh {
         None if kind.is_mesh_scoped() && kind.descriptor().is_plugin() => Some(DEFAULT_MESH.to_owned()),
         mesh => mesh,
     };
-    let unheeded = known.unheeded(body, &spec);
+    unheeded.extend(known.only_stored(&spec));
     Ok(Decoded { type_name: meta.type_name, name: meta.name, mesh, labels: meta.labels, spec: spec.into(), unheeded })
 }
 

@@ -103,30 +103,33 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
 /// `time.Duration.String`: `1h0m0s`, `1.5s`, `500ms`, `0s`.
 pub fn format_duration(nanos: i64) -> String {
     let magnitude = nanos.unsigned_abs();
-    let sign = if nanos < 0 { "-" } else { "" };
-    let decimal = |value: u64, unit: u64| {
-        let (whole, fraction) = (value / unit, value % unit);
-        if fraction == 0 {
-            return whole.to_string();
+    let mut text = String::with_capacity(24);
+    text.push_str(if nanos < 0 { "-" } else { "" });
+    let mut add = |value: u64, unit: u64, name: &str| {
+        text.push_str(itoa::Buffer::new().format(value / unit));
+        if !value.is_multiple_of(unit) {
+            let width = unit.ilog10() as usize;
+            text.push_str(format!(".{:0width$}", value % unit).trim_end_matches('0'));
         }
-        let width = unit.ilog10() as usize;
-        format!("{whole}.{}", format!("{fraction:0width$}").trim_end_matches('0'))
+        text.push_str(name);
     };
     match magnitude {
-        0 => "0s".to_owned(),
-        n if n < 1_000 => format!("{sign}{n}ns"),
-        n if n < 1_000_000 => format!("{sign}{}µs", decimal(n, 1_000)),
-        n if n < 1_000_000_000 => format!("{sign}{}ms", decimal(n, 1_000_000)),
+        0 => add(0, 1, "s"),
+        n if n < 1_000 => add(n, 1, "ns"),
+        n if n < 1_000_000 => add(n, 1_000, "µs"),
+        n if n < 1_000_000_000 => add(n, 1_000_000, "ms"),
         n => {
-            let (minutes, below) = (n / 60_000_000_000, n % 60_000_000_000);
-            let seconds = decimal(below, 1_000_000_000);
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{sign}{seconds}s"),
-                (0, m) => format!("{sign}{m}m{seconds}s"),
-                (h, m) => format!("{sign}{h}h{m}m{seconds}s"),
+            let minutes = n / 60_000_000_000;
+            if minutes >= 60 {
+                add(minutes / 60, 1, "h");
             }
+            if minutes > 0 {
+                add(minutes % 60, 1, "m");
+            }
+            add(n % 60_000_000_000, 1_000_000_000, "s");
         }
     }
+    text
 }
 
 /// A protobuf Duration as JSON: seconds with 0, 3, 6 or 9 fraction digits and `s`.

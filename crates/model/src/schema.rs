@@ -132,6 +132,10 @@ impl Property {
         self.omit_empty = true;
         self
     }
+    /// Its value. Most objects have a few fields, and names of different length are told apart without reading them.
+    fn in_object<'v>(&self, object: &'v Map<String, Value>) -> Option<&'v Value> {
+        if object.len() > 8 { object.get(self.name) } else { object.iter().find(|(name, _)| *name == self.name).map(|(_, v)| v) }
+    }
     /// The typed form has no place for this value. A null is a value where anything can stand.
     fn drops(&self, value: &Value) -> bool {
         match (&self.schema.ty, value) {
@@ -221,16 +225,17 @@ impl Schema {
         if errors.len() >= MAX_ERRORS {
             return;
         }
-        let actual = type_of(value);
-        let expected = self.type_name();
         let fits = match &self.ty {
+            Type::Object(_) | Type::Map(_) => value.is_object(),
+            Type::List { .. } => value.is_array(),
+            Type::Text { .. } | Type::Duration => value.is_string(),
             Type::Int { .. } => as_integer(value).is_some(),
             Type::IntOrText => value.is_string() || as_integer(value).is_some(),
+            Type::Bool => value.is_boolean(),
             Type::Anything => true,
-            _ => actual == expected,
         };
         if !fits {
-            errors.push(format!("{path} in body must be of type {expected}: {}", go::quote(actual)));
+            errors.push(format!("{path} in body must be of type {}: {}", self.type_name(), go::quote(type_of(value))));
         }
         if !self.one_of.is_empty() && !self.one_of.iter().any(|v| same(v, value)) {
             let values: Vec<String> = self.one_of.iter().map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned)).collect();
@@ -242,7 +247,7 @@ impl Schema {
         match (&self.ty, value) {
             (Type::Object(fields), Value::Object(map)) => {
                 for p in fields {
-                    match map.get(p.name) {
+                    match p.in_object(map) {
                         Some(v) => p.schema.check_at(v, &Place::Field(path, p.name), errors),
                         None if p.required => errors.push(format!("{path}.{} in body is required", p.name)),
                         None => {}
@@ -343,7 +348,8 @@ impl Schema {
                     if p.always && !map.contains_key(p.name) {
                         map.insert(p.name.to_owned(), Value::Object(Map::new()));
                     }
-                    map.get_mut(p.name).map_or(Ok(()), |v| p.schema.canonicalize(v))?;
+                    // What is left is no more than the schema has.
+                    map.iter_mut().find(|(name, _)| *name == p.name).map_or(Ok(()), |(_, v)| p.schema.canonicalize(v))?;
                 }
                 Ok(())
             }

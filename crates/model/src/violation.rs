@@ -1,6 +1,7 @@
 //! Findings of a validator and the paths they point to (reference: Kuma 2.14.3 REST contract, §2.5).
 
 use crate::go;
+use smallvec::SmallVec;
 use std::fmt::{self, Display};
 
 /// One broken rule.
@@ -25,9 +26,10 @@ impl Display for Violation {
     }
 }
 
-/// Path of a field. Immutable: every step returns a longer path.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Path(String);
+/// Path of a field. Immutable: every step returns a longer path. Validators make one for each field that they look at, so those of a usual length
+/// are not on the heap.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Path(SmallVec<[u8; 64]>);
 
 impl Path {
     /// The body itself, path "".
@@ -35,38 +37,49 @@ impl Path {
         Path::default()
     }
     /// A path as written.
-    pub fn of(path: impl Into<String>) -> Self {
-        Path(path.into())
+    pub fn of(path: impl AsRef<str>) -> Self {
+        Path(SmallVec::from_slice(path.as_ref().as_bytes()))
+    }
+    fn with(&self, parts: &[&str]) -> Self {
+        let mut text = SmallVec::from_slice(&self.0);
+        parts.iter().for_each(|part| text.extend_from_slice(part.as_bytes()));
+        Path(text)
     }
     /// `<path>.name`, or `name` below the root.
     #[must_use]
     pub fn field(&self, name: &str) -> Self {
-        if self.0.is_empty() { Path(name.to_owned()) } else { Path([&self.0, ".", name].concat()) }
+        if self.0.is_empty() { Path::of(name) } else { self.with(&[".", name]) }
     }
     /// `<path>[index]`.
     #[must_use]
     pub fn index(&self, index: usize) -> Self {
-        Path([&self.0, "[", &index.to_string(), "]"].concat())
+        self.with(&["[", itoa::Buffer::new().format(index), "]"])
     }
     /// `<path>["key"]`.
     #[must_use]
     pub fn key(&self, key: &str) -> Self {
-        Path([&self.0, "[", &go::quote(key), "]"].concat())
+        self.with(&["[", &go::quote(key), "]"])
     }
     /// As text.
     pub fn as_str(&self) -> &str {
-        &self.0
+        // It consists of whole texts.
+        str::from_utf8(&self.0).unwrap_or_default()
     }
 }
 
 impl Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.as_str())
+    }
+}
+impl fmt::Debug for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Path").field(&self.as_str()).finish()
     }
 }
 impl From<&str> for Path {
     fn from(path: &str) -> Self {
-        Path(path.to_owned())
+        Path::of(path)
     }
 }
 

@@ -125,7 +125,7 @@ fn statuses(step: &Value) -> Vec<u64> {
 /// What a PUT of `body` by mode `rules` answers as far as this crate decides it: status and violations.
 fn put(rules: &labels::Rules<'_>, path: &str, body: &str) -> (u64, Vec<Violation>) {
     let (kind, mesh, name) = target(path);
-    let answer = decode::parse(kind, body.as_bytes()).and_then(|body| decode::decode(kind, &body));
+    let answer = decode::from_bytes(kind, body.as_bytes());
     let decoded = match answer {
         Err(DecodeError::Malformed(detail)) => return (400, vec![Violation::new("", detail)]),
         Err(DecodeError::Invalid(violations)) => return (400, violations),

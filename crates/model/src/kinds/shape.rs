@@ -42,16 +42,16 @@ impl KindSpec {
 
     /// Reads the whole body of a write (`type`, `name`, `spec`, ...) as Kuma does before it looks at the meta data: defaults and checks of the
     /// shape, canonical form, the kind's rules with empty meta. Returns the canonical spec.
-    pub(crate) fn read(&self, body: &Value) -> Result<Value, ReadError> {
+    pub(crate) fn read(&self, body: Value) -> Result<Value, ReadError> {
         match self.shape {
             Shape::Flat(message) => self.read_flat(message, body),
             Shape::Spec(schema) => self.read_spec(schema(), body),
         }
     }
 
-    fn read_flat(&self, message: &Message, body: &Value) -> Result<Value, ReadError> {
+    fn read_flat(&self, message: &Message, body: Value) -> Result<Value, ReadError> {
         // Meta data come first: so do their errors.
-        Meta::read(body).map_err(|e| self.malformed(&e))?;
+        Meta::read(&body).map_err(|e| self.malformed(&e))?;
         let mut spec = protobuf::as_given(message, &without_meta(body)).map_err(|e| self.malformed(&e))?;
         let mut out = Violations::new();
         (self.validate)(&ValidateContext::default(), &spec, &mut out);
@@ -59,13 +59,13 @@ impl KindSpec {
         if out.is_empty() { Ok(spec) } else { Err(ReadError::Invalid(out.into_vec())) }
     }
 
-    fn read_spec(&self, schema: &Schema, body: &Value) -> Result<Value, ReadError> {
-        let Some(body) = body.as_object() else {
-            return Err(self.malformed(&format!("json: cannot unmarshal {} into Go value of type map[string]interface {{}}", go::json_type(body))));
+    fn read_spec(&self, schema: &Schema, body: Value) -> Result<Value, ReadError> {
+        let Value::Object(mut body) = body else {
+            return Err(self.malformed(&format!("json: cannot unmarshal {} into Go value of type map[string]interface {{}}", go::json_type(&body))));
         };
         let mut errors = Vec::new();
-        check_envelope(self.kind, body, &mut errors);
-        let mut spec = body.get("spec").cloned();
+        check_envelope(self.kind, &body, &mut errors);
+        let mut spec = body.get_mut("spec").map(Value::take);
         if let Some(spec) = &mut spec {
             schema.fill_defaults(spec);
             schema.check(spec, "spec", &mut errors);
@@ -92,7 +92,7 @@ impl KindSpec {
     /// Go's text, where the typed decoding would fail.
     pub fn canonical(&self, spec: &Value) -> Result<Value, String> {
         match self.shape {
-            Shape::Flat(message) => protobuf::canonicalize(message, &without_meta(spec)),
+            Shape::Flat(message) => protobuf::canonicalize(message, &without_meta(spec.clone())),
             Shape::Spec(schema) => {
                 let mut spec = spec.clone();
                 schema().fill_defaults(&mut spec);
@@ -102,8 +102,8 @@ impl KindSpec {
         }
     }
 
-    /// One text for each part of a body that has no effect. `spec` is what was read from it.
-    pub(crate) fn unheeded(&self, body: &Value, spec: &Value) -> Vec<String> {
+    /// One text for each field of a body that the kind does not have.
+    pub(crate) fn unknown(&self, body: &Value) -> Vec<String> {
         let mut unknown = Unknown::default();
         let root = Path::root();
         match (self.shape, body) {
@@ -120,17 +120,21 @@ impl KindSpec {
             }
             (Shape::Spec(_), _) => {}
         }
-        let mut all = unknown.into_texts();
+        unknown.into_texts()
+    }
+
+    /// One text for each field of a canonical spec that is only stored.
+    pub(crate) fn only_stored(&self, spec: &Value) -> impl Iterator<Item = String> {
         let later = self.later.iter().filter(|f| spec.get(**f).is_some());
-        all.extend(later.map(|f| format!("{f}: stored, but this control plane does not act upon {} yet", go::quote(f))));
-        all
+        later.map(|f| format!("{f}: stored, but this control plane does not act upon {} yet", go::quote(f)))
     }
 }
 
 /// The spec in the body of a flat kind.
-fn without_meta(body: &Value) -> Value {
-    let fields = body.as_object().into_iter().flatten().filter(|(name, _)| !META_KEYS.contains(&name.as_str()));
-    Value::Object(fields.map(|(k, v)| (k.clone(), v.clone())).collect())
+fn without_meta(body: Value) -> Value {
+    let mut fields = if let Value::Object(fields) = body { fields } else { serde_json::Map::new() };
+    fields.retain(|name, _| !META_KEYS.contains(&name.as_str()));
+    Value::Object(fields)
 }
 
 /// The part of a kind's schema that is the same for all: `type`, `mesh`, `name`, `labels`, times.

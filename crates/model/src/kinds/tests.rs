@@ -24,12 +24,12 @@ fn schema(kind: &KindSpec) -> &'static Schema {
 }
 
 fn read(kind: Kind, body: &Value) -> Result<Value, ReadError> {
-    spec_of(kind).read(body)
+    spec_of(kind).read(body.clone())
 }
 
 /// What the rules of a flat kind say about the conf in a body.
 pub(super) fn conf_errors(kind: &KindSpec, conf: Value) -> Vec<String> {
-    match kind.read(&json!({"conf": conf})) {
+    match kind.read(json!({"conf": conf})) {
         Ok(_) => Vec::new(),
         Err(ReadError::Invalid(all)) => all.iter().filter(|v| v.field.starts_with("conf")).map(|v| v.to_string()).collect(),
         Err(ReadError::Malformed(error)) => panic!("{error}"),
@@ -259,7 +259,7 @@ proptest! {
 
 fn unheeded(kind: Kind, body: Value) -> Vec<String> {
     let spec = decode::decode(kind, &body).map(|d| d.spec.value().clone()).unwrap_or_default();
-    spec_of(kind).unheeded(&body, &spec)
+    spec_of(kind).unknown(&body).into_iter().chain(spec_of(kind).only_stored(&spec)).collect()
 }
 
 #[test]

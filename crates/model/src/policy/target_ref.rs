@@ -8,6 +8,7 @@ use crate::{
     violation::{Path, Violations},
 };
 use serde::{Deserialize, Deserializer, Serialize};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
 /// What a targetRef can name. The order is the precedence of top-level kinds, weakest first.
@@ -294,9 +295,9 @@ pub struct TopLevel<'a> {
 /// Checks the optional `spec.targetRef`.
 pub fn validate_top(ctx: &ValidateContext<'_>, r: Option<&TargetRef>, top: &TopLevel<'_>, inbound: bool, out: &mut Violations) {
     let Some(r) = r else { return };
-    let mut kinds = top.always.to_vec();
+    let mut kinds = SmallVec::<[TargetRefKind; 16]>::from_slice(top.always);
     if ctx.labels.and_then(|l| l.get(labels::POLICY_ROLE)).is_none_or(|role| role == "system") {
-        kinds.extend(top.system);
+        kinds.extend_from_slice(top.system);
     }
     let allowed = Allowed { kinds: &kinds, gateway_tags: top.gateway_tags, inbound, invalid_name: None };
     validate(r, &Path::of("spec.targetRef"), &allowed, out);
