@@ -1,9 +1,9 @@
 //! Host names that a HostnameGenerator gives (reference: data-plane contract §5.11).
 
 use crate::{
-    Labels, Resource,
+    Labels, Resource, go,
     go_template::{Data, Template},
-    labels,
+    ident, labels,
 };
 use serde_json::Value;
 
@@ -56,7 +56,13 @@ pub fn label_key(arguments: &[String]) -> Result<&str, String> {
 
 /// The name that a template gives to a service. Errors are texts for people.
 pub fn expand(template: &str, service: &Resource, service_labels: &Labels) -> Result<String, String> {
-    Template::parse(template, FUNCTIONS)?.render(&Service { resource: service, labels: service_labels })
+    let template = Template::parse(template, FUNCTIONS)?;
+    let name = template.render(&Service { resource: service, labels: service_labels })?;
+    // Stub values, with which it was validated, take only one way through it.
+    if template.has_logic() {
+        ident::dns1123_subdomain(&name).map_err(|e| format!("template renders to {} which is not a valid DNS name: {e}", go::quote(&name)))?;
+    }
+    Ok(name)
 }
 
 #[cfg(test)]
@@ -80,5 +86,9 @@ mod tests {
         assert_eq!(of("{{ .Name").unwrap_err(), "template: :1: unclosed action");
         assert!(of("{{ label \"x\" }}").unwrap_err().ends_with("error calling label: label \"x\" is not set"));
         assert!(of("{{ label }}").unwrap_err().ends_with("wrong number of args for label: want 1 got 0"));
+        assert_eq!(of("{{ .Name }}.{{ or .Namespace \"default\" }}{{ if .Zone }}.{{ .Zone }}{{ end }}"), Ok("web-x.default.east".into()));
+        for hidden in ["{{ if eq .Name \"name\" }}a{{ else }}*{{ end }}.mesh", "{{ if .Namespace }}a{{ end }}"] {
+            assert!(of(hidden).unwrap_err().contains("not a valid DNS name"), "{hidden}");
+        }
     }
 }

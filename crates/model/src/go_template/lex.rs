@@ -11,6 +11,15 @@ pub(super) enum Token<'a> {
     Blank,
     Pipe,
     Close,
+    LeftParen,
+    RightParen,
+    /// `:=`
+    Declare,
+    /// `=`
+    Assign,
+    Dot,
+    /// With its `$`.
+    Variable(&'a str),
     /// Without its dot.
     Field(&'a str),
     Word(&'a str),
@@ -22,11 +31,15 @@ pub(super) enum Token<'a> {
     Error(String),
 }
 
+/// Line, from 1, and bytes before a place in it.
+pub(super) type Place = (usize, usize);
+
 /// Reads from the front; what is read is gone.
+#[derive(Clone)]
 pub(super) struct Lexer<'a> {
     rest: &'a str,
-    /// Line, from 1, and bytes before `rest` in it.
-    place: (usize, usize),
+    /// Of `rest`.
+    place: Place,
 }
 
 /// The blanks that separate tokens.
@@ -62,8 +75,8 @@ impl<'a> Lexer<'a> {
         self.take(self.rest.find(|c| !fits(c)).unwrap_or(self.rest.len()))
     }
 
-    /// Line, from 1, and bytes before this place in it.
-    pub(super) fn place(&self) -> (usize, usize) {
+    /// Where the next token begins.
+    pub(super) fn place(&self) -> Place {
         self.place
     }
 
@@ -117,9 +130,14 @@ impl<'a> Lexer<'a> {
                 self.take_while(is_blank);
                 Token::Blank
             }
-            '|' => {
-                self.take(1);
-                Token::Pipe
+            '|' => self.sign(1, Token::Pipe),
+            '(' => self.sign(1, Token::LeftParen),
+            ')' => self.sign(1, Token::RightParen),
+            '=' => self.sign(1, Token::Assign),
+            ':' if rest.starts_with(":=") => self.sign(2, Token::Declare),
+            '$' => {
+                let name = self.take(rest.len() - chars.as_str().trim_start_matches(is_word).len());
+                self.ended(Token::Variable(name))
             }
             '"' | '`' => self.quoted(first),
             '.' if chars.next().is_some_and(is_word) => {
@@ -127,6 +145,7 @@ impl<'a> Lexer<'a> {
                 let name = self.take_while(is_word);
                 self.ended(Token::Field(name))
             }
+            '.' => self.sign(1, Token::Dot),
             '+' | '-' | '0'..='9' => {
                 let number = self.take_while(|c| is_word(c) || matches!(c, '+' | '-' | '.'));
                 if number.parse::<f64>().is_ok() { Token::Number(number) } else { Token::Error(format!("bad number syntax: {}", go::quote(number))) }
@@ -138,6 +157,27 @@ impl<'a> Lexer<'a> {
             c if c.is_ascii_graphic() => Token::Other(self.take(1)),
             c => Token::Error(format!("unrecognized character in action: {}", code_point(c))),
         }
+    }
+
+    /// The next token, which is left where it is.
+    pub(super) fn peek(&self) -> Token<'a> {
+        self.clone().next()
+    }
+
+    /// Takes the next token if it is this one.
+    pub(super) fn skip(&mut self, token: &Token<'_>) -> bool {
+        self.peek() == *token && self.next() == *token
+    }
+
+    /// The next token that is no blank.
+    pub(super) fn next_filled(&mut self) -> Token<'a> {
+        self.skip(&Token::Blank);
+        self.next()
+    }
+
+    fn sign(&mut self, bytes: usize, token: Token<'a>) -> Token<'a> {
+        self.take(bytes);
+        token
     }
 
     /// A name must be followed by something that ends names.

@@ -37,25 +37,45 @@ impl Facts<'_> {
     }
 }
 
+/// The label that a field stands for.
+fn label_of(field: &str) -> Option<&'static str> {
+    match field {
+        "Workload" => Some(labels::WORKLOAD),
+        "Namespace" => Some(labels::NAMESPACE),
+        "ServiceAccount" => Some(SERVICE_ACCOUNT),
+        _ => None,
+    }
+}
+
 impl Data for Facts<'_> {
     fn field(&self, name: &str) -> Option<String> {
-        Some(match name {
-            "Mesh" => self.mesh.to_owned(),
-            "Zone" => self.zone.to_owned(),
-            "Workload" => self.label(labels::WORKLOAD),
-            "Namespace" => self.label(labels::NAMESPACE),
-            "ServiceAccount" => self.label(SERVICE_ACCOUNT),
-            _ => return None,
-        })
+        match name {
+            "Mesh" => Some(self.mesh.to_owned()),
+            "Zone" => Some(self.zone.to_owned()),
+            _ => label_of(name).map(|key| self.label(key)),
+        }
+    }
+    /// A label is not missed where the template says what to do without it.
+    fn optional_field(&self, name: &str) -> Option<String> {
+        let is_unset = label_of(name).is_some_and(|key| self.labels.get(key).is_none_or(String::is_empty));
+        if is_unset { Some(String::new()) } else { self.field(name) }
     }
     fn call(&self, _: &str, arguments: &[String]) -> Result<String, String> {
         label_key(arguments).map(|key| self.label(key))
     }
 }
 
-fn render(template: &str, mesh: &str, zone: &str, labels: &Labels) -> Result<String, String> {
+/// Zones choose their names, and which domains are reserved is found by trying one other name: a domain for certain names would be overlooked.
+pub(super) fn check_domain(template: &Template) -> Result<(), &'static str> {
+    let singles_out = template.may_read("Zone") && template.inspects_values();
+    if singles_out { Err("a trust domain with .Zone must not use eq, ne, lt, le, gt, ge, len, slice, index or printf") } else { Ok(()) }
+}
+
+fn render(template: &str, check: fn(&Template) -> Result<(), &'static str>, mesh: &str, zone: &str, labels: &Labels) -> Result<String, String> {
     let facts = Facts { mesh, zone, labels, missing: RefCell::default() };
-    let text = Template::parse(template, FUNCTIONS)?.render(&facts)?;
+    let parsed = Template::parse(template, FUNCTIONS)?;
+    check(&parsed)?;
+    let text = parsed.render(&facts)?;
     match facts.missing.into_inner().first() {
         Some(key) => Err(format!("missing required label {key:?} for the template {template:?}")),
         None => Ok(text),
@@ -80,7 +100,7 @@ impl MeshIdentity {
     /// # Errors
     /// The template does not give one; a text for people.
     pub fn trust_domain(&self, identity: &Resource, zone: &str) -> Result<String, String> {
-        let domain = render(self.domain(), identity.mesh(), zone, &identity.labels)?;
+        let domain = render(self.domain(), check_domain, identity.mesh(), zone, &identity.labels)?;
         if domain.contains('/') {
             return Err(format!("{domain:?} is no trust domain"));
         }
@@ -93,7 +113,7 @@ impl MeshIdentity {
     /// The Dataplane lacks a label that a template needs, or the templates do not give a SPIFFE id; a text for people.
     pub fn spiffe_id(&self, identity: &Resource, dataplane: &Resource, zone: &str) -> Result<String, String> {
         let domain = self.trust_domain(identity, zone)?;
-        let path = render(self.path(), identity.mesh(), zone, &dataplane.labels)?;
+        let path = render(self.path(), |_| Ok(()), identity.mesh(), zone, &dataplane.labels)?;
         if !path.starts_with('/') {
             return Err(format!("the path {path:?} does not begin with a slash"));
         }
@@ -102,10 +122,9 @@ impl MeshIdentity {
         Ok(id)
     }
 
-    /// Whether its ids say which workload a proxy is, as the label `kuma.io/workload` has it.
+    /// Whether its ids say which workload a proxy is, as the label `kuma.io/workload` has it. They do if any branch may read that label.
     pub fn names_workload(&self) -> bool {
-        let facts = Facts { mesh: "", zone: "", labels: &Labels::new(), missing: RefCell::default() };
-        Template::parse(self.path(), FUNCTIONS).is_ok_and(|t| t.render(&facts).is_ok()) && facts.missing.borrow().contains(labels::WORKLOAD)
+        Template::parse(self.path(), FUNCTIONS).is_ok_and(|t| t.may_read("Workload") || t.may_call("label", labels::WORKLOAD))
     }
 }
 
@@ -141,5 +160,36 @@ mod tests {
         let of = |path: Value| serde_json::from_value::<MeshIdentity>(json!({"spiffeID": path})).unwrap().names_workload();
         assert!(of(json!(null)) && of(json!({"path": "/{{ label \"a\" }}/{{ label \"kuma.io/workload\" }}"})));
         assert!(!of(json!({"path": "/app/{{ label \"app\" }}"})) && !of(json!({"path": "/same"})));
+        for path in [
+            r#"/{{ label (print "kuma.io/" "workload") }}"#,
+            r#"/{{ $key := "kuma.io/workload" }}{{ $key | label }}"#,
+            r#"/{{ if eq .Mesh "shop" }}{{ .Workload }}{{ else }}x{{ end }}"#,
+            r#"/{{ with .Zone }}{{ $.Workload }}{{ end }}"#,
+            r#"/{{ or "x" .Workload }}"#,
+            r#"/{{ slice .Workload 0 3 }}"#,
+        ] {
+            assert!(of(json!({"path": path})), "{path}");
+        }
+    }
+
+    #[test]
+    fn labels_that_may_be_absent() {
+        let of = |path: &str, labels: &[(&str, &str)]| name(json!({"trustDomain": "t", "path": path}), labels);
+        for path in [r#"/{{ or .Namespace "default" }}"#, "/{{ with .Namespace }}{{ . }}{{ else }}default{{ end }}"] {
+            assert_eq!(of(path, &[]).unwrap(), "spiffe://t/default");
+            assert_eq!(of(path, &[(labels::NAMESPACE, "n")]).unwrap(), "spiffe://t/n");
+            assert!(of(path, &[(labels::NAMESPACE, "a/b")]).is_err());
+        }
+        for path in ["/a{{ or .Namespace .Workload }}", r#"/{{ with print "a" .Namespace }}{{ . }}{{ end }}"#] {
+            assert!(of(path, &[]).unwrap_err().starts_with("missing required label"), "{path}");
+        }
+    }
+
+    #[test]
+    fn no_domain_for_certain_zones() {
+        let of = |domain: &str| name(json!({"trustDomain": domain, "path": "/x"}), &[]);
+        assert_eq!(of("{{ .Mesh }}{{ if .Zone }}.{{ .Zone }}{{ end }}").unwrap(), "spiffe://shop.east/x");
+        assert!(of(r#"{{ if eq .Zone "east" }}prod{{ else }}{{ .Zone }}{{ end }}"#).unwrap_err().contains("must not use"));
+        assert!(of(r#"{{ printf "%.4s" .Zone }}.corp"#).unwrap_err().contains("must not use"));
     }
 }

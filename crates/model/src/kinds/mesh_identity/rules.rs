@@ -1,6 +1,6 @@
 //! MeshIdentity as it is written (reference: Kuma 2.14.3 REST contract, §8.10).
 
-use super::{Bundled, MeshIdentity, Provider, ProviderType, SecureSource, SourceType};
+use super::{Bundled, MeshIdentity, Provider, ProviderType, SecureSource, SourceType, names::check_domain};
 use crate::{
     go_template::Template,
     hostname::FUNCTIONS,
@@ -55,8 +55,10 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     if let Some(id) = &spec.spiffe_id {
         let at = at.field("spiffeID");
         for (name, template) in [("trustDomain", &id.trust_domain), ("path", &id.path)] {
-            if let Some(Err(e)) = template.as_ref().map(|t| Template::parse(t, FUNCTIONS)) {
-                out.add(at.field(name), format!("couldn't parse template: {e}"));
+            match template.as_ref().map(|t| Template::parse(t, FUNCTIONS)) {
+                Some(Err(e)) => out.add(at.field(name), format!("couldn't parse template: {e}")),
+                Some(Ok(template)) if name == "trustDomain" => check_domain(&template).unwrap_or_else(|e| out.add(at.field(name), e)),
+                _ => {}
             }
         }
     }

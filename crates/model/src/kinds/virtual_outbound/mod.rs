@@ -57,6 +57,9 @@ impl Data for Parameters<'_> {
     fn field(&self, name: &str) -> Option<String> {
         Some(if self.names.contains(name) { self.value } else { "<no value>" }.to_owned())
     }
+    fn optional_field(&self, name: &str) -> Option<String> {
+        Some(if self.names.contains(name) { self.value } else { "" }.to_owned())
+    }
     fn call(&self, function: &str, _: &[String]) -> Result<String, String> {
         Err(format!("{function} is no function"))
     }
