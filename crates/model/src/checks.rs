@@ -1,6 +1,7 @@
 //! Rules shared by flat kinds (reference: Kuma 2.14.3 REST contract, §8 "Shared rules and texts").
 
 use crate::{
+    go_regex,
     labels::{TAG_PROTOCOL, TAG_SERVICE},
     protocol::is_known,
     violation::{Path, Violations},
@@ -224,16 +225,16 @@ pub fn has_sound_escapes(text: &str) -> bool {
         })
 }
 
-/// Bytes of a regular expression. Its syntax tree takes a hundred times as much.
+/// Bytes of a regular expression. Its syntax tree takes some hundred times as much.
 const MAX_EXPRESSION: usize = 16 << 10;
 
-/// Whether a text is a regular expression; the error is one line. Only its syntax is read: the classes of characters that it names can take a
-/// thousand times as much memory and time, and a program for it even more.
+/// Whether a text is a regular expression in Go's syntax; the error is Go's. It is not compiled: a program for it can take many thousand times
+/// as much memory and time.
 pub fn regular_expression(text: &str) -> Result<(), String> {
     if text.len() > MAX_EXPRESSION {
         return Err(format!("regular expressions have at most {MAX_EXPRESSION} bytes here"));
     }
-    regex_syntax::ast::parse::Parser::new().parse(text).map(drop).map_err(|e| e.kind().to_string())
+    go_regex::translate(text).map(drop)
 }
 
 #[cfg(test)]
@@ -263,16 +264,12 @@ mod tests {
     #[test]
     fn regular_expressions() {
         let long = r"\w".repeat(MAX_EXPRESSION / 2);
-        for ok in ["", "a|b", r"^http\.(in|out)_[0-9]{3}$", r"[\w-]+\p{Greek}", &long] {
+        for ok in ["", "a|b", r"^http\.(in|out)_[0-9]{3}$", r"[\w-]+\p{Greek}", "rq{.*}", &long] {
             assert_eq!(regular_expression(ok), Ok(()), "{ok:.40}");
         }
-        let deep = "(".repeat(300) + &")".repeat(300);
         for (bad, reason) in [
-            ("(", "unclosed group"),
-            ("a\n(", "unclosed group"),
-            ("*", "repetition operator missing expression"),
-            ("[z-a]", "invalid character class range, the start must be <= the end"),
-            (&deep, "exceed the maximum number of nested parentheses/brackets (250)"),
+            ("(", "error parsing regexp: missing closing ): `(`"),
+            ("a{1001}", "error parsing regexp: invalid repeat count: `{1001}`"),
             (&format!("{long}a"), "regular expressions have at most 16384 bytes here"),
         ] {
             assert_eq!(regular_expression(bad), Err(reason.to_owned()), "{bad:.40}");

@@ -9,6 +9,7 @@ pub mod duration;
 pub mod escape;
 pub mod go;
 pub mod go_json;
+pub mod go_regex;
 pub mod go_template;
 pub mod hidden;
 pub mod hostname;

@@ -4,8 +4,11 @@ use super::{
     labels::Packed,
     text::{Families, Sample},
 };
-use ikada_model::kinds::mesh_metric::{ProfileName, Selector, SelectorType, Sidecar};
-use regex::Regex;
+use ikada_model::{
+    go_regex,
+    kinds::mesh_metric::{ProfileName, Selector, SelectorType, Sidecar},
+};
+use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
 use std::collections::{HashMap, hash_map::Entry};
 
@@ -34,12 +37,16 @@ pub struct Selection {
 
 fn expression(selector: &Selector) -> Result<Regex, regex::Error> {
     let literal = regex::escape(&selector.pattern);
-    Regex::new(&match selector.selector_type {
-        SelectorType::Regex => selector.pattern.clone(),
-        SelectorType::Prefix => format!("^{literal}"),
-        SelectorType::Exact => format!("^{literal}$"),
-        SelectorType::Contains => literal,
-    })
+    match selector.selector_type {
+        SelectorType::Regex => match go_regex::translate(&selector.pattern) {
+            Ok(translation) => RegexBuilder::new(&translation).size_limit(go_regex::SIZE_LIMIT).build(),
+            // Stored policies can have patterns that only the `regex` crate reads.
+            Err(_) => Regex::new(&selector.pattern),
+        },
+        SelectorType::Prefix => Regex::new(&format!("^{literal}")),
+        SelectorType::Exact => Regex::new(&format!("^{literal}$")),
+        SelectorType::Contains => Regex::new(&literal),
+    }
 }
 
 impl TryFrom<Option<Sidecar>> for Selection {
@@ -133,6 +140,8 @@ mod tests {
         let by = |kind: &str, pattern: &str| json!([{"type": kind, "match": pattern}]);
         assert_eq!(left(Value::Null), "a_rq");
         assert_eq!(left(json!({"appendProfiles": [{"name": "None"}], "include": by("Regex", "^.dd")})), "odd odder");
+        assert_eq!(left(json!({"include": by("Regex", r"^\Qodd\E$|rq{.*}")})), "a_rq odd");
+        assert_eq!(left(json!({"include": by("Regex", "(?x) odd er")})), "a_rq odder");
         assert_eq!(left(json!({"exclude": by("Contains", "_r")})), "");
         let all = json!([{"name": "None"}, {"name": "All"}]);
         assert_eq!(left(json!({"appendProfiles": all, "exclude": by("Prefix", "od"), "include": by("Exact", "odd")})), "a_rq b_rq odd");
