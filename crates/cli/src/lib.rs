@@ -10,7 +10,7 @@ pub use flags::{Items, Pairs, environment, items, pairs};
 pub use http::{ServerTrust, http_client, trust_pem};
 pub use input::read_bounded;
 pub use mustache::{MustacheError, render, variables};
-pub use yaml::{Document, documents, parse_yaml, text_field};
+pub use yaml::{parse_yaml, text_field};
 
 use std::time::Duration;
 

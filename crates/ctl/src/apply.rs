@@ -9,10 +9,11 @@ use crate::{
     output::{self, warn},
 };
 use anyhow::{anyhow, bail};
-use ikada_cli::{Document, MustacheError, Pairs, render, text_field, variables};
-use ikada_model::{DecodeError, Key, Kind, Violations, decode, go, ident};
+use ikada_cli::{MustacheError, Pairs, render, text_field, variables};
+use ikada_model::{DecodeError, Key, Kind, Violations, blame, decode, go, ident, yaml::Document};
 use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value};
+use std::cell::LazyCell;
 
 /// A resource ready to be sent.
 struct Ready {
@@ -30,37 +31,22 @@ struct Unreadable {
     text: String,
 }
 
-/// The resources of a document: one, or those of a list, as `get` prints them. A template is rendered first.
-fn resources(document: &Document, vars: &Value) -> Result<Vec<Value>, Unreadable> {
+/// A document with its variables filled in, and its resources.
+fn resources(document: &Document, vars: &Value) -> Result<(Document, Vec<Value>), Unreadable> {
     let mut document = document.clone();
     if !vars.is_null() {
         let failed = |e: MustacheError| Unreadable { line: Some(document.line + e.line - 1), text: format!("template: {}", e.reason) };
         document.text = render(&document.text, vars).map_err(failed)?;
     }
-    let value = match document.parse() {
-        Ok(value) => value,
-        Err(e) => {
-            objects(&document.text).ok_or_else(|| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?
-        }
-    };
-    Ok(match value {
-        Value::Array(items) => items,
-        Value::Object(mut list) if !list.contains_key("type") && list.get("items").is_some_and(Value::is_array) => match list.remove("items") {
-            Some(Value::Array(items)) => items,
-            _ => Vec::new(),
-        },
-        other => vec![other],
-    })
+    let all = document.resources().map_err(|e| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?;
+    Ok((document, all))
 }
 
-/// One JSON object after another, as `jq` writes them.
-fn objects(text: &str) -> Option<Value> {
-    let all = serde_json::Deserializer::from_str(text).into_iter::<Value>().collect::<Result<Vec<_>, _>>();
-    all.ok().filter(|all| all.len() > 1 && all.iter().all(Value::is_object)).map(Value::Array)
-}
+/// Begins what is said of a resource that does not decode.
+const UNPARSED: &str = "failed to parse resource: ";
 
 fn invalid(e: &str) -> String {
-    format!("failed to parse resource: invalid meta type: {}", go::quote(e))
+    format!("{UNPARSED}invalid meta type: {}", go::quote(e))
 }
 
 fn unknown_type(fields: &Map<String, Value>, name: &str) -> String {
@@ -72,7 +58,7 @@ fn unknown_type(fields: &Map<String, Value>, name: &str) -> String {
     } else {
         String::new()
     };
-    format!("failed to parse resource: invalid resource type {}{hint}", go::quote(name))
+    format!("{UNPARSED}invalid resource type {}{hint}", go::quote(name))
 }
 
 /// Checks a resource as the control plane will. What is wrong is one line each.
@@ -106,7 +92,7 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
             warnings.extend(decoded.unheeded);
             warnings.extend(decode::warnings(kind, &mesh, &name, &decoded.labels, &spec));
         }
-        Err(DecodeError::Malformed(reason)) => return Err(one(format!("failed to parse resource: {reason}"))),
+        Err(DecodeError::Malformed(reason)) => return Err(one(format!("{UNPARSED}{}", blame::with_field(kind, &body, &reason)))),
         Err(DecodeError::Invalid(violations)) => return Err(violations.iter().map(ToString::to_string).collect()),
     }
     Ok(Ready { kind, mesh, name, body, warnings })
@@ -141,13 +127,17 @@ async fn gather(args: &Apply) -> anyhow::Result<Vec<Ready>> {
                 complain(number, e.line.unwrap_or(first), "", &e.text);
                 number += 1;
             }
-            Ok(bodies) => {
+            Ok((document, bodies)) => {
+                let lines = LazyCell::new(|| document.lines());
                 let many = bodies.len() > 1;
                 for (i, body) in bodies.into_iter().enumerate() {
                     let item = if many { format!(", item {}", i + 1) } else { String::new() };
                     match prepare(body, &args.mesh) {
                         Ok(resource) => ready.push(resource),
-                        Err(lines) => lines.iter().for_each(|text| complain(number, first, &item, text)),
+                        Err(texts) => {
+                            let line = |text: &str| lines.get(i).map_or(first, |l| l.of(text.strip_prefix(UNPARSED).unwrap_or(text)));
+                            texts.iter().for_each(|text| complain(number, line(text), &item, text));
+                        }
                     }
                     number += 1;
                 }
@@ -219,7 +209,7 @@ mod tests {
     use serde_json::json;
 
     fn read(text: &str, vars: &Value) -> Result<Vec<Value>, Unreadable> {
-        resources(&Document { line: 10, text: text.to_owned() }, vars)
+        resources(&Document { line: 10, text: text.to_owned() }, vars).map(|(_, all)| all)
     }
 
     fn ready(text: &str, mesh: &str) -> Result<Ready, Vec<String>> {
@@ -259,21 +249,6 @@ mod tests {
         assert_eq!(errors("type: Mesh\nname: 12\n"), ["name: must be text, not 12: put it in quotes"]);
         let extra = ready("type: Mesh\nname: a\nremarks: checked\n", "default").ok().unwrap();
         assert_eq!(extra.warnings, ["remarks: unknown field, it has no effect"]);
-    }
-
-    #[test]
-    fn lists_and_streams_are_resources() {
-        let (a, b) = (json!({"type": "Mesh", "name": "a"}), json!({"type": "Mesh", "name": "b"}));
-        let both = vec![a.clone(), b.clone()];
-        for text in [
-            json!([a, b]).to_string(),
-            json!({"total": 2, "items": [a, b], "next": null}).to_string(),
-            format!("{a}\n{b}\n"),
-            "- {type: Mesh, name: a}\n- type: Mesh\n  name: b\n".to_owned(),
-            "items:\n- {type: Mesh, name: a}\n- {type: Mesh, name: b}\ntotal: 2\n".to_owned(),
-        ] {
-            assert_eq!(read(&text, &Value::Null).ok(), Some(both.clone()), "{text}");
-        }
     }
 
     #[test]

@@ -144,7 +144,7 @@ pub fn load(path: &Path) -> anyhow::Result<Configuration> {
 /// Reads the text of a file; nothing in it is as no file. Read by its types, so that a header `7` or a name `no` needs no quotes.
 fn parse(text: &str) -> Result<Configuration, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    if ikada_cli::documents(&text).is_empty() {
+    if ikada_model::yaml::documents(&text).is_empty() {
         return Ok(Configuration::initial());
     }
     let options = serde_saphyr::options! { with_snippet: false };

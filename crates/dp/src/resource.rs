@@ -7,8 +7,8 @@ use crate::{
     workdir::WorkDir,
 };
 use anyhow::{Context, anyhow, bail};
-use ikada_cli::{Pairs, documents, render, text_field, variables};
-use ikada_model::{DecodeError, Kind, ProxyKind, decode, ident};
+use ikada_cli::{Pairs, render, text_field, variables};
+use ikada_model::{DecodeError, Kind, ProxyKind, blame, decode, ident, yaml::documents};
 use serde_json::{Map, Value};
 use std::{net::IpAddr, path::Path};
 
@@ -77,12 +77,18 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_addre
             bail!("the dataplane definition must be one document, it has {}: the second begins in line {}", found.len(), second.first_line())
         }
     };
-    let mut resource = document.parse().map_err(|e| anyhow!("the dataplane definition is no YAML or JSON: {e}"))?;
+    let all = document.resources().map_err(|e| anyhow!("the dataplane definition is no YAML or JSON: {e}"))?;
+    let [mut resource] = <[Value; 1]>::try_from(all).map_err(|all| anyhow!("the dataplane definition must be one resource, it has {}", all.len()))?;
+    let invalid = |wrong: &[String]| {
+        let lines = document.lines();
+        let line = |text: &str| lines.first().map_or(document.first_line(), |l| l.of(text));
+        anyhow!("the dataplane definition is not valid{}", wrong.iter().map(|text| format!("\n* {text} (line {})", line(text))).collect::<String>())
+    };
     let kind = proxy_type.resource();
     let Some(fields) = resource.as_object_mut() else { bail!("the dataplane definition must be an object with type, name and networking") };
     let text_of = |fields: &Map<String, Value>, name: &str| match text_field(fields, name) {
         Ok(text) => Ok(text.to_owned()),
-        Err(reason) => bail!("the dataplane definition is not valid\n* {reason}"),
+        Err(reason) => Err(invalid(&[reason])),
     };
     let given = text_of(fields, "type")?;
     if given != kind.name() {
@@ -98,14 +104,14 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_addre
             fields.insert("mesh".to_owned(), Value::String(mesh.clone()));
         }
     }
-    let mut wrong: Vec<String> = ident::name_error(&name).map(|e| format!("* name: {e}")).into_iter().collect();
+    let mut wrong: Vec<String> = ident::name_error(&name).map(|e| format!("name: {e}")).into_iter().collect();
     match decode::decode(kind, &resource) {
         Ok(_) => {}
-        Err(DecodeError::Malformed(reason)) => wrong.push(format!("* {reason}")),
-        Err(DecodeError::Invalid(violations)) => wrong.extend(violations.iter().map(|v| format!("* {v}"))),
+        Err(DecodeError::Malformed(reason)) => wrong.push(blame::with_field(kind, &resource, &reason)),
+        Err(DecodeError::Invalid(violations)) => wrong.extend(violations.iter().map(ToString::to_string)),
     }
     if !wrong.is_empty() {
-        bail!("the dataplane definition is not valid\n{}", wrong.join("\n"));
+        return Err(invalid(&wrong));
     }
     let address = resource.pointer("/networking/address").and_then(Value::as_str).map(str::to_owned);
     Ok(Identity { name, mesh, resource: Some(resource), address })
@@ -205,6 +211,7 @@ mod tests {
             format!("\u{feff}# web\n---\n{clean}---\n").into_bytes(),
             wide,
             json.into(),
+            format!("{{\"total\": 1, \"items\": [{json}], \"next\": null}}").into_bytes(),
         ] {
             assert_eq!(read(&bytes).unwrap(), expected, "{}", String::from_utf8_lossy(&bytes));
         }
@@ -213,6 +220,10 @@ mod tests {
         assert!(wrong(clean.replace("  address", "\taddress")).contains("line 4: "));
         assert!(wrong(clean.replace("web-1", "no")).contains("name: must be text, not false"));
         assert!(wrong(clean.replace("name: web-1", "name: web-1\nmesh: 5")).contains("mesh: must be text, not 5"));
+        let told = wrong(clean.replace("web}", "web, version: 1}"));
+        assert!(told.contains("* networking.inbound[0].tags.version: ") && told.ends_with("1 is no text (line 7)"), "{told}");
+        assert!(wrong(clean.replace("port: 80", "port: 70000")).ends_with("(line 6)"));
+        assert!(wrong(format!("[{json}, {json}]")).contains("one resource, it has 2"));
         assert!(wrong(String::new()).contains("empty"));
     }
 }

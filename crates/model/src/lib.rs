@@ -3,6 +3,7 @@
 //! Pure: no clock, no I/O, no randomness. Facts come from the Kuma 2.14.3 contracts.
 
 pub mod access;
+pub mod blame;
 pub mod checks;
 pub mod decode;
 pub mod duration;

@@ -2,6 +2,12 @@
 //! booleans, `010` is 8, a repeated key replaces the earlier one, `<<` merges. Built on the event parser of `serde-saphyr`, whose own
 //! scalar rules are those of YAML 1.2.
 
+mod lines;
+mod stream;
+
+pub use lines::Lines;
+pub use stream::{Document, documents};
+
 use serde_json::{Map, Number, Value};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 use std::collections::HashMap;
@@ -29,26 +35,35 @@ pub struct YamlError {
 ///
 /// Errors: no YAML, keys that are no scalars, undefined aliases, or a limit of this module exceeded.
 pub fn parse_documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    read(text, Rules { aliases: true, literal_keys: false })
+    read(text, Rules { in_file: true, literal_keys: false })
 }
 
 /// The first document of a text that stands in a resource; `null` when there is none. It has no aliases: with them a body with many short
 /// texts would take minutes to read. Errors otherwise as [`parse_documents`].
 pub fn parse_snippet(text: &str) -> Result<Value, YamlError> {
-    Ok(read(text, Rules { aliases: false, literal_keys: false })?.into_iter().next().unwrap_or_default())
+    Ok(read(text, Rules { in_file: false, literal_keys: false })?.into_iter().next().unwrap_or_default())
 }
 
 /// The single document of a file that a person wrote: as [`parse`], but keys are what is written, so that a tag called `on` keeps its name,
 /// and a repeated one is an error: one of the two would have no effect, and nobody would learn of it.
 pub fn parse_file(text: &str) -> Result<Value, YamlError> {
-    single(read(text, Rules { aliases: true, literal_keys: true })?)
+    single(read(text, Rules { in_file: true, literal_keys: true }).map_err(|e| with_hint(text, e))?)
+}
+
+/// The parser stumbles over a no-break space only a line later, and nobody sees it.
+fn with_hint(text: &str, mut e: YamlError) -> YamlError {
+    let mut near = text.lines().zip(1..=e.line.unwrap_or(0)).skip(e.line.unwrap_or(0).saturating_sub(2));
+    if let Some((_, line)) = near.find(|(text, _)| text.contains(":\u{a0}")) {
+        e.message += &format!("; in line {line} U+00A0 follows a colon, which only looks like a blank");
+    }
+    e
 }
 
 /// What a text may have.
 #[derive(Clone, Copy)]
 struct Rules {
-    /// Aliases are followed.
-    aliases: bool,
+    /// Aliases are followed, and what only looks like indentation is refused.
+    in_file: bool,
     /// Keys are what is written, and each occurs once. Otherwise they are resolved as values are, and the last of equal ones counts.
     literal_keys: bool,
 }
@@ -63,20 +78,20 @@ fn read(text: &str, rules: Rules) -> Result<Vec<Value>, YamlError> {
     {
         if rules.literal_keys {
             // Read as YAML, too, to find them; what else that finds means nothing for JSON.
-            match documents(text, rules) {
+            match read_yaml(text, rules) {
                 Err(e) if e.message.starts_with(REPEATED) => return Err(e),
                 _ => {}
             }
         }
         return Ok(vec![value]);
     }
-    documents(text, rules)
+    read_yaml(text, rules)
 }
 
 /// Begins the message about a repeated key.
 const REPEATED: &str = "the key occurs twice: ";
 
-fn documents(text: &str, rules: Rules) -> Result<Vec<Value>, YamlError> {
+fn read_yaml(text: &str, rules: Rules) -> Result<Vec<Value>, YamlError> {
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
         rules,
@@ -167,7 +182,7 @@ impl<'a> Reader<'a> {
                 }
             }
             Event::MappingStart(_, anchor, _) => (self.map(depth)?, anchor),
-            Event::Alias(_) if !self.rules.aliases => return Err(error(span, NO_ALIASES.into())),
+            Event::Alias(_) if !self.rules.in_file => return Err(error(span, NO_ALIASES.into())),
             Event::Alias(id) => {
                 let (value, nodes) = self.anchors.get(&id).cloned().ok_or_else(|| error(span, "an alias contains itself".into()))?;
                 self.count(nodes, span)?;
@@ -176,7 +191,7 @@ impl<'a> Reader<'a> {
             Event::UnresolvedAlias(name) => return Err(error(span, format!("unknown anchor '{name}' referenced"))),
             _ => return Err(error(span, "a value is expected".into())),
         };
-        if anchor != 0 && self.rules.aliases {
+        if anchor != 0 && self.rules.in_file {
             self.anchors.insert(anchor, (value.clone(), self.nodes - before + 1));
         }
         Ok(value)
@@ -191,6 +206,11 @@ impl<'a> Reader<'a> {
                 other => other,
             };
             let is_merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
+            if let (true, Event::Scalar(key, ScalarStyle::Plain, ..)) = (self.rules.in_file, &event)
+                && let Some(message) = false_indentation(key)
+            {
+                return Err(error(span, message));
+            }
             let written = match &event {
                 Event::Scalar(text, ..) if self.rules.literal_keys => Some(text.to_string()),
                 _ => None,
@@ -232,6 +252,12 @@ impl<'a> Reader<'a> {
         }
         Ok(Value::Object(map))
     }
+}
+
+/// What is wrong with a key that begins with a blank that is none for YAML, as text from a web page has: it stands elsewhere than it seems.
+pub fn false_indentation(key: &str) -> Option<String> {
+    let first = key.chars().next().filter(|c| !c.is_ascii() && (c.is_whitespace() || *c == '\u{200b}'))?;
+    Some(format!("the line is indented with U+{:04X}, which only looks like a blank: replace it by spaces", u32::from(first)))
 }
 
 fn error(span: Span, message: String) -> YamlError {
@@ -412,6 +438,7 @@ mod tests {
         assert_eq!(parse_file("{\"a\": 1,\n\"b\": 2,\n\"a\": 1}"), Err(twice));
         assert_eq!(parse_file("{\"a\": \"\\ud83d\\ude00\",\t\"b\": 1}").unwrap(), json!({"a": "\u{1f600}", "b": 1}));
         assert!(parse_file("a: 1\n---\nb: 2\n").is_err());
+        assert!(parse_file("a:\u{a0}1\nb: 2\n").unwrap_err().message.contains("in line 1 U+00A0"));
     }
 
     #[test]
@@ -433,6 +460,9 @@ mod tests {
         assert_eq!(line("a: 1\nb: !!int x\n"), Some(2));
         assert_eq!(line("a: &x\n  b: *x\n"), Some(2));
         assert_eq!(line("a: 1\nb:\n  <<: 5\n"), Some(3));
+        assert_eq!(line("mtls:\n\u{a0}\u{a0}enabledBackend: ca\n"), Some(2));
+        assert_eq!(line("a:\n  b:\n  \u{2003}- c: 1\n"), Some(3));
+        assert!(parse("a: \u{a0}b\n\"\u{a0}c\": d\n").is_ok(), "in values and in quotes it is meant");
         assert!(parse("a: 1\n---\nb: 2\n").unwrap_err().to_string().contains("one document is expected, the text has 2"));
         assert!(parse("a: 1\nb: *x\n").unwrap_err().to_string().starts_with("yaml: line 2: "));
     }

@@ -2,7 +2,10 @@
 
 use super::settings::{SETTINGS, Setting, ValueKind};
 use anyhow::{Context, Result, bail};
-use ikada_model::duration::GoDuration;
+use ikada_model::{
+    duration::GoDuration,
+    yaml::{Lines, documents, false_indentation},
+};
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -96,6 +99,22 @@ fn from_kong_mesh(name: String) -> String {
     name.replace("zone.kds.auth.cpToken", "zone.kds.auth.token").replace("kds.auth.cpToken", "kds.auth.zoneToken")
 }
 
+/// The one document of a file that has content. Its values are those of YAML 1.2, as former versions read them.
+fn document(text: &str) -> Result<(Value, Lines)> {
+    let found = documents(text);
+    let text = match found.as_slice() {
+        [] => return Ok((Value::Null, Lines::default())),
+        // In its place, for the lines of mistakes. Files that were put together have a byte order mark each.
+        [one] => "\n".repeat(one.line - 1) + &one.text.replace("\n\u{feff}", "\n"),
+        _ => text.to_owned(),
+    };
+    match (serde_saphyr::from_str(&text), found.get(1)) {
+        (Ok(value), _) => Ok((value, Lines::read(&text, 1))),
+        (Err(_), Some(second)) => bail!("the configuration must be one document: a second begins in line {}", second.first_line()),
+        (Err(e), None) => bail!("{e}"),
+    }
+}
+
 impl Values {
     /// Sets what a flag of the command line says: it wins over file and environment. `text` is in the form of a variable.
     pub fn set(&mut self, key: &str, text: &str, flag: &str) -> Result<()> {
@@ -116,10 +135,10 @@ impl Values {
         let mut values = Values::default();
         if let Some(path) = file {
             let text = ikada_model::text::read(path).with_context(|| format!("cannot read configuration file {}", path.display()))?;
-            let doc: Value = serde_saphyr::from_str(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
+            let (doc, lines) = document(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
             match doc {
                 Value::Null => {}
-                Value::Object(m) => values.take_file("", &m, &path.display().to_string())?,
+                Value::Object(m) => values.take_file("", &m, &lines, path)?,
                 _ => bail!("{}: the configuration must be a YAML mapping", path.display()),
             }
         }
@@ -153,11 +172,16 @@ impl Values {
         Ok(values)
     }
 
-    fn take_file(&mut self, prefix: &str, map: &Map<String, Value>, origin: &str) -> Result<()> {
+    fn take_file(&mut self, prefix: &str, map: &Map<String, Value>, lines: &Lines, file: &Path) -> Result<()> {
         for (name, value) in map {
+            let lines = lines.field(name).unwrap_or(lines);
+            let origin = format!("{}, line {}", file.display(), lines.line);
+            if let Some(wrong) = false_indentation(name) {
+                bail!("{origin}: {wrong}");
+            }
             let key = if prefix.is_empty() { name.clone() } else { from_kong_mesh(format!("{prefix}.{name}")) };
             if let ("kmesh", Value::Object(m)) = (key.as_str(), value) {
-                self.take_file("", m, origin)?;
+                self.take_file("", m, lines, file)?;
                 continue;
             }
             if let Some(rest) = key.strip_prefix("store.postgres") {
@@ -185,12 +209,12 @@ impl Values {
                 check(setting, &value).with_context(|| format!("{key} in {origin}"))?;
                 // An empty value is the default, as in Kuma.
                 if !value.is_null() {
-                    self.set.insert(setting.key, (value, origin.to_owned()));
+                    self.set.insert(setting.key, (value, origin));
                 }
             } else if SETTINGS.iter().any(|s| s.key.strip_prefix(key.as_str()).is_some_and(|r| r.starts_with('.'))) {
                 match value {
                     Value::Null => {}
-                    Value::Object(m) => self.take_file(&key, m, origin)?,
+                    Value::Object(m) => self.take_file(&key, m, lines, file)?,
                     _ => bail!("{key} in {origin}: must be a mapping"),
                 }
             } else {
@@ -427,6 +451,7 @@ mod tests {
             clean.replace('\n', "\r\n").into_bytes(),
             format!("\u{feff}---\n{clean}...\n").into_bytes(),
             wide(clean),
+            format!("# c\n---\n---\n\u{feff}{clean}---\n# x\n---\n").into_bytes(),
             clean.replace("false", "off").replace("7000", "\"7000\"").into_bytes(),
             clean.replace("false", "'False'").replace("7001", "'7001' # quoted").into_bytes(),
             br#"{"apiServer": {"http": {"enabled": "no", "port": 7000}}, "multizone": {"zone": {"name": "no"}}, "dpServer": {"port": "7001"}}"#
@@ -447,6 +472,21 @@ mod tests {
         let f = file("apiServer:\n\thttp: {port: 1}\n");
         let e = Values::load(Some(f.path()), []).unwrap_err().to_string();
         assert!(e.contains(&f.path().display().to_string()) && e.contains("line 2") && e.contains("tab"), "{e}");
+    }
+
+    #[test]
+    fn mistakes_have_their_lines() {
+        let wrong = |text: &str| format!("{:#}", Values::load(Some(file(text).path()), []).unwrap_err());
+        for (text, told) in [
+            ("mode: zone\n---\n\nmode: global\n", "a second begins in line 4"),
+            ("---\n---\nxdsServer:\n  nackBackoff: 1d\n", ", line 4: "),
+            ("dnsServer:\n\u{a0}\u{a0}CIDR: 10.0.0.0/8\n", ", line 2: the line is indented with U+00A0"),
+            ("dnsServer:\n  domain: a\n  cdir: b\n", ", line 3; did you mean"),
+        ] {
+            assert!(wrong(text).contains(told), "{}", wrong(text));
+        }
+        let v = Values::load(Some(file("dpServer:\n  # far\n  port: 70000\n").path()), []).unwrap();
+        assert!(v.number::<u16>("dpServer.port").unwrap_err().to_string().ends_with(", line 3): 70000 is out of range"));
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use crate::output::warn;
 use anyhow::{Context, anyhow, bail};
-use ikada_cli::{Document, ServerTrust, documents, http_client, read_bounded};
+use ikada_cli::{ServerTrust, http_client, read_bounded};
+use ikada_model::yaml::{Document, documents};
 use std::{path::Path, time::Duration};
 
 /// Largest input, in bytes.

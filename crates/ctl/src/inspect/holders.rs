@@ -11,6 +11,7 @@ use crate::{
     get::{all_items, locate, print_list},
     output, table,
 };
+use ikada_model::kinds::spec_of;
 use ikada_model::{Kind, escape::escape, labels::TAG_SERVICE};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
@@ -86,7 +87,9 @@ pub async fn run(client: &Client, Holders { kind, holder }: &Holders) -> anyhow:
     let Holder { name, mesh, new_api, output } = holder;
     let resource = locate(client, *kind, mesh, name).await?;
     warn_if_idle(client, *kind, name, &resource).await;
-    warn_if_inert(*kind);
+    if spec_of(*kind).inert.is_some() && client.get(&resource).await?.status != StatusCode::NOT_FOUND {
+        warn_if_inert(*kind);
+    }
     let proxies = format!("{resource}/_resources/dataplanes");
     if *new_api {
         let (total, items) = all_items(client, &proxies).await?;

@@ -96,7 +96,7 @@ impl Flow {
 
 /// One layer from YAML or JSON.
 pub fn layer(text: &str) -> anyhow::Result<Value> {
-    let layer = match ikada_cli::documents(text).as_slice() {
+    let layer = match ikada_model::yaml::documents(text).as_slice() {
         [] => bail!("it is empty: write {{}} for the defaults"),
         [one] => one.parse().map_err(|e| anyhow!("it is no YAML or JSON: {e}"))?,
         [_, second, ..] => bail!("it must be one document: a second begins in line {}", second.first_line()),
