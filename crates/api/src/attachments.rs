@@ -64,11 +64,18 @@ pub fn of_policy(state: &ApiState, world: &World, user: &User, (kind, mesh, name
     let Some(policy) = world.find(kind, mesh, name) else { return Ok(listed(Vec::new())) };
     let older = OlderPolicies::of(world, mesh);
     let shown = |dp: &Arc<Resource>| {
+        let view = dp.view::<Dataplane>()?;
+        if view.is_builtin_gateway() {
+            // Its listeners are made of routes, and those are not worked out.
+            let selects = kind.is_target_ref_policy() && !selection(world, dp, policy).is_empty();
+            let gateway = selected_gateway(world, dp, view).filter(|_| selects)?;
+            let [dataplane, gateway] = [dp, gateway].map(|r| json!({"mesh": mesh, "name": r.name()}));
+            return Some(json!({"kind": "MeshGatewayDataplane", "dataplane": dataplane, "gateway": gateway, "listeners": []}));
+        }
         let parts: BTreeSet<Attachment> = if kind.is_target_ref_policy() {
             (!selection(world, dp, policy).is_empty()).then_some(Attachment::WHOLE).into_iter().collect()
         } else {
-            let sidecar = dp.view::<Dataplane>().filter(|dp| !dp.is_builtin_gateway())?;
-            older.attached(kind, sidecar).into_iter().filter(|(_, winner)| winner.key == policy.key).map(|(at, _)| at).collect()
+            older.attached(kind, view).into_iter().filter(|(_, winner)| winner.key == policy.key).map(|(at, _)| at).collect()
         };
         let attachments: Vec<Value> = parts.iter().map(|at| json!({"type": at.part, "name": at.name, "service": at.service})).collect();
         (!parts.is_empty()).then(|| json!({"kind": "SidecarDataplane", "dataplane": {"mesh": mesh, "name": dp.name()}, "attachments": attachments}))

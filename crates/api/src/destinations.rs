@@ -8,13 +8,17 @@ use crate::{
     state::ApiState,
 };
 use ikada_model::{
-    Dataplane, Kind, Kri, Labels, Mesh, Mode, Resource,
+    Dataplane, Key, Kind, Kri, Labels, Mesh, Mode, Resource,
     dataplane::{Networking, OutboundBackendRef},
     hostname, labels,
     mesh::MeshServicesMode,
     protocol::canonical,
 };
-use ikada_policy::resource::ports;
+use ikada_policy::{
+    backend::oldest_with_labels,
+    identity::{Selected, selected_identity},
+    resource::ports,
+};
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::{
@@ -45,37 +49,39 @@ fn protocol(destination: &Resource, port: u32) -> &str {
     found.and_then(Value::as_str).filter(|p| !p.is_empty()).map_or(TCP, canonical)
 }
 
-/// Whether `networking.outbound[].backendRef` of a dataplane leads to this port. Names are those of the proxy's own zone.
-fn leads_to(r: &OutboundBackendRef, dataplane: &Resource, destination: &Resource, port: u32) -> bool {
-    if r.kind != destination.kind().name() || r.port != port {
-        return false;
-    }
+/// What `networking.outbound[].backendRef` of a dataplane leads to. Names are those of the proxy's own zone.
+fn referred<'w>(world: &'w World, dataplane: &Resource, r: &OutboundBackendRef) -> Option<&'w Arc<Resource>> {
+    let mut all = world.list_in(Kind::by_name(&r.kind)?, dataplane.mesh());
     if r.labels.is_empty() {
-        let zone = destination.zone();
-        return destination.display_name() == r.name && (zone.is_empty() || zone == dataplane.zone());
+        return all.find(|d| d.display_name() == r.name && (d.zone().is_empty() || d.zone() == dataplane.zone()));
     }
-    r.labels.iter().all(|(k, v)| destination.label(k) == Some(v))
+    oldest_with_labels(all, &r.labels)
 }
 
-/// Whether the proxy can reach a port: what its outbounds refer to, and without such outbounds or with redirected traffic everything that it does
-/// not exclude.
-fn reaches(n: &Networking, dataplane: &Resource, destination: &Resource, port: u32) -> bool {
-    let mut references = n.outbound.iter().filter_map(|o| o.backend_ref.as_ref()).peekable();
-    let narrowed = n.transparent_proxying.is_none() && references.peek().is_some();
-    let named = references.any(|r| leads_to(r, dataplane, destination, port));
-    if named || narrowed {
-        return named;
-    }
+/// Whether the proxy can reach a port: what its outbounds refer to (`named`), and without such outbounds or with redirected traffic everything that
+/// it does not exclude.
+fn reaches(n: &Networking, named: &BTreeSet<(&Key, u32)>, destination: &Resource, port: u32) -> bool {
     // The endpoint is for meshes of this mode alone.
-    n.transparent_proxying.as_ref().is_none_or(|t| t.reaches(MeshServicesMode::Exclusive, destination, port))
+    named.contains(&(&destination.key, port))
+        || match &n.transparent_proxying {
+            Some(t) => t.reaches(MeshServicesMode::Exclusive, destination, port),
+            None => n.outbound.iter().all(|o| o.backend_ref.is_none()),
+        }
+}
+
+/// What its MeshIdentity calls a proxy, once that is in use.
+fn spiffe_id(state: &ApiState, world: &World, mesh: &Mesh, dataplane: &Resource) -> Option<String> {
+    let zone = Some(dataplane.zone()).filter(|z| !z.is_empty()).unwrap_or(&state.options.zone);
+    let Selected::Identity(identity, terms) = selected_identity(world, mesh, dataplane, zone, true) else { return None };
+    terms.spec.spiffe_id(identity, dataplane, zone).ok()
 }
 
 /// `GET …/dataplanes/{name}/_layout`: inbounds, zone listeners and reachable destinations, with the names of their Envoy resources.
 pub fn layout(state: &ApiState, world: &World, user: &User, mesh: &str, name: &str) -> Result<Value, ApiError> {
     let r = find(state, world, user, (Kind::Dataplane, mesh, name))?;
-    if world.mesh(mesh).and_then(|m| m.view::<Mesh>()).is_none_or(|m| m.mesh_services.mode != MeshServicesMode::Exclusive) {
+    let Some(of_mesh) = world.mesh(mesh).and_then(|m| m.view::<Mesh>()).filter(|m| m.mesh_services.mode == MeshServicesMode::Exclusive) else {
         return Err(ApiError::bad_request("bad request: can't use _layout endpoint without meshService enabled"));
-    }
+    };
     let unset = Dataplane::default();
     let n = &r.view::<Dataplane>().unwrap_or(&unset).networking;
     let kri = Kri::of(r);
@@ -102,16 +108,22 @@ pub fn layout(state: &ApiState, world: &World, user: &User, mesh: &str, name: &s
             json!({"kri": part(&section), "port": l.port, "type": l.kind, "proxyResourceName": resource})
         })
         .collect();
+    let references = n.outbound.iter().filter_map(|o| o.backend_ref.as_ref());
+    let named = references.filter_map(|to| Some((&referred(world, r, to)?.key, to.port))).collect();
     let mut outbounds = BTreeMap::new();
     for d in destinations(world, mesh) {
-        for (port, section) in ports(d).into_iter().filter(|(port, _)| reaches(n, r, d, *port)) {
+        for (port, section) in ports(d).into_iter().filter(|(port, _)| reaches(n, &named, d, *port)) {
             let kri = Kri::of(d).with_section(section).to_string();
             let shown = json!({"kri": kri, "port": port, "protocol": protocol(d, port), "proxyResourceName": kri});
             outbounds.insert(kri, shown);
         }
     }
     let outbounds: Vec<_> = outbounds.into_values().collect();
-    Ok(json!({"kri": kri.to_string(), "labels": r.labels, "inbounds": inbounds, "outbounds": outbounds, "listeners": listeners}))
+    let mut out = json!({"kri": kri.to_string(), "labels": r.labels, "inbounds": inbounds, "outbounds": outbounds, "listeners": listeners});
+    if let Some(id) = spiffe_id(state, world, of_mesh, r) {
+        out["spiffeId"] = id.into();
+    }
+    Ok(out)
 }
 
 /// `GET …/{services}/{name}/_hostnames`: what HostnameGenerators make of a service, and in which zones. No access check, as in Kuma.
@@ -136,7 +148,7 @@ pub fn hostnames(state: &ApiState, world: &World, segment: &str, mesh: &str, nam
         Mode::Global => ["zone", "global"].map(with_origin).into(),
         Mode::Zone { .. } => vec![service.labels.clone()],
     };
-    let zone = Some(service.zone()).filter(|z| !z.is_empty()).unwrap_or(service.display_name());
+    let zone = Some(service.zone()).filter(|z| !z.is_empty()).or_else(|| name.split('.').next()).unwrap_or(name);
     let mut names: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for generator in world.list(Kind::HostnameGenerator) {
         let template = generator.spec.value().get("template").and_then(Value::as_str).unwrap_or("");

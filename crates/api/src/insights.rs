@@ -5,12 +5,12 @@ use crate::{
     auth::{Action, User},
     body::{List, Ordered},
     error::{ApiError, title},
-    list::{Page, Query},
+    list::{Filter, Page, Query},
     read::{ListRequest, require_mesh},
     state::ApiState,
 };
 use ikada_model::{
-    Dataplane, DataplaneInsight, Kind, Mesh, Resource,
+    Dataplane, DataplaneInsight, Json, Key, Kind, Mesh, Resource,
     dataplane::GatewayType,
     labels::{TAG_SERVICE, ZONE},
     mesh::MeshServicesMode,
@@ -168,14 +168,17 @@ impl Service {
     }
 }
 
-/// The services of a mesh that are known by tags; `None` where there are none by its settings.
-fn count_services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Service>> {
-    if mesh.view::<Mesh>().is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive) {
-        return None;
-    }
+fn is_exclusive(mesh: &Resource) -> bool {
+    mesh.view::<Mesh>().is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive)
+}
+
+/// The services of a mesh that are known by tags. Where MeshServices have taken their place, delegated gateways are left: they have none.
+fn count_services(world: &World, mesh: &Resource) -> BTreeMap<String, Service> {
+    let exclusive = is_exclusive(mesh);
+    let counts = |dp: &&Dataplane| !exclusive || dp.networking.gateway.as_ref().is_some_and(|g| g.kind == GatewayType::Delegated);
     let mut all: BTreeMap<String, Service> = BTreeMap::new();
     for r in world.list_in(Kind::Dataplane, mesh.name()) {
-        let Some(dp) = r.view::<Dataplane>() else { continue };
+        let Some(dp) = r.view::<Dataplane>().filter(counts) else { continue };
         let insight = world.find(Kind::DataplaneInsight, mesh.name(), r.name()).and_then(|i| i.view::<DataplaneInsight>());
         let online = insight.is_some_and(DataplaneInsight::is_online);
         let gateway = dp.networking.gateway.as_ref();
@@ -197,7 +200,7 @@ fn count_services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Ser
             }
         }
     }
-    for r in world.list_in(Kind::ExternalService, mesh.name()) {
+    for r in world.list_in(Kind::ExternalService, mesh.name()).filter(|_| !exclusive) {
         let spec = r.spec.value();
         let tag = |name: &str| spec.get("tags").and_then(|t| t.get(name)).and_then(Value::as_str);
         let Some(service) = tag(TAG_SERVICE) else { continue };
@@ -208,7 +211,7 @@ fn count_services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Ser
         s.address = spec.pointer("/networking/address").and_then(Value::as_str).unwrap_or_default().to_owned();
         s.zones.extend(tag(ZONE).map(str::to_owned));
     }
-    Some(all)
+    all
 }
 
 /// The spec of the ServiceInsight of a mesh, as a global sends it to its zones; `None` without services.
@@ -217,17 +220,17 @@ pub fn service_insight(world: &World, mesh: &Resource) -> Option<Value> {
         json!({"status": s.status(), "dataplanes": {"online": s.online, "offline": s.offline}, "issuedBackends": s.issued,
             "serviceType": s.kind, "addressPort": s.address, "zones": s.zones})
     };
-    let all = count_services(world, mesh).filter(|all| !all.is_empty())?;
+    let all = Some(count_services(world, mesh)).filter(|all| !all.is_empty())?;
     Some(json!({"services": all.iter().map(|(name, service)| (name, stored(service))).collect::<Value>()}))
 }
 
 /// Those that are counted here; without proxies, what somebody else counted.
 pub fn services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Service>> {
-    let all = count_services(world, mesh)?;
+    let all = count_services(world, mesh);
     if !all.is_empty() {
         return Some(all);
     }
-    let mut stored = world.list_in(Kind::ServiceInsight, mesh.name()).peekable();
+    let mut stored = world.list_in(Kind::ServiceInsight, mesh.name()).filter(|_| !is_exclusive(mesh)).peekable();
     stored.peek()?;
     let each = stored.filter_map(|r| r.spec.value().get("services")?.as_object());
     Some(each.flatten().map(|(name, v)| (name.clone(), Service::of_stored(v))).collect())
@@ -276,7 +279,9 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
     m.insert("policies".into(), of(|k| k.descriptor().policy.is_some()).into());
     m.insert("dpVersions".into(), json!({"kumaDp": shown(&sidecars), "envoy": shown(&envoys)}));
     m.insert("mTLS".into(), json!({"issuedBackends": shown(&issued), "supportedBackends": shown(&supported)}));
-    if let Some(all) = services(world, mesh).filter(|all| !all.is_empty()) {
+    if !is_exclusive(mesh)
+        && let Some(all) = services(world, mesh).filter(|all| !all.is_empty())
+    {
         let external = all.values().filter(|s| s.kind == EXTERNAL).count() as u64;
         let total = all.len() as u64;
         m.insert("services".into(), numbers([("total", total), ("internal", total - external), ("external", external)]));
@@ -306,7 +311,6 @@ pub fn list(state: &ApiState, world: &World, user: &User, query: &Query, rq: &Li
     }
     state.check(user, Action::list(rq.kind, rq.mesh))?;
     let page = Page::parse(query)?;
-    let wanted = |name: &str| query.get("name").is_none_or(|n| name.contains(n));
     let (mut total, mut items) = (0, Vec::new());
     let mut take = |make: &dyn Fn() -> Ordered| {
         if page.holds(total) {
@@ -316,8 +320,12 @@ pub fn list(state: &ApiState, world: &World, user: &User, query: &Query, rq: &Li
     };
     let meshes = world.list(Kind::Mesh).filter(|m| rq.mesh.is_none_or(|name| m.name() == name));
     if rq.kind == Kind::MeshInsight {
+        let filter = Filter::parse(rq.kind, query, rq.template)?;
+        // It has none of the labels of its mesh.
+        let wanted = |name: &str| filter.accepts(&Resource::new(Key::new(rq.kind, "", name), Json::default()));
         meshes.filter(|m| wanted(m.name())).for_each(|m| take(&|| mesh_insight(world, m)));
     } else {
+        let wanted = |name: &str| query.get("name").is_none_or(|n| name.contains(n));
         let given = query.get("type").filter(|t| !t.is_empty()).map(|t| t.to_lowercase());
         let types: Option<Vec<&str>> = given.as_deref().map(|t| t.split(',').map(str::trim).collect());
         if types.iter().flatten().any(|t| !TYPES.contains(t)) {

@@ -8,7 +8,7 @@ use crate::{
     route::InspectedPart,
     state::ApiState,
 };
-use ikada_model::{Dataplane, Kind, Kri, Mesh, MeshService, Resource, dataplane::Inbound, mesh::MeshServicesMode};
+use ikada_model::{Dataplane, Kind, Kri, Mesh, MeshService, Resource, mesh::MeshServicesMode};
 use ikada_policy::{InboundKey, MatchOptions, ResourceRule, http_route::matches_hash, legacy::Selectors, match_policies, selection};
 use ikada_world::World;
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ pub fn dataplanes(state: &ApiState, world: &World, user: &User, query: &Query, k
     let selected = |dp: &&Arc<Resource>| {
         dp.name().contains(name)
             && match r.view::<MeshService>() {
-                Some(service) => serves(service, dp),
+                Some(service) => service.selector.inbounds(dp).is_some(),
                 None => match &older {
                     Some(selectors) => dp.view::<Dataplane>().is_some_and(|dataplane| selectors.select(dataplane)),
                     None => !selection(world, dp, r).is_empty(),
@@ -59,20 +59,6 @@ pub fn dataplanes(state: &ApiState, world: &World, user: &User, query: &Query, k
         out["next"] = offset.to_string().into();
     }
     Ok(out)
-}
-
-/// Whether a MeshService's selector names the dataplane. An empty selector names none.
-fn serves(service: &MeshService, dp: &Resource) -> bool {
-    let s = &service.selector;
-    if let Some(wanted) = s.dataplane_tags.as_ref().filter(|t| !t.is_empty()) {
-        let inbounds = dp.view::<Dataplane>().map_or(&[] as &[Inbound], |d| &d.networking.inbound);
-        return inbounds.iter().any(|i| wanted.iter().all(|(k, v)| i.tags.get(k) == Some(v)));
-    }
-    if let Some(by_name) = &s.dataplane_ref {
-        return by_name.name == dp.name();
-    }
-    let labels = s.dataplane_labels.as_ref().map(|l| &l.match_labels).filter(|l| !l.is_empty());
-    labels.is_some_and(|wanted| wanted.iter().all(|(k, v)| dp.label(k) == Some(v)))
 }
 
 fn parse_kri(text: &str) -> Result<Kri, ApiError> {

@@ -5,6 +5,7 @@
 
 use http::Method;
 use ikada_model::{Key, Kind};
+use std::borrow::Cow;
 
 /// What of a dataplane `_policies` is asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -285,7 +286,7 @@ impl Route {
 
 /// Segments of a path without the base path, decoded. `None` when it is outside of the base path or not UTF-8.
 /// A path counts the same with and without slashes at its ends.
-fn segments(path: &str, base: &str) -> Option<Vec<String>> {
+fn segments<'a>(path: &'a str, base: &str) -> Option<Vec<Cow<'a, str>>> {
     let base = base.trim_matches('/');
     let mut rest = path.trim_matches('/');
     if !base.is_empty() {
@@ -297,7 +298,8 @@ fn segments(path: &str, base: &str) -> Option<Vec<String>> {
     if rest.is_empty() {
         return Some(Vec::new());
     }
-    rest.split('/').map(|s| decode(s).filter(|d| !d.is_empty())).collect()
+    let decoded = |s: &'a str| if s.contains('%') { decode(s).map(Cow::Owned) } else { Some(Cow::Borrowed(s)) };
+    rest.split('/').map(|s| decoded(s).filter(|d| !d.is_empty())).collect()
 }
 
 /// Percent-decoding. `None` when the escape is broken or the result is not UTF-8.
@@ -333,7 +335,7 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         return Some(Route::Token(TokenKind::User));
     }
     let segments = segments(path, base)?;
-    let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let parts: Vec<&str> = segments.iter().map(|s| &**s).collect();
     let own = |s: &str| s.to_owned();
     match *parts.as_slice() {
         [] => Some(Route::Index),
@@ -382,7 +384,8 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["meshes", mesh, "dataplanes", name, "policies"] => Some(Route::Matched { mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, "dataplanes", name, "rules"] => Some(Route::MatchedRules { mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, plural, name, "dataplanes"] => {
-            let kind = Kind::by_path(plural).filter(|k| *k == Kind::MeshGateway || k.descriptor().policy.is_some())?;
+            let kind =
+                Kind::by_path(plural).filter(|k| *k == Kind::MeshGateway || (k.descriptor().policy.is_some() && *k != Kind::VirtualOutbound))?;
             Some(Route::Attached { kind, mesh: own(mesh), name: own(name) })
         }
         ["global-insight"] => Some(Route::GlobalInsight),

@@ -4,6 +4,7 @@ use crate::select::{kri_of_ref, labels_match};
 use ikada_model::{BackendRef, Kri, Resource, Tags, TargetRefKind, labels::TAG_SERVICE};
 use ikada_world::World;
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 
 /// What a backendRef means.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,10 +42,14 @@ pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> 
     let kri = if t.labels.is_empty() {
         kri_of_ref(origin, kind, &t.name, &t.namespace)
     } else {
-        // `min_by_key` keeps the first of equals, which is the first name.
-        Kri::of(world.list_in(kind, origin.mesh()).filter(|s| labels_match(&t.labels, &s.labels)).min_by_key(|s| s.creation_time)?)
+        Kri::of(oldest_with_labels(world.list_in(kind, origin.mesh()), &t.labels)?)
     };
     Some(Backend::Real(kri.with_section(section)))
+}
+
+/// What a reference by labels means: the oldest that has them all, then the first name. Without labels, nothing.
+pub fn oldest_with_labels<'w>(all: impl Iterator<Item = &'w Arc<Resource>>, wanted: &Tags) -> Option<&'w Arc<Resource>> {
+    all.filter(|r| !wanted.is_empty() && labels_match(wanted, &r.labels)).min_by_key(|r| (r.creation_time, &r.key.name))
 }
 
 /// Name of the cluster of a destination that is known by tags: the service, and a hash when other tags narrow it down.

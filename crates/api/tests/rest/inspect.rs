@@ -160,6 +160,64 @@ async fn destinations_are_narrowed_by_references_alone() {
     assert_eq!(layout["outbounds"].as_array().map(Vec::len), Some(1), "{layout:#}");
 }
 
+/// A resource of mesh `m` as it is stored, with its status.
+fn stored(kind: &str, name: &str, mut rest: Value) -> ikada_model::Resource {
+    for (field, value) in [("type", kind), ("mesh", "m"), ("name", name)] {
+        rest[field] = value.into();
+    }
+    ikada_model::rest::from_value_verbatim(&rest).unwrap()
+}
+
+#[tokio::test]
+async fn a_layout_has_the_identity_and_the_outbounds_that_the_proxy_gets() {
+    let app = mesh_with_a_proxy("Exclusive").await;
+    for name in ["older", "a-younger"] {
+        let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {}}}, "ports": [{"port": 80}]});
+        app.store(
+            &format!("/meshes/m/meshservices/{name}"),
+            &json!({"type": "MeshService", "mesh": "m", "name": name, "labels": {"app": "s"}, "spec": spec}),
+        )
+        .await;
+    }
+    let outbound = json!([{"port": 1080, "backendRef": {"kind": "MeshService", "labels": {"app": "s"}, "port": 80}}]);
+    let networking = json!({"address": "10.0.0.3", "inbound": [{"port": 80, "tags": {"kuma.io/service": "cart"}}], "outbound": outbound});
+    app.store.preload(vec![stored("Dataplane", "cart", json!({"networking": networking}))]).await;
+    let layout = app.get("/meshes/m/dataplanes/cart/_layout").await.json();
+    let [only] = &layout["outbounds"].as_array().unwrap()[..] else { panic!("{layout:#}") };
+    assert!(only["kri"].as_str().unwrap().ends_with("_older_80") && layout.get("spiffeId").is_none(), "{layout:#}");
+    assert_eq!(app.get("/meshes/m/meshservices/older/_dataplanes").await.json()["total"], 3, "no labels are in all");
+
+    let terms = json!({"selector": {"dataplane": {}}, "spiffeID": {"trustDomain": "t", "path": "/all"}, "provider": {"type": "Bundled"}});
+    app.store.preload(vec![stored("MeshIdentity", "i", json!({"spec": terms, "status": {"inUse": terms}}))]).await;
+    assert_eq!(app.get("/meshes/m/dataplanes/cart/_layout").await.json()["spiffeId"], "spiffe://t/all");
+}
+
+#[tokio::test]
+async fn gateways_are_shown_as_what_they_are() {
+    let app = mesh_with_a_proxy("Exclusive").await;
+    store_policies(&app).await;
+    assert_eq!(app.get("/meshes/m/service-insights/web").await.status, 404);
+    let delegated = json!({"address": "10.0.0.4", "gateway": {"type": "DELEGATED", "tags": {"kuma.io/service": "outer"}}});
+    let gateway = json!({"selectors": [{"match": {"kuma.io/service": "edge"}}], "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}]}});
+    app.store.preload(vec![stored("Dataplane", "outer", json!({"networking": delegated})), stored("MeshGateway", "g", gateway)]).await;
+    let services = app.get("/meshes/m/service-insights").await.json();
+    assert_eq!((&services["total"], &services["items"][0]["serviceType"]), (&json!(1), &json!("gateway_delegated")));
+    assert_eq!(app.get("/global-insight").await.json()["services"]["gatewayDelegated"]["total"], 1);
+    let edge = &app.get("/meshes/m/meshtimeouts/t/dataplanes").await.json()["items"][0];
+    assert_eq!((&edge["kind"], &edge["gateway"]["name"]), (&json!("MeshGatewayDataplane"), &json!("g")), "{edge:#}");
+}
+
+#[tokio::test]
+async fn corners_of_inspection() {
+    let app = mesh_with_a_proxy("Disabled").await;
+    assert_eq!(app.get("/meshes/m/virtual-outbounds/v/dataplanes").await.status, 404);
+    assert_eq!(app.get("/mesh-insights?filter%5Blabels.a%5D=b").await.json()["total"], 0);
+    assert_eq!(app.get("/mesh-insights?filter%5Ba%5D=b").await.status, 400);
+    let generator = json!({"spec": {"selector": {"meshExternalService": {}}, "template": "{{ .Name }}.x"}});
+    app.store.preload(vec![stored("HostnameGenerator", "g", generator), stored("MeshExternalService", "api.example", json!({}))]).await;
+    assert_eq!(app.get("/meshes/m/meshexternalservices/api.example/_hostnames").await.json()["items"][0]["zones"], json!([{"name": "api"}]));
+}
+
 #[tokio::test]
 async fn rules_of_nobody_have_their_own_title() {
     let app = mesh_with_a_proxy("Disabled").await;

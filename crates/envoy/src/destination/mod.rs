@@ -344,8 +344,7 @@ fn find<'a>(mesh_view: &MeshView<'a>, kind: Kind, name: &str, wanted: &Tags) -> 
     if wanted.is_empty() {
         return mesh_view.world.find(kind, mesh_view.mesh_name, name).filter(|r| r.display_name() == name);
     }
-    let all = mesh_view.world.list_in(kind, mesh_view.mesh_name).filter(|r| wanted.iter().all(|(k, v)| r.label(k) == Some(v)));
-    all.min_by_key(|r| (r.creation_time, r.key.name.clone()))
+    ikada_policy::backend::oldest_with_labels(mesh_view.world.list_in(kind, mesh_view.mesh_name), wanted)
 }
 
 /// A legacy service, whose protocol is remembered.

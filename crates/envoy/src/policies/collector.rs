@@ -21,7 +21,7 @@ use ikada_model::{
     kinds::mesh_open_telemetry_backend::{MeshOpenTelemetryBackend, Protocol},
     policy::otel::Collector,
 };
-use ikada_policy::select::labels_match;
+use ikada_policy::backend::oldest_with_labels;
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -60,9 +60,8 @@ pub(super) fn resolve(sidecar: &SidecarView<'_>, given: &Collector) -> Option<Ta
         let (host, port) = split(endpoint);
         return Some(Target { name: endpoint.to_owned(), host: host.to_owned(), port, ..Target::default() });
     }
-    let wanted = given.backend_ref.as_ref()?.labels.as_ref().filter(|l| !l.is_empty())?;
-    let all = sidecar.world.list_in(Kind::MeshOpenTelemetryBackend, sidecar.mesh_name).filter(|r| labels_match(wanted, &r.labels));
-    let resource = all.min_by_key(|r| (r.creation_time, r.key.name.clone()))?;
+    let wanted = given.backend_ref.as_ref()?.labels.as_ref()?;
+    let resource = oldest_with_labels(sidecar.world.list_in(Kind::MeshOpenTelemetryBackend, sidecar.mesh_name), wanted)?;
     let backend = resource.view::<MeshOpenTelemetryBackend>()?;
     let endpoint = backend.endpoint.clone().unwrap_or_default();
     let here = || sidecar.context.metadata.dynamic.get("HOST_IP").and_then(Value::as_str).unwrap_or("127.0.0.1").to_owned();

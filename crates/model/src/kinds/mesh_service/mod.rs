@@ -5,7 +5,7 @@ mod rules;
 pub use super::label_selector::LabelSelector;
 
 use super::KindSpec;
-use crate::{kind::Kind, protocol, resource::View};
+use crate::{Dataplane, Resource, dataplane::Inbound, kind::Kind, protocol, resource::View};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -39,6 +39,22 @@ pub struct Selector {
     /// By labels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_labels: Option<LabelSelector>,
+}
+
+impl Selector {
+    /// The inbounds of a Dataplane that it takes: by name or by labels, all of them. `None`: it does not select the Dataplane.
+    pub fn inbounds<'a>(&self, dataplane: &'a Resource) -> Option<Vec<&'a Inbound>> {
+        let all = dataplane.view::<Dataplane>()?.networking.inbound.iter();
+        let takes = match (&self.dataplane_tags, &self.dataplane_ref, &self.dataplane_labels) {
+            (Some(tags), ..) => {
+                let tagged: Vec<_> = all.filter(|i| tags.iter().all(|(k, v)| i.tags.get(k) == Some(v))).collect();
+                return (!tagged.is_empty()).then_some(tagged);
+            }
+            (None, Some(by_name), _) => by_name.name == dataplane.name(),
+            (None, None, labels) => labels.as_ref().is_some_and(|l| l.selects(&dataplane.labels)),
+        };
+        takes.then(|| all.collect())
+    }
 }
 
 /// A dataplane by name.
