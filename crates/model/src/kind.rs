@@ -205,7 +205,7 @@ registry! {
     MeshLoadBalancingStrategy in mesh_load_balancing_strategy::KIND { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client)) }
     MeshPassthrough in mesh_passthrough::KIND { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None) }
     MeshAccessLog in mesh_access_log::KIND { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None) }
-    MeshTrace in mesh_trace::KIND { "meshtraces" None, Mesh Spec "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None) }
+    MeshTrace in mesh_trace::KIND { "meshtraces" None, Mesh SpecStatus "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None) }
     MeshFaultInjection in mesh_fault_injection::KIND { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800, Some(Server)) }
     MeshRateLimit in mesh_rate_limit::KIND { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900, Some(Server)) }
     MeshTimeout in mesh_timeout::KIND { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000, None) }

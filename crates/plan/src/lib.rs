@@ -145,7 +145,8 @@ impl Planner {
                 if seen.insert(key) {
                     self.destination(&mut wake, key);
                 }
-            } else if change.is_material() {
+            // What is laid over other resources is for people: conditions of policies, for one.
+            } else if change.is_material() && (i < changes.policy.len() || key.kind.descriptor().insight) {
                 self.plan(&mut wake, key, change);
             }
             if i < changes.policy.len() {

@@ -1,8 +1,9 @@
-//! Status of MeshExternalServices and MeshMultiZoneServices, and Workloads (reference: data-plane contract §5.10 to §5.12).
+//! Status of MeshExternalServices, MeshMultiZoneServices and what refers to collectors, and Workloads (reference: data-plane contract §5.10 to §5.12).
 //!
 //! For each mesh an index is kept of who concerns whom: what changes costs what depends on it, however large the mesh is.
 
 use super::{
+    collectors::{self, References},
     hostnames::{self, Names, Wish},
     mesh_services::proxy_facts,
     multi_zone::Matches,
@@ -51,7 +52,7 @@ pub fn concerned(change: &Change) -> Option<Key> {
         Kind::DataplaneInsight if before.map(proxy_facts) != after.map(proxy_facts) => {
             return Some(Key { kind: Kind::Dataplane, ..key.clone() });
         }
-        _ => false,
+        kind => collectors::KINDS.contains(&kind),
     };
     concerns.then(|| key.clone())
 }
@@ -62,6 +63,7 @@ struct Index {
     multi_zone: Names,
     matches: Matches,
     workloads: Workloads,
+    collectors: References,
 }
 
 /// What is remembered from one plan to the next.
@@ -99,13 +101,14 @@ impl Derived {
         let (mut index, touched) = match (part, known) {
             (Touched::Resources(touched), Some(index)) => (index, touched.clone()),
             _ => {
-                let all = KINDS.into_iter().flat_map(|kind| world.list_in(kind, name)).map(|r| r.key.clone()).collect();
+                let all = KINDS.into_iter().chain(collectors::KINDS).flat_map(|kind| world.list_in(kind, name)).map(|r| r.key.clone()).collect();
                 (Index { matches: Matches::of(world, name), ..Index::default() }, all)
             }
         };
         let generators = hostnames::generators(world);
         let (mut services, mut workloads) = (BTreeSet::new(), BTreeSet::new());
-        for key in &touched {
+        let (of_collectors, others): (Vec<&Key>, Vec<&Key>) = touched.iter().partition(|key| collectors::KINDS.contains(&key.kind));
+        for key in others {
             let now = world.get(key);
             let wish = || now.map(|r| Wish::new(&generators, r, &r.labels, r.creation_time));
             let mut look_at = |kind: Kind, all: BTreeSet<Arc<str>>| services.extend(all.into_iter().map(|name| (kind, name)));
@@ -129,6 +132,7 @@ impl Derived {
         services.sort_by_key(|r| (r.creation_time, &r.key));
         let mut ops: Vec<Op> = services.into_iter().flat_map(|r| self.status(world, &index, r, notes)).collect();
         ops.extend(workloads.iter().flat_map(|workload| index.workloads.plan(world, mesh, workload, zone)));
+        ops.extend(index.collectors.plan(world, name, &of_collectors));
         self.meshes.insert(name.clone(), index);
         ops
     }
@@ -278,6 +282,37 @@ mod tests {
         assert_eq!(matched(&zone), (2, json!("MatchesFound")));
         zone.change(vec![service("db", "b"), service("web", "b")]);
         assert_eq!(matched(&zone), (0, json!("NoMatchesFound")));
+    }
+
+    #[test]
+    fn policies_and_collectors_say_whether_they_have_met() {
+        let to = |team: &str| json!({"backends": [{"openTelemetry": {"backendRef": {"labels": {"team": team, "x": "y"}}}}]});
+        let collector = |name: &str| labelled(put(Kind::MeshOpenTelemetryBackend, "m", name, json!({})), &[("team", "a"), ("x", "y")]);
+        let mut zone = Zone::new(vec![
+            put(Kind::MeshAccessLog, "m", "log", json!({"to": [{"default": to("a")}], "rules": [{"default": to("a")}]})),
+            put(Kind::MeshTrace, "m", "trace", json!({"default": to("b")})),
+            put(Kind::MeshMetric, "m", "plain", json!({"default": {"backends": [{"type": "Prometheus"}]}})),
+        ]);
+        let said = |zone: &Zone, kind, name| {
+            let condition = &zone.status(kind, name)["conditions"][0];
+            ["type", "status", "reason", "message"].map(|field| condition[field].as_str().unwrap().to_owned()).join(" | ")
+        };
+        let unresolved = "BackendRefsResolved | False | UnresolvedBackendRefs | Unresolved MeshOpenTelemetryBackend references: labels:team=a,x=y";
+        assert_eq!(said(&zone, Kind::MeshAccessLog, "log"), unresolved);
+        assert!(
+            said(&zone, Kind::MeshMetric, "plain").ends_with("True | AllBackendRefsResolved | No MeshOpenTelemetryBackend references configured")
+        );
+        assert_eq!(zone.change(vec![collector("old")]).len(), 2, "the others are left alone");
+        assert!(said(&zone, Kind::MeshAccessLog, "log").ends_with("references are resolved"));
+        assert!(said(&zone, Kind::MeshTrace, "trace").ends_with("labels:team=b,x=y"));
+        zone.change(vec![collector("new")]);
+        assert_eq!(
+            said(&zone, Kind::MeshOpenTelemetryBackend, "old"),
+            "ReferencedByPolicies | True | Referenced | Referenced by 2 policy backend(s)"
+        );
+        assert!(said(&zone, Kind::MeshOpenTelemetryBackend, "new").ends_with("False | NotReferenced | Not referenced by any observability policy"));
+        zone.change(vec![Op::Delete { key: Key::new(Kind::MeshAccessLog, "m", "log"), expect: Expect::Any }]);
+        assert!(said(&zone, Kind::MeshOpenTelemetryBackend, "old").contains("NotReferenced"));
     }
 
     #[test]

@@ -96,7 +96,8 @@ impl Names {
             let (status, reason, message) = match name {
                 Err(e) => (Truth::False, "TemplateError", e.clone()),
                 Ok(host) => match owner(host).filter(|o| &***o != service) {
-                    Some(owner) => (Truth::False, "Collision", format!("Hostname collision with {kind}List: {owner}")),
+                    // Kuma names the one that lost.
+                    Some(_) => (Truth::False, "Collision", format!("Hostname collision with {kind}List: {service}")),
                     None => {
                         let origin = AddressOrigin::HostnameGenerator;
                         addresses.push(Address { hostname: host.clone(), origin, hostname_generator_ref: Some(reference.clone()) });

@@ -7,6 +7,7 @@ use super::{
     hostnames::{self, Names, Wish},
     synced_services,
     vips::Allocator,
+    workloads::workload_of,
 };
 use ikada_model::{
     Dataplane, DataplaneInsight, Json, Key, Kind, Labels, Mesh, MeshService, Resource, Timestamp,
@@ -15,7 +16,7 @@ use ikada_model::{
     kinds::mesh_identity::MeshIdentity,
     labels::{self, TAG_SERVICE},
     mesh::MeshServicesMode,
-    mesh_service::{DataplaneRef, Identity, LabelSelector, Port, Selector, TargetPort},
+    mesh_service::{Identity, LabelSelector, Port, Selector, TargetPort},
 };
 use ikada_policy::identity::{Selected, has_identities, names_of, selected_identity};
 use ikada_world::{Expect, Op, Put, World};
@@ -39,6 +40,8 @@ pub struct Context<'a> {
     pub now: Timestamp,
     /// How long an empty MeshService stays.
     pub grace: Duration,
+    /// A service is the label `kuma.io/workload` of Dataplanes, not a tag of their inbounds.
+    pub by_workload: bool,
 }
 
 /// What has to be written, and when to look again even if nothing changes (end of a grace period).
@@ -77,13 +80,14 @@ fn port_of(inbound: &Inbound) -> Port {
 }
 
 /// Ports of each service that local dataplanes offer, one entry per dataplane in order of creation, then name.
-fn offers<'a>(dataplanes: &[&'a Arc<Resource>], notes: &mut Vec<String>) -> BTreeMap<String, Vec<(&'a str, Vec<Port>)>> {
+fn offers<'a>(dataplanes: &[&'a Arc<Resource>], by_workload: bool, notes: &mut Vec<String>) -> BTreeMap<String, Vec<(&'a str, Vec<Port>)>> {
     let mut by_service: BTreeMap<String, Vec<(&str, Vec<Port>)>> = BTreeMap::new();
     for r in dataplanes {
         let Some(dp) = r.view::<Dataplane>() else { continue };
         let mut mine: BTreeMap<&str, Vec<Port>> = BTreeMap::new();
         for inbound in dp.networking.inbound.iter().filter(|i| i.port != NO_PORT) {
-            if let Some(service) = inbound.service().filter(|s| !s.is_empty()) {
+            let service = if by_workload { workload_of(r) } else { inbound.service() };
+            if let Some(service) = service.filter(|s| !s.is_empty()) {
                 mine.entry(service).or_default().push(port_of(inbound));
             }
         }
@@ -96,19 +100,6 @@ fn offers<'a>(dataplanes: &[&'a Arc<Resource>], notes: &mut Vec<String>) -> BTre
         }
     }
     by_service
-}
-
-/// Inbounds of a dataplane that a selector takes. All of them for selectors by name or label.
-fn selected<'a>(selector: &Selector, r: &Resource, dp: &'a Dataplane) -> Vec<&'a Inbound> {
-    if let Some(tags) = &selector.dataplane_tags {
-        return dp.networking.inbound.iter().filter(|i| tags.iter().all(|(k, v)| i.tags.get(k) == Some(v))).collect();
-    }
-    let takes = match (&selector.dataplane_ref, &selector.dataplane_labels) {
-        (Some(DataplaneRef { name }), _) => r.name() == name,
-        (None, Some(LabelSelector { match_labels })) => match_labels.iter().all(|(k, v)| r.labels.get(k) == Some(v)),
-        (None, None) => false,
-    };
-    if takes { dp.networking.inbound.iter().collect() } else { Vec::new() }
 }
 
 fn takes_port(port: &Port, inbound: &Inbound) -> bool {
@@ -168,10 +159,7 @@ fn members(world: &World, zone: &str, (mesh, of_mesh): (&str, &Mesh), spec: &Mes
     let others = if service.is_some() { &[][..] } else { dataplanes };
     for r in of_service.chain(others.iter().copied()) {
         let Some(dp) = r.view::<Dataplane>() else { continue };
-        let inbounds = selected(&spec.selector, r, dp);
-        if inbounds.is_empty() {
-            continue;
-        }
+        let Some(inbounds) = spec.selector.inbounds(r).filter(|all| !all.is_empty()) else { continue };
         m.total += 1;
         m.identities.extend(dp.identities(&r.labels));
         if identities {
@@ -253,14 +241,20 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
         return plan;
     }
     let part = match part {
-        Touched::Services(services) if !disabled && services.iter().all(|s| is_steady(world, mesh, cx.zone, s)) => Some(services),
+        Touched::Services(services) if !disabled && !cx.by_workload && services.iter().all(|s| is_steady(world, mesh, cx.zone, s)) => Some(services),
         _ => None,
     };
     plan.whole = part.is_none();
     let looked_at =
         |name: &str, spec: &MeshService| part.is_none_or(|p| p.contains(name) || service_of(&spec.selector).is_none_or(|s| p.contains(s)));
     // One that was made under an earlier name of the zone is taken over when its instances are back.
-    let is_inherited = |r: &Resource| !synced_services::is_synced(r) && world.dataplanes_of_service(mesh, r.name()).any(|d| is_local(d, cx.zone));
+    let workloads: BTreeSet<&str> = if cx.by_workload {
+        world.list_in(Kind::Dataplane, mesh).filter(|d| is_local(d, cx.zone)).filter_map(|d| workload_of(d)).collect()
+    } else {
+        BTreeSet::new()
+    };
+    let has_instances = |name: &str| workloads.contains(name) || world.dataplanes_of_service(mesh, name).any(|d| is_local(d, cx.zone));
+    let is_inherited = |r: &Resource| !synced_services::is_synced(r) && has_instances(r.name());
     let services = world.list_in(Kind::MeshService, mesh).filter(|r| is_local(r, cx.zone) || is_inherited(r));
     let services: Vec<_> = services.filter_map(|r| Some((r, r.view::<MeshService>()?))).filter(|(r, spec)| looked_at(r.name(), spec)).collect();
     let mut dataplanes: Vec<_> = match part {
@@ -275,12 +269,19 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
     dataplanes.retain(|r| is_local(r, cx.zone));
     dataplanes.sort_by_key(|r| (r.creation_time, r.key.name.clone()));
 
-    let mut offered = if disabled { BTreeMap::new() } else { offers(&dataplanes, &mut plan.notes) };
+    let mut offered = if disabled { BTreeMap::new() } else { offers(&dataplanes, cx.by_workload, &mut plan.notes) };
     offered.retain(|service, _| part.is_none_or(|p| p.contains(service)));
     let mut wanted: Vec<Wanted> = Vec::new();
     for (existing, spec) in services {
         let ours = existing.label(labels::MANAGED_BY) == Some(MANAGED_BY);
-        if !ours || offered.contains_key(existing.name()) {
+        // One that was made of tags stays so while it has instances that no workload would find.
+        let mut tagged = service_of(&spec.selector).into_iter().flat_map(|s| world.dataplanes_of_service(mesh, s));
+        let stays = ours && cx.by_workload && !disabled && tagged.any(|d| is_local(d, cx.zone) && workload_of(d).is_none());
+        if stays {
+            offered.remove(existing.name());
+            plan.notes.push(format!("MeshService {:?} still selects by tags: give its dataplanes the label {}", existing.name(), labels::WORKLOAD));
+        }
+        if !ours || stays || offered.contains_key(existing.name()) {
             let labels = if ours { generated_labels(mesh, existing.name(), cx.zone, Some(existing)) } else { existing.labels.clone() };
             wanted.push(Wanted { name: existing.name().to_owned(), labels, spec: spec.clone(), existing: Some(existing.clone()) });
         } else if let Some(w) = retire(existing, spec, mesh_spec, cx, &mut plan) {
@@ -301,7 +302,12 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
             plan.notes
                 .push(format!("dataplane {dataplane:?} offers service {service:?} with other ports than its MeshService; they are not reachable"));
         }
-        let selector = Selector { dataplane_tags: Some([(TAG_SERVICE.to_owned(), service.clone())].into()), ..Selector::default() };
+        let by = |key: &str| [(key.to_owned(), service.clone())].into();
+        let selector = if cx.by_workload {
+            Selector { dataplane_labels: Some(LabelSelector { match_labels: by(labels::WORKLOAD) }), ..Selector::default() }
+        } else {
+            Selector { dataplane_tags: Some(by(TAG_SERVICE)), ..Selector::default() }
+        };
         match known.and_then(|i| wanted.get_mut(i)) {
             Some(w) => {
                 w.spec.ports = chosen;
@@ -372,8 +378,12 @@ fn write(
         }
         plan.ops.extend(synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)));
     }
+    let mut by_workload: BTreeMap<&str, Vec<&Arc<Resource>>> = BTreeMap::new();
+    dataplanes.iter().filter_map(|r| Some((workload_of(r)?, r))).for_each(|(workload, r)| by_workload.entry(workload).or_default().push(r));
     for mut w in wanted {
-        let members = members(world, zone, (mesh_resource.name(), mesh), &w.spec, dataplanes);
+        let workload = w.spec.selector.dataplane_labels.as_ref().and_then(|l| l.match_labels.get(labels::WORKLOAD)).filter(|name| !name.is_empty());
+        let candidates = workload.map_or(dataplanes, |name| by_workload.get(name.as_str()).map_or(&[], Vec::as_slice));
+        let members = members(world, zone, (mesh_resource.name(), mesh), &w.spec, candidates);
         // Nobody is accepted for a service without identities. While it has no instances it keeps those it had: the next ones most likely are
         // the same, and clients see them before this is written anew.
         if members.total > 0 {
@@ -422,8 +432,8 @@ fn write(
                 ..Put::new(key.clone(), w.labels, spec)
             }));
         }
-        let counts = json!({"dataplaneProxies": {"connected": members.connected, "healthy": members.healthy, "total": members.total}});
-        let counts = Json::from_value(&counts);
+        let counts = [("connected", members.connected), ("healthy", members.healthy), ("total", members.total)];
+        let counts = Json::from_value(&json!({"dataplaneProxies": counts.into_iter().filter(|(_, n)| *n > 0).collect::<Value>()}));
         if world.status_overlay(&key) != Some(&counts) {
             plan.ops.push(Op::Status { key, status: counts });
         }
@@ -456,14 +466,14 @@ pub fn stored_vips(world: &World) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::testing::{apply, put};
+    use crate::controllers::testing::{apply, labelled, put};
 
     fn dataplane(name: &str, port: u32, protocol: &str) -> Op {
         let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": protocol});
         put(Kind::Dataplane, "m", name, json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]}}))
     }
     fn cx(now: u64) -> Context<'static> {
-        Context { zone: "default", now: Timestamp::from_millis(now), grace: Duration::from_secs(3600) }
+        Context { zone: "default", now: Timestamp::from_millis(now), grace: Duration::from_secs(3600), by_workload: false }
     }
 
     fn whole(world: &World, cx: &Context<'_>, vips: &mut Allocator) -> Plan {
@@ -485,6 +495,39 @@ mod tests {
     }
 
     #[test]
+    fn without_tags_a_workload_is_a_service() {
+        let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 80, "protocol": "http"}, {"port": 81, "name": "admin"}]}});
+        let of_cart = |name: &str| labelled(put(Kind::Dataplane, "m", name, spec.clone()), &[(labels::WORKLOAD, "cart")]);
+        let mesh = put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}}));
+        let w = apply(&World::empty(), vec![mesh, of_cart("a"), of_cart("b"), dataplane("tagged", 80, "http")]);
+        let w = apply(&w, whole(&w, &Context { by_workload: true, ..cx(2_000_000) }, &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
+        let [cart] = w.list(Kind::MeshService).collect::<Vec<_>>()[..] else { panic!("one service is made") };
+        assert_eq!(cart.spec.value()["selector"], json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "cart"}}}));
+        assert_eq!(cart.spec.value()["ports"][1], json!({"name": "admin", "port": 81, "targetPort": 81, "appProtocol": "tcp"}));
+        assert_eq!((cart.name(), &w.status_of(cart)["dataplaneProxies"]), ("cart", &json!({"healthy": 2, "total": 2})));
+
+        let renamed = Context { zone: "east", by_workload: true, ..cx(2_000_001) };
+        let w = apply(&w, whole(&w, &renamed, &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
+        assert_eq!(w.find(Kind::MeshService, "m", "cart").unwrap().zone(), "east");
+    }
+
+    #[test]
+    fn a_service_goes_over_to_its_workload_when_all_instances_have_one() {
+        let mut vips = Allocator::new("241.0.0.0/8").unwrap();
+        let of_web = |name: &str| labelled(dataplane(name, 80, "http"), &[(labels::WORKLOAD, "web")]);
+        let mesh = put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}}));
+        let w = apply(&World::empty(), vec![mesh, of_web("a"), dataplane("b", 80, "http")]);
+        let w = apply(&w, whole(&w, &cx(2_000_000), &mut vips).ops);
+        let switched = Context { by_workload: true, ..cx(2_000_001) };
+        let p = whole(&w, &switched, &mut vips);
+        assert!(p.ops.is_empty() && p.notes.iter().any(|n| n.contains("still selects by tags")), "{p:?}");
+        let w = apply(&w, vec![of_web("b")]);
+        let w = apply(&w, whole(&w, &switched, &mut vips).ops);
+        let web = w.find(Kind::MeshService, "m", "web").unwrap();
+        assert!(web.spec.value()["selector"].get("dataplaneLabels").is_some() && w.status_of(web)["dataplaneProxies"]["total"] == 2);
+    }
+
+    #[test]
     fn generated_kept_retired_and_deleted() {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
         let w = apply(
@@ -501,7 +544,7 @@ mod tests {
         assert_eq!(web.spec.value()["state"], "Available");
         assert_eq!(w.status_of(&web)["vips"][0]["ip"], "241.0.0.0");
         assert_eq!(w.status_of(&web)["tls"]["status"], "NotReady");
-        assert_eq!(w.status_of(&web)["dataplaneProxies"], json!({"connected": 0, "healthy": 1, "total": 2}));
+        assert_eq!(w.status_of(&web)["dataplaneProxies"], json!({"healthy": 1, "total": 2}));
         assert!(whole(&w, &cx(2_000_000), &mut vips).ops.is_empty(), "nothing to do the second time");
 
         // The first dataplane leaves: the ports of the other one are taken.

@@ -4,6 +4,7 @@
 //! reached.
 
 pub mod certificates;
+mod collectors;
 mod derived;
 mod hostnames;
 mod identities;
@@ -54,6 +55,8 @@ pub struct ServiceOptions {
     pub zone: String,
     /// How long an empty MeshService stays.
     pub grace: Duration,
+    /// MeshServices are made of the label `kuma.io/workload`, not of the tags of inbounds.
+    pub by_workload: bool,
     /// CIDR of MeshServices' virtual IPs.
     pub cidr: String,
     /// CIDR of MeshExternalServices' virtual IPs.
@@ -226,7 +229,7 @@ impl Memory {
     }
 
     fn plan_services(&mut self, world: &World, mesh: &str, part: &Touched, options: &ServiceOptions) -> mesh_services::Plan {
-        let cx = mesh_services::Context { zone: &options.zone, now: now(), grace: options.grace };
+        let cx = mesh_services::Context { zone: &options.zone, now: now(), grace: options.grace, by_workload: options.by_workload };
         let mut plan = mesh_services::plan(world, mesh, part, &cx, &mut self.vips);
         let Some(resource) = world.mesh(mesh) else { return plan };
         if let Some(spec) = resource.view::<Mesh>() {
@@ -406,8 +409,15 @@ mod tests {
     /// Random changes of few things, so that they meet: whoever looks at the touched part alone leaves nothing to do for one who looks at everything.
     #[test]
     fn a_part_is_as_good_as_the_whole() {
+        assert!(parts_of_random_changes(false, 3000) > 300);
+        parts_of_random_changes(true, 1000);
+    }
+
+    /// How many plans were of a part.
+    fn parts_of_random_changes(by_workload: bool, steps: usize) -> usize {
         use serde_json::json;
         let options = ServiceOptions {
+            by_workload,
             zone: "default".into(),
             grace: Duration::ZERO,
             cidr: "241.0.0.0/8".into(),
@@ -423,11 +433,18 @@ mod tests {
         let mut memory = Memory::new(&options, &mut Vec::new());
         let mut world = testing::apply(&World::empty(), vec![testing::put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Everywhere"}}))]);
         let mut parts = 0;
-        for step in 0..3000 {
+        for step in 0..steps {
             let key = |kind, n: u64| Key::new(kind, "m", &format!("{n}"));
             let service = ["web", "db", "api", "not_a_label"][below(4) as usize];
             let (few, team) = (["a", "b", "c"][below(3) as usize], ["x", "y"][below(2) as usize]);
-            let op = match below(28) {
+            let op = match below(33) {
+                28..30 => {
+                    let backend = json!({"openTelemetry": {"backendRef": {"labels": {"team": team}}}});
+                    testing::put(Kind::MeshTrace, "m", few, json!({"default": {"backends": vec![backend; below(3) as usize]}}))
+                }
+                30 => testing::labelled(testing::put(Kind::MeshOpenTelemetryBackend, "m", few, json!({})), &[("team", team)]),
+                31 => Op::Delete { key: Key::new(Kind::MeshOpenTelemetryBackend, "m", few), expect: Expect::Any },
+                32 => Op::Delete { key: Key::new(Kind::MeshTrace, "m", few), expect: Expect::Any },
                 0..9 => {
                     let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [
                         {"port": 80 + below(2), "tags": {"kuma.io/service": service}, "state": (["Ready", "NotReady"][below(2) as usize])}]}});
@@ -500,7 +517,7 @@ mod tests {
             let left = judge.plan(&world, "m", &Work::WHOLE, &options).ops;
             assert!(left.is_empty(), "after step {step}: {left:#?}");
         }
-        assert!(parts > 300, "{parts}");
+        parts
     }
 
     #[tokio::test]
@@ -525,6 +542,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
         let options = ServiceOptions {
+            by_workload: false,
             zone: "default".into(),
             grace: Duration::ZERO,
             cidr: "242.0.0.0/8".into(),

@@ -53,8 +53,14 @@ mod tests {
     fn planned(world: &World, zone: &str) -> Vec<Op> {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
         vips.start_over(mesh_services::stored_vips(world));
-        mesh_services::plan(world, "m", &Touched::Whole, &Context { zone, now: Timestamp::from_millis(2_000_000), grace: Duration::ZERO }, &mut vips)
-            .ops
+        mesh_services::plan(
+            world,
+            "m",
+            &Touched::Whole,
+            &Context { zone, now: Timestamp::from_millis(2_000_000), grace: Duration::ZERO, by_workload: false },
+            &mut vips,
+        )
+        .ops
     }
 
     #[test]

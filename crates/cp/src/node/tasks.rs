@@ -76,6 +76,7 @@ impl Node {
         let services = ServiceOptions {
             zone: c.zone.clone(),
             grace: c.mesh_service_grace,
+            by_workload: c.bootstrap.inbound_tags_disabled,
             cidr: c.mesh_service_cidr.clone(),
             external_cidr: c.mesh_external_service_cidr.clone(),
             multi_zone_cidr: c.mesh_multi_zone_service_cidr.clone(),

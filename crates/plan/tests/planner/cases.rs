@@ -184,6 +184,11 @@ fn single_changes() {
         ("a permission that cannot be read", put(Kind::MeshTrafficPermission, MESH, "bad", json!({"from": 1})), ALL),
         ("a route", route("b"), &["client-a"]),
         (
+            "conditions of a policy",
+            Op::Status { key: Key::new(Kind::MeshFaultInjection, MESH, "f"), status: Json::from_value(&json!({"conditions": []})) },
+            NOBODY,
+        ),
+        (
             "counts of a MeshService",
             Op::Status { key: Key::new(Kind::MeshService, MESH, "ms"), status: Json::from_value(&json!({"dataplaneProxies": {"total": 3}})) },
             NOBODY,
