@@ -14,6 +14,7 @@ mod envoy_admin;
 mod error;
 mod feed;
 mod global_insight;
+mod guard;
 mod gui;
 mod headers;
 mod insights;

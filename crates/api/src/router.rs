@@ -7,7 +7,9 @@ use crate::{
     consistency::Reading,
     counted, destinations, envoy_admin,
     error::{ApiError, title},
-    global_insight, gui,
+    global_insight,
+    guard::Guarded,
+    gui,
     headers::{IDEMPOTENCY_KEY, REVISION},
     insights, inspect,
     interest::Interest,
@@ -31,7 +33,6 @@ use ikada_model::{Key, Kind, Mode};
 use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
-use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, field};
 
 /// Marks requests that came over TLS; the server inserts it. Links then say `https`.
@@ -58,14 +59,8 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     {
         return page;
     }
-    // Its own task, so that a panic is an answer and a log line, not a dropped connection. A write goes on when its client leaves; a read, which
-    // may wait for long, ends with it.
-    let task = tokio::spawn(answer(state.in_current_mode(), request));
-    let done = if method == Method::GET { AbortOnDropHandle::new(task).await } else { task.await };
-    let mut response = match done {
-        Ok(r) => r,
-        Err(e) => ApiError::internal("Internal Server Error", e).into_response(),
-    };
+    // A read, which may wait for long, ends with its client.
+    let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), method != Method::GET).await;
     if !response.headers().contains_key(REVISION) {
         response.headers_mut().insert(REVISION, HeaderValue::from(replicator.world().revision()));
     }
@@ -99,7 +94,7 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     }
     let answered = match route {
         Route::One { kind, mesh, name } if parts.method != Method::GET => change(&state, &parts, body, user, Key::new(kind, &mesh, &name)).await,
-        // Boxed: its state takes kilobytes, which every write would move into its task.
+        // Boxed: its state takes kilobytes, which every write would carry around.
         route => Box::pin(dispatch(&state, &parts, body, &user, route)).await,
     };
     answered.unwrap_or_else(IntoResponse::into_response)
