@@ -60,7 +60,7 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
         return page;
     }
     // A read, which may wait for long, ends with its client.
-    let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), method != Method::GET).await;
+    let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), !method.is_safe()).await;
     if !response.headers().contains_key(REVISION) {
         response.headers_mut().insert(REVISION, HeaderValue::from(replicator.world().revision()));
     }
