@@ -23,6 +23,7 @@ mod membership;
 mod network;
 mod open;
 mod options;
+mod patience;
 mod peer;
 mod reads;
 mod record;

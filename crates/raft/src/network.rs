@@ -1,6 +1,7 @@
 //! openraft's network over the peer protocol: one [`Peer`] per node that openraft talks to.
 
 use crate::{
+    patience::Patience,
     peer::{
         client::{Conn, Lane, PeerError, Peers},
         convert, proto,
@@ -35,8 +36,6 @@ use tonic::Streaming;
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Answer = Rpc<StreamAppendResult<TypeConfig>>;
 
-/// A follower that has owed an answer for so many heartbeats gets a new connection. One late sync is no reason to send everything again.
-const PATIENCE: u32 = 4;
 /// Requests of a heartbeat stream that wait to be sent; openraft has one under way at a time.
 const HEARTBEATS: usize = 4;
 
@@ -89,6 +88,7 @@ impl PeerNetwork {
             node: target,
             heartbeats,
             stream: None,
+            patience: Mutex::default(),
         }
     }
 }
@@ -118,6 +118,8 @@ pub(crate) struct Peer {
     heartbeats: bool,
     /// For heartbeats: the stream that stays open between them.
     stream: Option<HeartbeatStream>,
+    /// For entries: a follower that owes an answer for longer gets a new connection.
+    patience: Mutex<Patience>,
 }
 
 struct HeartbeatStream {
@@ -148,18 +150,15 @@ impl Peer {
         requests: impl Stream<Item = proto::AppendRequest> + Send + 'static,
         limit: Duration,
     ) -> Result<(Streaming<proto::AppendResponse>, Conn), PeerError> {
-        let deadline = Instant::now() + limit;
-        let opened = async {
-            let (mut client, conn): (PeerClient<Conn>, Conn) = self.peers.client(self.node, Lane::Raft).await?;
-            match tokio::time::timeout_at(deadline, client.append(requests)).await {
-                Ok(answer) => Ok((answer?.into_inner(), conn)),
-                Err(_) => {
-                    conn.end();
-                    Err(PeerError::Timeout(limit))
-                }
+        // Connecting has a limit of its own: a new connection must not be ended for the time that it took.
+        let (mut client, conn) = self.peers.client(self.node, Lane::Raft).await?;
+        match tokio::time::timeout(limit, client.append(requests)).await {
+            Ok(answer) => Ok((answer?.into_inner(), conn)),
+            Err(_) => {
+                conn.end();
+                Err(PeerError::Timeout(limit))
             }
-        };
-        opened.await
+        }
     }
 
     /// One request on the stream that stays open.
@@ -232,18 +231,23 @@ struct Sent {
 }
 
 /// The answers of a pipelined stream.
-struct Answers {
+struct Answers<'a> {
     stream: Streaming<proto::AppendResponse>,
     sent: Arc<Mutex<VecDeque<Sent>>>,
     conn: Conn,
-    limit: Duration,
+    node: u64,
+    patience: &'a Mutex<Patience>,
+    /// Of one append.
+    budget: Duration,
+    /// The last answer: a request that stood behind others is late only from then on.
+    heard: Instant,
     timer: std::pin::Pin<Box<tokio::time::Sleep>>,
     /// The requests end with the answers: openraft waits for them before it starts another stream.
     _requests: DropGuard,
     over: bool,
 }
 
-impl Answers {
+impl Answers<'_> {
     async fn next(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, PeerError> {
         loop {
             tokio::select! {
@@ -253,6 +257,8 @@ impl Answers {
                     let Some(sent) = self.sent.lock().pop_front() else {
                         return Err(PeerError::Broken("the peer answered what it was not asked".to_owned()));
                     };
+                    self.heard = Instant::now();
+                    self.patience.lock().answered(sent.at, self.budget);
                     return match appended(answer, sent.prev, sent.last) {
                         Ok(answer) => Ok(Some(answer)),
                         Err(e) => Err(PeerError::Broken(e.to_string())),
@@ -261,12 +267,16 @@ impl Answers {
                 () = self.timer.as_mut() => {
                     let oldest = self.sent.lock().front().map(|s| s.at);
                     let now = Instant::now();
-                    let due = oldest.unwrap_or(now) + self.limit;
+                    let since = oldest.unwrap_or(now).max(self.heard);
+                    let limit = self.patience.lock().limit(since, self.budget);
+                    let due = since + limit;
                     if due <= now {
+                        self.patience.lock().ran_out(self.node, limit);
                         self.conn.end();
-                        return Err(PeerError::Timeout(self.limit));
+                        return Err(PeerError::Timeout(limit));
                     }
-                    self.timer.as_mut().reset(due);
+                    // The next request may have less time than this one.
+                    self.timer.as_mut().reset(due.min(now + Patience::first(self.budget)));
                 }
             }
         }
@@ -317,11 +327,27 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 }
                 futures::future::ready(request.ok())
             });
-            let (stream, conn) = self.open(requests, limit * PATIENCE).await.map_err(|e| self.error(e, RPCTypes::AppendEntries))?;
-            let limit = limit * PATIENCE;
+            let wait = self.patience.lock().limit(Instant::now(), limit);
+            let (stream, conn) = self.open(requests, wait).await.map_err(|e| {
+                if matches!(e, PeerError::Timeout(_)) {
+                    self.patience.lock().ran_out(self.node, wait);
+                }
+                self.error(e, RPCTypes::AppendEntries)
+            })?;
             let timer = Box::pin(tokio::time::sleep(limit));
             let peer = &*self;
-            let answers = Answers { stream, sent, conn, limit, timer, _requests: guard, over: false };
+            let answers = Answers {
+                stream,
+                sent,
+                conn,
+                node: peer.node,
+                patience: &peer.patience,
+                budget: limit,
+                heard: Instant::now(),
+                timer,
+                _requests: guard,
+                over: false,
+            };
             let answers = futures::stream::unfold(answers, move |mut answers| async move {
                 if answers.over {
                     return None;

@@ -13,6 +13,8 @@ use tokio::{
 const LOW_ROOM: u64 = 2 << 20;
 /// Most room that is reserved at a time.
 const MOST_ROOM: u64 = 256 << 20;
+/// Most room that is reserved beyond what is needed: one batch of a leader.
+const SURPLUS: u64 = 1 << 20;
 /// Pause before a write that met a full disk is tried again.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 /// While the disk is full it is looked at this often, whoever writes.
@@ -193,9 +195,15 @@ impl Writer {
             if needed > MOST_ROOM {
                 return Err(StoreError::Invalid(format!("{needed} bytes of entries wait to be written: try again")));
             }
-            match self.shared.log.prepare(needed) {
-                Err(e) if self.shared.log.room() < needed => return Err(e),
-                _ => room.set(self.shared.log.room()),
+            // More than that, if the disk has it: each step takes a sync, and entries come by the hundred to a follower that catches up.
+            let log = &self.shared.log;
+            let prepared = match log.prepare(needed + needed.min(SURPLUS)) {
+                Err(StoreError::Full { .. }) => log.prepare(needed),
+                prepared => prepared,
+            };
+            match prepared {
+                Err(e) if log.room() < needed => return Err(e),
+                _ => room.set(log.room()),
             }
         }
     }

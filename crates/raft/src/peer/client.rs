@@ -27,6 +27,8 @@ use tonic::{Code, Status, body::Body};
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LAST_PAUSE: Duration = Duration::from_millis(500);
 
+const STOPPING: &str = "this node is stopping";
+
 /// Time for a node to hear that it was removed.
 const FAREWELL: Duration = Duration::from_secs(5);
 
@@ -85,7 +87,7 @@ impl From<Status> for PeerError {
 #[derive(Clone)]
 pub(crate) struct Conn {
     requests: SendRequest<Body>,
-    /// Ends the connection and everything on it.
+    /// Ends the connection.
     end: CancellationToken,
 }
 
@@ -222,12 +224,12 @@ impl Peers {
     }
 
     /// A client on a connection that works as far as is known; makes one if there is none.
-    pub(crate) async fn client(&self, node: u64, lane: Lane) -> Result<(PeerClient<Conn>, Conn), PeerError> {
+    pub(crate) async fn client(self: &Arc<Self>, node: u64, lane: Lane) -> Result<(PeerClient<Conn>, Conn), PeerError> {
         if self.stop.is_cancelled() {
-            return Err(PeerError::Unreachable("this node is stopping".to_owned()));
+            return Err(PeerError::Unreachable(STOPPING.to_owned()));
         }
         let slot = self.slots.lock().entry((node, lane)).or_default().clone();
-        let mut slot = slot.lock().await;
+        let mut slot = slot.lock_owned().await;
         if let Some(conn) = &slot.conn {
             if !conn.requests.is_closed() && !conn.end.is_cancelled() {
                 return Ok((self.on(conn.clone()), conn.clone()));
@@ -237,15 +239,27 @@ impl Peers {
         if slot.not_before.is_some_and(|at| Instant::now() < at) {
             return Err(PeerError::Unreachable(slot.last_error.clone()));
         }
-        match self.connect(node, lane).await {
+        // In a task of its own: a heartbeat is given up sooner than a slow handshake ends, and the next one would begin it anew.
+        let peers = self.clone();
+        let made = tokio::spawn(async move { peers.fill(&mut slot, node, lane).await });
+        let conn = made.await.map_err(|e| PeerError::Unreachable(e.to_string()))??;
+        Ok((self.on(conn.clone()), conn))
+    }
+
+    /// Puts a new connection into a slot, or when to try again.
+    async fn fill(&self, slot: &mut Slot, node: u64, lane: Lane) -> Result<Conn, PeerError> {
+        let begun = Instant::now();
+        let made = self.stop.run_until_cancelled(self.connect(node, lane)).await;
+        match made.unwrap_or_else(|| Err(STOPPING.to_owned())) {
             Ok(conn) => {
                 *slot = Slot { conn: Some(conn.clone()), ..Slot::default() };
-                Ok((self.on(conn.clone()), conn))
+                Ok(conn)
             }
             Err(e) => {
                 let pause = FIRST_PAUSE.saturating_mul(1 << slot.failures.min(8)).min(LAST_PAUSE);
                 slot.failures = slot.failures.saturating_add(1);
-                slot.not_before = Some(Instant::now() + pause);
+                // From its beginning: an attempt that met silence has paused enough.
+                slot.not_before = Some(begun + pause);
                 slot.last_error.clone_from(&e);
                 Err(PeerError::Unreachable(e))
             }
@@ -298,7 +312,13 @@ impl Peers {
     }
 
     /// Makes one unary call. A peer that does not answer in time gets a new connection the next time.
-    pub(crate) async fn call<T, F>(&self, node: u64, lane: Lane, limit: Duration, call: impl FnOnce(PeerClient<Conn>) -> F) -> Result<T, PeerError>
+    pub(crate) async fn call<T, F>(
+        self: &Arc<Self>,
+        node: u64,
+        lane: Lane,
+        limit: Duration,
+        call: impl FnOnce(PeerClient<Conn>) -> F,
+    ) -> Result<T, PeerError>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
@@ -319,7 +339,7 @@ impl Peers {
     }
 
     /// Time of one round trip on the connection for commands.
-    pub(crate) async fn ping(&self, node: u64, limit: Duration) -> Result<Duration, PeerError> {
+    pub(crate) async fn ping(self: &Arc<Self>, node: u64, limit: Duration) -> Result<Duration, PeerError> {
         // The first call may have to connect.
         self.client(node, Lane::Forward).await?;
         let start = Instant::now();
@@ -330,7 +350,7 @@ impl Peers {
 }
 
 impl Conn {
-    /// Ends it: whatever is under way on it fails, and the next user makes a new one.
+    /// Ends it: the next user makes a new one. Streams that are open on it last until their owners drop them.
     pub(crate) fn end(&self) {
         self.end.cancel();
     }

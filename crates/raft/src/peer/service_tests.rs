@@ -141,6 +141,19 @@ async fn a_follower_with_a_full_disk_refuses_entries_and_answers_the_rest() {
     tokio::time::timeout(LONG, store.shutdown()).await.expect("it stops").ok();
 }
 
+/// A follower that catches up gets many at once. With a sync for each, the leader would send them again before it has an answer.
+#[tokio::test]
+async fn room_for_many_entries_takes_few_syncs() {
+    let disk = ScriptedDisk::new(1);
+    let store = RaftStore::open(on_disk(&disk)).await.unwrap();
+    let (before, mut promises) = (disk.operations(), Vec::new());
+    for _ in 0..1000 {
+        promises.push(store.room_for(1000).await.unwrap());
+    }
+    assert!(disk.operations() - before < 20, "{} operations", disk.operations() - before);
+    store.shutdown().await.unwrap();
+}
+
 #[tokio::test]
 async fn only_the_nodes_of_this_cluster_are_answered() {
     let tmp = tempfile::tempdir().unwrap();

@@ -190,6 +190,45 @@ async fn who_was_away_too_long_gets_a_snapshot() {
     cluster.shutdown().await;
 }
 
+/// While nobody writes there are only heartbeats, and each is given up before a connection is made.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_takes_longer_than_a_heartbeat_to_connect_hears_the_leader() {
+    let mut cluster = Cluster::of_three(settings()).await;
+    let away = cluster.follower().await.node_id();
+    write(&cluster.store(away), "a", 1).await.unwrap();
+    all_the_same(&cluster).await;
+    *cluster.mesh.handshake.lock() = settings().heartbeat * 2;
+    cluster.stop(away).await;
+    cluster.restart(away).await;
+    let store = cluster.store(away);
+    let heard = async {
+        // Its own start counts as word from the leader for one lease.
+        tokio::time::sleep(settings().election.1 * 2).await;
+        while !store.contact().is_recent() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LONG, heard).await.unwrap();
+    cluster.shutdown().await;
+}
+
+/// One batch takes longer than the leader waits at first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn who_is_behind_a_narrow_link_catches_up() {
+    let mut cluster = Cluster::of_three(settings()).await;
+    let away = cluster.follower().await.node_id();
+    cluster.stop(away).await;
+    let leader = cluster.leader().await;
+    let spec = Json::from_text(&format!("{{\"x\":\"{}\"}}", "y".repeat(50_000))).unwrap();
+    for n in 0..50 {
+        leader.propose(command(&leader, Put::new(key(&format!("n-{n}")), Labels::new(), spec.clone()))).await.unwrap();
+    }
+    *cluster.mesh.narrow.lock() = Some((away, 1_000_000));
+    cluster.restart(away).await;
+    all_the_same(&cluster).await;
+    cluster.shutdown().await;
+}
+
 /// Clients write counters and read them on every node while the leader is cut off again and again. Every read is as new as every write
 /// and read that ended before it began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -18,7 +18,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -42,6 +42,36 @@ pub struct Mesh {
     links: Mutex<Vec<Link>>,
     /// Nodes between which nothing gets through.
     cut: Mutex<BTreeSet<(u64, u64)>>,
+    /// How long it takes to make a connection.
+    pub handshake: Mutex<Duration>,
+    /// The node whose new connections together carry so many bytes a second.
+    pub narrow: Mutex<Option<(u64, u32)>>,
+    /// Held by who sends to it.
+    wire: tokio::sync::Mutex<()>,
+}
+
+/// The same stream, of which so many bytes a second can be read.
+fn narrowed(mesh: Arc<Mesh>, io: DuplexStream, per_second: u32) -> DuplexStream {
+    let (outer, inner) = tokio::io::duplex(1 << 16);
+    let ((mut from, mut back), (mut answers, mut to)) = (tokio::io::split(io), tokio::io::split(inner));
+    tokio::spawn(async move {
+        let forth = async {
+            let mut part = vec![0; 1 << 15];
+            while let Ok(n @ 1..) = from.read(&mut part).await {
+                let turn = mesh.wire.lock().await;
+                tokio::time::sleep(Duration::from_secs(n as u64) / per_second).await;
+                drop(turn);
+                if to.write_all(&part[..n]).await.is_err() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            () = forth => {}
+            _ = tokio::io::copy(&mut answers, &mut back) => {}
+        }
+    });
+    outer
 }
 
 fn pair(a: u64, b: u64) -> (u64, u64) {
@@ -83,7 +113,14 @@ impl Net for NetOf {
         if self.mesh.cut.lock().contains(&pair(me, node)) {
             std::future::pending::<()>().await;
         }
-        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        let handshake = *self.mesh.handshake.lock();
+        if !handshake.is_zero() {
+            tokio::time::sleep(handshake).await;
+        }
+        let (ours, mut theirs) = tokio::io::duplex(1 << 20);
+        if let Some((_, per_second)) = self.mesh.narrow.lock().filter(|(narrow, _)| *narrow == node) {
+            theirs = narrowed(self.mesh.clone(), theirs, per_second);
+        }
         let dead = Arc::new(AtomicBool::new(false));
         let (routes, stop) = match self.mesh.nodes.lock().get(&node) {
             Some(n) => (n.routes.clone(), n.stop.clone()),
@@ -98,7 +135,7 @@ impl Net for NetOf {
 
 /// Once dead, it takes everything and gives nothing.
 struct Cuttable {
-    io: tokio::io::DuplexStream,
+    io: DuplexStream,
     dead: Arc<AtomicBool>,
 }
 
