@@ -28,6 +28,8 @@ use tokio::runtime::Handle;
 /// How long a node may take until it serves, and a cluster until it is whole.
 pub const READY: Duration = Duration::from_secs(60);
 const ANSWER: Duration = Duration::from_secs(4);
+/// Shown of the log of a node that does not come back.
+const LOG_LINES: usize = 6;
 
 /// Nodes, network, and what is broken at the moment.
 pub struct Cluster {
@@ -82,7 +84,9 @@ impl Cluster {
                 bail!("{} ended: {}", node.name(), node.last_lines(1));
             }
             if Instant::now() > end {
-                bail!("{}: {} {}: {last} after {limit:?}", node.name(), ask.method, ask.path);
+                // Where the run's directory is not kept, this is all that anybody has.
+                let log = node.last_lines(LOG_LINES);
+                bail!("{}: {} {}: {last} after {limit:.1?}; its log ends:\n{log}", node.name(), ask.method, ask.path);
             }
             std::thread::sleep(Duration::from_millis(50));
         }
