@@ -121,7 +121,7 @@ fn heal_labels(s: &Settings, world: &World) -> Vec<Op> {
             let Some(r) = world.find(kind, mesh.name(), &name) else { continue };
             let mut wanted = r.labels.clone();
             labels::compute(s.mode, &s.zone, kind, mesh.name(), r.spec.value(), &mut wanted);
-            if wanted != r.labels {
+            if r.labels != wanted {
                 ops.push(Op::Put(Put { expect: Expect::Version(r.version), ..Put::new(r.key.clone(), wanted, r.spec.clone()) }));
             }
         }

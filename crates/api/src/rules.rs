@@ -202,7 +202,7 @@ fn proxy_of(gateway: &Resource) -> Option<Resource> {
     let tags = &gateway.view::<MeshGateway>()?.selectors.first()?.tags;
     let spec = json!({"networking": {"address": "127.0.0.1", "gateway": {"type": "BUILTIN", "tags": tags}}});
     let mut proxy = Resource::new(Key::new(Kind::Dataplane, gateway.mesh(), gateway.name()), Json::from_value(&spec));
-    proxy.labels = gateway.labels.clone();
+    proxy.labels = gateway.labels.share();
     Some(proxy)
 }
 

@@ -56,7 +56,7 @@ impl Item {
     }
 
     pub(crate) fn is_stored_as(&self, r: &Resource) -> bool {
-        self.labels == r.labels && self.spec == r.spec && self.status.as_ref().is_none_or(|status| *status == r.status)
+        r.labels == self.labels && self.spec == r.spec && self.status.as_ref().is_none_or(|status| *status == r.status)
     }
 }
 

@@ -30,6 +30,7 @@ pub mod proxy;
 pub mod resource;
 pub mod rest;
 pub mod schema;
+mod shared_labels;
 pub mod text;
 pub mod time;
 pub mod unknown;
@@ -54,5 +55,6 @@ pub use policy::{
 };
 pub use proxy::{ProxyId, ProxyKind};
 pub use resource::{Json, Key, Resource, View};
+pub use shared_labels::SharedLabels;
 pub use time::Timestamp;
 pub use violation::{Violation, Violations};

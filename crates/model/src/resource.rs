@@ -4,11 +4,16 @@ use crate::{
     hidden,
     kind::Kind,
     labels::{self, Labels},
+    shared_labels::SharedLabels,
     time::Timestamp,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::{any::Any, fmt, sync::Arc, sync::OnceLock};
+use std::{
+    any::Any,
+    fmt,
+    sync::{Arc, LazyLock, OnceLock},
+};
 
 /// Identity of a resource. Ordered by kind, then mesh, then name (byte order), which is the order of lists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -110,7 +115,8 @@ impl PartialEq for Json {
 impl Eq for Json {}
 impl Default for Json {
     fn default() -> Self {
-        Json { text: "{}".into(), value: OnceLock::new() }
+        static EMPTY: LazyLock<Arc<str>> = LazyLock::new(|| "{}".into());
+        Json { text: EMPTY.clone(), value: OnceLock::new() }
     }
 }
 impl fmt::Debug for Json {
@@ -149,7 +155,7 @@ pub struct Resource {
     /// Identity.
     pub key: Key,
     /// Labels as stored (user's and computed ones).
-    pub labels: Labels,
+    pub labels: SharedLabels,
     /// When it was created.
     pub creation_time: Timestamp,
     /// When it was last changed.
@@ -192,7 +198,7 @@ impl Clone for Resource {
     fn clone(&self) -> Self {
         Resource {
             key: self.key.clone(),
-            labels: self.labels.clone(),
+            labels: self.labels.share(),
             creation_time: self.creation_time,
             modification_time: self.modification_time,
             version: self.version,
@@ -209,7 +215,7 @@ impl Resource {
     pub fn new(key: Key, spec: Json) -> Self {
         Resource {
             key,
-            labels: Labels::new(),
+            labels: SharedLabels::default(),
             creation_time: Timestamp::ZERO,
             modification_time: Timestamp::ZERO,
             version: 0,
@@ -221,7 +227,7 @@ impl Resource {
     }
     /// The same with these labels.
     pub fn with_labels(mut self, labels: Labels) -> Self {
-        self.labels = labels;
+        self.labels = labels.into();
         self
     }
     /// Kind.

@@ -168,7 +168,7 @@ mod tests {
         ops.push(put(Kind::MeshTrust, "t", json!({"trustDomain": "t", "caBundles": []}), true));
         let world = World::empty().apply(EntryMeta { index: 1, time: Timestamp::from_millis(1) }, &Command { id: [1; 16], ops }).0;
         let mut dataplane = Resource::new(Key::new(Kind::Dataplane, "m", "d"), Json::default());
-        dataplane.labels = [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())].into();
+        dataplane = dataplane.with_labels([("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())].into());
         match selected_identity(&world, world.mesh("m").unwrap().view().unwrap(), &dataplane, "z", false) {
             Selected::None => "none".to_owned(),
             Selected::Identity(r, _) => r.name().to_owned(),

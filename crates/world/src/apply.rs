@@ -6,8 +6,8 @@ use crate::{
     outcome::Remembered,
     world::{World, service_keys},
 };
-use ikada_model::{Key, Kind, Resource};
-use std::sync::Arc;
+use ikada_model::{Key, Kind, Labels, Resource, SharedLabels};
+use std::{ops::Bound, sync::Arc};
 
 impl World {
     /// The world after one entry, what changed, and what the proposer is told. A rejected command changes nothing but the index.
@@ -107,7 +107,8 @@ impl World {
         {
             return Err(Rejection { key: owner.clone(), reason: Reason::OwnerNotFound });
         }
-        let mut r = Resource::new(put.key.clone(), put.spec.clone()).with_labels(put.labels.clone());
+        let mut r = Resource::new(put.key.clone(), put.spec.clone());
+        r.labels = self.labels_nearby(&put.key, &put.labels).unwrap_or_else(|| put.labels.clone().into());
         r.status = put.status.clone().or_else(|| before.as_ref().map(|b| b.status.clone())).unwrap_or_default();
         r.owner = put.owner.clone().or_else(|| before.as_ref().and_then(|b| b.owner.clone()));
         (r.creation_time, r.modification_time) = put.times.unwrap_or_else(|| (before.as_ref().map_or(entry.time, |b| b.creation_time), entry.time));
@@ -122,6 +123,16 @@ impl World {
             changes.policy.push(change)
         }
         Ok(result)
+    }
+
+    /// These labels, if the earlier version of a resource or a neighbour in the order of keys has them. Policies of a mesh and instances of a
+    /// workload stand side by side, so that no table of label sets has to be kept.
+    pub(crate) fn labels_nearby(&self, key: &Key, labels: &Labels) -> Option<SharedLabels> {
+        let map = self.map(key.kind);
+        let same = |(_, r): (&Key, &Arc<Resource>)| (r.labels == *labels).then(|| r.labels.share());
+        // The first is the earlier version, if there is one.
+        let found = map.get_prev(key).and_then(same).or_else(|| map.range::<_, Key>(..key).next_back().and_then(same));
+        found.or_else(|| map.range::<_, Key>((Bound::Excluded(key), Bound::Unbounded)).next().and_then(same))
     }
 
     /// Puts a resource into its map and the indices.
@@ -184,7 +195,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_model::{Json, Labels, Timestamp};
+    use ikada_model::{Json, Timestamp};
     use serde_json::json;
 
     fn entry(index: u64) -> EntryMeta {
@@ -278,6 +289,29 @@ mod tests {
 
     fn facts(w: &World) -> Facts<'_> {
         (w.index(), w.revision(), w.status_revision(), w.resource_records().collect(), w.outcome_records().collect())
+    }
+
+    #[test]
+    fn equal_labels_are_kept_once_in_whatever_order_they_come_and_after_a_restore() {
+        let labelled =
+            |name: &str, team: &str| Put { labels: Labels::from([("team".to_owned(), team.to_owned())]), ..put(Kind::MeshTimeout, name, json!({})) };
+        let maps =
+            |world: &World| world.list(Kind::MeshTimeout).map(|r| std::ptr::from_ref::<Labels>(&r.labels)).collect::<std::collections::BTreeSet<_>>();
+        let ops = (0..200).map(|n| Op::Put(labelled(&format!("t{:03}", (n * 77 + 100) % 200), "a"))).collect();
+        let (world, _, _) = World::empty().apply(entry(1), &cmd(1, ops));
+        assert_eq!((world.len(), maps(&world).len()), (200, 1));
+        let mut restored = World::empty();
+        world.resource_records().for_each(|record| restored.restore_resource(&record).unwrap());
+        assert_eq!((restored.digest(), maps(&restored).len()), (world.digest(), 1));
+        // One changes alone.
+        let (next, _, _) = world.apply(entry(2), &cmd(2, vec![Op::Put(labelled("t050", "b"))]));
+        let of_b = |world: &World| world.list(Kind::MeshTimeout).filter(|r| r.label("team") == Some("b")).count();
+        assert_eq!((of_b(&world), of_b(&next), maps(&next).len()), (0, 1, 2));
+        // All change, from either end.
+        for order in [(0..200).collect::<Vec<_>>(), (0..200).rev().collect()] {
+            let ops = order.iter().map(|n| Op::Put(labelled(&format!("t{n:03}"), "c"))).collect();
+            assert_eq!(maps(&world.apply(entry(2), &cmd(2, ops)).0).len(), 1);
+        }
     }
 
     #[test]

@@ -322,7 +322,11 @@ impl World {
     }
     /// Puts a resource back.
     pub fn restore_resource(&mut self, record: &ResourceRecordV1<'_>) -> Result<(), RecordError> {
-        let r = Arc::new(record.resource()?);
+        let mut r = record.resource()?;
+        if let Some(shared) = self.labels_nearby(&r.key, &r.labels) {
+            r.labels = shared;
+        }
+        let r = Arc::new(r);
         if record.is_status && !r.kind().descriptor().insight {
             self.digest.take_in(true, &r);
             self.status.insert(r.key.clone(), r);

@@ -58,7 +58,7 @@ impl LocalReplicator {
     pub async fn preload(&self, resources: Vec<Resource>) {
         let ops = resources.into_iter().map(|r| {
             let times = Some((r.creation_time, r.modification_time));
-            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels, r.spec) })
+            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels.clone(), r.spec) })
         });
         let id = self.new_id();
         self.propose(Command { id, ops: ops.collect() }).await.expect("a preload has no preconditions");

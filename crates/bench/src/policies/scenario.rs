@@ -62,7 +62,7 @@ impl Builder {
         }
         r = r.with_labels(all);
         let status = (!r.status.is_empty()).then(|| r.status.clone());
-        self.ops.push(Op::Put(Put { status, ..Put::new(r.key, r.labels, r.spec) }));
+        self.ops.push(Op::Put(Put { status, ..Put::new(r.key, r.labels.clone(), r.spec) }));
         Ok(())
     }
 

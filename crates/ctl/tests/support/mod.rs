@@ -30,7 +30,7 @@ impl Store {
     pub async fn preload(&self, resources: Vec<Resource>) {
         let ops = resources.into_iter().map(|r| {
             let times = Some((r.creation_time, r.modification_time));
-            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels, r.spec) })
+            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels.clone(), r.spec) })
         });
         self.propose(Command { id: self.new_id(), ops: ops.collect() }).await.expect("a preload has no preconditions");
     }

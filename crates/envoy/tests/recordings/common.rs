@@ -75,7 +75,7 @@ impl Filler {
     fn put_resource(&mut self, r: Resource) {
         self.index += 1;
         let status = (!r.status.is_empty()).then(|| r.status.clone());
-        let put = Put { status, times: Some((r.creation_time, r.modification_time)), ..Put::new(r.key, r.labels, r.spec) };
+        let put = Put { status, times: Some((r.creation_time, r.modification_time)), ..Put::new(r.key, r.labels.clone(), r.spec) };
         self.apply(Op::Put(put));
     }
     /// Removes a resource of mesh `default`.

@@ -14,7 +14,7 @@ fn push(to: &mut Site, direction: Direction, body: &Value, removed: &[&str]) -> 
     to.serve(&mut *receiver)?;
     let r = rest::from_value_verbatim(body).unwrap();
     let (type_url, removed_resources) = (r.kind().name().to_owned(), removed.iter().map(|name| format!("{name}.default")).collect());
-    let resources = vec![codec::encode_resource(&Item { key: r.key, labels: r.labels, spec: r.spec, status: None }).unwrap()];
+    let resources = vec![codec::encode_resource(&Item { key: r.key, labels: r.labels.clone(), spec: r.spec, status: None }).unwrap()];
     receiver.receive(Response { type_url, resources, removed_resources, ..Response::default() }.encode_to_vec().into(), &to.world)?;
     let answer = codec::decode_request(&to.serve(&mut *receiver)?[0])?;
     Ok(answer["errorDetail"]["message"].as_str().unwrap_or_default().to_owned())

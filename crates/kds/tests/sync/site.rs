@@ -102,7 +102,7 @@ impl Site {
 
 pub fn put(body: &Value) -> Op {
     let r = rest::from_value_verbatim(body).unwrap();
-    Op::Put(Put { status: Some(r.status), ..Put::new(r.key, r.labels, r.spec) })
+    Op::Put(Put { status: Some(r.status), ..Put::new(r.key, r.labels.clone(), r.spec) })
 }
 
 pub fn delete(kind: Kind, name: &str) -> Op {

@@ -137,7 +137,7 @@ mod tests {
     fn name(spec: Value, of: &[(&str, &str)]) -> Result<String, String> {
         let resource = |kind| Resource::new(Key::new(kind, "shop", "x"), Json::default());
         let mut dataplane = resource(Kind::Dataplane);
-        dataplane.labels = of.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        dataplane.labels = of.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect::<Labels>().into();
         let identity: MeshIdentity = serde_json::from_value(json!({"spiffeID": spec})).unwrap();
         identity.spiffe_id(&resource(Kind::MeshIdentity), &dataplane, "east")
     }
