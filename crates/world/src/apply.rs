@@ -302,6 +302,7 @@ mod tests {
         assert_eq!((world.len(), maps(&world).len()), (200, 1));
         let mut restored = World::empty();
         world.resource_records().for_each(|record| restored.restore_resource(&record).unwrap());
+        world.outcome_records().for_each(|record| restored.restore_outcome(&record).unwrap());
         assert_eq!((restored.digest(), maps(&restored).len()), (world.digest(), 1));
         // One changes alone.
         let (next, _, _) = world.apply(entry(2), &cmd(2, vec![Op::Put(labelled("t050", "b"))]));
