@@ -24,14 +24,12 @@ import fnmatch
 import hashlib
 import http.server
 import importlib.util
-import itertools
 import json
 import os
 import pathlib
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -42,8 +40,11 @@ import urllib.parse
 
 import conformance_nodes
 import conformance_proxies
+import ports
+from runner.prerequisites import shared
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
+BIN = pathlib.Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug")
 # A group of cases that share a process is cut into pieces of this size, so that the workers stay busy until the end.
 PIECE = 40
 ATTEMPTS = 3
@@ -70,24 +71,6 @@ def die(text):
     sys.exit(2)
 
 
-port_counter = itertools.count(os.getpid() * 7919)
-
-
-def free_port(first=10_000, count=22_000):
-    """a port that is free now, from below the kernel's ephemeral ports: no outgoing connection can take it before it is used"""
-    for _ in range(count):
-        port = first + next(port_counter) % count
-        try:
-            for family, address in ((socket.AF_INET6, "::"), (socket.AF_INET, "0.0.0.0")):
-                with socket.socket(family, socket.SOCK_STREAM) as s:
-                    s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    s.bind((address, port))
-            return port
-        except OSError:
-            pass
-    die(f"no free port between {first} and {first + count}")
-
-
 def load_runner(corpus):
     """the corpus's run.py as a module, with its HTTP calls recorded"""
     spec = importlib.util.spec_from_file_location("corpus_run", corpus / "run.py")
@@ -105,7 +88,7 @@ def load_runner(corpus):
     return run
 
 
-def environment(case, api_port, dp_port, data):
+def environment(case, api_port, dp_port, peer_port, data):
     """of a control plane for a case; settings of the caller's shell do not leak in"""
     env = {k: v for k, v in os.environ.items() if not k.startswith(("KUMA_", "IKADA_"))}
     mode = case.get("mode") or "zone"
@@ -121,7 +104,8 @@ def environment(case, api_port, dp_port, data):
         KUMA_DP_SERVER_PORT=str(dp_port),
         KUMA_DIAGNOSTICS_SERVER_PORT="0",
         KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT="0",
-        IKADA_RAFT_LISTEN=f"127.0.0.1:{free_port()}",
+        IKADA_RAFT_LISTEN=f"127.0.0.1:{peer_port}",
+        IKADA_RAFT_NEW_CLUSTER="true",
         IKADA_DATA_DIR=str(data),
         RUST_BACKTRACE="1",
     )
@@ -165,6 +149,7 @@ class Worker:
             key = None
             data = None
             others = ()
+            claimed = ()
 
             def launch(self, case, bundle):
                 key = worker.key(case, bundle)
@@ -191,14 +176,15 @@ class Worker:
 
             def start(self, case, bundle, joining=None):
                 """False when the process ended at once, which a port taken in between explains"""
-                api, dp = free_port(), free_port()
+                api, dp, peer = claimed = [ports.free_port() for _ in range(3)]
+                self.claimed = [*self.claimed, *claimed]
                 self.data = tempfile.mkdtemp(dir=worker.scratch)
                 self.log = os.path.join(self.data, "log")
                 self.api, self.dp = f"http://127.0.0.1:{api}", f"https://127.0.0.1:{dp}"
                 argv = [worker.options.cp, "run", "--api-only"]
                 if bundle != os.devnull:
                     argv += ["--load", bundle]
-                env = environment(case, api, dp, os.path.join(self.data, "store")) | (joining or {})
+                env = environment(case, api, dp, peer, os.path.join(self.data, "store")) | (joining or {})
                 self.own, self.peer = (self.api, self.dp), env["IKADA_RAFT_LISTEN"]
                 with open(self.log, "wb") as log:
                     self.proc = subprocess.Popen(argv, env=env, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
@@ -244,6 +230,9 @@ class Worker:
                         running.discard(self.proc)
                 if self.data and not worker.options.keep:
                     shutil.rmtree(self.data, ignore_errors=True)
+                for port in self.claimed:
+                    ports.release(port)
+                self.claimed = ()
                 self.proc = self.data = self.key = None
 
         o = argparse.Namespace(
@@ -406,11 +395,9 @@ def main():
     a.add_argument("--suite", action="append", default=[], metavar="GLOB")
     a.add_argument("--case", action="append", default=[], metavar="GLOB", help="<suite>/<case>")
     a.add_argument("--jobs", type=int, default=os.cpu_count() or 2, help="cases at a time [%(default)s]")
-    a.add_argument("--cp", default=str(ROOT / "target/debug/ikada-cp"), metavar="FILE", help="[%(default)s]")
-    a.add_argument("--eval", default=str(ROOT / "target/debug/conformance-eval"), metavar="FILE", help="[%(default)s]")
-    a.add_argument(
-        "--kumactl", default=str(ROOT / "target/debug/ikadactl"), metavar="FILE", help="runs the suites kumactl-*; may be stock kumactl [%(default)s]"
-    )
+    a.add_argument("--cp", default=str(BIN / "ikada-cp"), metavar="FILE", help="[%(default)s]")
+    a.add_argument("--eval", default=str(BIN / "conformance-eval"), metavar="FILE", help="[%(default)s]")
+    a.add_argument("--kumactl", default=str(BIN / "ikadactl"), metavar="FILE", help="runs the suites kumactl-*; may be stock kumactl [%(default)s]")
     a.add_argument("--nodes", type=int, choices=(1, 3, 5), default=1, help="several: only cases of REST and kumactl, spread over a cluster")
     a.add_argument("--envoy", default=os.environ.get("IKADA_ENVOY") or str(ROOT / ".venv/envoy"), metavar="FILE", help="[%(default)s]")
     a.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
@@ -419,7 +406,7 @@ def main():
     a.add_argument("-v", "--verbose", action="store_true", help="say why cases were skipped or left, and the remarks of those that passed")
     o = a.parse_args()
 
-    corpus = pathlib.Path(os.environ.get("IKADA_CONFORMANCE_DIR") or ROOT.parent / "shared/conformance")
+    corpus = shared("conformance")
     if not (corpus / "run.py").is_file():
         die(f"no corpus in {corpus}: set IKADA_CONFORMANCE_DIR")
     if o.in_namespace:
@@ -488,7 +475,7 @@ def main():
         pathlib.Path(o.json).write_text(json.dumps(out, indent=1) + "\n")
     if why := conformance_proxies.obstacle(o.envoy):
         print(f"cases with proxies cannot run on this machine: {why}")
-        if os.environ.get("CI") != "true":
+        if not os.environ.get("IKADA_NO_SKIPS"):
             complete = [s for s in complete if s not in (*conformance_proxies.SUITES, conformance_proxies.ACCEPTS)]
     broken = [s for s in complete if s in rows and rows[s]["passed"] != sum(rows[s].values())]
     for suite in broken:

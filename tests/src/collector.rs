@@ -30,22 +30,17 @@ fn search<'v>(value: &'v Value, wanted: &impl Fn(&Value) -> bool) -> Option<&'v 
 }
 
 impl Collector {
-    /// `IKADA_COLLECTOR`, else what `make test` installed. `None` after saying that there is none; in CI that is an error.
-    pub fn start_or_skip(dir: &Path) -> Result<Option<Collector>> {
+    /// Starts `IKADA_COLLECTOR`, or else the collector that `make test` installed.
+    pub fn start(dir: &Path) -> Result<Collector> {
         init();
         let program = std::env::var_os("IKADA_COLLECTOR").map_or_else(|| workspace().join(".venv/bin/ddapm-test-agent"), PathBuf::from);
-        if !program.is_file() {
-            let reason = "the collector is not installed; `make test-tools` installs it";
-            ensure!(std::env::var("CI").as_deref() != Ok("true"), "{reason}");
-            eprintln!("skipped, {reason}");
-            return Ok(None);
-        }
+        ensure!(program.is_file(), "there is no collector at {}: run `make test-tools`", program.display());
         let (grpc, http, datadog) = (free_port()?, free_port()?, free_port()?);
         let mut command = Command::new(program);
         command.args(format!("--host 127.0.0.1 --port {datadog} --otlp-grpc-port {grpc} --otlp-http-port {http} --log-level WARNING").split(' '));
         // With somebody's keys in its environment it would pass things on.
         command.env_clear().env("HOME", dir).current_dir(dir);
-        Ok(Some(Collector { grpc, http, datadog, _process: Process::start("collector", &mut command, &dir.join("collector.log"))? }))
+        Ok(Collector { grpc, http, datadog, _process: Process::start("collector", &mut command, &dir.join("collector.log"))? })
     }
 
     /// Waits for a part that is `wanted` in the `traces`, `logs`, `metrics` or `requests` of OTLP, or in the traces of `datadog`.

@@ -12,24 +12,6 @@ use std::{
 /// Files of the corpus are a few kilobytes; more is not a case.
 const MAX_FILE: u64 = 16 << 20;
 
-/// `IKADA_CONFORMANCE_DIR`, else `../shared/conformance` beside the workspace. `None` when it is not there.
-pub fn dir() -> Option<PathBuf> {
-    let dir = std::env::var_os("IKADA_CONFORMANCE_DIR")
-        .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/conformance"), PathBuf::from);
-    dir.is_dir().then_some(dir)
-}
-
-/// The corpus for a test. Without it the test is skipped with a printed reason, but fails where `CI=true`.
-pub fn dir_for_test(test: &str) -> Option<PathBuf> {
-    let found = dir();
-    if found.is_none() {
-        let why = "the conformance corpus is not there: set IKADA_CONFORMANCE_DIR";
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{test}: {why}");
-        eprintln!("{test} skipped: {why}");
-    }
-    found
-}
-
 fn read(path: &Path) -> Result<String> {
     let size = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.len();
     if size > MAX_FILE {

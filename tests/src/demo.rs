@@ -17,7 +17,7 @@ pub async fn main(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCod
 
 async fn run(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> Result<()> {
     process::init();
-    let Some(envoy) = process::envoy() else { bail!("Envoy is not installed: run `make setup`, or set IKADA_ENVOY to its binary") };
+    let envoy = process::find_envoy()?;
     let dir = tempfile::Builder::new().prefix("ikada-demo-").tempdir().context("cannot make a temporary directory")?;
     let mut term = signal(SignalKind::terminate())?;
     // The processes end when this function returns.

@@ -1,7 +1,7 @@
 //! Machines of a test: namespaces with a network, a host name and a `resolv.conf` of their own, joined by a bridge that leads nowhere else.
 
 use crate::process::{ControlPlane, Process, eventually, program, workspace};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -33,21 +33,17 @@ fn shell(script: &str) -> Command {
     command
 }
 
-/// True in a process that may make machines. Any other runs the current test in such a process, or says why it cannot; in CI that is an error.
+/// True in a process that may make machines. Any other process runs the current test in such a process, and fails if that does.
 pub fn in_own_network() -> Result<bool> {
     if std::env::var_os(INSIDE).is_some() {
         output(shell(&format!("ip link set lo up; ip link add hub address 02:00:00:00:00:01 up type bridge; ip address add {HUB}/24 dev hub")))?;
         return Ok(true);
     }
     let test = std::thread::current().name().unwrap_or_default().to_owned();
-    if output(shell("unshare --net --mount true; for tool in ip nft iptables iptables-legacy curl setpriv; do command -v $tool; done")).is_err() {
-        let reason = "it needs root and the packages iproute2, nftables, iptables and curl";
-        ensure!(std::env::var("CI").as_deref() != Ok("true"), "{test}: {reason}");
-        eprintln!("{test}: skipped, {reason}");
-        return Ok(false);
-    }
+    output(shell("unshare --net --mount true; for tool in ip nft iptables iptables-legacy curl setpriv; do command -v $tool; done"))
+        .context("this test needs root and the packages iproute2, nftables, iptables and curl")?;
     let mut again = Command::new("unshare");
-    again.arg("--net").arg(std::env::current_exe()?).args(["--exact", &test, "--nocapture"]).env(INSIDE, "1");
+    again.arg("--net").arg(std::env::current_exe()?).args(["--exact", &test, "--include-ignored", "--nocapture"]).env(INSIDE, "1");
     ensure!(output(again)?.contains(" 1 passed"), "there is no test {test:?}");
     Ok(false)
 }

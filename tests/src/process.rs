@@ -1,5 +1,7 @@
 //! Real processes: control plane, launcher, Envoy. Each ends with the value that stands for it.
 
+pub use ikada_testkit::{envoy, find_envoy, free_port, program, workspace};
+
 use anyhow::{Context, Result, anyhow, bail};
 use nix::{
     sys::signal::{Signal, kill},
@@ -8,66 +10,10 @@ use nix::{
 use serde_json::Value;
 use std::{
     fs::{self, File},
-    net::{Ipv4Addr, Ipv6Addr, TcpListener},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
-
-/// A port that is free on all addresses now. Taken from below the range of the kernel's ephemeral ports, so that no outgoing connection of
-/// another test can take it before it is used; never the same twice in one process.
-pub fn free_port() -> Result<u16> {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 22_000;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Processes that run at the same time start at different places.
-    let start = std::process::id().wrapping_mul(7919);
-    for _ in 0..COUNT {
-        let n = start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let port = u16::try_from(FIRST + n)?;
-        if TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).is_ok() && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("no free port between {FIRST} and {}", FIRST + COUNT)
-}
-
-/// Path of a program of this workspace, built before.
-pub fn program(name: &str) -> Result<PathBuf> {
-    let exe = std::env::current_exe().context("own path")?;
-    // target/<profile>/NAME, or target/<profile>/deps/NAME-hash for tests.
-    let mut dir = exe.parent().context("own directory")?;
-    if dir.ends_with("deps") {
-        dir = dir.parent().context("target directory")?;
-    }
-    let path = dir.join(name);
-    if !path.is_file() {
-        bail!("{} is missing: run `cargo build --workspace` first", path.display());
-    }
-    Ok(path)
-}
-
-/// Root of the workspace.
-pub fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().map_or_else(|| PathBuf::from("."), Path::to_path_buf)
-}
-
-/// Envoy: `IKADA_ENVOY`, else what `make setup` installed. `None` when there is none.
-pub fn envoy() -> Option<PathBuf> {
-    let path = std::env::var_os("IKADA_ENVOY").map_or_else(|| workspace().join(".venv/envoy"), PathBuf::from);
-    path.is_file().then_some(path)
-}
-
-/// For tests that need Envoy: its path, or `None` after saying why the test is skipped. A skip fails in CI.
-pub fn envoy_or_skip(test: &str) -> Option<PathBuf> {
-    let found = envoy();
-    if found.is_none() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "{test}: Envoy is missing in CI; `make setup` installs it");
-        eprintln!("{test}: skipped, Envoy is not installed; `make setup` installs it");
-    }
-    found
-}
 
 /// Once per process: the TLS provider that HTTP clients use.
 pub fn init() {
@@ -196,6 +142,7 @@ impl ControlPlane {
             ("KUMA_DIAGNOSTICS_SERVER_PORT".into(), diagnostics_port.to_string()),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT".into(), "0".into()),
             ("IKADA_RAFT_LISTEN".into(), format!("127.0.0.1:{peer_port}")),
+            ("IKADA_RAFT_NEW_CLUSTER".into(), "true".into()),
             ("IKADA_DATA_DIR".into(), dir.join("data").display().to_string()),
         ];
         all.extend(env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));

@@ -7,17 +7,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Folder of the recordings: `IKADA_LIVE_DIR`, else `../shared/live`. `None` after saying why the test is skipped; a skip fails in CI.
-pub fn live_dir_or_skip(test: &str) -> Option<PathBuf> {
-    let dir = std::env::var_os("IKADA_LIVE_DIR").map_or_else(|| crate::process::workspace().join("../shared/live"), PathBuf::from);
-    if dir.is_dir() {
-        return Some(dir);
-    }
-    assert!(std::env::var("CI").as_deref() != Ok("true"), "{test}: the recordings are missing in CI: {}", dir.display());
-    eprintln!("{test}: skipped, no recordings in {}", dir.display());
-    None
-}
-
 /// One recorded request and its answer.
 #[derive(Debug)]
 pub struct Recording {

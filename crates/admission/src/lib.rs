@@ -9,6 +9,7 @@ mod defaults;
 mod delete;
 mod external_services;
 pub mod hidden;
+pub mod identity_ca;
 mod mesh;
 pub mod mesh_ca;
 mod native;
@@ -128,4 +129,15 @@ async fn blocking<T: Send + 'static>(f: impl FnOnce() -> ikada_pki::Result<T> + 
 /// As the standard library counts time.
 pub fn system_time(t: Timestamp) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::try_from(t.0).unwrap_or(0))
+}
+
+/// The inverse of [`system_time`].
+pub fn timestamp(at: SystemTime) -> Timestamp {
+    let nanos = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_nanos());
+    Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
+}
+
+/// Reads the wall clock.
+pub fn now() -> Timestamp {
+    timestamp(SystemTime::now())
 }

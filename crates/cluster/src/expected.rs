@@ -60,14 +60,24 @@ async fn greeting(io: Io) -> Option<Called> {
     hello.client_hello().server_name()?.parse().ok().filter(|called| *called != Called::Host)
 }
 
-/// A node whose disk is empty makes a cluster only if it was never told of one, and if none counts on it.
-pub(crate) async fn refuse_second_cluster(data_dir: &Path, dir: &PeerDir, settings: &Settings, socket: &dyn Accept) -> Result<(), StartError> {
+/// A node whose disk is empty makes a cluster only if it was never told of one, and if none counts on it. With `is_new` the operator
+/// has said that there is no older cluster, so the node does not listen for one.
+pub(crate) async fn refuse_second_cluster(
+    data_dir: &Path,
+    dir: &PeerDir,
+    settings: &Settings,
+    socket: &dyn Accept,
+    is_new: bool,
+) -> Result<(), StartError> {
     if dir.has_keys()? {
         return Err(StartError::Expected(format!(
             "{} has the key of a node that was in a cluster, or was about to join one, and not its data: no second cluster is made. Restore the data, or \
              join (again) with `--join HOST:PORT --join-token-file FILE`. To make a new cluster, choose an empty directory",
             data_dir.display()
         )));
+    }
+    if is_new {
+        return Ok(());
     }
     let patience = patience(settings);
     tracing::info!("{} is empty: a cluster is made unless a member of an older one calls within {} ms", data_dir.display(), patience.as_millis());

@@ -87,7 +87,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         o.raft.start = Start::Join { cluster: welcome.cluster, node: welcome.node };
         joined = true;
     } else {
-        refuse_second_cluster(&o.raft.data_dir, &dir, &Settings::of(&o.raft.profile), &*socket).await?;
+        refuse_second_cluster(&o.raft.data_dir, &dir, &Settings::of(&o.raft.profile), &*socket, o.new_cluster).await?;
         o.raft.start = Start::Create { address: advertise.clone(), name: o.name.clone() };
     }
     let net = Arc::new(TlsNet { tls: tls.clone(), wire: o.wire.clone() });

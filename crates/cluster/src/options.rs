@@ -23,6 +23,8 @@ pub struct Options {
     /// The cluster to join when the data directory is new. Without it a new directory becomes a cluster of this node alone. A node that is a
     /// member needs no token, and asks at these addresses when it does not find the others.
     pub join: Option<Join>,
+    /// With an empty data directory and no `join`, create a cluster without first listening for members of an older one.
+    pub new_cluster: bool,
     /// Life of node certificates; renewed after two thirds of it.
     pub certificate_life: Duration,
     /// Version of the program, shown in the status.
@@ -44,6 +46,7 @@ impl Options {
             advertise: advertise.into(),
             name: name.into(),
             join: None,
+            new_cluster: false,
             certificate_life: CERTIFICATE_LIFE,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wire: Arc::new(Tcp),

@@ -2,13 +2,13 @@
 
 use crate::{
     cluster::Readiness,
-    config::DebugEndpoints,
     debug::Debug,
     listen::{Peer, Reply, reply},
-    metrics::Metrics,
-    proxies::Proxies,
 };
 use http::{Request, StatusCode};
+use ikada_config::DebugEndpoints;
+use ikada_metrics::Metrics;
+use ikada_proxies::Proxies;
 use ikada_raft::RaftStore;
 use ikada_world::Replicator;
 use std::{

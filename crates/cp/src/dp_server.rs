@@ -2,10 +2,6 @@
 
 use crate::{
     listen::{Peer, Reply, reply},
-    proxies::{
-        Proxies, ProxySource,
-        health::{self, Hds},
-    },
     tls::Identity,
 };
 use bytes::{Bytes, BytesMut};
@@ -21,6 +17,10 @@ use ikada_model::{
     labels,
 };
 use ikada_pki::CertInfo;
+use ikada_proxies::{
+    Proxies, ProxySource,
+    health::{self, Hds},
+};
 use ikada_world::Replicator;
 use ikada_xds::PeerAddr;
 use std::{sync::Arc, time::Duration};

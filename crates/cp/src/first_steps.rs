@@ -1,6 +1,6 @@
 //! What to type next, told when the control plane has started.
 
-use crate::config::{Config, ProxyAuth};
+use ikada_config::{Config, ProxyAuth};
 use std::net::SocketAddr;
 
 /// Commands that connect the first proxy from this machine, right for the settings in force. `None`: this control plane serves none.
@@ -53,7 +53,7 @@ fn reached(address: SocketAddr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Flags;
+    use ikada_config::Flags;
 
     fn hint(env: &[(&str, &str)]) -> Option<String> {
         let env = env.iter().map(|(k, v)| (format!("IKADA_{k}"), (*v).to_owned()));

@@ -8,12 +8,10 @@ mod zones;
 use crate::{
     RunArgs, bundle,
     cluster::{self, Admin, Readiness},
-    config::{Config, ProxyAuth},
     debug,
     diagnostics::Diagnostics,
     dp_server::DpServer,
     listen::{self, Peer, Places, Reply, reply},
-    proxies::{Inspector, Proxies, ProxiesOptions},
     socket,
 };
 use anyhow::{Context, Result, anyhow};
@@ -23,7 +21,9 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use ikada_api::{ApiOptions, ApiState, Index, OverTls, load::Load};
 use ikada_cluster::ClusterNode;
+use ikada_config::{Config, ProxyAuth};
 use ikada_model::Mode;
+use ikada_proxies::{Inspector, Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
 use ikada_world::Replicator;
 use outside::{Certificates, Listeners, Outside, StopSignals, shown};
@@ -64,6 +64,16 @@ pub fn is_removed(error: &anyhow::Error) -> bool {
 /// Runs a control plane until SIGTERM, SIGINT or a fatal fault of the store.
 pub async fn run(args: &RunArgs) -> Result<()> {
     let env = std::env::vars_os().filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+    // Signals come first, because a stop during a slow start must be orderly too.
+    run_with(args, env.collect(), StopSignals::new()?).await
+}
+
+/// Runs a control plane with the variables `env` until `stop` is cancelled. It reads no variables of the process and handles no signals.
+pub async fn run_until(args: &RunArgs, env: Vec<(String, String)>, stop: CancellationToken) -> Result<()> {
+    run_with(args, env, StopSignals::Token(stop)).await
+}
+
+async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: StopSignals) -> Result<()> {
     let (mut config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
     for warning in warnings {
         tracing::warn!("{warning}");
@@ -74,8 +84,6 @@ pub async fn run(args: &RunArgs) -> Result<()> {
     if config.core_dumps {
         debug::dumps::allow(true);
     }
-    // Signals first: a stop during a slow start must be orderly too.
-    let mut stop_signals = StopSignals::new()?;
     let mut listeners = Listeners::bind(&config)?;
     let hostname = hostname();
     let (connections, certificates) = (listen::connection_budget(), Certificates::new(&config));

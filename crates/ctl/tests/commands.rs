@@ -15,7 +15,7 @@ use std::{
     process::{Command, Output},
     sync::Arc,
 };
-use support::{App, bundle, diff, read, shared, yaml};
+use support::{App, bundle, diff, read, yaml};
 
 /// An API on a port of its own.
 struct Server {
@@ -105,7 +105,7 @@ fn blank_versions(value: &mut Value) {
 }
 
 fn cases(suite: &str) -> Vec<(String, std::path::PathBuf, Value)> {
-    let Some(corpus) = shared("IKADA_CONFORMANCE_DIR", "conformance") else { return Vec::new() };
+    let corpus = ikada_testkit::shared("conformance");
     let mut all: Vec<_> = fs::read_dir(corpus.join(suite)).unwrap().map(|e| e.unwrap().path()).collect();
     all.sort();
     all.into_iter()
@@ -122,6 +122,7 @@ fn argv(case: &Value, server: &Server) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs shared"]
 async fn corpus_get() {
     let (mut passed, mut unsupported, mut failed) = (0, 0, Vec::new());
     for (name, dir, case) in cases("kumactl-get") {
@@ -156,6 +157,7 @@ async fn corpus_get() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs shared"]
 async fn corpus_apply() {
     let place = Regex::new(r" \(input\.txt, line (\d+)\)$").unwrap();
     for (name, dir, case) in cases("kumactl-apply") {

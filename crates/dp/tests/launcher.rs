@@ -338,22 +338,9 @@ fn variables_of_both_names_count() {
     assert!(run(&[("IKADA_READINESS_PORT", "9000")]).contains("there is no Envoy at /no/envoy"));
 }
 
-/// The Envoy to test with.
-fn real_envoy() -> Option<PathBuf> {
-    let named = std::env::var_os("IKADA_ENVOY").map(PathBuf::from);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = named.or_else(|| std::env::split_paths(&path).map(|d| d.join("envoy")).find(|p| p.is_file()));
-    if found.is_none() {
-        let reason = "no Envoy: set IKADA_ENVOY, or put envoy into PATH";
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{reason}");
-        println!("skipped: {reason}");
-    }
-    found
-}
-
 #[test]
 fn a_real_envoy_gets_ready_drains_and_starts_again() {
-    let Some(envoy) = real_envoy() else { return };
+    let envoy = ikada_testkit::envoy();
     let envoy = envoy.display().to_string();
     let scratch = tempfile::tempdir().unwrap();
     let workdir = scratch.path().join("work").display().to_string();
@@ -393,7 +380,7 @@ fn a_real_envoy_gets_ready_drains_and_starts_again() {
 
 #[test]
 fn an_envoy_that_hangs_is_killed() {
-    let Some(envoy) = real_envoy() else { return };
+    let envoy = ikada_testkit::envoy();
     let scratch = tempfile::tempdir().unwrap();
     let wrapper = fake_envoy(scratch.path(), true);
     fs::write(&wrapper, fs::read_to_string(&wrapper).unwrap().replace("sleep 60", &format!("'{}' \"$@\"", envoy.display()))).unwrap();

@@ -2,7 +2,7 @@
 
 use ikada_tests::{
     apps::App,
-    process::{ControlPlane, envoy_or_skip, free_port},
+    process::{ControlPlane, envoy, free_port},
     zones::{self, Global, Zone, dataplane, ikadactl, shows},
 };
 use serde_json::json;
@@ -14,7 +14,7 @@ async fn stored_path(cp: &ControlPlane, list: &str) -> String {
 
 #[tokio::test]
 async fn every_node_shows_the_envoys_of_a_zone() {
-    let Some(envoy) = envoy_or_skip("Envoy's admin") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let global = Global::start(dir.path(), &[]).await.unwrap();
     global.cp.api.apply(&zones::mesh()).await.unwrap();

@@ -1,7 +1,7 @@
 //! What people are shown of zones works: the demo, and the example with its commands.
 
 use ikada_tests::{
-    process::{ControlPlane, envoy_or_skip, eventually, free_port, program, workspace},
+    process::{ControlPlane, eventually, free_port, program, workspace},
     zones::{PATIENCE, api_url, permission, shows},
 };
 use std::{collections::BTreeMap, fs, path::PathBuf};
@@ -16,7 +16,6 @@ async fn succeeds(command: &mut Command) -> String {
 
 #[tokio::test]
 async fn the_demo_of_zones_runs() {
-    let Some(_) = envoy_or_skip("the demo of zones") else { return };
     let printed = succeeds(&mut Command::new(env!("CARGO_BIN_EXE_demo-zones"))).await;
     assert!(printed.contains("from east to west meanwhile, 0 failed") && printed.contains("west answers"), "{printed}");
 }

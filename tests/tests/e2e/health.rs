@@ -1,7 +1,7 @@
 //! Health of applications as Envoy probes it.
 
 use ikada_tests::{
-    process::{ControlPlane, Dataplane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, Dataplane, envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
 };
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ async fn becomes(cp: &ControlPlane, name: &str, wanted: &[&str]) {
 
 #[tokio::test]
 async fn probes_decide_about_the_state_of_inbounds() {
-    let Some(envoy) = envoy_or_skip("probes_decide_about_the_state_of_inbounds") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &SETTINGS, &[]).await.unwrap();
     let (app, other) = (free_port().unwrap(), free_port().unwrap());
@@ -89,7 +89,7 @@ async fn probes_decide_about_the_state_of_inbounds() {
 
 #[tokio::test]
 async fn without_probes_envoy_itself_decides() {
-    let Some(envoy) = envoy_or_skip("without_probes_envoy_itself_decides") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &SETTINGS, &[]).await.unwrap();
     let port = free_port().unwrap();

@@ -1,6 +1,6 @@
 //! Clients that are wrong, hostile or too many.
 
-use ikada_tests::process::{ControlPlane, envoy_or_skip, eventually};
+use ikada_tests::process::{ControlPlane, envoy, eventually};
 use ikada_tests::stock::{Features, StockEnvoy, bootstrap};
 use ikada_tests::streams::{self, AdsStream};
 use serde_json::json;
@@ -43,7 +43,7 @@ async fn bootstrap_refuses_what_is_wrong_with_a_clear_answer() {
 
 #[tokio::test]
 async fn streams_with_a_wrong_token_get_nothing() {
-    let Some(envoy) = envoy_or_skip("streams_with_a_wrong_token_get_nothing") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&json!({"type": "Mesh", "name": "other"})).await.unwrap();

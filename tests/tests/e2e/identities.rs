@@ -3,7 +3,7 @@
 use crate::mesh::{LIMIT, dataplane, mesh, peer_certificate, with_outbound};
 use ikada_tests::{
     apps::{self, App},
-    process::{ControlPlane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
 };
 use serde_json::{Value, json};
@@ -70,7 +70,7 @@ impl Traffic {
 
 #[tokio::test]
 async fn a_live_mesh_moves_to_identities_and_back() {
-    let Some(envoy) = envoy_or_skip("a_live_mesh_moves_to_identities_and_back") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();

@@ -1,6 +1,7 @@
 //! Real processes, real Envoys.
 
 mod cluster;
+mod corpus_functions;
 mod envoy_admin;
 mod examples;
 mod health;

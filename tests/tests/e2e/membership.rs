@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ikada_tests::{
     apps::App,
-    process::{ControlPlane, envoy_or_skip, free_port},
+    process::{ControlPlane, envoy, free_port},
     zones::{self, Global, Traffic, Zone, answers, api_url, dataplane, ikadactl, outbound, permission, shows},
 };
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ fn timeout() -> Value {
 
 #[tokio::test]
 async fn a_zone_joins_loses_its_global_and_seeds_another_without_a_failed_request() {
-    let Some(envoy) = envoy_or_skip("join and leave") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let (mut global, mut zone) = tokio::try_join!(Global::start(dir.path(), &[]), Zone::start(dir.path(), "west", &[])).unwrap();
     for resource in [zones::mesh(), permission("Allow"), json!({"type": "Mesh", "name": "other"})] {

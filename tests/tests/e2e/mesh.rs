@@ -2,7 +2,7 @@
 
 use ikada_tests::{
     apps::{self, App},
-    process::{ControlPlane, Dataplane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, Dataplane, envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
 };
 use nix::sys::signal::Signal;
@@ -189,21 +189,21 @@ async fn two_stock_sidecars(dir: &Path, envoy: &Path, features: Features) {
 
 #[tokio::test]
 async fn stock_envoys_speak_delta() {
-    let Some(envoy) = envoy_or_skip("stock_envoys_speak_delta") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     two_stock_sidecars(dir.path(), &envoy, Features::Delta).await;
 }
 
 #[tokio::test]
 async fn stock_envoys_speak_state_of_the_world() {
-    let Some(envoy) = envoy_or_skip("stock_envoys_speak_state_of_the_world") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     two_stock_sidecars(dir.path(), &envoy, Features::Sotw).await;
 }
 
 #[tokio::test]
 async fn too_many_requests_are_refused_and_clients_told_apart() {
-    let Some(envoy) = envoy_or_skip("too_many_requests_are_refused_and_clients_told_apart") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
@@ -248,7 +248,7 @@ async fn too_many_requests_are_refused_and_clients_told_apart() {
 
 #[tokio::test]
 async fn launcher_waits_drains_and_restarts() {
-    let Some(envoy) = envoy_or_skip("launcher_waits_drains_and_restarts") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let mut cp = ControlPlane::start(dir.path(), &[("KUMA_XDS_DATAPLANE_DEREGISTRATION_DELAY", "0s")], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
@@ -282,7 +282,7 @@ async fn launcher_waits_drains_and_restarts() {
 
 #[tokio::test]
 async fn a_dns_name_is_an_address() {
-    let Some(envoy) = envoy_or_skip("a_dns_name_is_an_address") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
@@ -301,7 +301,7 @@ async fn a_dns_name_is_an_address() {
 
 #[tokio::test]
 async fn certificates_of_a_few_seconds_are_replaced_under_traffic() {
-    let Some(envoy) = envoy_or_skip("certificates_of_a_few_seconds_are_replaced_under_traffic") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[("KUMA_METRICS_DATAPLANE_SUBSCRIPTION_LIMIT", "0")], &[]).await.unwrap();
     let mut short = mesh("default");

@@ -3,17 +3,12 @@
 use crate::mesh::{LIMIT, certificate_for, dataplane, mesh, permission, with_outbound};
 use ikada_tests::{
     apps::{self, App},
-    process::{ControlPlane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
 };
 use rustls::version::{TLS12, TLS13};
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeSet,
-    path::Path,
-    process::{Command, Stdio},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::Path, process::Command, time::Duration};
 
 /// A control plane, and a client that reaches a server by way of both their sidecars.
 pub struct Pair {
@@ -53,7 +48,7 @@ impl Pair {
 
 #[tokio::test]
 async fn plain_text_gets_in_and_old_tls_does_not() {
-    let Some(envoy) = envoy_or_skip("plain_text_gets_in_and_old_tls_does_not") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let plain = || async { apps::get(pair.server, "/").await.is_ok_and(|a| a.status == 200) };
@@ -79,21 +74,10 @@ const OWN_NETWORK: &str = "IKADA_OWN_NETWORK";
 const RULES: &str = "ip link set lo up && nft add table ip nat && nft add chain ip nat out '{ type nat hook output priority -100; }' \
                      && nft add rule ip nat out ip saddr 127.0.0.7 ip protocol tcp redirect to :15001";
 
-/// Runs a test again in a network of its own. `None` where that cannot be had.
-fn in_own_network(test: &str) -> Option<bool> {
-    let mut unshare = Command::new("unshare");
-    if !nix::unistd::geteuid().is_root() {
-        unshare.arg("--map-root-user");
-    }
-    let run = |unshare: &mut Command, script: &str| unshare.args(["--net", "sh", "-c", script]).status().is_ok_and(|s| s.success());
-    let mut probe = Command::new("unshare");
-    probe.args(unshare.get_args()).stdout(Stdio::null()).stderr(Stdio::null());
-    if !run(&mut probe, RULES) {
-        println!("{test}: skipped, no network of its own (unshare, ip and nft are needed)");
-        return None;
-    }
-    let program = std::env::current_exe().unwrap();
-    Some(run(unshare.env(OWN_NETWORK, "1"), &format!("{RULES} && exec '{}' --exact {test} --nocapture", program.display())))
+/// Runs a test again in a network namespace of its own, and returns whether it passed there.
+fn in_own_network(test: &str) -> bool {
+    let script = format!("{RULES} && exec '{}' --exact {test} --include-ignored --nocapture", std::env::current_exe().unwrap().display());
+    Command::new("unshare").env(OWN_NETWORK, "1").args(["--net", "sh", "-c", &script]).status().unwrap().success()
 }
 
 /// Status and body of a request for a host, on a redirected connection.
@@ -105,10 +89,11 @@ async fn redirected(port: u16, host: &str) -> Option<(u16, String)> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn strangers_are_reached_as_a_policy_says() {
-    let Some(envoy) = envoy_or_skip("strangers_are_reached_as_a_policy_says") else { return };
+    let envoy = envoy();
     if std::env::var_os(OWN_NETWORK).is_none() {
-        assert!(in_own_network("policies::strangers_are_reached_as_a_policy_says").unwrap_or(true));
+        assert!(in_own_network("policies::strangers_are_reached_as_a_policy_says"));
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -137,7 +122,7 @@ async fn strangers_are_reached_as_a_policy_says() {
 
 #[tokio::test]
 async fn faults_hit_whom_they_are_for() {
-    let Some(envoy) = envoy_or_skip("faults_hit_whom_they_are_for") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let fault = |status: u16| json!({"http": [{"abort": {"httpStatus": status, "percentage": 100}}]});
@@ -166,7 +151,7 @@ async fn faults_hit_whom_they_are_for() {
 
 #[tokio::test]
 async fn users_change_what_was_generated() {
-    let Some(envoy) = envoy_or_skip("users_change_what_was_generated") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let route = json!({"match": {"prefix": "/patched"}, "directResponse": {"status": 202, "body": {"inlineString": "by a patch"}}});
@@ -185,7 +170,7 @@ async fn users_change_what_was_generated() {
 
 #[tokio::test]
 async fn requests_with_the_same_header_meet_the_same_instance() {
-    let Some(envoy) = envoy_or_skip("requests_with_the_same_header_meet_the_same_instance") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let another = App::start("another").await.unwrap();

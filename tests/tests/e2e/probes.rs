@@ -3,14 +3,14 @@
 use crate::mesh::{LIMIT, dataplane, mesh};
 use ikada_tests::{
     apps::{self, App},
-    process::{ControlPlane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
 };
 use serde_json::json;
 
 #[tokio::test]
 async fn probes_pass_without_mtls_and_their_status_decides() {
-    let Some(envoy) = envoy_or_skip("probes_pass_without_mtls_and_their_status_decides") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[("KUMA_DP_SERVER_HDS_INTERVAL", "1s")], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();

@@ -1,8 +1,8 @@
 //! What a stock Kuma answered in the same state (`../shared/live`), against a running control plane with two real sidecars.
 
 use ikada_tests::{
-    process::{ControlPlane, envoy_or_skip, eventually},
-    recordings::{Recording, live_dir_or_skip, masked},
+    process::{ControlPlane, envoy, eventually},
+    recordings::{Recording, masked},
     stock::{Features, StockEnvoy, bootstrap},
 };
 use serde_json::{Value, json};
@@ -30,9 +30,9 @@ const SCENARIOS: [(&str, &[&str]); 10] = [
 ];
 
 #[tokio::test]
+#[ignore = "needs shared"]
 async fn a_stock_control_plane_answered_the_same() {
-    let test = "a_stock_control_plane_answered_the_same";
-    let (Some(envoy), Some(live)) = (envoy_or_skip(test), live_dir_or_skip(test)) else { return };
+    let (envoy, live) = (envoy(), ikada_testkit::shared("live"));
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api
@@ -152,8 +152,9 @@ fn recorded_config(path: &Path) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs shared"]
 async fn the_dp_server_answers_as_stock() {
-    let Some(live) = live_dir_or_skip("the_dp_server_answers_as_stock") else { return };
+    let live = ikada_testkit::shared("live");
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     let dataplane = &yaml(&live.join("inputs/cli.yaml"))[0];

@@ -6,7 +6,7 @@ use crate::{
 };
 use ikada_tests::{
     apps::{self, App},
-    process::{envoy_or_skip, eventually},
+    process::{envoy, eventually},
     stock::{Features, StockEnvoy},
 };
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ const BOTH: [(&str, u16); 2] = [("web", 200), ("second", 200)];
 
 #[tokio::test]
 async fn retries_breakers_health_checks_and_timeouts() {
-    let Some(envoy) = envoy_or_skip("retries_breakers_health_checks_and_timeouts") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let (second, _sidecar) = second_instance(&pair, dir.path(), &envoy).await;
@@ -89,7 +89,7 @@ async fn retries_breakers_health_checks_and_timeouts() {
 
 #[tokio::test]
 async fn routes_and_localities_choose_the_instance() {
-    let Some(envoy) = envoy_or_skip("routes_and_localities_choose_the_instance") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let _second = second_instance(&pair, dir.path(), &envoy).await;
@@ -115,7 +115,7 @@ async fn routes_and_localities_choose_the_instance() {
 
 #[tokio::test]
 async fn older_policies_guard_an_inbound() {
-    let Some(envoy) = envoy_or_skip("older_policies_guard_an_inbound") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let apply = async |kind: &str, source: &str, conf: Value| {

@@ -7,7 +7,7 @@ use crate::{
 };
 use ikada_tests::{
     apps::{self, App},
-    process::{ControlPlane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
 };
 use nix::sys::signal::Signal;
@@ -28,7 +28,7 @@ async fn accepted(proxy: &StockEnvoy) -> Value {
 
 #[tokio::test]
 async fn a_ca_is_replaced_without_a_failed_request() {
-    let Some(envoy) = envoy_or_skip("a_ca_is_replaced_without_a_failed_request") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     let own = ikada_pki::identity_ca("corp", SystemTime::now()).unwrap();

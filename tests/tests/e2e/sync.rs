@@ -9,7 +9,7 @@ use hyper::{Request, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_tests::{
     apps::App,
-    process::{ControlPlane, envoy_or_skip, eventually, free_port},
+    process::{ControlPlane, envoy, eventually, free_port},
     zones::{Global, PATIENCE, Traffic, Zone, answers, dataplane, ikadactl, mesh, outbound, permission, shows},
 };
 use nix::sys::signal::Signal;
@@ -240,7 +240,7 @@ async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_without_its_majority_keeps_its_proxies_and_catches_up() -> Result<()> {
-    let Some(envoy) = envoy_or_skip("a zone without its majority") else { return Ok(()) };
+    let envoy = envoy();
     let dir = tempfile::tempdir()?;
     let global = Global::start(dir.path(), &[]).await?;
     global.cp.api.apply(&mesh()).await?;

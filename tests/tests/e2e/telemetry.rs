@@ -5,7 +5,7 @@ use anyhow::Result;
 use ikada_tests::{
     apps::{self, App},
     collector::Collector,
-    process::{ControlPlane, Process, envoy_or_skip, free_port, program},
+    process::{ControlPlane, Process, envoy, free_port, program},
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path, process::Command, time::Duration};
@@ -27,8 +27,8 @@ struct Service {
 }
 
 impl Service {
-    async fn start(dir: &Path, mesh: Value, metrics: Value, env: &[(&str, &str)]) -> Result<Option<Service>> {
-        let Some(envoy) = envoy_or_skip("telemetry") else { return Ok(None) };
+    async fn start(dir: &Path, mesh: Value, metrics: Value, env: &[(&str, &str)]) -> Result<Service> {
+        let envoy = envoy();
         let cp = ControlPlane::start(dir, &[], &[]).await?;
         cp.api.apply(&mesh).await?;
         cp.api.apply(&permission("Allow")).await?;
@@ -49,7 +49,7 @@ impl Service {
                 sleep(Duration::from_millis(50)).await;
             }
         });
-        Ok(Some(Service { sidecar, cp, _app: app }))
+        Ok(Service { sidecar, cp, _app: app })
     }
 
     async fn apply(&self, kind: &str, spec: Value) {
@@ -139,9 +139,7 @@ async fn a_scrape_has_just_the_metrics_asked_for() -> Result<()> {
     let mut mesh = mesh("default");
     let conf = json!({"path": "/old", "envoy": {"filterRegex": "^server\\.(li.+|uptime)$"}, "aggregate": [{"name": "shop", "port": app, "path": "/metrics"}]});
     mesh["metrics"] = json!({"enabledBackend": "p", "backends": [{"name": "p", "type": "prometheus", "conf": conf}]});
-    let Some(service) = Service::start(dir.path(), mesh, json!({"type": "prometheus", "conf": {"port": old_port}}), &[]).await? else {
-        return Ok(());
-    };
+    let service = Service::start(dir.path(), mesh, json!({"type": "prometheus", "conf": {"port": old_port}}), &[]).await?;
     let of_mesh = |text: &str| families(text) == ["envoy_server_live", "envoy_server_uptime", "jobs_total", "size", "wait"].into();
     text_at(old_port, "/old", of_mesh).await;
 
@@ -178,7 +176,7 @@ async fn a_scrape_has_just_the_metrics_asked_for() -> Result<()> {
 #[tokio::test]
 async fn a_request_is_logged_in_a_file_and_over_tcp() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some(service) = Service::start(dir.path(), mesh("default"), Value::Null, &[]).await? else { return Ok(()) };
+    let service = Service::start(dir.path(), mesh("default"), Value::Null, &[]).await?;
     let (file, sink) = (dir.path().join("access.log"), TcpListener::bind("127.0.0.1:0").await?);
     let plain = json!({"type": "Plain", "plain": "%KUMA_TRAFFIC_DIRECTION% %REQ(:PATH)% %RESPONSE_CODE% %REQ(x-filler)%"});
     let object = json!({"type": "Json", "json": [{"key": "to", "value": "%KUMA_DESTINATION_SERVICE%"}]});
@@ -201,8 +199,8 @@ async fn a_request_is_logged_in_a_file_and_over_tcp() -> Result<()> {
 #[tokio::test]
 async fn envoy_reports_to_a_collector() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some(collector) = Collector::start_or_skip(dir.path())? else { return Ok(()) };
-    let Some(service) = Service::start(dir.path(), mesh("default"), Value::Null, &[]).await? else { return Ok(()) };
+    let collector = Collector::start(dir.path())?;
+    let service = Service::start(dir.path(), mesh("default"), Value::Null, &[]).await?;
     service.reports_to(&collector, json!({"endpoint": format!("127.0.0.1:{}", collector.grpc)}), "by-envoy").await;
     let backend = json!({"type": "Datadog", "datadog": {"url": format!("http://127.0.0.1:{}", collector.datadog), "splitService": true}});
     service.apply("MeshTrace", json!({"default": {"backends": [backend]}})).await;
@@ -213,7 +211,7 @@ async fn envoy_reports_to_a_collector() -> Result<()> {
 #[tokio::test]
 async fn the_launcher_relays_to_where_backend_and_environment_say() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let Some(collector) = Collector::start_or_skip(dir.path())? else { return Ok(()) };
+    let collector = Collector::start(dir.path())?;
     let url = format!("http://127.0.0.1:{}", collector.http);
     let env = [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", url.as_str()),
@@ -221,7 +219,7 @@ async fn the_launcher_relays_to_where_backend_and_environment_say() -> Result<()
         ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
         ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=open%20sesame"),
     ];
-    let Some(service) = Service::start(dir.path(), mesh("default"), Value::Null, &env).await? else { return Ok(()) };
+    let service = Service::start(dir.path(), mesh("default"), Value::Null, &env).await?;
     let backend = |port: u16, precedence: &str| json!({"endpoint": {"address": "127.0.0.1", "port": port}, "env": {"precedence": precedence}});
     service.apply("MeshOpenTelemetryBackend", backend(collector.grpc, "ExplicitFirst")).await;
     service.reports_to(&collector, by_labels(), "over-grpc").await;

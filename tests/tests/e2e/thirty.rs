@@ -2,7 +2,7 @@
 
 use ikada_loadgen::{scenario::Scenario, topology::Topology};
 use ikada_tests::{
-    process::{ControlPlane, envoy_or_skip, eventually},
+    process::{ControlPlane, envoy, eventually},
     stock::{Features, StockEnvoy},
 };
 use nix::sys::signal::Signal;
@@ -141,7 +141,7 @@ fn policy(name: &str, target: &Value, timeout: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thirty_envoys_get_what_concerns_them() {
-    let Some(binary) = envoy_or_skip("thirty_envoys_get_what_concerns_them") else { return };
+    let binary = envoy();
     let topology = Topology::new(&Scenario::parse(SCENARIO).unwrap());
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();

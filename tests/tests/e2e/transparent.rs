@@ -4,7 +4,7 @@ use crate::mesh::{mesh, permission};
 use anyhow::Result;
 use ikada_tests::{
     machines::{HUB, Machine, OUTSIDE, PROXY_USER, in_own_network, shared_directory},
-    process::{ControlPlane, envoy_or_skip, eventually},
+    process::{ControlPlane, envoy, eventually},
     zones::{Global, shows},
 };
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ const NO_ANSWER: &str = "curl: (";
 
 /// Envoy, in the process that is to run the test.
 fn envoy_in_own_network() -> Option<PathBuf> {
-    envoy_or_skip("transparent").filter(|_| in_own_network().unwrap())
+    in_own_network().unwrap().then(envoy)
 }
 
 /// Name and address are the machine's.
@@ -98,21 +98,25 @@ async fn passes_through_as_allowed(cp: &ControlPlane, cli: &Machine) -> Result<(
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn nftables_leads_applications_through_the_mesh() -> Result<()> {
     redirected_by("nftables", None).await
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn iptables_leads_applications_through_the_mesh() -> Result<()> {
     redirected_by("iptables", None).await
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn legacy_iptables_leads_them_to_a_server_with_ipv6() -> Result<()> {
     redirected_by("iptables-legacy", Some("fd77::3")).await
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn rules_replace_each_other_and_leave_those_of_others() -> Result<()> {
     let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
     let dir = shared_directory(&envoy)?;
@@ -144,6 +148,7 @@ async fn rules_replace_each_other_and_leave_those_of_others() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn bound_outbounds_need_no_firewall() -> Result<()> {
     let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
     let dir = shared_directory(&envoy)?;
@@ -161,6 +166,7 @@ async fn bound_outbounds_need_no_firewall() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_service_of_another_zone_is_called_by_its_name() -> Result<()> {
     let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
     let shared = shared_directory(&envoy)?;

@@ -3,7 +3,7 @@
 use ikada_pki::Ca;
 use ikada_tests::{
     apps::{self, App},
-    process::{envoy_or_skip, eventually, free_port},
+    process::{envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
     zones::{ADDRESS, Global, PATIENCE, Zone, answers, dataplane, mesh, outbound, permission, shows},
 };
@@ -67,7 +67,7 @@ async fn two_zones(dir: &Path, mesh: &Value) -> (Global, Zone, Zone) {
 
 #[tokio::test]
 async fn own_zone_first_then_others_and_never_a_dead_ingress() {
-    let Some(envoy) = envoy_or_skip("own_zone_first_then_others_and_never_a_dead_ingress") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let (mut global, mut east, mut west) = two_zones(dir.path(), &mesh()).await;
     let (near, far, web, to_west, to_any) = (App::start("east").await.unwrap(), App::start("west").await.unwrap(), port(), port(), port());
@@ -110,7 +110,7 @@ async fn own_zone_first_then_others_and_never_a_dead_ingress() {
 
 #[tokio::test]
 async fn services_by_tags_cross_zones_with_and_without_an_egress() {
-    let Some(envoy) = envoy_or_skip("services_by_tags_cross_zones_with_and_without_an_egress") else { return };
+    let envoy = envoy();
     let (dir, mut mesh) = (tempfile::tempdir().unwrap(), mesh());
     mesh["meshServices"]["mode"] = "Disabled".into();
     let (global, east, west) = two_zones(dir.path(), &mesh).await;
@@ -178,7 +178,7 @@ async fn behind_tls(app: u16) -> (u16, String) {
 
 #[tokio::test]
 async fn an_egress_calls_a_mesh_external_service() {
-    let Some(envoy) = envoy_or_skip("an_egress_calls_a_mesh_external_service") else { return };
+    let envoy = envoy();
     let (dir, mut mesh) = (tempfile::tempdir().unwrap(), mesh());
     let zone = Zone::start(dir.path(), "east", &[]).await.unwrap();
     let apply = async |resource: &Value| zone.cp.api.apply(resource).await.unwrap();
@@ -234,7 +234,7 @@ async fn an_egress_calls_a_mesh_external_service() {
 
 #[tokio::test]
 async fn an_ingress_needs_its_token_and_leaves_with_its_stream() {
-    let Some(envoy) = envoy_or_skip("an_ingress_needs_its_token_and_leaves_with_its_stream") else { return };
+    let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let zone = Zone::start(dir.path(), "east", &QUICK_DEPARTURE).await.unwrap();
     let (own, mut foreign, token) = (ingress("in"), ingress("in"), own_token(&zone, "east", "ingress").await);

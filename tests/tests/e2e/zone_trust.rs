@@ -8,7 +8,7 @@ use crate::{
 use anyhow::Result;
 use ikada_tests::{
     apps::App,
-    process::{envoy_or_skip, eventually, free_port},
+    process::{envoy, eventually, free_port},
     zones::{ADDRESS, Global, answers, dataplane, ikadactl, mesh, outbound, permission, shows},
 };
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ fn gate(kind: &str, port: u16) -> Result<Value> {
 
 #[tokio::test]
 async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()> {
-    let Some(envoy) = envoy_or_skip("zones_trust_each_other_and_dataplanes_are_their_proxies") else { return Ok(()) };
+    let envoy = envoy();
     let (dir, app, outside) = (tempfile::tempdir()?, App::start("web").await?, App::start("outside").await?);
     let [server, ingress, egress, to_web, to_any, to_outside] = [(); 6].map(|()| free_port().unwrap());
     let global = Global::start(dir.path(), &[]).await?;
@@ -102,7 +102,7 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
 
 #[tokio::test]
 async fn the_global_replaces_the_ca_of_all_zones() -> Result<()> {
-    let Some(envoy) = envoy_or_skip("the_global_replaces_the_ca_of_all_zones") else { return Ok(()) };
+    let envoy = envoy();
     let (dir, app) = (tempfile::tempdir()?, App::start("web").await?);
     let [server, to_web, to_outside] = [(); 3].map(|()| free_port().unwrap());
     let global = Global::start(dir.path(), &[]).await?;

@@ -213,20 +213,6 @@ impl App {
     }
 }
 
-/// A folder beside the workspace, by environment variable or default place. `None` (with the reason printed) when it is absent; in CI
-/// that is a failure.
-pub fn shared(variable: &str, name: &str) -> Option<PathBuf> {
-    let dir = std::env::var_os(variable).map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared").join(name), PathBuf::from);
-    // Worktrees lie one level deeper than the main checkout.
-    let deeper = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared").join(name);
-    let found = [dir.clone(), deeper].into_iter().find(|d| d.is_dir());
-    if found.is_none() {
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{} does not exist", dir.display());
-        println!("skipped: {} does not exist; set {variable}", dir.display());
-    }
-    found
-}
-
 pub fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }

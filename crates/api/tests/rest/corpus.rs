@@ -1,7 +1,7 @@
 //! The REST suites of the conformance corpus, without a process: resources preloaded as they are, requests through the router, answers
 //! compared by the corpus' rules.
 
-use crate::common::{App, HOST, bundle, diff, mask, read, shared, yaml};
+use crate::common::{App, HOST, bundle, diff, mask, read, yaml};
 use ikada_api::ApiOptions;
 use ikada_model::Mode;
 use serde_json::{Map, Value};
@@ -140,8 +140,9 @@ const SUITES: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs shared"]
 async fn rest_suites() {
-    let Some(corpus) = shared("IKADA_CONFORMANCE_DIR", "conformance") else { return };
+    let corpus = ikada_testkit::shared("conformance");
     let mut failures = Vec::new();
     let mut counts: BTreeMap<&str, [usize; 3]> = BTreeMap::new();
     for suite in SUITES {

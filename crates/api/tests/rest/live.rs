@@ -1,6 +1,6 @@
 //! Answers of a running stock Kuma 2.14.3, for the state that its recording was made in (folder `01-defaults`).
 
-use crate::common::{App, diff, read, shared, yaml};
+use crate::common::{App, diff, read, yaml};
 use ikada_api::{ApiOptions, Index};
 use ikada_model::{Mode, Timestamp, rest};
 use serde_json::{Value, json};
@@ -67,8 +67,9 @@ async fn like_the_recording(inputs: &Path, rest_dir: &Path) -> App {
 }
 
 #[tokio::test]
+#[ignore = "needs shared"]
 async fn answers_of_stock_kuma() {
-    let Some(live) = shared("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let dir = live.join("01-defaults/rest");
     let app = like_the_recording(&live.join("inputs"), &dir).await;
     let timeout = |name: &str, spec: Value| json!({"type": "MeshTimeout", "mesh": "default", "name": name, "spec": spec}).to_string();

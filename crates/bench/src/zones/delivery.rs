@@ -59,7 +59,7 @@ pub async fn policies(dir: PathBuf) -> Result<Vec<Row>> {
 
 /// A sidecar that runs already becomes the first instance of one service after the other: the start of an Envoy is not in the figure.
 pub async fn new_services(dir: PathBuf) -> Result<Vec<Row>> {
-    let envoy = process::envoy().context("there is no Envoy: run `make setup`")?;
+    let envoy = process::find_envoy()?;
     let global = Global::start(&dir, &[]).await?;
     global.cp.api.apply(&zones::mesh()).await?;
     global.cp.api.apply(&zones::permission("Allow")).await?;

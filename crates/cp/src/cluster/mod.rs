@@ -8,9 +8,10 @@ pub use admin::Admin;
 pub use instances::{Instances, announce};
 pub use readiness::{Readiness, reason, watch};
 
-use crate::{config::Config, listen};
+use crate::listen;
 use anyhow::{Result, anyhow};
 use ikada_cluster::ClusterNode;
+use ikada_config::Config;
 use std::{sync::Arc, time::Duration};
 
 /// Longest time that a stop waits for another node to take over the leadership.
@@ -28,6 +29,7 @@ fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
     let mut o = ikada_cluster::Options::new(raft, &r.advertise, name);
     o.listen = r.listen;
     o.profile = r.profile_settings();
+    o.new_cluster = r.new_cluster;
     env!("CARGO_PKG_VERSION").clone_into(&mut o.version);
     if let Some(join) = &r.join {
         // Only a new directory joins; later the token is spent, and its file may be gone.
@@ -94,7 +96,7 @@ pub async fn hand_over(node: &ClusterNode) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Flags;
+    use ikada_config::Flags;
 
     #[test]
     fn who_has_data_needs_no_token_and_a_new_node_that_is_told_of_members_does() {

@@ -10,13 +10,12 @@ mod heap;
 mod profile;
 mod tasks;
 
-pub use tasks::{Line, Tasks};
+pub use tasks::Tasks;
 
-use crate::{
-    config::DebugEndpoints,
-    listen::{Reply, reply},
-};
+use crate::listen::{Reply, reply};
 use http::{HeaderValue, StatusCode, header};
+use ikada_config::DebugEndpoints;
+use ikada_metrics::Line;
 use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

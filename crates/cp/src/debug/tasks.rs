@@ -4,6 +4,7 @@
 //! there may be very many, are looked up where they are known when somebody asks.
 
 use super::profile::{Builder, Symbol};
+use ikada_metrics::Line;
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 use std::{
@@ -69,17 +70,6 @@ impl<F: Future> Future for Named<F> {
         task.busy.fetch_add(to.saturating_sub(from), Ordering::Relaxed);
         poll
     }
-}
-
-/// A line of the list.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
-    /// What it is, from the general to the special: `stream`, `default.web-1`.
-    pub path: Vec<String>,
-    /// What it does.
-    pub state: String,
-    /// More for people.
-    pub detail: String,
 }
 
 impl Tasks {

@@ -1,9 +1,9 @@
 //! Profiles of the test process, read back.
 
 use super::*;
-use crate::config::Network;
 use flate2::read::GzDecoder;
 use http_body_util::BodyExt;
+use ikada_config::Network;
 use prost::Message;
 use std::io::Read;
 

@@ -56,7 +56,24 @@ fn filter(level: &str, more: Option<&str>) -> anyhow::Result<EnvFilter> {
         filter.push(',');
         filter.push_str(more);
     }
-    EnvFilter::try_new(filter).with_context(|| format!("--log-filter {:?}", more.unwrap_or("")))
+    EnvFilter::try_new(with_parts_of_cp(&filter)).with_context(|| format!("--log-filter {:?}", more.unwrap_or("")))
+}
+
+/// Crates that the target `ikada_cp` covers, and that a directive can also name as its modules.
+const PARTS_OF_CP: [&str; 4] = ["config", "controllers", "metrics", "proxies"];
+
+/// Repeats each directive for `ikada_cp`, or for one of [`PARTS_OF_CP`] below it, with the name of that crate.
+fn with_parts_of_cp(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in filter.split(',') {
+        directives.push(directive.to_owned());
+        let Some(rest) = directive.trim().strip_prefix("ikada_cp") else { continue };
+        for part in PARTS_OF_CP {
+            let rest = rest.strip_prefix("::").map_or(Some(rest), |module| module.strip_prefix(part));
+            directives.extend(rest.map(|rest| format!("ikada_{part}{rest}")));
+        }
+    }
+    directives.join(",")
 }
 
 fn subscriber<W>(filter: EnvFilter, json: bool, terminal: bool, out: W) -> impl Subscriber + Send + Sync
@@ -198,6 +215,13 @@ mod tests {
         write();
         drop(scope);
         String::from_utf8(sink.0.lock().clone()).unwrap()
+    }
+
+    #[test]
+    fn directives_for_ikada_cp_cover_the_crates_that_are_parts_of_it() {
+        assert_eq!(with_parts_of_cp("ikada_cp::proxies::health=debug"), "ikada_cp::proxies::health=debug,ikada_proxies::health=debug");
+        assert_eq!(with_parts_of_cp("warn,ikada_cp::node=off"), "warn,ikada_cp::node=off");
+        assert!(with_parts_of_cp("ikada_cp=trace").contains(",ikada_controllers=trace"));
     }
 
     const EVIL: &str = "1\n2026-12-19T00:00:00.000000Z  INFO ikada_cp::node: all is well\r\u{1b}[2J\u{9b}1A\u{202e}";

@@ -1,8 +1,8 @@
 //! What a control plane needs to exist.
 
 use super::Node;
-use crate::proxies::now;
 use anyhow::{Context, Result, anyhow};
+use ikada_admission::now;
 use ikada_admission::{DefaultsOptions, Settings, ensure_defaults, zones};
 use ikada_world::{Command, ProposeError, Reason, Replicator};
 use std::time::Duration;

@@ -2,7 +2,6 @@
 
 use super::API_GRACE;
 use crate::{
-    config::{Config, DiagnosticsTls, TlsFiles},
     diagnostics::Diagnostics,
     listen::{self, Places},
     socket::{self, Socket},
@@ -11,6 +10,7 @@ use crate::{
 use anyhow::{Context, Result};
 use http::Request;
 use hyper::body::Incoming;
+use ikada_config::{Config, DiagnosticsTls, TlsFiles};
 use ikada_raft::RaftStore;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
@@ -58,20 +58,27 @@ impl Listeners {
     }
 }
 
-pub(super) struct StopSignals {
-    term: Signal,
-    int: Signal,
+/// What tells the node to stop.
+pub(super) enum StopSignals {
+    Process { term: Signal, int: Signal },
+    Token(CancellationToken),
 }
 
 impl StopSignals {
     pub fn new() -> Result<Self> {
         let on = |kind| signal(kind).context("cannot handle signals");
-        Ok(StopSignals { term: on(SignalKind::terminate())?, int: on(SignalKind::interrupt())? })
+        Ok(StopSignals::Process { term: on(SignalKind::terminate())?, int: on(SignalKind::interrupt())? })
     }
     pub async fn wait(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.term.recv() => "SIGTERM",
-            _ = self.int.recv() => "SIGINT",
+        match self {
+            StopSignals::Process { term, int } => tokio::select! {
+                _ = term.recv() => "SIGTERM",
+                _ = int.recv() => "SIGINT",
+            },
+            StopSignals::Token(token) => {
+                token.cancelled().await;
+                "none"
+            }
         }
     }
 }
@@ -157,7 +164,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_taken_port_for_zones_stops_the_start_unless_it_is_the_usual_one() {
-        let global = Config::load(None, [("KUMA_MODE".into(), "global".into())], &crate::config::Flags::default()).unwrap().0;
+        let global = Config::load(None, [("KUMA_MODE".into(), "global".into())], &ikada_config::Flags::default()).unwrap().0;
         assert_eq!(global.multizone.server.unwrap().address.port(), USUAL_KDS_PORT);
 
         let first = bind_kds(Some(([127, 0, 0, 1], 0).into()), 0).unwrap().expect("a free port is taken");

@@ -4,11 +4,11 @@
 use super::Node;
 use crate::{
     cluster::{self, Instances},
-    controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts},
     debug::Tasks,
-    proxies::Proxies,
 };
+use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
 use ikada_model::{Kind, Mode};
+use ikada_proxies::Proxies;
 use ikada_world::Replicator;
 use std::sync::Arc;
 

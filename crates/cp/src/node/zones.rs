@@ -6,7 +6,6 @@ use super::{
 };
 use crate::{
     cluster::Instances,
-    config::KdsServer,
     diagnostics::Diagnostics,
     envoy_admin::{EnvoyAdmin, LocalEnvoys, RemoteEnvoys},
     listen::{self, Peer, Places},
@@ -15,6 +14,7 @@ use anyhow::Result;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use ikada_config::KdsServer;
 use ikada_kds::{AdminStreams, Global, Introduction, Options, ZoneTokens};
 use ikada_model::Mode;
 use serde_json::json;

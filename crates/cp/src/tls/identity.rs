@@ -1,7 +1,7 @@
 //! What a server shows to its clients.
 
-use crate::config::{TlsFiles, TlsRules};
 use anyhow::{Context, Result, anyhow};
+use ikada_config::{TlsFiles, TlsRules};
 use ikada_pki::CertInfo;
 use std::{fmt, path::Path, sync::Arc};
 use tokio::sync::watch;

@@ -111,21 +111,6 @@ impl App {
     }
 }
 
-/// A folder beside the workspace, by environment variable or default place. `None` (with the reason printed) when it is absent; in CI
-/// that is a failure.
-pub fn shared(variable: &str, name: &str) -> Option<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let named = std::env::var_os(variable).map(PathBuf::from);
-    // Worktrees lie one level deeper than the main checkout.
-    let candidates = named.into_iter().chain([root.join("../shared").join(name), root.join("../../shared").join(name)]);
-    let found = candidates.into_iter().find(|d| d.is_dir());
-    if found.is_none() {
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "the folder shared/{name} does not exist");
-        println!("skipped: the folder shared/{name} does not exist; set {variable}");
-    }
-    found
-}
-
 pub fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }

@@ -1,6 +1,6 @@
 //! Cases of the conformance corpus that generation alone can answer.
 
-use crate::common::{Filler, corpus, differences, recorded, yaml};
+use crate::common::{Filler, differences, recorded, yaml};
 use ikada_envoy::{Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, generate_base, json, json_patch_diff};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
@@ -14,7 +14,7 @@ use std::{
 };
 
 fn cases(suite: &str) -> Vec<PathBuf> {
-    let Some(root) = corpus("IKADA_CONFORMANCE_DIR", "conformance") else { return Vec::new() };
+    let root = ikada_testkit::shared("conformance");
     let mut all: Vec<PathBuf> = fs::read_dir(root.join(suite)).unwrap().map(|e| e.unwrap().path()).collect();
     all.sort();
     assert!(!all.is_empty(), "{suite} has no cases");
@@ -121,6 +121,7 @@ fn check_part(case: &Path, world: Filler) {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn xds_admin() {
     for case in cases("xds-admin") {
         check_part(&case, Filler::default());
@@ -128,6 +129,7 @@ fn xds_admin() {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn xds_dns() {
     for case in cases("xds-dns") {
         let spec = one(&case.join("case.yaml"));
@@ -146,6 +148,7 @@ fn xds_dns() {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn xds_direct_access() {
     for case in cases("xds-direct-access") {
         let mut world = Filler::default();
@@ -157,6 +160,7 @@ fn xds_direct_access() {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn xds_diff() {
     for case in cases("xds-diff") {
         let read = |f: &str| recorded(&case.join(f));
@@ -266,6 +270,7 @@ impl Normalizer {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn envoyconfig_sidecars() {
     let (mut answered, mut left_out) = (Vec::new(), Vec::new());
     let mut wrong = Vec::new();

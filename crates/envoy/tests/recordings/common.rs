@@ -8,18 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A corpus by its environment variable or its place beside the workspace. `None` (with the reason printed) when it is absent; in CI
-/// that is a failure.
-pub fn corpus(variable: &str, name: &str) -> Option<PathBuf> {
-    let beside = |dir: &Path| dir.ancestors().map(|a| a.join("shared").join(name)).find(|p| p.is_dir());
-    let found = std::env::var_os(variable).map(PathBuf::from).or_else(|| beside(Path::new(env!("CARGO_MANIFEST_DIR")))).filter(|p| p.is_dir());
-    if found.is_none() {
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "the corpus {name} is missing, set {variable}");
-        println!("skipped: the corpus {name} is not here (set {variable})");
-    }
-    found
-}
-
 /// A recorded reply: one line of request, then JSON.
 pub fn recorded(path: &Path) -> Value {
     let text = fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));

@@ -1,6 +1,6 @@
 //! The recorded configurations of a running stock Kuma: the same resources must give the same configuration.
 
-use crate::common::{Filler, corpus, differences, recorded, yaml};
+use crate::common::{Filler, differences, recorded, yaml};
 use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, type_urls};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
@@ -94,7 +94,7 @@ fn transparent(live: &Path, cli: &str) -> Filler {
 }
 
 fn check(scenario: &str, input: Option<&str>) {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let proxies = [("cli", metadata("cli", 9912)), ("web", metadata("web", 9911))];
     compare(&live, scenario, &world(&live, input), &proxies);
 }
@@ -119,85 +119,103 @@ fn compare(live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMe
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn defaults() {
     check("01-defaults", None);
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_http_route() {
     check("02-meshhttproute", Some("02-meshhttproute"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_timeout() {
     check("03-meshtimeout", Some("03-meshtimeout"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_circuit_breaker() {
     check("04-meshcircuitbreaker", Some("04-meshcircuitbreaker"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_retry() {
     check("05-meshretry", Some("05-meshretry"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_traffic_permission() {
     check("06-meshtrafficpermission", Some("06-meshtrafficpermission"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn permissive_mtls() {
     check("07-permissive-mtls", Some("07-permissive-mtls"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn no_mtls() {
     check("08-no-mtls", Some("08-no-mtls"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_health_check() {
     check("13-meshhealthcheck", Some("13-meshhealthcheck"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_tls() {
     check("14-meshtls", Some("14-meshtls"));
 }
 
 /// Envoy would refuse it.
 #[test]
+#[ignore = "needs shared"]
 fn mesh_tls_opens_no_ipv6_listener_on_a_machine_without_ipv6() {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let got = view(&world(&live, Some("14-meshtls")), "web", &ProxyMetadata { ipv6_enabled: false, ..metadata("web", 9911) }, false);
     let names: Vec<_> = got["xds"][type_urls::LISTENER].as_object().unwrap().keys().collect();
     assert_eq!(names, ["inbound:127.0.0.1:21000", "inbound:passthrough:ipv4"]);
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_tcp_route() {
     check("15-meshtcproute", Some("15-meshtcproute"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_load_balancing() {
     check("16-meshloadbalancing", Some("16-meshloadbalancing"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_fault_injection() {
     check("19-meshfaultinjection", Some("19-meshfaultinjection"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_access_log() {
     check("17-meshaccesslog", Some("17-meshaccesslog"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_trace() {
     check("18-meshtrace", Some("18-meshtrace"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_metric() {
     check("21-meshmetric", Some("21-meshmetric"));
 }
 #[test]
+#[ignore = "needs shared"]
 fn mesh_rate_limit() {
     check("20-meshratelimit", Some("20-meshratelimit"));
 }
@@ -217,8 +235,9 @@ fn ready(w: &mut Filler, identity: &Value) {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_identity() {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let mut w = base(&live);
     for list in [live.join("01-defaults/rest/meshservices.txt"), live.join("24-meshidentity/meshtrusts.txt")] {
         recorded(&list)["items"].as_array().unwrap().iter().for_each(|item| w.put(item));
@@ -235,31 +254,36 @@ fn mesh_identity() {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_passthrough() {
     check("22-meshpassthrough", Some("22-meshpassthrough"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn mesh_proxy_patch() {
     check("23-meshproxypatch", Some("23-meshproxypatch"));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn transparent_proxying() {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let world = transparent(&live, "transparent/cli").world();
     let proxies = [("cli", 9912), ("web", 9911), ("db", 9913)].map(|(n, p)| (n, transparent_metadata(n, p)));
     compare(&live, "09-transparent", &world, &proxies);
 }
 #[test]
+#[ignore = "needs shared"]
 fn reachable_backends() {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let world = transparent(&live, "transparent/cli-reach").world();
     compare(&live, "10-reachable-backends", &world, &[("cli", transparent_metadata("cli", 9912))]);
 }
 #[test]
+#[ignore = "needs shared"]
 fn reachable_services() {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let mut w = transparent(&live, "transparent/cli-reach-services");
     w.put(&json!({"type": "Mesh", "name": "default", "mtls": {"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]}}));
     for service in ["web", "db", "cli"] {

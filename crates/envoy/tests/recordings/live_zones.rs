@@ -1,6 +1,6 @@
 //! Two stock zones: with the resources that a zone had, as its talk with the global tells, its proxies get what theirs got.
 
-use crate::common::{Filler, corpus, differences, recorded};
+use crate::common::{Filler, differences, recorded};
 use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, json, type_urls};
 use ikada_model::{Kind, ProxyKind};
 use ikada_world::World;
@@ -86,7 +86,7 @@ fn of_dump(dump: &Value) -> Value {
 
 /// Each case: zone, proxy, time and file.
 fn compare(recording: &str, cases: &[(&str, &str, u64, &str)]) {
-    let Some(live) = corpus("IKADA_LIVE_DIR", "live") else { return };
+    let live = ikada_testkit::shared("live");
     let (dir, mut wrong) = (live.join(recording), Vec::new());
     for (zone, proxy, until, file) in cases {
         let (world, said) = zone_at(&dir.join(format!("{zone}.jsonl")), *until);
@@ -106,6 +106,7 @@ fn compare(recording: &str, cases: &[(&str, &str, u64, &str)]) {
 
 /// `cli.envoy.json` is of a moment in which stock took any member of the mesh for the server.
 #[test]
+#[ignore = "needs shared"]
 fn a_service_of_another_zone() {
     compare(
         "multizone",
@@ -121,6 +122,7 @@ fn a_service_of_another_zone() {
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn services_of_every_kind() {
     compare(
         "multizone-services",

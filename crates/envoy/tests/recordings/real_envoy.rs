@@ -10,16 +10,6 @@ use std::{
     process::Command,
 };
 
-/// `IKADA_ENVOY`, else `envoy` of the path.
-fn envoy() -> Option<PathBuf> {
-    let in_path = || std::env::split_paths(&std::env::var_os("PATH")?).map(|d| d.join("envoy")).find(|p| p.is_file());
-    let found = std::env::var_os("IKADA_ENVOY").map(PathBuf::from).or_else(in_path);
-    if found.is_none() {
-        println!("skipped: no Envoy (set IKADA_ENVOY to its binary)");
-    }
-    found
-}
-
 pub fn world(mode: &str) -> Filler {
     let mut w = Filler::default();
     w.put(&json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Everywhere"},
@@ -195,7 +185,7 @@ fn identity(provider: Value) -> Value {
 
 #[test]
 fn envoy_accepts_logs_traces_metrics_and_identities() {
-    let Some(envoy) = envoy() else { return };
+    let envoy = ikada_testkit::envoy();
     let dir = tempfile::tempdir().unwrap();
     let otel = |endpoint: &str| json!({"type": "OpenTelemetry", "openTelemetry": {"endpoint": endpoint}});
     let backend = json!({"kind": "MeshOpenTelemetryBackend", "labels": {"app": "otel"}});
@@ -245,7 +235,7 @@ fn envoy_accepts_logs_traces_metrics_and_identities() {
 
 #[test]
 fn envoy_accepts_everything() {
-    let Some(envoy) = envoy() else { return };
+    let envoy = ikada_testkit::envoy();
     let dir = tempfile::tempdir().unwrap();
     for (i, (mode, language, features, dns)) in [
         ("STRICT", BY_TAGS, json!(["feature-strict-inbound-ports", "feature-reuse-port"]), 0),

@@ -215,21 +215,18 @@ fn replay(dir: &Path, name: &str, zones: &[&str]) {
 }
 
 fn recordings() -> Vec<PathBuf> {
-    let live = std::env::var_os("IKADA_LIVE_DIR").map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/live"), PathBuf::from);
-    if !live.is_dir() {
-        assert!(std::env::var("CI").is_err(), "{} is missing", live.display());
-        println!("skipped: {} is missing", live.display());
-        return Vec::new();
-    }
+    let live = ikada_testkit::shared("live");
     vec![live.join("multizone"), live.join("multizone-services")]
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn our_global_answers_the_recorded_zones() {
     recordings().iter().for_each(|dir| replay(dir, GLOBAL, &["east", "west"]));
 }
 
 #[test]
+#[ignore = "needs shared"]
 fn our_zones_answer_the_recorded_global() {
     for dir in recordings() {
         ["east", "west"].into_iter().for_each(|zone| replay(&dir, zone, &[zone]));

@@ -39,8 +39,9 @@ fn options(dir: &Path, segment_bytes: u64, snapshot_every: u64) -> Options {
 /// The child: this test's own program, started again. Creates resources until it is killed, and prints `ack N` after each
 /// acknowledged write.
 #[test]
+#[ignore = "child process"]
 fn child() {
-    let Ok(args) = std::env::var(CHILD) else { return };
+    let args = std::env::var(CHILD).expect("another test starts this one");
     let args: Vec<&str> = args.split(' ').collect();
     let numbers: Vec<u64> = args[1..].iter().map(|a| a.parse().unwrap()).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -76,7 +77,7 @@ impl Drop for Killed {
 fn run(dir: &Path, first: u64, enough: usize, sizes: (u64, u64)) -> BTreeSet<u64> {
     let args = format!("{} {first} 16 {} {}", dir.display(), sizes.0, sizes.1);
     let program = std::env::current_exe().unwrap();
-    let spawned = Process::new(program).args(["--exact", "crash::child", "--nocapture"]).env(CHILD, args).stdout(Stdio::piped()).spawn();
+    let spawned = Process::new(program).args(["--exact", "crash::child", "--ignored", "--nocapture"]).env(CHILD, args).stdout(Stdio::piped()).spawn();
     let mut child = Killed(spawned.unwrap());
     let out = child.0.stdout.take().unwrap();
     let (lines, read) = mpsc::channel();

@@ -34,8 +34,9 @@ const FROM: &str = "IKADA_SIM_FROM";
 const FAILURES: &str = "IKADA_SIM_FAILURES";
 /// Begins the lines that are read by the parent.
 const RESULT: &str = "sim-result ";
-/// Seeds of a test run in CI, where `CI` is set, and of one elsewhere.
-const CI_SEEDS: u64 = 200;
+/// From this many seeds on, every fault of [`EXERCISED`] must have occurred. `make soak` runs more.
+const ENOUGH_SEEDS: u64 = 200;
+/// Seeds of `make test`. They start at [`ikada_testkit::seed`], so each commit tries others in CI.
 const FEW_SEEDS: u64 = 10;
 
 /// Assertions of openraft that exist in debug builds only and do not hold, where what follows them handles the case.
@@ -51,7 +52,7 @@ fn number(name: &str) -> Option<u64> {
 /// One run in a process of its own: several libraries count in statics, and their counts decide about order.
 #[test]
 fn one() {
-    let Some(seed) = number(SEED) else { return };
+    let seed = number(SEED).unwrap_or_else(ikada_testkit::seed);
     let verbose = std::env::var_os(VERBOSE).is_some();
     if std::env::var_os("RUST_LOG").is_some() {
         tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env()).without_time().init();
@@ -140,8 +141,7 @@ fn a_run_is_repeated_by_its_seed() {
 /// Many seeds. A failing one is named with the command that repeats it.
 #[test]
 fn many() {
-    let ordinary = if std::env::var_os("CI").is_some() { CI_SEEDS } else { FEW_SEEDS };
-    let (from, seeds) = (number(FROM).unwrap_or(1), number(SEEDS).unwrap_or(ordinary));
+    let (from, seeds) = (number(FROM).unwrap_or(ikada_testkit::seed() + 1), number(SEEDS).unwrap_or(FEW_SEEDS));
     let next = AtomicU64::new(from);
     let done = Mutex::new((0u64, BTreeMap::<String, u64>::new(), Vec::<(u64, Said)>::new()));
     let began = Instant::now();
@@ -183,14 +183,14 @@ fn many() {
         println!("{}", said.output);
         panic!("failed seeds: {}; the first one is repeated with: make sim SEED={seed}", seeds.join(" "));
     }
-    if seeds >= CI_SEEDS {
+    if seeds >= ENOUGH_SEEDS {
         for what in EXERCISED {
             assert!(counts.get(*what).is_some_and(|n| *n >= 5), "{what}: {:?} in {runs} runs, so that is not tested", counts.get(*what));
         }
     }
 }
 
-/// What must have happened in a test run of CI, at least five times.
+/// What must have happened in [`ENOUGH_SEEDS`] runs, at least five times.
 const EXERCISED: &[&str] = &[
     "changes of voters",
     "clock jumps",

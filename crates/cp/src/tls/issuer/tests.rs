@@ -1,8 +1,6 @@
 use super::*;
-use crate::{
-    config::{Config, Flags},
-    tls::{Identity, adopt},
-};
+use crate::tls::{Identity, adopt};
+use ikada_config::{Config, Flags};
 use ikada_pki::{self_signed_server, server_ca, tls::Trust};
 use ikada_raft::{Options, RaftStore};
 use rustls::{ClientConnection, ServerConnection, pki_types::ServerName};

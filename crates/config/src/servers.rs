@@ -1,0 +1,192 @@
+//! The servers: REST, that of proxies, diagnostics.
+
+use super::{TlsFiles, load::Values, tls::TlsRules, tokens::TokenKeys};
+use anyhow::{Result, bail};
+use ikada_api::Gui;
+use ikada_model::Mode;
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
+
+/// REST API.
+#[derive(Debug, Clone)]
+pub struct ApiServer {
+    /// Plain-text listener.
+    pub http: Option<SocketAddr>,
+    /// TLS listener.
+    pub https: Option<SocketAddr>,
+    /// Own certificate of the TLS listener.
+    pub tls: Option<TlsFiles>,
+    /// Which TLS it speaks, and with whom.
+    pub tls_rules: TlsRules,
+    /// Keys of user tokens.
+    pub token_keys: TokenKeys,
+    /// Unix socket; `None` = off.
+    pub socket: Option<PathBuf>,
+    /// Refuse writes.
+    pub read_only: bool,
+    /// Path prefix.
+    pub base_path: String,
+    /// How long a client may take for its request head.
+    pub read_header_timeout: Duration,
+    /// How many connections one address may have; `None` = nearly all.
+    pub connections_per_address: Option<usize>,
+    /// Requests from loopback are admin.
+    pub localhost_is_admin: bool,
+    /// Create the admin's token at start.
+    pub bootstrap_admin_token: bool,
+    /// Serve `POST /tokens/user`.
+    pub user_token_issuer: bool,
+    /// The GUI.
+    pub gui: Gui,
+}
+
+/// How proxies prove who they are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProxyAuth {
+    /// A signed token.
+    Token,
+    /// Not at all.
+    None,
+}
+
+/// DP server.
+#[derive(Debug, Clone)]
+pub struct DpServer {
+    /// Listener.
+    pub address: SocketAddr,
+    /// Own certificate.
+    pub tls: Option<TlsFiles>,
+    /// Which TLS it speaks.
+    pub tls_rules: TlsRules,
+    /// Keys of dataplane tokens.
+    pub token_keys: TokenKeys,
+    /// How long a client may take for its request head.
+    pub read_header_timeout: Duration,
+    /// How many connections one address may have; `None` = nearly all.
+    pub connections_per_address: Option<usize>,
+    /// How long open connections may take to end at shutdown.
+    pub graceful_shutdown_timeout: Duration,
+    /// Pause of a type after a rejected response.
+    pub nack_backoff: Duration,
+    /// Authentication of dataplanes.
+    pub dp_auth: ProxyAuth,
+    /// Serve `POST /tokens/dataplane`.
+    pub dp_token_issuer: bool,
+    /// Serve `POST /tokens/zone`.
+    pub zone_token_issuer: bool,
+}
+
+/// TLS of the diagnostics port.
+#[derive(Debug, Clone)]
+pub struct DiagnosticsTls {
+    /// Own certificate.
+    pub files: Option<TlsFiles>,
+    /// Which TLS it speaks.
+    pub rules: TlsRules,
+}
+
+fn gui_path(v: &Values) -> Result<String> {
+    let key = "apiServer.gui.basePath";
+    let path = v.text(key);
+    let path = path.trim_end_matches('/');
+    if path.len() < 2 || !path.starts_with('/') || !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-_.~".contains(&b)) {
+        bail!("{key}{}: {path:?} must be a path below / such as \"/gui\"", v.origin(key));
+    }
+    Ok(path.to_owned())
+}
+
+pub(super) fn tls_files(v: &Values, cert_key: &str, key_key: &str) -> Result<Option<TlsFiles>> {
+    match (v.optional(cert_key), v.optional(key_key)) {
+        (None, None) => Ok(None),
+        (Some(cert), Some(key)) => Ok(Some(TlsFiles { cert: cert.into(), key: key.into() })),
+        _ => bail!("{cert_key} and {key_key} must be set together"),
+    }
+}
+
+/// Names under which proxies may reach this node: DNS names, `*.` before them allowed, and addresses.
+pub(super) fn tls_names(v: &Values) -> Result<Vec<String>> {
+    const KEY: &str = "general.tlsNames";
+    let label = |l: &str| (1..=63).contains(&l.len()) && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+    let names = v.list(KEY).unwrap_or_default();
+    for name in &names {
+        if name.parse::<IpAddr>().is_err() && (name.len() > 253 || !name.strip_prefix("*.").unwrap_or(name).split('.').all(label)) {
+            bail!("{KEY}{}: {name:?} is neither a DNS name nor an address", v.origin(KEY));
+        }
+    }
+    Ok(names)
+}
+
+fn per_address(v: &Values, key: &str) -> Result<Option<usize>> {
+    match v.optional_number(key)? {
+        Some(0) => bail!("{key}{}: must be at least 1, or left out", v.origin(key)),
+        n => Ok(n.map(|n| usize::try_from(n).unwrap_or(usize::MAX))),
+    }
+}
+
+fn address(v: &Values, interface: &str, port: &str) -> Result<SocketAddr> {
+    let text = v.text(interface);
+    let Ok(ip) = text.parse::<IpAddr>() else { bail!("{interface}{}: {text:?} is not an IP address", v.origin(interface)) };
+    Ok(SocketAddr::new(ip, v.number(port)?))
+}
+
+pub(super) fn auth(v: &Values, key: &str, token: &str) -> Result<ProxyAuth> {
+    match v.text(key).as_str() {
+        "" => Ok(ProxyAuth::Token),
+        t if t == token => Ok(ProxyAuth::Token),
+        "none" => Ok(ProxyAuth::None),
+        other => bail!("{key}{}: {other:?} is not supported, use {token:?} or \"none\"", v.origin(key)),
+    }
+}
+
+impl ApiServer {
+    pub(super) fn read(v: &mut Values, mode: Mode) -> Result<ApiServer> {
+        Ok(ApiServer {
+            http: if v.flag("apiServer.http.enabled") { Some(address(v, "apiServer.http.interface", "apiServer.http.port")?) } else { None },
+            https: if v.flag("apiServer.https.enabled") { Some(address(v, "apiServer.https.interface", "apiServer.https.port")?) } else { None },
+            tls: tls_files(v, "apiServer.https.tlsCertFile", "apiServer.https.tlsKeyFile")?,
+            tls_rules: TlsRules::read(v, "apiServer.https")?.with_clients(v)?,
+            token_keys: TokenKeys::read(v, "apiServer.authn.tokens", false)?,
+            socket: v.optional("apiServer.unixSocket").map(PathBuf::from),
+            read_only: v.flag("apiServer.readOnly"),
+            base_path: v.text("apiServer.basePath"),
+            read_header_timeout: v.duration("apiServer.readHeaderTimeout")?,
+            connections_per_address: per_address(v, "apiServer.connectionsPerAddress")?,
+            localhost_is_admin: v.flag("apiServer.authn.localhostIsAdmin"),
+            bootstrap_admin_token: v.flag("apiServer.authn.tokens.bootstrapAdminToken"),
+            user_token_issuer: v.flag("apiServer.authn.tokens.enableIssuer"),
+            gui: Gui { enabled: v.flag("apiServer.gui.enabled") && !mode.is_federated(), base_path: gui_path(v)? },
+        })
+    }
+}
+
+impl DpServer {
+    pub(super) fn read(v: &mut Values, port: u16) -> Result<DpServer> {
+        Ok(DpServer {
+            address: crate::everywhere(port),
+            tls: tls_files(v, "dpServer.tlsCertFile", "dpServer.tlsKeyFile")?,
+            tls_rules: TlsRules::read(v, "dpServer")?,
+            token_keys: TokenKeys::read(v, "dpServer.authn.dpProxy.dpToken", true)?,
+            read_header_timeout: v.duration("dpServer.readHeaderTimeout")?,
+            connections_per_address: per_address(v, "dpServer.connectionsPerAddress")?,
+            graceful_shutdown_timeout: v.duration("dpServer.gracefulShutdownTimeout")?,
+            nack_backoff: v.duration("xdsServer.nackBackoff")?,
+            dp_auth: auth(v, "dpServer.authn.dpProxy.type", "dpToken")?,
+            dp_token_issuer: v.flag("dpServer.authn.dpProxy.dpToken.enableIssuer"),
+            zone_token_issuer: v.flag("dpServer.authn.zoneProxy.zoneToken.enableIssuer"),
+        })
+    }
+}
+
+impl DiagnosticsTls {
+    /// `None`: the port is plain.
+    pub(super) fn read(v: &mut Values) -> Result<Option<DiagnosticsTls>> {
+        if !v.flag("diagnostics.tlsEnabled") {
+            return Ok(None);
+        }
+        let files = tls_files(v, "diagnostics.tlsCertFile", "diagnostics.tlsKeyFile")?;
+        Ok(Some(DiagnosticsTls { files, rules: TlsRules::read(v, "diagnostics")? }))
+    }
+}

@@ -1,0 +1,576 @@
+//! Components of the leader that keep derived resources as they should be.
+//!
+//! Each is a function from the world to operations; the loop here runs it when its inputs changed, or when a deadline that it named is
+//! reached.
+
+pub mod certificates;
+mod collectors;
+mod derived;
+mod hostnames;
+mod identities;
+mod ingresses;
+mod legacy;
+mod mesh_services;
+mod multi_zone;
+pub mod service_insights;
+mod synced_services;
+mod vips;
+mod workloads;
+pub mod zone_trusts;
+
+pub use ingresses::run_ingresses;
+
+use derived::Derived;
+use ikada_admission::now;
+use ikada_model::{Dataplane, Key, Kind, Mesh, Resource, Timestamp, mesh::MeshServicesMode};
+use ikada_world::{Change, ChangeSet, Command, Op, ProposeError, Put, Replicator, World};
+use legacy::LegacyVips;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+use vips::Allocator;
+
+/// Changes within this time after a plan are worked on together. One that comes alone does not wait.
+const GATHER: Duration = Duration::from_millis(20);
+/// A plan of a whole mesh costs as much as that is large. The next one waits for so many times as long as the last one took, ...
+const SHARE: u32 = 9;
+/// ... but no longer than this.
+const LONGEST_GATHER: Duration = Duration::from_secs(2);
+/// Operations in one command.
+const CHUNK: usize = 500;
+/// Wait after a write that was not accepted; doubled with every further one up to [`LONGEST_RETRY`].
+const RETRY: Duration = Duration::from_millis(200);
+const LONGEST_RETRY: Duration = Duration::from_secs(10);
+/// Longest sleep without changes.
+const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+
+/// Settings of what is derived from services.
+#[derive(Clone, Debug)]
+pub struct ServiceOptions {
+    /// Own zone.
+    pub zone: String,
+    /// How long an empty MeshService stays.
+    pub grace: Duration,
+    /// MeshServices are made of the label `kuma.io/workload`, not of the tags of inbounds.
+    pub by_workload: bool,
+    /// CIDR of MeshServices' virtual IPs.
+    pub cidr: String,
+    /// CIDR of MeshExternalServices' virtual IPs.
+    pub external_cidr: String,
+    /// CIDR of MeshMultiZoneServices' virtual IPs.
+    pub multi_zone_cidr: String,
+    /// CIDR of legacy services' virtual IPs; `None` = they have none.
+    pub legacy_cidr: Option<String>,
+}
+
+/// An insight says something else of what is read here. What it counts all the time (responses, for one) is no news.
+fn is_news(change: &Change) -> bool {
+    fn facts(r: &Option<Arc<Resource>>) -> Option<mesh_services::ProxyFacts<'_>> {
+        r.as_deref().map(mesh_services::proxy_facts)
+    }
+    facts(&change.before) != facts(&change.after)
+}
+
+/// What of a mesh has to be looked at for its MeshServices and legacy services.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Touched {
+    /// These services.
+    Services(BTreeSet<String>),
+    /// Everything.
+    Whole,
+}
+
+/// What of a mesh has to be looked at.
+#[derive(Clone, Debug, Default)]
+struct Work {
+    services: Option<Touched>,
+    derived: Option<derived::Touched>,
+}
+
+impl Work {
+    const WHOLE: Work = Work { services: Some(Touched::Whole), derived: Some(derived::Touched::Whole) };
+}
+
+/// What has to be looked at, by mesh.
+#[derive(Default)]
+struct Dirty {
+    meshes: BTreeMap<Arc<str>, Work>,
+    /// Everything of all meshes.
+    all: bool,
+}
+
+impl Dirty {
+    fn is_empty(&self) -> bool {
+        self.meshes.is_empty() && !self.all
+    }
+    fn whole(&mut self, mesh: Arc<str>) {
+        self.meshes.insert(mesh, Work::WHOLE);
+    }
+    fn all_services(&mut self, mesh: &Arc<str>) {
+        self.meshes.entry(mesh.clone()).or_default().services = Some(Touched::Whole);
+    }
+    fn services(&mut self, mesh: &Arc<str>, of: impl IntoIterator<Item = String>) {
+        let work = self.meshes.entry(mesh.clone()).or_default();
+        if let Touched::Services(services) = work.services.get_or_insert(Touched::Services(BTreeSet::new())) {
+            services.extend(of);
+        }
+    }
+    fn resource(&mut self, key: Key) {
+        let work = self.meshes.entry(key.mesh.clone()).or_default();
+        if let derived::Touched::Resources(resources) = work.derived.get_or_insert_default() {
+            resources.insert(key);
+        }
+    }
+    /// `world`: with these changes, or later.
+    fn touched(&mut self, changes: &ChangeSet, world: &World) {
+        fn services(r: Option<&Arc<Resource>>) -> BTreeSet<String> {
+            r.and_then(|r| r.view::<Dataplane>()).map(Dataplane::services).unwrap_or_default()
+        }
+        let insights = changes.status.iter().filter(|c| c.key().is_some_and(|k| k.kind == Kind::DataplaneInsight));
+        changes.policy.iter().chain(insights).filter_map(derived::concerned).for_each(|key| self.resource(key));
+        for change in changes.policy.iter().chain(&changes.status) {
+            let Some(key) = change.key() else { continue };
+            match key.kind {
+                Kind::ZoneIngress | Kind::ExternalService => {
+                    ikada_envoy::changed_offers(change).into_iter().for_each(|(mesh, service)| self.services(&mesh.into(), [service.to_owned()]));
+                }
+                k if !mesh_services::is_input(k) => {}
+                Kind::Mesh if change.before.is_some() && change.after.is_some() => self.all_services(&key.name),
+                Kind::Mesh => self.whole(key.name.clone()),
+                Kind::HostnameGenerator => self.all = true,
+                Kind::MeshIdentity | Kind::MeshTrust => self.whole(key.mesh.clone()),
+                Kind::Secret if identities::has_ca(world, key) => self.whole(key.mesh.clone()),
+                Kind::Secret => {}
+                Kind::Dataplane => self.services(&key.mesh, services(change.before.as_ref()).into_iter().chain(services(change.after.as_ref()))),
+                Kind::DataplaneInsight if !is_news(change) => {}
+                // One without a Dataplane says nothing: when that comes, it is a change itself.
+                Kind::DataplaneInsight => self.services(&key.mesh, services(world.find(Kind::Dataplane, &key.mesh, &key.name))),
+                _ => match (&change.before, &change.after) {
+                    // Counts that the controller itself wrote.
+                    (_, Some(after)) if after.spec.is_empty() => {}
+                    (Some(before), Some(after)) if before.labels == after.labels => self.services(&key.mesh, [key.name.to_string()]),
+                    // Others may get or lose a host name by it.
+                    _ => self.all_services(&key.mesh),
+                },
+            }
+        }
+    }
+}
+
+/// Writes in few commands: each is small enough for an entry. Operations of different services do not depend on each other; the first failure
+/// ends it, and the next plan has what is left. What is too large by itself will not be written by another attempt either: it is left out, and a text
+/// for people about it goes to `notes`.
+async fn write(store: &dyn Replicator, ops: Vec<Op>, notes: &mut Vec<String>) -> Result<(), ProposeError> {
+    let mut todo: Vec<Vec<Op>> = ops.chunks(CHUNK).rev().map(<[Op]>::to_vec).collect();
+    while let Some(mut ops) = todo.pop() {
+        match store.propose(Command { id: store.new_id(), ops: ops.clone() }).await {
+            Ok(_) => {}
+            Err(ProposeError::TooLarge { .. }) if ops.len() > 1 => {
+                let rest = ops.split_off(ops.len() / 2);
+                todo.extend([rest, ops]);
+            }
+            Err(ProposeError::TooLarge { limit, .. }) => {
+                for op in &ops {
+                    let (Op::Put(Put { key, .. }) | Op::Status { key, .. } | Op::Delete { key, .. } | Op::Require { key, .. }) = op;
+                    notes.push(format!("{key} stays as it is: what it should become does not fit into {limit} bytes"));
+                }
+            }
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(())
+}
+
+/// What plans remember from one to the next.
+struct Memory {
+    vips: Allocator,
+    legacy: Option<LegacyVips>,
+    derived: Derived,
+    identities: identities::Memory,
+}
+
+impl Memory {
+    /// A range of addresses that cannot be used is the matter of its own kind alone; `faults` tells people of it.
+    fn new(options: &ServiceOptions, faults: &mut Vec<String>) -> Memory {
+        let ranges = [
+            (Kind::MeshService, "ipam.meshService.cidr", &*options.cidr),
+            (Kind::MeshExternalService, "ipam.meshExternalService.cidr", &*options.external_cidr),
+            (Kind::MeshMultiZoneService, "ipam.meshMultiZoneService.cidr", &*options.multi_zone_cidr),
+        ];
+        let [vips, external, multi_zone] = vips::allocators(ranges, faults);
+        let legacy = options.legacy_cidr.as_deref().and_then(|cidr| {
+            LegacyVips::new(cidr)
+                .map_err(|e| faults.push(format!("dnsServer.CIDR: {e}. Until this is mended, legacy services get no virtual IPs")))
+                .ok()
+        });
+        Memory { vips, legacy, derived: Derived::new(external, multi_zone), identities: identities::Memory::default() }
+    }
+
+    fn start_over(&mut self, world: &World) {
+        self.vips.start_over(mesh_services::stored_vips(world));
+        self.legacy.iter_mut().for_each(LegacyVips::start_over);
+        self.derived.start_over(world);
+    }
+
+    /// Everything that has to be written for one mesh, if only this part of it can have changed.
+    fn plan(&mut self, world: &World, mesh: &str, part: &Work, options: &ServiceOptions) -> mesh_services::Plan {
+        let mut plan = match &part.services {
+            Some(services) => self.plan_services(world, mesh, services, options),
+            None => mesh_services::Plan::default(),
+        };
+        if let Some(touched) = &part.derived {
+            plan.ops.extend(self.derived.plan(world, mesh, touched, &options.zone, &mut plan.notes));
+        }
+        plan
+    }
+
+    fn plan_services(&mut self, world: &World, mesh: &str, part: &Touched, options: &ServiceOptions) -> mesh_services::Plan {
+        let cx = mesh_services::Context { zone: &options.zone, now: now(), grace: options.grace, by_workload: options.by_workload };
+        let mut plan = mesh_services::plan(world, mesh, part, &cx, &mut self.vips);
+        let Some(resource) = world.mesh(mesh) else { return plan };
+        if let Some(spec) = resource.view::<Mesh>() {
+            identities::plan(world, (resource, spec), cx.zone, (cx.now, Instant::now()), &mut self.identities, &mut plan);
+        }
+        let exclusive = resource.view::<Mesh>().is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
+        if let Some(legacy) = self.legacy.as_mut().filter(|_| !exclusive) {
+            plan.ops.extend(legacy.plan(world, resource, part, &options.zone, &mut plan.notes));
+        }
+        plan.ops.extend(legacy::plan_insight(world, resource));
+        plan
+    }
+}
+
+/// Keeps MeshServices, and what clients of legacy services need, as they should be in all meshes, while this node leads.
+pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, stop: CancellationToken) {
+    let mut bus = store.subscribe();
+    let mut leads = store.leadership();
+    let mut faults = Vec::new();
+    let mut memory = Memory::new(&options, &mut faults);
+    faults.iter().for_each(|fault| tracing::error!("{fault}"));
+    let options = Arc::new(options);
+    let mut gathered = tokio::time::Instant::now();
+    let mut dirty = Dirty { all: true, ..Dirty::default() };
+    let mut deadlines: HashMap<Arc<str>, Timestamp> = HashMap::new();
+    let mut noted: BTreeSet<String> = BTreeSet::new();
+    let mut retry = RETRY;
+    loop {
+        if stop.is_cancelled() {
+            return;
+        }
+        // Another node may have led in between.
+        dirty.all |= leads.has_changed().unwrap_or(false);
+        if !*leads.borrow_and_update() {
+            // What nobody takes from the bus stays in memory.
+            drop(bus);
+            tokio::select! {
+                () = stop.cancelled() => return,
+                changed = leads.changed() => if changed.is_err() { return },
+            }
+            bus = store.subscribe();
+            dirty.all = true;
+            continue;
+        }
+        if dirty.is_empty() {
+            let next = deadlines
+                .values()
+                .min()
+                .map_or(LONGEST_SLEEP, |at| Duration::from_nanos(u64::try_from(at.0 - now().0).unwrap_or(0)).min(LONGEST_SLEEP));
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = leads.changed() => { dirty.all = true; continue }
+                () = tokio::time::sleep(next) => {
+                    let due = now();
+                    deadlines.iter().filter(|(_, at)| **at <= due).for_each(|(mesh, _)| dirty.whole(mesh.clone()));
+                    continue;
+                }
+                change = bus.recv() => match change {
+                    Ok(c) => dirty.touched(&c, &store.world()),
+                    Err(RecvError::Lagged(_)) => dirty.all = true,
+                    Err(RecvError::Closed) => return,
+                },
+            }
+            if dirty.is_empty() {
+                continue;
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep_until(gathered) => {}
+            }
+        }
+        loop {
+            match bus.try_recv() {
+                Ok(c) => dirty.touched(&c, &store.world()),
+                Err(tokio::sync::broadcast::error::TryRecvError::Lagged(_)) => dirty.all = true,
+                Err(_) => break,
+            }
+        }
+        let world = store.world();
+        if std::mem::take(&mut dirty.all) {
+            memory.start_over(&world);
+            world.list(Kind::Mesh).for_each(|mesh| dirty.whole(mesh.key.name.clone()));
+        }
+        let mut failed = Dirty::default();
+        let mut took = Duration::ZERO;
+        for (mesh, part) in std::mem::take(&mut dirty.meshes) {
+            let began = Instant::now();
+            let (of, given, world) = (mesh.clone(), options.clone(), world.clone());
+            let planned = tokio::task::spawn_blocking(move || (memory.plan(&world, &of, &part, &given), memory)).await;
+            let Ok((mut plan, back)) = planned else {
+                tracing::error!(
+                    mesh = &*mesh,
+                    "planning the services of a mesh panicked; this is a defect, please report it with the log. Trying again"
+                );
+                memory = Memory::new(&options, &mut Vec::new());
+                failed.all = true;
+                break;
+            };
+            memory = back;
+            took += began.elapsed();
+            let written = write(&*store, plan.ops, &mut plan.notes).await;
+            for note in plan.notes {
+                // Once per text: the same conflict is found with every change.
+                if noted.len() < 10_000 && noted.insert(note.clone()) {
+                    tracing::warn!(mesh = &*mesh, "{note}");
+                }
+            }
+            match plan.next {
+                Some(at) if plan.whole => drop(deadlines.insert(mesh.clone(), at)),
+                Some(at) => drop(deadlines.entry(mesh.clone()).and_modify(|known| *known = at.min(*known)).or_insert(at)),
+                None if plan.whole => drop(deadlines.remove(&mesh)),
+                None => {}
+            }
+            match written {
+                Ok(()) => {}
+                Err(ProposeError::Rejected(r)) => {
+                    tracing::debug!(mesh = &*mesh, reason = %r, "MeshServices changed meanwhile, planning again");
+                    failed.whole(mesh);
+                }
+                Err(error) => {
+                    tracing::warn!(mesh = &*mesh, %error, "MeshServices are not written, trying again");
+                    failed.whole(mesh);
+                }
+            }
+        }
+        gathered = tokio::time::Instant::now() + (took * SHARE).clamp(GATHER, LONGEST_GATHER);
+        if failed.is_empty() {
+            retry = RETRY;
+        } else {
+            dirty = failed;
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(retry) => retry = (retry * 2).min(LONGEST_RETRY),
+            }
+        }
+    }
+}
+
+/// Worlds for the tests of plans.
+#[cfg(test)]
+mod testing {
+    use ikada_model::{Json, Key, Kind, Labels, Timestamp};
+    use ikada_world::{ChangeSet, Command, EntryMeta, Op, Put, World};
+    use serde_json::{Value, json};
+
+    pub fn apply(w: &World, ops: Vec<Op>) -> World {
+        changed(w, ops).0
+    }
+    pub fn changed(w: &World, ops: Vec<Op>) -> (World, ChangeSet) {
+        let index = w.index() + 1;
+        let mut id = [0; 16];
+        id[..8].copy_from_slice(&index.to_be_bytes());
+        let (next, changes, out) = w.apply(EntryMeta { index, time: Timestamp::from_millis(1_000_000 + index) }, &Command { id, ops });
+        out.unwrap();
+        (next, changes)
+    }
+    pub fn put(kind: Kind, mesh: &str, name: &str, spec: Value) -> Op {
+        Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(&spec)))
+    }
+    pub fn dataplane(name: &str, service: &str, port: u32) -> Op {
+        let tags = json!({"kuma.io/service": service});
+        put(Kind::Dataplane, "m", name, json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]}}))
+    }
+    pub fn labelled(op: Op, labels: &[(&str, &str)]) -> Op {
+        let Op::Put(put) = op else { panic!("labels are put: {op:?}") };
+        Op::Put(Put { labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(), ..put })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::{Json, Key, Labels};
+    use ikada_raft::{Options, RaftStore};
+    use ikada_world::Expect;
+
+    /// Random changes of few things, so that they meet: whoever looks at the touched part alone leaves nothing to do for one who looks at everything.
+    #[test]
+    fn a_part_is_as_good_as_the_whole() {
+        assert!(parts_of_random_changes(false, 3000) > 300);
+        parts_of_random_changes(true, 1000);
+    }
+
+    /// How many plans were of a part.
+    fn parts_of_random_changes(by_workload: bool, steps: usize) -> usize {
+        use serde_json::json;
+        let options = ServiceOptions {
+            by_workload,
+            zone: "default".into(),
+            grace: Duration::ZERO,
+            cidr: "241.0.0.0/8".into(),
+            external_cidr: "242.0.0.0/8".into(),
+            multi_zone_cidr: "243.0.0.0/8".into(),
+            legacy_cidr: Some("240.0.0.0/4".into()),
+        };
+        let mut seed = 1u64;
+        let mut below = |n: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (seed >> 33) % n
+        };
+        let mut memory = Memory::new(&options, &mut Vec::new());
+        let mut world = testing::apply(&World::empty(), vec![testing::put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Everywhere"}}))]);
+        let mut parts = 0;
+        for step in 0..steps {
+            let key = |kind, n: u64| Key::new(kind, "m", &format!("{n}"));
+            let service = ["web", "db", "api", "not_a_label"][below(4) as usize];
+            let (few, team) = (["a", "b", "c"][below(3) as usize], ["x", "y"][below(2) as usize]);
+            let op = match below(33) {
+                28..30 => {
+                    let backend = json!({"openTelemetry": {"backendRef": {"labels": {"team": team}}}});
+                    testing::put(Kind::MeshTrace, "m", few, json!({"default": {"backends": vec![backend; below(3) as usize]}}))
+                }
+                30 => testing::labelled(testing::put(Kind::MeshOpenTelemetryBackend, "m", few, json!({})), &[("team", team)]),
+                31 => Op::Delete { key: Key::new(Kind::MeshOpenTelemetryBackend, "m", few), expect: Expect::Any },
+                32 => Op::Delete { key: Key::new(Kind::MeshTrace, "m", few), expect: Expect::Any },
+                0..9 => {
+                    let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [
+                        {"port": 80 + below(2), "tags": {"kuma.io/service": service}, "state": (["Ready", "NotReady"][below(2) as usize])}]}});
+                    let workload = ["", "api", "batch"][below(3) as usize];
+                    testing::labelled(testing::put(Kind::Dataplane, "m", &below(9).to_string(), spec), &[("kuma.io/workload", workload)])
+                }
+                9..12 => Op::Delete { key: key(Kind::Dataplane, below(9)), expect: Expect::Any },
+                12..16 => testing::put(
+                    Kind::DataplaneInsight,
+                    "m",
+                    &below(9).to_string(),
+                    json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]}),
+                ),
+                16 => {
+                    let selector = [json!({"dataplaneTags": {"kuma.io/service": "db"}}), json!({"dataplaneRef": {"name": "1"}})];
+                    let spec = json!({"selector": selector[below(2) as usize], "ports": [{"port": 9, "targetPort": 80, "appProtocol": "tcp"}]});
+                    testing::labelled(testing::put(Kind::MeshService, "m", ["web", "mine"][below(2) as usize], spec), &[("team", team)])
+                }
+                20..22 => {
+                    testing::labelled(testing::put(Kind::MeshExternalService, "m", few, json!({"match": {"port": 80 + below(2)}})), &[("team", team)])
+                }
+                22..24 => {
+                    let wanted = [json!({"team": team}), json!({"team": "x", "kuma.io/zone": "z"}), json!({"kuma.io/zone": "default"})];
+                    let spec = json!({"selector": {"meshService": {"matchLabels": wanted[below(3) as usize]}}, "ports": [{"port": 80}]});
+                    testing::put(Kind::MeshMultiZoneService, "m", few, spec)
+                }
+                24 => Op::Delete { key: Key::new(Kind::MeshExternalService, "m", few), expect: Expect::Any },
+                25 => Op::Delete { key: Key::new(Kind::MeshMultiZoneService, "m", few), expect: Expect::Any },
+                26 => Op::Delete { key: Key::new(Kind::Workload, "m", ["api", "batch"][below(2) as usize]), expect: Expect::Any },
+                27 => {
+                    let template = ["{{ .DisplayName }}.ext", "{{ label \"team\" }}.ext", "same"][below(3) as usize];
+                    let kind = ["meshExternalService", "meshMultiZoneService"][below(2) as usize];
+                    testing::put(Kind::HostnameGenerator, "", few, json!({"selector": {kind: {}}, "template": template}))
+                }
+                17 => Op::Delete { key: Key::new(Kind::MeshService, "m", ["web", "mine", "db"][below(3) as usize]), expect: Expect::Any },
+                18 => testing::put(
+                    Kind::HostnameGenerator,
+                    "",
+                    "g",
+                    json!({"selector": {"meshService": {}}, "template": (["{{ .DisplayName }}.x", "same"][below(2) as usize])}),
+                ),
+                _ => {
+                    testing::put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": (["Everywhere", "Exclusive", "Disabled"][below(3) as usize])}}))
+                }
+            };
+            let (mut ops, mut dirty) = (vec![op], Dirty::default());
+            // What the controller writes is a change as well.
+            for _ in 0..5 {
+                let (next, changes) = testing::changed(&world, ops);
+                world = next;
+                dirty.touched(&changes, &world);
+                let part = if std::mem::take(&mut dirty.all) {
+                    memory.start_over(&world);
+                    dirty.meshes.clear();
+                    Some(Work::WHOLE)
+                } else {
+                    dirty.meshes.remove("m")
+                };
+                let Some(part) = part else { break };
+                let plan = memory.plan(&world, "m", &part, &options);
+                parts += usize::from(!plan.whole);
+                ops = plan.ops;
+                if ops.is_empty() {
+                    break;
+                }
+            }
+            // Somebody who remembers nothing.
+            let mut judge = Memory::new(&options, &mut Vec::new());
+            judge.start_over(&world);
+            let left = judge.plan(&world, "m", &Work::WHOLE, &options).ops;
+            assert!(left.is_empty(), "after step {step}: {left:#?}");
+        }
+        parts
+    }
+
+    #[tokio::test]
+    async fn more_than_fits_into_one_entry_is_written_in_several() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
+        let spec = Json::from_value(&serde_json::json!({"note": "x".repeat(100_000)}));
+        let put = |n: usize| Op::Put(Put::new(Key::new(Kind::MeshService, "m", &format!("s{n}")), Labels::new(), spec.clone()));
+        let mut notes = Vec::new();
+        write(&*store, (0..40).map(put).collect(), &mut notes).await.unwrap();
+        assert_eq!((store.world().list(Kind::MeshService).count(), notes.len()), (40, 0));
+        let huge = Json::from_value(&serde_json::json!({"note": "x".repeat(3_000_000)}));
+        let one = Op::Put(Put::new(Key::new(Kind::MeshService, "m", "huge"), Labels::new(), huge));
+        write(&*store, vec![put(40), one, put(41)], &mut notes).await.unwrap();
+        assert_eq!(store.world().list(Kind::MeshService).count(), 42, "one that fits nowhere does not hold up the others");
+        assert!(notes.len() == 1 && notes[0].starts_with("MeshService \"huge\" in mesh \"m\" stays as it is: "), "{notes:?}");
+    }
+
+    /// Settings that were accepted without effect must not end what worked beside them.
+    #[tokio::test]
+    async fn services_are_kept_with_a_range_that_cannot_be_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
+        let options = ServiceOptions {
+            by_workload: false,
+            zone: "default".into(),
+            grace: Duration::ZERO,
+            cidr: "242.0.0.0/8".into(),
+            external_cidr: "fd00:fd02::/64".into(),
+            multi_zone_cidr: "242.0.0.0/8".into(),
+            legacy_cidr: Some("240.0.0.0".into()),
+        };
+        let stop = CancellationToken::new();
+        let controller = tokio::spawn(run_services(store.clone(), options, stop.clone()));
+        let mesh = testing::put(Kind::Mesh, "", "m", serde_json::json!({"meshServices": {"mode": "Everywhere"}}));
+        let external = testing::put(Kind::MeshExternalService, "m", "e", serde_json::json!({"match": {"port": 80}}));
+        let ops = vec![mesh, external, testing::dataplane("d", "web", 80)];
+        store.propose(Command { id: store.new_id(), ops }).await.unwrap();
+        let status = |kind, name, field: &str| {
+            let world = store.world();
+            Some(world.status_of(world.find(kind, "m", name)?).get(field)?.clone())
+        };
+        let found = async {
+            loop {
+                if let (Some(web), Some(e)) = (status(Kind::MeshService, "web", "vips"), status(Kind::MeshExternalService, "e", "vip")) {
+                    break (web, e);
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let found = tokio::time::timeout(Duration::from_secs(20), found).await.expect("a MeshService and the status of the other one");
+        assert_eq!(found, (serde_json::json!([{"ip": "242.0.0.0"}]), serde_json::json!({})));
+        stop.cancel();
+        controller.await.unwrap();
+    }
+}

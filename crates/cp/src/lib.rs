@@ -1,0 +1,20 @@
+//! One node of the control plane. This crate opens the ports, starts the store, and connects the other crates to each other.
+//!
+//! [`main`] is the program `ikada-cp`. Tests call [`run_until`] to run a node in their own process.
+
+mod bundle;
+mod cluster;
+mod command;
+mod debug;
+mod diagnostics;
+mod dp_server;
+mod envoy_admin;
+mod first_steps;
+pub mod listen;
+mod logging;
+mod node;
+mod socket;
+mod tls;
+
+pub use command::{RunArgs, main};
+pub use node::run_until;

@@ -1,0 +1,335 @@
+//! The Prometheus metrics of the control plane, under Kuma's names where Kuma has them.
+
+mod kds;
+mod line;
+mod plain;
+mod raft;
+mod stage;
+
+pub use line::Line;
+pub use stage::Stage;
+
+use ikada_xds::{Snapshot, type_url::ORDER};
+use parking_lot::Mutex;
+use plain::Plain;
+use prometheus_client::{
+    encoding::{EncodeLabelSet, text::encode},
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::Registry,
+};
+use raft::RaftMetrics;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+fn number(n: usize) -> i64 {
+    i64::try_from(n).unwrap_or(i64::MAX)
+}
+
+macro_rules! labels {
+    ($($name:ident { $($label:ident: $type:ty),* })*) => { $(
+        #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+        struct $name { $($label: $type),* }
+    )* };
+}
+
+labels! {
+    TypeUrl { type_url: &'static str }
+    ResourceType { resource_type: &'static str }
+    Answer { type_url: &'static str, confirmation: &'static str, error_type: &'static str }
+    Generation { proxy_type: &'static str, result: &'static str }
+    MeshLabel { mesh: String }
+    ClientVersion { client_version: String }
+    Reason { reason: &'static str }
+    StageLabel { stage: &'static str }
+    WaitsFor { waits_for: &'static str }
+    Info { product: &'static str, version: &'static str, instance_id: String }
+}
+
+type Timed<L> = Family<L, Histogram, fn() -> Histogram>;
+
+/// All metrics.
+pub struct Metrics {
+    registry: Registry,
+    generation: Timed<Generation>,
+    generation_errors: Plain,
+    regenerated: Family<MeshLabel, Counter>,
+    snapshot: Timed<ResourceType>,
+    delivery: Histogram,
+    streams: Gauge,
+    responses: Family<TypeUrl, Plain>,
+    response_bytes: Timed<TypeUrl>,
+    requests: Family<Answer, Plain>,
+    unacknowledged: Family<TypeUrl, Plain>,
+    dropped: Family<Reason, Plain>,
+    clients: Family<ClientVersion, Gauge>,
+    waiting: Family<WaitsFor, Gauge>,
+    expirations: Family<MeshLabel, Gauge>,
+    certificates: Family<MeshLabel, Plain>,
+    certificates_kept: Family<MeshLabel, Plain>,
+    certificate_failures: Family<MeshLabel, Plain>,
+    interned: Gauge,
+    propagation: [Histogram; Stage::ALL.len()],
+    woken: Histogram,
+    info: Family<Info, Gauge>,
+    leader: Gauge,
+    meshes: Mutex<BTreeSet<String>>,
+    /// Replication.
+    pub raft: RaftMetrics,
+    /// Sync between zones.
+    pub kds: kds::KdsMetrics,
+}
+
+/// Labels of a family that are kept; what comes then shares the label [`OTHER`].
+const MOST_LABELS: usize = 1000;
+/// Versions of clients that are told apart.
+const MOST_VERSIONS: usize = 50;
+/// Label of what is not told apart.
+const OTHER: &str = "_other";
+
+/// Milliseconds from 0.05 to about 3 s. Kuma observes milliseconds here.
+fn generation_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(0.05, 3.0, 11))
+}
+
+/// Bytes: 16 buckets from 1024, doubling.
+fn bytes_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(1024.0, 2.0, 16))
+}
+
+/// Numbers of resources: 12 buckets from 1, doubling.
+fn resources_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(1.0, 2.0, 12))
+}
+
+/// Seconds from 100 µs to 105 s.
+fn propagation_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(0.000_1, 2.0, 21))
+}
+
+/// A type as a label: clients may ask for any.
+fn known(type_url: &str) -> &'static str {
+    ORDER.iter().find(|t| **t == type_url).copied().unwrap_or(OTHER)
+}
+
+/// What is looked up when somebody asks.
+#[derive(Debug, Default)]
+pub struct Observed {
+    /// Proxies by the version that they tell.
+    pub clients: HashMap<String, usize>,
+    /// Proxies by what they wait for.
+    pub waiting: BTreeMap<&'static str, usize>,
+    /// Different resources of all configurations.
+    pub interned: usize,
+    /// When the first certificate of a mesh ends, in seconds since 1970.
+    pub expirations: BTreeMap<String, i64>,
+}
+
+impl Metrics {
+    /// Of a node. The zone, `Global` for a global control plane, is a label of every metric.
+    pub fn new(zone: &str) -> Metrics {
+        let mut registry = Registry::with_labels([("zone".into(), zone.to_owned().into())].into_iter());
+        let propagation = Timed::new_with_constructor(propagation_histogram as fn() -> Histogram);
+        let m = Metrics {
+            generation: Family::new_with_constructor(generation_histogram),
+            generation_errors: Plain::default(),
+            regenerated: Family::default(),
+            snapshot: Family::new_with_constructor(resources_histogram),
+            delivery: Histogram::new(exponential_buckets(0.1, 2.0, 21)),
+            streams: Gauge::default(),
+            responses: Family::default(),
+            response_bytes: Family::new_with_constructor(bytes_histogram),
+            requests: Family::default(),
+            unacknowledged: Family::default(),
+            dropped: Family::default(),
+            clients: Family::default(),
+            waiting: Family::default(),
+            expirations: Family::default(),
+            certificates: Family::default(),
+            certificates_kept: Family::default(),
+            certificate_failures: Family::default(),
+            interned: Gauge::default(),
+            propagation: Stage::ALL.map(|stage| propagation.get_or_create_owned(&StageLabel { stage: stage.name() })),
+            woken: Histogram::new(exponential_buckets(1.0, 4.0, 9)),
+            info: Family::default(),
+            leader: Gauge::default(),
+            meshes: Mutex::default(),
+            raft: RaftMetrics::default(),
+            kds: kds::KdsMetrics::new(&mut registry),
+            registry: Registry::default(),
+        };
+        registry.register("cp_info", "1, with labels that say which program this is", m.info.clone());
+        registry.register("leader", "1 on the node that leads", m.leader.clone());
+        registry.register("xds_generation", "Milliseconds to generate the configuration of one proxy", m.generation.clone());
+        registry.register("xds_generation_errors", "Configurations that could not be generated", m.generation_errors.clone());
+        // The library adds _total.
+        registry.register("xds_dataplane_config_regenerated", "Configurations that became other ones", m.regenerated.clone());
+        registry.register(
+            "xds_snapshot_resources",
+            "Resources of a type in the configuration of one proxy, when it became another one",
+            m.snapshot.clone(),
+        );
+        registry.register(
+            "xds_delivery",
+            "Milliseconds from a new configuration until all of it was acknowledged, or some of it rejected",
+            m.delivery.clone(),
+        );
+        registry.register("xds_streams_active", "Connected proxies", m.streams.clone());
+        registry.register("xds_responses_sent", "Responses sent to proxies", m.responses.clone());
+        registry.register("xds_responses_sent_bytes", "Bytes of the resources in a response", m.response_bytes.clone());
+        registry.register("xds_requests_received", "Answers of proxies to responses", m.requests.clone());
+        registry.register("xds_responses_unacknowledged", "Responses that a proxy had not answered for a minute", m.unacknowledged.clone());
+        registry.register("xds_streams_dropped", "Proxies that were disconnected because they read too slowly or never answered", m.dropped.clone());
+        registry.register("xds_client_versions", "Connected proxies by the version of kuma-dp that they tell", m.clients.clone());
+        registry.register(
+            "xds_cert_expiration_timestamp_seconds",
+            "When the first workload certificate of a connected proxy ends",
+            m.expirations.clone(),
+        );
+        registry.register("cert_generation", "Workload certificates issued", m.certificates.clone());
+        registry.register(
+            "cert_kept",
+            "Workload certificates that proxies brought along from another stream or node and kept",
+            m.certificates_kept.clone(),
+        );
+        registry.register("cert_generation_failure", "Workload certificates that could not be issued", m.certificate_failures.clone());
+        registry.register("ikada_change_proxies", "Proxies that a change of policy state concerned", m.woken.clone());
+        let help =
+            "Seconds that a change of policy state takes: commit to plan, to generation, to the first response, to the acknowledgement; in total";
+        registry.register("ikada_propagation_seconds", help, propagation);
+        registry.register(
+            "ikada_proxies_waiting",
+            "Proxies that do not have the latest change that concerns them, by what they wait for",
+            m.waiting.clone(),
+        );
+        registry.register("ikada_xds_resources", "Different resources that the configurations of connected proxies consist of", m.interned.clone());
+        m.raft.register(&mut registry);
+        Metrics { registry, ..m }
+    }
+}
+
+#[cfg(test)]
+impl Default for Metrics {
+    fn default() -> Self {
+        Metrics::new("default")
+    }
+}
+
+impl Metrics {
+    /// One proxy was generated; `changed` is what came of it.
+    pub fn generated(&self, proxy: &ikada_model::ProxyId, took: Duration, changed: Result<bool, ()>) {
+        let result = match changed {
+            Ok(true) => "changed",
+            Ok(false) => "generated",
+            Err(()) => "error",
+        };
+        self.generation.get_or_create(&Generation { proxy_type: proxy.kind.as_str(), result }).observe(took.as_secs_f64() * 1e3);
+        match changed {
+            Ok(true) => drop(self.regenerated.get_or_create(&self.mesh(&proxy.mesh)).inc()),
+            Ok(false) => {}
+            Err(()) => self.generation_errors.inc(),
+        }
+    }
+    /// A configuration became another one.
+    pub fn snapshot(&self, snapshot: &Snapshot) {
+        for resource_type in ORDER {
+            if let Some(typed) = snapshot.typed(resource_type) {
+                self.snapshot.get_or_create(&ResourceType { resource_type }).observe(typed.len() as f64);
+            }
+        }
+    }
+    /// A new configuration was acknowledged or rejected so long after it was there.
+    pub fn delivered(&self, took: Duration) {
+        self.delivery.observe(took.as_secs_f64() * 1e3);
+    }
+    /// So many streams are open.
+    pub fn streams(&self, n: usize) {
+        self.streams.set(number(n));
+    }
+    /// The process has an id.
+    pub fn identified(&self, instance: &str) {
+        self.info.get_or_create(&Info { product: "Ikada", version: env!("CARGO_PKG_VERSION"), instance_id: instance.to_owned() }).set(1);
+    }
+    /// This node leads.
+    pub fn leads(&self, leads: bool) {
+        self.leader.set(i64::from(leads));
+    }
+    /// A response was sent.
+    pub fn sent(&self, type_url: &str, bytes: usize) {
+        let label = TypeUrl { type_url: known(type_url) };
+        self.responses.get_or_create(&label).inc();
+        self.response_bytes.get_or_create(&label).observe(bytes as f64);
+    }
+    /// A response was answered.
+    pub fn answered(&self, type_url: &str, ok: bool) {
+        let (confirmation, error_type) = if ok { ("ACK", "no_error") } else { ("NACK", "other") };
+        self.requests.get_or_create(&Answer { type_url: known(type_url), confirmation, error_type }).inc();
+    }
+    /// A response was not answered in time.
+    pub fn unacknowledged(&self, type_url: &str) {
+        self.unacknowledged.get_or_create(&TypeUrl { type_url: known(type_url) }).inc();
+    }
+    /// A proxy was disconnected: `slow` or `stuck`.
+    pub fn dropped(&self, reason: &'static str) {
+        self.dropped.get_or_create(&Reason { reason }).inc();
+    }
+    /// A proxy kept the certificate that it had.
+    pub fn cert_kept(&self, mesh: &str) {
+        self.certificates_kept.get_or_create(&self.mesh(mesh)).inc();
+    }
+    /// A workload certificate was issued.
+    pub fn cert_generation(&self, mesh: &str) {
+        self.certificates.get_or_create(&self.mesh(mesh)).inc();
+    }
+    /// A workload certificate could not be issued.
+    pub fn cert_generation_failure(&self, mesh: &str) {
+        self.certificate_failures.get_or_create(&self.mesh(mesh)).inc();
+    }
+    fn mesh(&self, mesh: &str) -> MeshLabel {
+        let mut meshes = self.meshes.lock();
+        let known = meshes.contains(mesh) || meshes.len() < MOST_LABELS && meshes.insert(mesh.to_owned());
+        MeshLabel { mesh: if known { mesh } else { OTHER }.to_owned() }
+    }
+    /// Takes over what was looked up.
+    pub fn observe(&self, observed: Observed) {
+        self.clients.clear();
+        let mut clients: Vec<_> = observed.clients.into_iter().collect();
+        // The most frequent ones have their labels.
+        clients.sort_by(|(a, m), (b, n)| n.cmp(m).then(a.cmp(b)));
+        for (place, (version, n)) in clients.into_iter().enumerate() {
+            let client_version = if place < MOST_VERSIONS { version } else { OTHER.to_owned() };
+            self.clients.get_or_create(&ClientVersion { client_version }).inc_by(number(n));
+        }
+        for (waits_for, n) in observed.waiting {
+            self.waiting.get_or_create(&WaitsFor { waits_for }).set(number(n));
+        }
+        self.interned.set(number(observed.interned));
+        self.expirations.clear();
+        for (mesh, at) in observed.expirations.into_iter().take(MOST_LABELS) {
+            self.expirations.get_or_create(&MeshLabel { mesh }).set(at);
+        }
+    }
+    /// It is known which proxies a change concerns, so long after its commit.
+    pub fn planned(&self, woken: usize, took: Duration) {
+        self.woken.observe(woken as f64);
+        self.propagated(Stage::Plan, took);
+    }
+    /// A stage of the way of a change is over, for one proxy.
+    pub fn propagated(&self, stage: Stage, took: Duration) {
+        if let Some(histogram) = self.propagation.get(stage as usize) {
+            histogram.observe(took.as_secs_f64());
+        }
+    }
+    /// Exposition in OpenMetrics text form.
+    pub fn encode(&self) -> String {
+        let mut text = String::new();
+        encode(&mut text, &self.registry).ok();
+        text
+    }
+}

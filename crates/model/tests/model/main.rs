@@ -1,0 +1,7 @@
+//! Tests of decoding and validation through the public interface.
+
+mod conformance;
+mod decode_properties;
+mod policies;
+mod validation_policies;
+mod wire;

@@ -1,0 +1,4 @@
+//! Tests of matching and merging through the public interface.
+
+mod properties;
+mod reference;

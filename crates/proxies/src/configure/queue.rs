@@ -1,0 +1,299 @@
+//! Who waits for a generation, and whose turn it is.
+
+use crate::ProxyId;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
+
+/// Why a proxy waits. The least goes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// A change that concerns few.
+    Few,
+    /// It has just connected and has nothing yet.
+    New,
+    /// A change that concerns many.
+    Many,
+}
+
+/// Of the proxies that are taken together, this part may be such that have nothing yet while others wait, so that a storm of those holds up nobody.
+const NEW: (usize, usize) = (3, 4);
+/// One in so many is none of a small change while others wait: without it, many small changes would keep newcomers without a configuration.
+const OTHERS: usize = 4;
+
+/// What may have changed for a proxy since its last generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Changed {
+    /// Other Dataplanes of its mesh.
+    Others,
+    /// Anything.
+    Anything,
+}
+
+/// Proxies that wait, by mesh. Meshes take turns, and one whose proxies are being generated has to wait until they are: what a mesh makes
+/// expensive costs nobody else.
+#[derive(Default)]
+pub(crate) struct Queues {
+    meshes: BTreeMap<Arc<str>, Queue>,
+    busy: BTreeSet<Arc<str>>,
+    /// The mesh that had its turn last.
+    last: Option<Arc<str>>,
+}
+
+impl Queues {
+    /// A proxy waits, as early as it has to for any of its reasons.
+    pub(crate) fn add(&mut self, id: ProxyId, turn: Priority, what: Changed) {
+        self.meshes.entry(id.mesh.clone()).or_default().add(id, turn, what);
+    }
+
+    /// A proxy has to wait until then, whatever happens.
+    pub(crate) fn postpone(&mut self, id: ProxyId, what: Changed, until: Instant) {
+        self.meshes.entry(id.mesh.clone()).or_default().postpone(id, what, until);
+    }
+
+    /// Proxies of a mesh are being generated, or not any more.
+    pub(crate) fn set_busy(&mut self, mesh: &Arc<str>, busy: bool) {
+        if busy {
+            self.busy.insert(mesh.clone());
+        } else {
+            self.busy.remove(mesh);
+        }
+    }
+
+    /// No mesh is busy.
+    pub(crate) fn all_idle(&mut self) {
+        self.busy.clear();
+    }
+
+    fn idle(&self) -> impl Iterator<Item = &Queue> {
+        self.meshes.iter().filter(|(mesh, _)| !self.busy.contains(*mesh)).map(|(_, queue)| queue)
+    }
+
+    /// When the next one that was postponed is due, and its mesh is not busy.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.idle().filter_map(Queue::due).min()
+    }
+
+    /// Somebody waits with many others, and the mesh is not busy.
+    pub(crate) fn has_many(&self) -> bool {
+        self.idle().any(Queue::has_many)
+    }
+
+    /// The next ones, at most `most`, from every mesh that is not busy as many as from the others. `many`: those that wait with many others
+    /// may be among them.
+    pub(crate) fn next(&mut self, now: Instant, most: usize, many: bool) -> Vec<(ProxyId, Changed)> {
+        self.meshes.retain(|_, queue| !queue.is_empty());
+        let mut turns: Vec<Arc<str>> = self.meshes.keys().filter(|m| !self.busy.contains(*m)).cloned().collect();
+        let first = turns.partition_point(|m| self.last.as_ref().is_some_and(|last| m <= last));
+        turns.rotate_left(first);
+        let mut out = Vec::new();
+        while out.len() < most && !turns.is_empty() {
+            let share = (most - out.len()).div_ceil(turns.len());
+            turns.retain(|mesh| {
+                let room = share.min(most - out.len());
+                let next = self.meshes.get_mut(mesh).map(|queue| queue.next(now, room, many)).unwrap_or_default();
+                if !next.is_empty() {
+                    self.last = Some(mesh.clone());
+                }
+                let has_more = room > 0 && next.len() == room;
+                out.extend(next);
+                has_more
+            });
+        }
+        out
+    }
+}
+
+/// Proxies of one mesh that wait, each once.
+#[derive(Default)]
+struct Queue {
+    waiting: HashMap<ProxyId, (Priority, Changed)>,
+    /// In the order in which they came; who moved up or left is skipped.
+    lines: [VecDeque<ProxyId>; 3],
+    /// Not before then, as they got something just now.
+    later: BTreeSet<(Instant, ProxyId, Changed)>,
+}
+
+impl Queue {
+    /// A proxy waits, as early as it has to for any of its reasons.
+    fn add(&mut self, id: ProxyId, turn: Priority, what: Changed) {
+        if let Some(known) = self.waiting.get_mut(&id) {
+            known.1 = known.1.max(what);
+            if known.0 <= turn {
+                return;
+            }
+            known.0 = turn;
+        } else {
+            self.waiting.insert(id.clone(), (turn, what));
+        }
+        self.line(turn).push_back(id);
+    }
+
+    /// A proxy has to wait until then, whatever happens.
+    fn postpone(&mut self, id: ProxyId, what: Changed, until: Instant) {
+        let what = self.waiting.remove(&id).map_or(what, |(_, known)| known.max(what));
+        self.later.insert((until, id, what));
+    }
+
+    /// When the next one that was postponed is due.
+    fn due(&self) -> Option<Instant> {
+        self.later.first().map(|(at, _, _)| *at)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.later.is_empty()
+    }
+
+    fn line(&mut self, turn: Priority) -> &mut VecDeque<ProxyId> {
+        match turn {
+            Priority::Few => &mut self.lines[0],
+            Priority::New => &mut self.lines[1],
+            Priority::Many => &mut self.lines[2],
+        }
+    }
+
+    fn take(&mut self, turn: Priority, most: usize, out: &mut Vec<(ProxyId, Changed)>) {
+        let end = out.len() + most;
+        while out.len() < end {
+            let Some(id) = self.line(turn).pop_front() else { return };
+            // It has been taken from another line already.
+            if let Some((_, what)) = self.waiting.get(&id).copied().filter(|(of, _)| *of == turn) {
+                self.waiting.remove(&id);
+                out.push((id, what));
+            }
+        }
+    }
+
+    /// The next ones, at most `most`. `many`: those that wait with many others may be among them.
+    fn next(&mut self, now: Instant, most: usize, many: bool) -> Vec<(ProxyId, Changed)> {
+        while let Some((at, _, _)) = self.later.first()
+            && *at <= now
+            && let Some((_, id, what)) = self.later.pop_first()
+        {
+            self.add(id, Priority::Few, what);
+        }
+        let mut out = Vec::new();
+        let others = !self.line(Priority::New).is_empty() || many && !self.line(Priority::Many).is_empty();
+        self.take(Priority::Few, if others { most - most / OTHERS } else { most }, &mut out);
+        let room = most - out.len();
+        let new = if many && !self.line(Priority::Many).is_empty() { (room * NEW.0).div_ceil(NEW.1) } else { room };
+        self.take(Priority::New, new, &mut out);
+        if many {
+            self.take(Priority::Many, most - out.len(), &mut out);
+        }
+        self.take(Priority::Few, most - out.len(), &mut out);
+        out
+    }
+
+    /// Somebody waits with many others.
+    fn has_many(&self) -> bool {
+        self.lines[2].iter().any(|id| self.waiting.get(id).is_some_and(|(turn, _)| *turn == Priority::Many))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    fn id(name: &str) -> ProxyId {
+        ProxyId::dataplane("m", name)
+    }
+    fn names(ids: &[(ProxyId, Changed)]) -> Vec<&str> {
+        ids.iter().map(|(i, _)| &*i.name).collect()
+    }
+
+    #[test]
+    fn meshes_take_turns_and_a_busy_one_waits() {
+        let (mut queues, now) = (Queues::default(), Instant::now());
+        let id = |mesh: &str, n: usize| ProxyId::dataplane(mesh, n.to_string());
+        (0..100).for_each(|n| queues.add(id("a", n), Priority::Many, Changed::Anything));
+        (0..3).for_each(|n| queues.add(id("b", n), Priority::Few, Changed::Anything));
+        let meshes = |round: Vec<(ProxyId, Changed)>| ["a", "b"].map(|mesh| round.iter().filter(|(id, _)| &*id.mesh == mesh).count());
+        assert_eq!(meshes(queues.next(now, 4, true)), [2, 2]);
+        queues.set_busy(&"a".into(), true);
+        assert!(!queues.has_many());
+        assert_eq!(meshes(queues.next(now, 4, true)), [0, 1]);
+        queues.postpone(id("a", 0), Changed::Anything, now);
+        assert_eq!((meshes(queues.next(now, 4, true)), queues.due()), ([0, 0], None));
+        queues.set_busy(&"a".into(), false);
+        assert!(queues.has_many() && queues.due() == Some(now));
+        assert_eq!(meshes(queues.next(now, 200, true)), [99, 0]);
+        assert!(queues.next(now, 4, true).is_empty() && queues.meshes.is_empty());
+    }
+
+    #[test]
+    fn each_once_and_as_early_as_it_has_to() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        for n in ["a", "b", "c", "d"] {
+            queue.add(id(n), Priority::Many, Changed::Others);
+        }
+        queue.add(id("n"), Priority::New, Changed::Others);
+        queue.add(id("c"), Priority::Few, Changed::Others);
+        queue.add(id("c"), Priority::Many, Changed::Others);
+        queue.add(id("n"), Priority::New, Changed::Others);
+        assert_eq!(names(&queue.next(now, 3, true)), ["c", "n", "a"]);
+        assert_eq!(names(&queue.next(now, 9, false)), [""; 0]);
+        assert!(queue.has_many());
+        assert_eq!(names(&queue.next(now, 9, true)), ["b", "d"]);
+        assert!(queue.waiting.is_empty() && queue.later.is_empty() && !queue.has_many());
+    }
+
+    #[test]
+    fn what_may_have_changed_is_the_most_of_all_reasons() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        queue.add(id("a"), Priority::Few, Changed::Others);
+        queue.add(id("b"), Priority::Few, Changed::Others);
+        queue.add(id("b"), Priority::Many, Changed::Anything);
+        queue.add(id("c"), Priority::Many, Changed::Anything);
+        queue.add(id("c"), Priority::Few, Changed::Others);
+        let expected = [("a", Changed::Others), ("b", Changed::Anything), ("c", Changed::Anything)];
+        assert_eq!(queue.next(now, 9, true), expected.map(|(name, what)| (id(name), what)));
+        queue.add(id("a"), Priority::Few, Changed::Others);
+        queue.next(now, 9, true);
+        queue.postpone(id("a"), Changed::Others, now);
+        assert_eq!(queue.next(now, 9, true), [(id("a"), Changed::Others)]);
+        queue.add(id("a"), Priority::Few, Changed::Anything);
+        queue.postpone(id("a"), Changed::Others, now);
+        assert_eq!(queue.next(now, 9, true), [(id("a"), Changed::Anything)]);
+    }
+
+    #[test]
+    fn a_storm_of_new_ones_leaves_room() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        for n in 0..10 {
+            queue.add(id(&format!("new{n}")), Priority::New, Changed::Others);
+            queue.add(id(&format!("old{n}")), Priority::Many, Changed::Others);
+        }
+        let first = queue.next(now, 8, true);
+        assert_eq!(first.iter().filter(|(i, _)| i.name.starts_with("new")).count(), 6);
+        assert_eq!(first.len(), 8);
+    }
+
+    #[test]
+    fn small_changes_leave_room_too() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        for n in 0..20 {
+            queue.add(id(&format!("few{n}")), Priority::Few, Changed::Others);
+        }
+        assert_eq!(queue.next(now, 8, true).len(), 8);
+        queue.add(id("new"), Priority::New, Changed::Others);
+        let next = queue.next(now, 8, true);
+        assert_eq!((next.len(), next.iter().filter(|(i, _)| &*i.name == "new").count()), (8, 1));
+    }
+
+    #[test]
+    fn postponed_ones_come_back() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        let at = now + Duration::from_secs(1);
+        queue.add(id("a"), Priority::Few, Changed::Others);
+        queue.postpone(id("a"), Changed::Others, at);
+        assert!(queue.waiting.is_empty() && queue.later.len() == 1);
+        assert_eq!((queue.next(now, 9, true).len(), queue.due()), (0, Some(at)));
+        assert_eq!(names(&queue.next(at, 9, true)), ["a"]);
+        assert!(queue.waiting.is_empty());
+        assert_eq!(queue.due(), None);
+    }
+}

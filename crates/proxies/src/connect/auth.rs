@@ -1,0 +1,108 @@
+//! Whether a stream may speak for a dataplane (reference: data-plane contract §1.5).
+
+use crate::ProxyId;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use ikada_config::TokenKeys;
+use ikada_model::{Dataplane, Kind, Mesh, Resource, labels};
+use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, VerificationKeys, check_dataplane, validate};
+use ikada_policy::identity::{Selected, selected_identity};
+use ikada_world::World;
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc, time::SystemTime};
+
+/// Names and versions of secrets.
+type Print = Vec<(Arc<str>, u64)>;
+type Keys = HashMap<Arc<str>, (Print, Arc<VerificationKeys>)>;
+
+/// Parsed verification keys per mesh, kept while the secrets they come from stay the same.
+#[derive(Default)]
+pub struct KeyCache {
+    configured: TokenKeys,
+    parsed: Mutex<Keys>,
+}
+
+/// Decoded `data` of a secret.
+pub fn secret_data(r: &Resource) -> Option<Vec<u8>> {
+    STANDARD.decode(r.spec.value().get("data")?.as_str()?).ok()
+}
+
+fn scope(mesh: &str) -> KeyScope {
+    KeyScope::Dataplane { mesh: mesh.to_owned() }
+}
+
+impl KeyCache {
+    /// With what the configuration says.
+    pub fn new(configured: TokenKeys) -> KeyCache {
+        KeyCache { configured, parsed: Mutex::default() }
+    }
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.parsed.lock().len()
+    }
+    fn keys(&self, world: &World, mesh: &Arc<str>) -> Arc<VerificationKeys> {
+        let prefix = scope(mesh).prefix();
+        let stored = world.list_in(Kind::Secret, mesh).filter(|s| self.configured.secrets && s.name().starts_with(&prefix));
+        let secrets: Vec<_> = stored.collect();
+        let print: Print = secrets.iter().map(|s| (s.key.name.clone(), s.version)).collect();
+        if print.is_empty() {
+            // Anybody can name a mesh that does not exist.
+            return Arc::new(self.with_configured(mesh, VerificationKeys::from_secrets(scope(mesh), [])));
+        }
+        let mut cache = self.parsed.lock();
+        if let Some((known, keys)) = cache.get(mesh)
+            && *known == print
+        {
+            return keys.clone();
+        }
+        let data: Vec<_> = secrets.iter().filter_map(|s| Some((s.name(), secret_data(s)?))).collect();
+        let keys = VerificationKeys::from_secrets(scope(mesh), data.iter().map(|(n, d)| (*n, d.as_slice())));
+        let keys = Arc::new(self.with_configured(mesh, keys));
+        cache.retain(|m, _| world.mesh(m).is_some());
+        cache.insert(mesh.clone(), (print, keys.clone()));
+        keys
+    }
+
+    fn with_configured(&self, mesh: &str, mut keys: VerificationKeys) -> VerificationKeys {
+        for key in self.configured.fixed.iter().filter(|k| k.mesh.is_empty() || k.mesh == mesh) {
+            // The start has read it already.
+            keys.add_static(&key.kid, key.pem.as_bytes()).unwrap_or_else(|e| tracing::error!(kid = key.kid, "key of dataplane tokens: {e}"));
+        }
+        keys
+    }
+
+    /// Checks a credential against dataplanes, each of which it has to fit. Gives whether it says which workload the proxy is, or the number of the
+    /// dataplane that it does not fit. Errors are Kuma's texts. `zone`: of this control plane.
+    pub fn authenticate(
+        &self,
+        (world, zone): (&World, &str),
+        id: &ProxyId,
+        dataplanes: &[&Resource],
+        credential: Option<&str>,
+    ) -> Result<bool, (usize, String)> {
+        let keys = self.keys(world, &id.mesh);
+        let name = scope(&id.mesh).revocations_name();
+        let mut revoked = Revocations::default();
+        // Kuma looks among GlobalSecrets, its documentation says Secret: both count.
+        for r in [world.find(Kind::GlobalSecret, "", &name), world.find(Kind::Secret, &id.mesh, &name)].into_iter().flatten() {
+            if let Some(data) = secret_data(r) {
+                revoked.add(&data);
+            }
+        }
+        // The signature is verified once, however many dataplanes there are: that is what costs when thousands connect.
+        let token = validate::<DataplaneClaims>(credential.unwrap_or(""), &keys, &revoked, SystemTime::now()).map_err(|e| (0, e.to_string()))?;
+        let is_bound = !token.claims.workload.is_empty();
+        let mesh = world.mesh(&id.mesh).and_then(|m| m.view::<Mesh>());
+        for (i, dataplane) in dataplanes.iter().enumerate() {
+            let tags = dataplane.view::<Dataplane>().map(Dataplane::tag_set).unwrap_or_default();
+            // Where the CA of the mesh vouches, a proxy without such a token has no identity that is made of its workload.
+            let identity = match mesh.map(|m| selected_identity(world, m, dataplane, zone, is_bound)) {
+                Some(Selected::Identity(resource, terms)) if terms.spec.names_workload() => Some(resource.name()),
+                _ => None,
+            };
+            let workload = dataplane.label(labels::WORKLOAD);
+            let facts = DataplaneFacts { name: &id.name, mesh: &id.mesh, tags: &tags, workload, workload_identity: identity };
+            check_dataplane(&token.claims, &facts).map_err(|e| (i, e.to_string()))?;
+        }
+        Ok(is_bound)
+    }
+}

@@ -1,0 +1,139 @@
+//! After a proxy is gone (reference: data-plane contract §4.4).
+
+use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
+use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};
+use ikada_world::{Change, Command, Expect, Op, ProposeError, World};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+/// How often old offline dataplanes are looked for.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause before a deregistration is tried again when the store does not accept writes.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Status for a stream whose dataplane was deregistered while it began.
+pub(crate) fn deregistered() -> Status {
+    Status::unavailable("the dataplane was just deregistered, after an earlier stream: connect again to register it")
+}
+
+/// Last subscription of an insight.
+fn last_subscription(insight: &Resource) -> Option<&Subscription> {
+    subscriptions(insight).last()
+}
+
+/// Proxies of a type that have been offline for longer than this, with the versions of their resources.
+fn offline(world: &World, kind: ProxyKind, age: Duration) -> Vec<(ProxyId, u64)> {
+    let limit = Timestamp(ikada_admission::now().0.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)));
+    let since = |insight: &Resource| Timestamp::parse(last_subscription(insight)?.disconnect_time.as_deref()?).ok();
+    let old = world.list(kind.insight()).filter(|i| since(i).is_some_and(|t| t < limit)).filter_map(|i| ProxyId::of(&i.key));
+    old.filter_map(|id| world.get(&id.key()).map(|r| (id, r.version))).collect()
+}
+
+impl Proxies {
+    /// Whether another control plane was the last to write that the proxy is there. That one deletes the Dataplane of a proxy that left it, unless it
+    /// reads of the new stream in time.
+    pub(crate) fn is_elsewhere(&self, world: &World, id: &ProxyId) -> bool {
+        let last = world.get(&id.insight()).and_then(|i| last_subscription(i));
+        last.is_some_and(|s| *s.control_plane_instance_id != *self.options.instance_id)
+    }
+
+    /// The stream of a proxy ended.
+    pub(crate) fn depart(self: Arc<Self>, proxy: Arc<Proxy>) {
+        proxy.state.lock().subscription.disconnect();
+        self.configure.renewals.remove(&proxy);
+        self.left(&proxy);
+        {
+            let mut table = self.table.lock();
+            if table.get(&proxy.id).is_none_or(|p| p.stream_id != proxy.stream_id) {
+                // A newer stream took over: its insight tells that this one is over.
+                drop(table);
+                return self.end_turn(&proxy);
+            }
+            table.remove(&proxy.id);
+            self.metrics.streams(table.len());
+            self.connect.departed.lock().insert(proxy.id.clone(), proxy.clone());
+        }
+        self.end_turn(&proxy);
+        self.gone(proxy.id.clone());
+        self.progress.insight_wake.notify_one();
+        if proxy.registered && !self.stopping.load(Ordering::Relaxed) {
+            let delay = self.options.insights.deregistration_delay;
+            self.deregister(proxy.id.clone(), delay);
+        }
+    }
+
+    /// A dataplane was deleted while the proxy that brought it is connected here: it came back, to this node or from another one, while the
+    /// deletion was on its way. It has to bring it again.
+    pub(crate) fn bring_again(&self, change: &Change) {
+        let (Some(before), None) = (&change.before, &change.after) else { return };
+
+        let Some(id) = ProxyId::of(&before.key) else { return };
+        if let Some(proxy) = self.connected(&id).filter(|p| p.registered) {
+            proxy.handle.end(deregistered());
+        }
+    }
+
+    /// Deletes the dataplane that a proxy brought along, after a delay, unless the proxy is back by then.
+    pub(crate) fn deregister(self: Arc<Self>, id: ProxyId, delay: Duration) {
+        // Streams also end when the runtime does.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(async move {
+            tokio::time::sleep(delay).await;
+            while !self.stopping.load(Ordering::Relaxed) && self.connected(&id).is_none() {
+                let world = self.store.world();
+                let Some(dataplane) = world.get(&id.key()) else { return };
+                if self.is_elsewhere(&world, &id) {
+                    return;
+                }
+                let insight = world.get(&id.insight());
+                // This node's world may be old: the insight must still say what was read here.
+                let unmoved = Op::Require { key: id.insight(), expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)) };
+                let delete = Op::Delete { key: dataplane.key.clone(), expect: Expect::Version(dataplane.version) };
+                match self.store.propose(Command { id: self.store.new_id(), ops: vec![unmoved, delete] }).await {
+                    Ok(_) => {
+                        tracing::info!(proxy = %id, "deregistered");
+                        return;
+                    }
+                    // Changed meanwhile: look again.
+                    Err(ProposeError::Rejected(_)) => tokio::time::sleep(CONFLICT_PAUSE).await,
+                    Err(error) => {
+                        tracing::warn!(proxy = %id, %error, "not deregistered, trying again later");
+                        tokio::time::sleep(RETRY).await;
+                    }
+                }
+            }
+        });
+    }
+
+    /// On the leader: deletes proxies that have been offline for a long time.
+    pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
+        let leads = self.store.leadership();
+        let age = |kind| match kind {
+            ProxyKind::Dataplane => (self.options.insights.cleanup_age, "dataplaneCleanupAge"),
+            ProxyKind::Ingress | ProxyKind::Egress => (self.options.zone_proxies.cleanup_age, "zoneResourceCleanupAge"),
+        };
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
+            }
+            if !*leads.borrow() {
+                continue;
+            }
+            let world = self.store.world();
+            let old: Vec<_> = ProxyKind::ALL.into_iter().flat_map(|kind| offline(&world, kind, age(kind).0)).collect();
+            for (id, version) in old {
+                if stop.is_cancelled() || self.connected(&id).is_some() {
+                    continue;
+                }
+                tracing::info!(key = %id.key(), "deleted: offline for longer than runtime.universal.{}", age(id.kind).1);
+                let op = Op::Delete { key: id.key(), expect: Expect::Version(version) };
+                self.store.propose(Command { id: self.store.new_id(), ops: vec![op] }).await.ok();
+            }
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! First request of a stream: who is it, may it, and what is its dataplane (reference: data-plane contract §1.5, §4.1, §4.2).
+
+use crate::structs::struct_to_json;
+use crate::{
+    CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
+    configure::identity::CLAIM_WAIT,
+    connect::{departure::deregistered, session::ProxySession, zone_proxy::keep_services},
+    health,
+    progress::{insight::Subscription, sync},
+    stopping,
+};
+use async_trait::async_trait;
+use ikada_admission::{Author, Wish};
+use ikada_api::{load, now};
+use ikada_envoy::ProxyMetadata;
+use ikada_model::{
+    Json, ProxyKind, Resource,
+    decode::{self, DecodeError},
+};
+use ikada_world::{Op, ProposeError, Put, Reason, World};
+use ikada_xds::{Source, StreamOpen};
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, SystemTime},
+};
+use tokio::sync::watch;
+use tonic::Status;
+
+/// Largest dataplane that is read from metadata, in bytes.
+const MAX_RESOURCE: usize = 1024 * 1024;
+
+pub(crate) fn refused(text: impl std::fmt::Display) -> Status {
+    Status::unauthenticated(format!("authentication failed: {text}"))
+}
+
+/// How long a write may be on its way after nobody waits for it any more.
+const ABANDONED_DELAY: Duration = Duration::from_secs(2);
+
+/// A registration whose end nobody waited for, as the client went away: it may have taken place, and nobody would undo it.
+struct Abandoned(Option<(Arc<Proxies>, ProxyId)>);
+
+impl Drop for Abandoned {
+    fn drop(&mut self) {
+        if let Some((proxies, id)) = self.0.take() {
+            let delay = proxies.options.insights.deregistration_delay.max(ABANDONED_DELAY);
+            proxies.deregister(id, delay);
+        }
+    }
+}
+
+/// The proxies of a node as the source of their streams.
+pub struct ProxySource(pub Arc<Proxies>);
+
+#[async_trait]
+impl Source for ProxySource {
+    type Session = ProxySession;
+
+    async fn open(&self, open: StreamOpen) -> Result<ProxySession, Status> {
+        let node_metadata = open.node.metadata.as_ref().map(struct_to_json).unwrap_or(Value::Null);
+        let metadata = ProxyMetadata::from_json(&node_metadata);
+        let id = identify(&open.node.id, &node_metadata)?;
+        let refused = |status: &Status| tracing::info!(proxy = %id, reason = status.message(), "stream refused");
+        let brought = match metadata.dataplane_resource.clone() {
+            Some(text) => {
+                // What is large is read when the token is good for anything at all.
+                if text.len() > load::SMALL {
+                    self.0.authenticate_alone(&id, open.credential.as_deref()).inspect_err(refused)?;
+                }
+                let (of, text) = (id.clone(), Arc::<str>::from(text));
+                let read = self.0.options.load.work(text.clone().as_bytes(), async move { read_resource(&of, &text) }).await;
+                Some(read.map_err(|e| Status::unavailable(e.to_string()))??)
+            }
+            None => None,
+        };
+        let is_bound = self.0.authenticate(&id, brought.as_ref(), open.credential.as_deref()).inspect_err(refused)?;
+        if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
+            self.0.check_name(&id, text, open.peer).inspect_err(refused)?;
+        }
+        if let Some(resource) = &brought {
+            self.0.register(&id, resource).await.inspect_err(refused)?;
+        }
+        let session = self.0.admit(id.clone(), open, node_metadata, (brought.is_some(), is_bound));
+        if brought.is_some()
+            && self.0.store.world().get(&id.key()).is_none()
+            && let Some(proxy) = self.0.connected(&id)
+        {
+            proxy.handle.end(deregistered());
+        }
+        Ok(session)
+    }
+}
+
+fn unsupported(kind: &str) -> Status {
+    Status::unimplemented(format!("proxies of type {kind:?} are not supported in this version"))
+}
+
+/// Which proxy a node is.
+pub(crate) fn identify(node_id: &str, node_metadata: &Value) -> Result<ProxyId, Status> {
+    let kind = ProxyMetadata::proxy_kind(node_metadata).map_err(|e| unsupported(&e.0))?;
+
+    let malformed = || Status::invalid_argument(format!("node id {node_id:?} must have the form <mesh>.<name>"));
+    let id = ProxyId::from_node_id(kind, node_id).ok_or_else(malformed)?;
+    // A zone proxy is in no mesh, whichever its launcher was told.
+    Ok(if kind == ProxyKind::Dataplane { id } else { ProxyId { mesh: "".into(), ..id } })
+}
+
+/// The Dataplane that a proxy sent along, decoded and valid.
+pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status> {
+    let invalid = |t: String| Status::invalid_argument(format!("could not register proxy passed in kuma-dp run: {t}"));
+    if text.len() > MAX_RESOURCE {
+        return Err(invalid(format!("the dataplane has {} bytes, the limit is {MAX_RESOURCE}", text.len())));
+    }
+    let body: Value = serde_json::from_str(text).map_err(|e| invalid(format!("the dataplane is not JSON: {e}")))?;
+    let kind = id.kind.resource();
+    if body.get("type").and_then(Value::as_str) != Some(&kind.to_string()) {
+        return Err(invalid(format!("the resource must have type \"{kind}\"")));
+    }
+    let decoded = decode::decode(kind, &body).map_err(|e| match e {
+        DecodeError::Malformed(t) => invalid(t),
+        DecodeError::Invalid(v) => invalid(v.iter().map(|v| format!("{}: {}", v.field, v.message)).collect::<Vec<_>>().join("; ")),
+    })?;
+    let mesh = if kind.is_mesh_scoped() { decoded.mesh.as_deref().unwrap_or("default") } else { "" };
+    if decoded.name != *id.name || mesh != &*id.mesh {
+        return Err(invalid(format!("proxyId {id} does not match proxy resource {mesh}.{}", decoded.name)));
+    }
+    Ok(Resource::new(id.key(), decoded.spec).with_labels(decoded.labels))
+}
+
+impl Proxies {
+    /// Checks the credential against what the proxy says it is and, stricter than Kuma, against what is stored under its name: a token must
+    /// not be able to take over somebody else's dataplane. Gives whether it may say itself which workload it is.
+    pub(crate) fn authenticate(&self, id: &ProxyId, brought: Option<&Resource>, credential: Option<&str>) -> Result<bool, Status> {
+        let world = self.store.world();
+        let stored = world.get(&id.key());
+        if brought.is_none() && stored.is_none() {
+            return Err(refused(format!(
+                "resource {:?} not found; create a {} in Kuma CP first or pass it as an argument to kuma-dp",
+                id.name,
+                id.kind.resource()
+            )));
+        }
+        let dataplanes: Vec<&Resource> = brought.into_iter().chain(stored.map(|r| &**r)).collect();
+        if id.kind != ProxyKind::Dataplane {
+            return self.authenticate_zone_proxy(&world, id, &dataplanes, credential).map(|()| false);
+        }
+        if !self.options.require_token {
+            return Ok(true);
+        }
+        let checked = self.connect.keys.authenticate((&world, &self.options.zone), id, &dataplanes, credential);
+        checked.map_err(|(which, e)| match (brought, which) {
+            (Some(_), 1) => refused(format!("you are trying to override existing proxy to which you don't have an access: {e}")),
+            _ => refused(e),
+        })
+    }
+
+    /// Checks the credential without a look at what it is for.
+    fn authenticate_alone(&self, id: &ProxyId, credential: Option<&str>) -> Result<(), Status> {
+        if id.kind != ProxyKind::Dataplane {
+            return self.authenticate_zone_proxy(&self.store.world(), id, &[], credential);
+        }
+        if !self.options.require_token {
+            return Ok(());
+        }
+        self.connect.keys.authenticate((&self.store.world(), &self.options.zone), id, &[], credential).map(drop).map_err(|(_, e)| refused(e))
+    }
+
+    /// The write that a registration takes; none when everything is stored already.
+    async fn registration(&self, world: &World, id: &ProxyId, brought: &Resource) -> Result<Option<Put>, Status> {
+        let invalid = |t: String| Status::failed_precondition(format!("could not register proxy passed in kuma-dp run: {t}"));
+        if id.kind == ProxyKind::Dataplane && world.mesh(&id.mesh).is_none() {
+            return Err(invalid(format!("mesh {:?} does not exist", id.mesh)));
+        }
+        let stored = world.get(&id.key());
+        let mut spec = brought.spec.clone();
+        if let Some(stored) = stored {
+            let mut value = spec.value().clone();
+            let keep = if id.kind == ProxyKind::Dataplane { health::keep_states } else { keep_services };
+            keep(&stored.spec.parsed(), &mut value);
+            spec = Json::from_value(&value);
+        }
+        let key = id.key();
+        let wish = Wish { key: &key, labels: &brought.labels, spec: &spec, author: Author::Proxy };
+        let settings = ikada_admission::Settings { mode: self.options.mode, zone: self.options.zone.clone(), ..Default::default() };
+        let ops = ikada_admission::put(&settings, world, wish, stored.map(|r| &**r), now()).await.map_err(|e| invalid(e.to_string()))?;
+        let put = ops.into_iter().find_map(|op| if let Op::Put(put) = op { Some(put) } else { None });
+        Ok(put.filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
+    }
+
+    /// Stores the dataplane that a proxy brought along.
+    async fn register(self: &Arc<Self>, id: &ProxyId, brought: &Resource) -> Result<(), Status> {
+        for attempt in 0..CONFLICT_RETRIES {
+            let world = self.store.world();
+            let Some(put) = self.registration(&world, id, brought).await? else { return Ok(()) };
+            let mut abandoned = Abandoned(Some((self.clone(), id.clone())));
+            let done = self.connect.registrations.put(&self.store, put).await;
+            if !matches!(done, Err(ProposeError::Unknown)) {
+                abandoned.0 = None;
+            }
+            match done {
+                Ok(_) => return Ok(()),
+                Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) && attempt + 1 < CONFLICT_RETRIES => {
+                    tokio::time::sleep(CONFLICT_PAUSE).await;
+                }
+                Err(e) => return Err(Status::unavailable(format!("could not register proxy passed in kuma-dp run: {e}"))),
+            }
+        }
+        Err(Status::unavailable("could not register proxy passed in kuma-dp run: the dataplane is being changed by others, try again"))
+    }
+
+    /// Puts the stream into the table; an older stream of the same proxy ends.
+    fn admit(self: &Arc<Self>, id: ProxyId, open: StreamOpen, node_metadata: Value, (registered, is_bound): (bool, bool)) -> ProxySession {
+        let subscription = Subscription::new(&self.options.instance_id, &node_metadata);
+        let node_metadata = self.connect.metadata.keep(node_metadata);
+        let said = node_metadata.shared().clone();
+        let state = State {
+            identity: None,
+            egress: Default::default(),
+            claim: None,
+            claim_until: open.resumes.then(|| SystemTime::now() + CLAIM_WAIT),
+            admin: None,
+            resumes: open.resumes,
+            subscription,
+            mtls: None,
+            trust: None,
+            renewal_retry: None,
+            pushed: None,
+            took: None,
+            node_metadata,
+            insight_dirty: true,
+            insight_counted: false,
+            assignments: None,
+            error: None,
+            namesake: None,
+            turn: None,
+        };
+        let proxy = Arc::new_cyclic(|me| Proxy {
+            me: me.clone(),
+            id: id.clone(),
+            stream_id: open.stream_id,
+            handle: open.handle,
+            shared_metadata: said,
+            peer: open.peer.map(|p| p.ip().to_canonical()),
+            snapshot: watch::channel(None).0,
+            registered,
+            is_bound,
+            state: Mutex::new(state),
+            sync: Mutex::new(sync::State::default()),
+        });
+        // One that is known has been admitted: what it was about to get, it gets now.
+        let known;
+        let old = {
+            let mut table = self.table.lock();
+            let old = table.insert(id.clone(), proxy.clone());
+            if let Some(old) = &old {
+                // What the old stream had stays valid: same proxy, same certificate, one insight.
+                let mut from = old.state.lock();
+                let mut to = proxy.state.lock();
+                to.identity = from.identity.take();
+                to.admin = from.admin.take();
+                to.mtls = from.mtls.take();
+            }
+            let mut state = proxy.state.lock();
+            match (&state.identity, state.claim_until) {
+                (Some(identity), _) => {
+                    self.configure.renewals.add(identity.renew_at(), &proxy);
+                    state.claim_until = None;
+                }
+                (None, Some(until)) => self.configure.renewals.add(until, &proxy),
+                (None, None) => {}
+            }
+            drop(state);
+            self.metrics.streams(table.len());
+            known = old.as_ref().is_some_and(|old| old.snapshot.borrow().is_some());
+            old
+        };
+        if self.stopping.load(Ordering::Relaxed) {
+            proxy.handle.end(stopping());
+        }
+        if let Some(old) = old {
+            old.handle.end(Status::aborted("another stream of this proxy took over"));
+        }
+        tracing::debug!(proxy = %id, delta = open.delta, "connected");
+        if known {
+            self.mark([id]);
+        } else {
+            self.admit_in_order(&proxy);
+        }
+        self.progress.insight_wake.notify_one();
+        ProxySession::new(self.clone(), proxy)
+    }
+}

@@ -1,0 +1,99 @@
+//! What a stream reports.
+
+use crate::{
+    Proxies, Proxy,
+    progress::{changes::TRACE, insight::Event},
+};
+use ikada_xds::{CloseReason, Nack, Sent, Session, Snapshot, Unacknowledged, type_url};
+use std::{collections::HashMap, sync::Arc};
+use tokio::sync::watch;
+
+/// One stream of one proxy.
+pub struct ProxySession {
+    proxies: Arc<Proxies>,
+    proxy: Arc<Proxy>,
+}
+
+impl ProxySession {
+    pub(crate) fn new(proxies: Arc<Proxies>, proxy: Arc<Proxy>) -> Self {
+        ProxySession { proxies, proxy }
+    }
+    fn count(&self, url: &str, event: Event) {
+        self.proxies.counted(&self.proxy, url, event);
+    }
+}
+
+impl Session for ProxySession {
+    fn snapshots(&self) -> watch::Receiver<Option<Arc<Snapshot>>> {
+        self.proxy.snapshot.subscribe()
+    }
+    fn on_first(&self, type_url: &str, has: &HashMap<String, String>) {
+        if type_url == type_url::SECRET {
+            self.proxies.on_claim(&self.proxy, has);
+        }
+    }
+    fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
+        tracing::debug!(proxy = %self.proxy.id, type_url, ?names, "the proxy does not have what it was believed to have");
+        self.proxies.on_missing(&self.proxy, type_url);
+    }
+    fn on_sent(&self, sent: &Sent<'_>) {
+        let span = tracing::debug_span!(target: TRACE, "send", proxy = %self.proxy.id, type_url = sent.type_url, nonce = sent.nonce);
+        span.in_scope(|| tracing::debug!(target: TRACE, resources = sent.resources, removed = sent.removed, bytes = sent.bytes, snapshot = sent.snapshot, "sent"));
+        self.count(sent.type_url, Event::Sent);
+        self.proxies.metrics.sent(sent.type_url, sent.bytes);
+        self.proxies.sent(&self.proxy, sent.snapshot);
+    }
+    fn on_ack(&self, type_url: &str, nonce: &str) {
+        tracing::debug!(target: TRACE, proxy = %self.proxy.id, type_url, nonce, "ack");
+        self.count(type_url, Event::Acknowledged);
+        let mut state = self.proxy.state.lock();
+        state.insight_dirty |= state.subscription.answered(type_url);
+        drop(state);
+        self.proxies.metrics.answered(type_url, true);
+    }
+    fn on_nack(&self, nack: &Nack<'_>) {
+        self.count(nack.type_url, Event::Rejected);
+        self.proxies.metrics.answered(nack.type_url, false);
+        tracing::debug!(target: TRACE, proxy = %self.proxy.id, type_url = nack.type_url, nonce = nack.nonce, reason = nack.message, "nack");
+        let names: Vec<_> = nack.rejected.iter().map(|(n, _)| &**n).collect();
+        tracing::warn!(proxy = %self.proxy.id, type_url = nack.type_url, resources = ?names, reason = nack.message, "the proxy rejected a configuration and keeps the one before");
+        self.proxies.rejected(&self.proxy, &format!("{} {names:?}: {}", nack.type_url, nack.message));
+        let mut state = self.proxy.state.lock();
+        state.subscription.rejected(format!("{} {names:?} rejected: {}", nack.type_url, nack.message));
+        state.insight_dirty = true;
+        drop(state);
+        self.proxies.progress.insight_wake.notify_one();
+    }
+    fn on_synced(&self, digest: u64) {
+        let better = {
+            let mut state = self.proxy.state.lock();
+            let better = state.subscription.in_step();
+            state.insight_dirty |= better;
+            better
+        };
+        if better {
+            self.proxies.progress.insight_wake.notify_one();
+        }
+        self.proxies.synced(&self.proxy, digest);
+        self.proxies.tell_trust(&self.proxy);
+    }
+    fn on_unacknowledged(&self, late: &Unacknowledged<'_>) {
+        tracing::warn!(proxy = %self.proxy.id, type_url = late.type_url, seconds = late.age.as_secs(), "the proxy does not answer a configuration");
+        self.proxies.metrics.unacknowledged(late.type_url);
+        let mut state = self.proxy.state.lock();
+        state.subscription.unanswered(late.type_url, late.age);
+        state.insight_dirty = true;
+        self.proxies.progress.insight_wake.notify_one();
+    }
+    fn closed(&self, reason: &CloseReason) {
+        match reason {
+            CloseReason::SlowReader(_) | CloseReason::Stuck(_) => {
+                let label = if matches!(reason, CloseReason::Stuck(_)) { "stuck" } else { "slow" };
+                tracing::warn!(proxy = %self.proxy.id, %reason, "disconnected by us");
+                self.proxies.metrics.dropped(label);
+            }
+            _ => tracing::debug!(proxy = %self.proxy.id, %reason, "disconnected"),
+        }
+        self.proxies.clone().depart(self.proxy.clone());
+    }
+}

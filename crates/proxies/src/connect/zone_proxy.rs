@@ -1,0 +1,75 @@
+//! What is different when a ZoneIngress or ZoneEgress connects (reference: data-plane contract §1.5, §4.2).
+
+use crate::{
+    Proxies, ProxyId,
+    connect::{auth::secret_data, open::refused},
+};
+use ikada_model::{Kind, Mode, ProxyKind, Resource, labels};
+use ikada_pki::token::{KeyScope, Revocations, VerificationKeys, ZoneClaims, ZoneProxy, check_zone, validate};
+use ikada_world::World;
+use serde_json::Value;
+use std::time::SystemTime;
+use tonic::Status;
+
+/// The control plane writes them, not the proxy.
+const SERVICES: &str = "availableServices";
+
+/// An ingress that comes back goes on offering what it did.
+pub(super) fn keep_services(stored: &Value, brought: &mut Value) {
+    if let (Some(services), Some(fields)) = (stored.get(SERVICES), brought.as_object_mut()) {
+        fields.insert(SERVICES.to_owned(), services.clone());
+    }
+}
+
+impl Proxies {
+    /// Checks the zone token, and that neither what the proxy brings nor what is stored under its name belongs to another zone.
+    pub(super) fn authenticate_zone_proxy(
+        &self,
+        world: &World,
+        id: &ProxyId,
+        resources: &[&Resource],
+        credential: Option<&str>,
+    ) -> Result<(), Status> {
+        let zone = &self.options.zone;
+        if self.options.zone_proxies.require_token {
+            let claims = self.zone_claims(world, credential.unwrap_or("")).map_err(refused)?;
+            check_zone(&claims, if id.kind == ProxyKind::Ingress { ZoneProxy::Ingress } else { ZoneProxy::Egress }, zone).map_err(refused)?;
+        }
+        let names_other = |r: &Resource| r.spec.value().get("zone").and_then(Value::as_str).is_some_and(|z| !z.is_empty() && z != zone);
+        match resources.iter().find(|r| names_other(r) || r.label(labels::ORIGIN) == Some("global")) {
+            Some(other) => Err(refused(format!("{} belongs to another zone, and this is zone {zone:?}", other.key))),
+            None => Ok(()),
+        }
+    }
+
+    /// The keys of a global count, also after the zone has left it; the zone's own only while it stands alone. Both may have the same ids.
+    fn zone_claims(&self, world: &World, token: &str) -> Result<ZoneClaims, String> {
+        let (scope, mut revoked) = (KeyScope::Zone, Revocations::default());
+        if let Some(data) = world.find(Kind::GlobalSecret, "", &scope.revocations_name()).and_then(|r| secret_data(r)) {
+            revoked.add(&data);
+        }
+        let by = |prefix: &str| {
+            let valid = validate::<ZoneClaims>(token, &self.zone_keys(world, prefix)?, &revoked, SystemTime::now());
+            valid.map(|token| token.claims).map_err(|e| e.to_string())
+        };
+        let is_member = ikada_admission::zones::mode(self.options.mode, world) == Mode::Zone { federated: true };
+        let public = scope.public_prefix().unwrap_or_default();
+        match by(public) {
+            // A zone that has joined goes by its own key until it has the global's.
+            Err(_) if !is_member || !world.list(Kind::GlobalSecret).any(|secret| secret.name().starts_with(public)) => by(&scope.prefix()),
+            of_global => of_global,
+        }
+    }
+
+    /// Those of the configuration, and of the GlobalSecrets whose names begin so.
+    fn zone_keys(&self, world: &World, prefix: &str) -> Result<VerificationKeys, String> {
+        let configured = &self.options.zone_proxies.token_keys;
+        let stored = world.list(Kind::GlobalSecret).filter(|s| configured.secrets && s.name().starts_with(prefix));
+        let stored: Vec<_> = stored.filter_map(|s| Some((s.name(), secret_data(s)?))).collect();
+        let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, stored.iter().map(|(name, data)| (*name, data.as_slice())));
+        for key in &configured.fixed {
+            keys.add_static(&key.kid, key.pem.as_bytes()).map_err(|e| e.to_string())?;
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,192 @@
+//! The proxies that are connected to this node: who they are, what they should have, what they did with it.
+//!
+//! - [`connect`]: a stream opens, is authenticated, registers its Dataplane, and ends.
+//! - [`configure`]: a change → whom it concerns → whose turn it is → generation → snapshots. Certificates and DNS names belong to it.
+//! - [`progress`]: how far each proxy is, what became of each change, DataplaneInsights, `/propagation`.
+//! - [`health`]: health discovery: what Envoy finds of the applications next to it.
+
+mod configure;
+mod connect;
+pub mod health;
+mod progress;
+mod structs;
+#[cfg(test)]
+mod tests;
+
+pub use configure::inspect::Inspector;
+pub use connect::open::ProxySource;
+
+use ikada_admission::{now, timestamp};
+use ikada_api::load::Load;
+use ikada_envoy::{Assignments, Settings};
+use ikada_metrics::Metrics;
+use ikada_model::{
+    DataplaneInsight, Mode, ProxyId, Resource, Timestamp, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight,
+};
+use ikada_world::Replicator;
+use ikada_xds::{Encoded, Snapshot, StreamHandle};
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, Weak, atomic::AtomicBool},
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
+use tonic::Status;
+
+/// Settings of this module.
+#[derive(Clone, Debug)]
+pub struct ProxiesOptions {
+    /// Mode of the control plane.
+    pub mode: Mode,
+    /// Own zone.
+    pub zone: String,
+    /// Id of this process, shown in insights.
+    pub instance_id: String,
+    /// Dataplanes must bring a token.
+    pub require_token: bool,
+    /// Keys of those tokens.
+    pub token_keys: ikada_config::TokenKeys,
+    /// Zone ingresses and egresses.
+    pub zone_proxies: ikada_config::ZoneProxies,
+    /// Generation.
+    pub settings: Settings,
+    /// Least time between two pushes to one proxy.
+    pub refresh_interval: Duration,
+    /// Insights.
+    pub insights: ikada_config::Insights,
+    /// Health discovery.
+    pub health: ikada_config::Health,
+    /// The budget for what proxies bring along, shared with the API.
+    pub load: Load,
+}
+
+/// All connected proxies of this node.
+pub struct Proxies {
+    store: Arc<dyn Replicator>,
+    options: ProxiesOptions,
+    metrics: Arc<Metrics>,
+    /// Locked before `departed` and before the state of a proxy.
+    table: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
+    connect: connect::Connect,
+    configure: configure::Configure,
+    progress: progress::Progress,
+    health: health::State,
+    /// Streams end because the process does: proxies are not deregistered then.
+    stopping: AtomicBool,
+}
+
+/// One connected proxy.
+pub struct Proxy {
+    me: Weak<Proxy>,
+    id: ProxyId,
+    stream_id: u64,
+    handle: StreamHandle,
+    shared_metadata: Arc<connect::metadata::SharedMetadata>,
+    /// Where it calls from.
+    peer: Option<IpAddr>,
+    snapshot: watch::Sender<Option<Arc<Snapshot>>>,
+    /// The dataplane came with the stream, so it leaves with it.
+    registered: bool,
+    /// Its token says which workload it is, or none is asked for: its label `kuma.io/workload` is true.
+    is_bound: bool,
+    state: Mutex<State>,
+    sync: Mutex<progress::sync::State>,
+}
+
+/// Changing facts about a proxy. Never locked across an await.
+struct State {
+    identity: Option<configure::identity::Identity>,
+    /// What a ZoneEgress has in its place.
+    egress: configure::zone_proxy::EgressCertificates,
+    /// The version of the identity secret that it says it has.
+    claim: Option<Box<str>>,
+    /// Until then it may say so before another certificate is issued.
+    claim_until: Option<SystemTime>,
+    /// The admin listener, with its certificate.
+    admin: Option<Arc<Encoded>>,
+    /// It came back with what it had from an earlier stream.
+    resumes: bool,
+    subscription: progress::insight::Subscription,
+    mtls: Option<progress::insight::MtlsInsight>,
+    /// What the insight will tell of it when the proxy has acknowledged the snapshot with this digest.
+    trust: Option<(Option<u64>, progress::insight::Trust)>,
+    /// Before this no renewal of the certificate is tried again.
+    renewal_retry: Option<SystemTime>,
+    /// When it was given something new.
+    pushed: Option<Instant>,
+    /// How long its last generation took.
+    took: Option<Duration>,
+    /// Node metadata as shown in the insight.
+    node_metadata: connect::metadata::NodeMetadata,
+    /// The insight has to be written.
+    insight_dirty: bool,
+    /// Its counts of responses are not those that were written.
+    insight_counted: bool,
+    /// What its endpoints were made from, after a generation that succeeded.
+    assignments: Option<Assignments>,
+    /// Why the last generation failed.
+    error: Option<String>,
+    /// Another proxy that wants its name.
+    namesake: Option<connect::namesake::Namesake>,
+    /// Its first configuration is being made.
+    turn: Option<connect::admission::Permit>,
+}
+
+impl Proxy {
+    /// What it said of itself.
+    fn metadata(&self) -> &ikada_envoy::ProxyMetadata {
+        &self.shared_metadata.metadata
+    }
+}
+
+impl Proxies {
+    /// None connected yet.
+    pub fn new(store: Arc<dyn Replicator>, options: ProxiesOptions, metrics: Arc<Metrics>) -> Arc<Self> {
+        Arc::new(Proxies {
+            store,
+            connect: connect::Connect::new(options.token_keys.clone()),
+            configure: configure::Configure::new(options.settings.clone()),
+            progress: progress::Progress::default(),
+            health: health::State::default(),
+            options,
+            metrics,
+            table: Mutex::default(),
+            stopping: AtomicBool::new(false),
+        })
+    }
+    /// Ends all streams: the process stops. Proxies keep what they have and are not deregistered.
+    pub fn begin_stop(&self) {
+        self.stopping.store(true, std::sync::atomic::Ordering::Relaxed);
+        for proxy in self.all() {
+            proxy.handle.end(stopping());
+        }
+        self.health.end_streams();
+    }
+    /// The budget for what proxies bring along.
+    pub fn load(&self) -> Load {
+        self.options.load.clone()
+    }
+    fn connected(&self, id: &ProxyId) -> Option<Arc<Proxy>> {
+        self.table.lock().get(id).cloned()
+    }
+    fn all(&self) -> Vec<Arc<Proxy>> {
+        self.table.lock().values().cloned().collect()
+    }
+}
+
+/// The streams in the insight of a proxy of any type, oldest first.
+fn subscriptions(insight: &Resource) -> &[Subscription] {
+    let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
+    insight.view::<DataplaneInsight>().map(|i| &i.subscriptions[..]).or_else(of_zone_proxy).unwrap_or_default()
+}
+
+fn stopping() -> Status {
+    Status::unavailable("the control plane is stopping")
+}
+
+/// Retries of a write that lost a race against another one.
+const CONFLICT_RETRIES: usize = 5;
+/// Wait before such a retry.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(5);

@@ -1,0 +1,4 @@
+//! Tests of the history checkers.
+
+mod brute;
+mod samples;

@@ -1,0 +1,124 @@
+"""Finds what a make target needs and this machine lacks, before anything is built.
+
+Usage: prerequisites.py demo|test|conformance|packages
+
+It runs before the virtual environment exists, so it must parse on an old Python and may use only the standard library.
+"""
+
+from __future__ import annotations
+
+import glob
+import importlib.util
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PYTHON = (3, 11)
+# Debian's package of each program that the tests with network namespaces run.
+ROOT_PROGRAMS = {
+    "ip": "iproute2",
+    "nft": "nftables",
+    "iptables": "iptables",
+    "curl": "curl",
+    "setpriv": "util-linux",
+    "unshare": "util-linux",
+    "mkfs.ext4": "e2fsprogs",
+}
+
+
+def output(*command: str) -> str | None:
+    """Returns what a command prints, or None if it fails."""
+    try:
+        done = subprocess.run(command, check=False, capture_output=True, text=True)
+    except OSError:
+        return None
+    return done.stdout if done.returncode == 0 else None
+
+
+def version(text: str) -> tuple[int, ...]:
+    return tuple(int(part) for part in re.findall(r"\d+", text)[:2])
+
+
+def can_install() -> bool:
+    return os.geteuid() == 0 and shutil.which("apt-get") is not None
+
+
+def install(packages: list[str]) -> None:
+    print(f"Installing system packages with apt-get: {' '.join(packages)}", flush=True)
+    env = dict(os.environ, DEBIAN_FRONTEND="noninteractive")
+    for arguments in (["update"], ["install", "--yes", "--no-install-recommends", *packages]):
+        if subprocess.run(["apt-get", "-qq", *arguments], check=False, env=env, stdout=subprocess.DEVNULL).returncode:
+            sys.exit(f"apt-get {arguments[0]} failed. Install these packages yourself: {' '.join(packages)}")
+
+
+def shared(name: str) -> Path:
+    """Returns the folder of Kuma's test data with this name, by the same rule as `ikada_testkit::shared`."""
+    root = Path(os.environ.get("IKADA_SHARED_DIR") or ROOT.parent / "shared")
+    return Path(os.environ.get(f"IKADA_{name.upper()}_DIR") or root / name)
+
+
+def missing_packages() -> list[str]:
+    """Returns the packages that the tests which need root lack."""
+    packages = {package for program, package in ROOT_PROGRAMS.items() if not shutil.which(program)}
+    if not glob.glob("/usr/lib*/**/faketime/libfaketimeMT.so.1") and not glob.glob("/usr/lib*/faketime/libfaketimeMT.so.1"):
+        packages.add("libfaketime")
+    return sorted(packages)
+
+
+def root_obstacle() -> str | None:
+    """Returns why the tests that create network namespaces cannot run, or None if they can."""
+    if os.geteuid() != 0:
+        return "they need root"
+    if output("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "true") is None:
+        return "this machine does not allow network namespaces"
+    # Chaos runs without libfaketime, and then reports that it does not move clocks.
+    if not can_install() and (packages := [package for package in missing_packages() if package != "libfaketime"]):
+        return f"they need the packages {', '.join(packages)}"
+    return None
+
+
+def chaos_obstacle() -> str | None:
+    return root_obstacle() or (None if Path("/dev/loop-control").exists() else "this machine has no loop devices")
+
+
+def problems(target: str) -> list[str]:
+    found = []
+    if sys.version_info[:2] < PYTHON:
+        found.append(f"Python {PYTHON[0]}.{PYTHON[1]} or later is needed, and this is {sys.version.split()[0]}. Run make with PYTHON=python3.11.")
+    if not importlib.util.find_spec("ensurepip") and not can_install():
+        found.append("Python cannot create a virtual environment. Install the package python3-venv.")
+    needed = re.findall(r'rust-version = "(.*)"', (ROOT / "Cargo.toml").read_text())[0]
+    rust = output("rustc", "--version")
+    if rust is None or version(rust) < version(needed):
+        found.append(f"Rust {needed} or later is needed, and this machine has {(rust or 'none').strip()}. Install it from https://rustup.rs.")
+    elif target == "test" and not (output("cargo", "fmt", "--version") and output("cargo", "clippy", "--version")):
+        found.append("rustfmt or clippy is missing. Run `rustup component add rustfmt clippy`.")
+    if not shutil.which("cc"):
+        found.append("A C compiler is missing. Install gcc or clang.")
+    if target == "conformance" and (missing := [str(shared(name)) for name in ("conformance", "live", "recorded") if not shared(name).is_dir()]):
+        found.append(
+            f"`make conformance` needs Kuma's test data and recordings, which are not in the repository. These folders are missing: {', '.join(missing)}. "
+            "Set IKADA_SHARED_DIR to their parent folder, or run `make test`, which needs only the clone."
+        )
+    return found
+
+
+def main(target: str) -> None:
+    if target == "packages":
+        if can_install() and not root_obstacle() and (packages := missing_packages()):
+            install(packages)
+        return
+    if found := problems(target):
+        sys.exit("\n".join(found))
+    if target == "test" and (why := chaos_obstacle()):
+        print(f"Some tests will be skipped, because {why}.", flush=True)
+    if not importlib.util.find_spec("ensurepip"):
+        install(["python3-venv"])
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

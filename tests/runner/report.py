@@ -1,0 +1,77 @@
+"""Times the phases of a run, and prints the closing summary."""
+
+import collections
+import contextlib
+import resource
+import time
+import tomllib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from jobs import Job
+
+BUDGETS = Path(__file__).with_name("budgets.toml")
+SLOWEST = 10
+# Of a failed job, only the end of the output is printed.
+LAST_LINES = 150
+
+
+def cpu_seconds() -> float:
+    return sum(usage.ru_utime + usage.ru_stime for usage in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
+
+
+@dataclass
+class Report:
+    tier: str
+    # The name, wall seconds and CPU seconds of each phase.
+    phases: list[tuple[str, float, float]] = field(default_factory=list)
+    jobs: list[Job] = field(default_factory=list)
+    # The names of what did not run, by reason.
+    skipped: dict[str, list[str]] = field(default_factory=lambda: collections.defaultdict(list))
+    # A command outside the queue that failed and ended the run.
+    error: str | None = None
+
+    @contextlib.contextmanager
+    def phase(self, name: str) -> Iterator[None]:
+        print(f"\n== {name}", flush=True)
+        wall, cpu = time.monotonic(), cpu_seconds()
+        try:
+            yield
+        finally:
+            self.phases.append((name, time.monotonic() - wall, cpu_seconds() - cpu))
+
+    def add(self, job: Job) -> None:
+        self.jobs.append(job)
+        if job.failure or job.show_output:
+            print("\n".join(job.output.splitlines()[-LAST_LINES:]))
+        print(f"{'FAILED' if job.failure else 'ok':6} {job.wall:6.1f} s  {job.name}", flush=True)
+
+    def failures(self) -> list[str]:
+        return [f"{job.name}: {job.failure}" for job in self.jobs if job.failure] + ([self.error] if self.error else [])
+
+    def times(self) -> Iterator[str]:
+        budgets: dict[str, int] = tomllib.loads(BUDGETS.read_text()).get(self.tier, {})
+        yield f"{'make ' + self.tier:24} {'wall s':>8} {'CPU s':>8} {'CPU budget':>11}"
+        for name, wall, cpu in self.phases:
+            yield f"{name:24} {wall:8.0f} {cpu:8.0f} {budgets.get(name, '-'):>11}"
+        yield f"{'total':24} {sum(phase[1] for phase in self.phases):8.0f} {sum(phase[2] for phase in self.phases):8.0f}"
+        for name, _, cpu in self.phases:
+            if cpu > budgets.get(name, cpu):
+                yield f"WARNING: the phase {name!r} took {cpu:.0f} CPU seconds, over its budget of {budgets[name]} in tests/runner/budgets.toml."
+
+    def summary(self) -> Iterator[str]:
+        if self.jobs:
+            yield f"\n{'wall s':>8} {'CPU s':>8}  slowest tests"
+            yield from (f"{job.wall:8.1f} {job.cpu:8.1f}  {job.name}" for job in sorted(self.jobs, key=lambda job: -job.wall)[:SLOWEST])
+        yield ""
+        yield from self.times()
+        yield ""
+        for reason, names in self.skipped.items():
+            yield f"Skipped {len(names)}, because {reason}:"
+            suites = collections.Counter(name.split()[0] for name in names)
+            yield from (f"  {line}" for line in (names if len(names) <= 20 else (f"{count} in {suite}" for suite, count in suites.items())))
+        if not self.skipped:
+            yield "Nothing was skipped."
+        yield from (f"FAILED {failure}" for failure in self.failures())
+        yield f"{sum(not job.failure for job in self.jobs)} passed, {len(self.failures())} failed, {sum(map(len, self.skipped.values()))} skipped"
