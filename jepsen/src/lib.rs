@@ -1,5 +1,5 @@
-//! Chaos tests of real clusters: a runner that breaks network, processes and disks under load, histories in Jepsen's form, and the checkers
-//! that judge them.
+//! Chaos tests of real clusters. A runner injects network, process and disk faults under load, and records a history in Jepsen's format.
+//! Checkers then validate that history.
 
 pub mod bed;
 pub mod check;

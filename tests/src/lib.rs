@@ -1,4 +1,4 @@
-//! What the tests outside of the crates share: the conformance corpus and real processes.
+//! Code that the end-to-end tests and the demos share: it starts real programs and reads the conformance corpus.
 
 pub mod apps;
 pub mod collector;

@@ -1,4 +1,4 @@
-//! Dataplanes (reference: Kuma 2.14.3 REST contract, §6.5, §8.1).
+//! Dataplanes.
 
 use ikada_model::{Dataplane, Mesh, dataplane::Tags};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Resources that have to exist (reference: Kuma 2.14.3 REST contract, §5.5, §6.1).
+//! Resources that have to exist.
 
 use super::{Refusal, Settings, blocking, create, mesh::create_mesh, mesh::default_policies, system_time};
 use crate::secrets;
@@ -24,7 +24,7 @@ const ADMIN_TOKEN_LIFE: Duration = Duration::from_secs(24 * 365 * 10 * 3600);
 pub struct DefaultsOptions {
     /// The control plane.
     pub settings: Settings,
-    /// `defaults.skipTenantResources`: nothing of §6.1.
+    /// `defaults.skipTenantResources`: do not create the default Mesh and the other default resources.
     pub skip_tenant_resources: bool,
     /// `defaults.skipMeshCreation`.
     pub skip_mesh_creation: bool,

@@ -1,4 +1,4 @@
-//! Rules of deletion (reference: Kuma 2.14.3 REST contract, §6.4).
+//! Rules of deletion.
 
 use crate::{Settings, rotation::Rotation, zone_state::zone_online};
 use ikada_model::{Kind, Mesh, Resource, Violation};

@@ -1,4 +1,4 @@
-//! RateLimits and ExternalServices of a mesh have to fit (reference: legacy contract §13): a proxy tells an external service by its name alone.
+//! RateLimits and ExternalServices of a mesh have to fit: a proxy tells an external service by its name alone.
 
 use ikada_model::{Kind, Resource, Violation, labels::TAG_SERVICE};
 use ikada_world::World;

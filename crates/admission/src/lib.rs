@@ -1,5 +1,5 @@
-//! Whether something may be written, and what is written with it (reference: Kuma 2.14.3 REST contract, §3, §6): a world and a wish in,
-//! operations or a refusal out. Whoever writes resources for somebody else goes this way: REST, and proxies that register.
+//! Validates writes, and decides what else is written with them, such as the CA and default policies of a new mesh.
+//! It takes a `World` and a write request, and returns operations or a rejection. The REST API and proxy registration both use it.
 //!
 //! Operations carry preconditions, so that a command built from an older world is rejected as a whole and can be built again.
 

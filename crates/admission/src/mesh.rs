@@ -1,4 +1,4 @@
-//! Meshes (reference: Kuma 2.14.3 REST contract, §6.2, §6.3; data plane contract §6.1).
+//! Meshes.
 
 use super::{Refusal, Settings, blocking, create, system_time};
 use crate::{mesh_ca::source_text, secrets};

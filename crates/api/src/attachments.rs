@@ -1,4 +1,4 @@
-//! Policies and the proxies that they hold for, as `kumactl inspect` asks for them (reference: Kuma 2.14.3 REST contract, §4.9).
+//! Policies and the proxies that they hold for, as `kumactl inspect` asks for them.
 
 use crate::{
     auth::{Action, User},

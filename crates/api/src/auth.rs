@@ -1,4 +1,4 @@
-//! Who is asking and what they may do (reference: Kuma 2.14.3 REST contract, §5.1, §5.3).
+//! Who is asking and what they may do.
 
 use crate::route::EnvoyPage;
 use ikada_admission::ADMIN;

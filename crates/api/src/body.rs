@@ -1,4 +1,4 @@
-//! How answers are written (reference: Kuma 2.14.3 REST contract, §0, §2.1, §2.3).
+//! How answers are written.
 
 use axum::{body::Body, response::Response};
 use http::{HeaderValue, StatusCode, header};

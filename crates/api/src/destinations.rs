@@ -1,4 +1,4 @@
-//! Where a proxy can go, and under which names (reference: Kuma 2.14.3 REST contract, §4.3: `_layout`, `_hostnames`).
+//! Where a proxy can go, and under which names.
 
 use crate::{
     auth::User,

@@ -1,4 +1,4 @@
-//! What a proxy's Envoy says of itself: `…/xds`, `…/stats`, `…/clusters` (reference: Kuma 2.14.3 REST contract, §4.9).
+//! What a proxy's Envoy says of itself: `…/xds`, `…/stats`, `…/clusters`.
 
 use crate::{
     auth::{Action, User},

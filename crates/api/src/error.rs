@@ -1,4 +1,4 @@
-//! Error bodies (reference: Kuma 2.14.3 REST contract, §2.5).
+//! Error bodies.
 
 use crate::{body, load::Busy};
 use axum::response::{IntoResponse, Response};
@@ -36,7 +36,7 @@ pub struct ApiError {
     pub parameters: Vec<Parameter>,
 }
 
-/// Titles of §2.5 that depend on the caller.
+/// Error titles that depend on the caller.
 pub mod title {
     /// The mesh of the path.
     pub const MESH: &str = "Failed to retrieve Mesh";

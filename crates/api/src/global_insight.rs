@@ -1,4 +1,4 @@
-//! What a control plane has altogether (reference: Kuma 2.14.3 REST contract, §4.7): counted when somebody asks.
+//! What a control plane has altogether: counted when somebody asks.
 
 use crate::{
     insights::{Proxies, State, services, state_of},

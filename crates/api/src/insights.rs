@@ -1,4 +1,4 @@
-//! What a mesh and its services look like at the moment (reference: Kuma 2.14.3 REST contract, §4.5): counted when somebody asks, so that no
+//! What a mesh and its services look like at the moment: counted when somebody asks, so that no
 //! counter has to be replicated.
 
 use crate::{

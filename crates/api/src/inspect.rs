@@ -1,4 +1,4 @@
-//! Which policies speak about which proxies (reference: Kuma 2.14.3 REST contract, §4.3, §4.4). What they say: [`crate::rules`].
+//! Which policies speak about which proxies. What they say: [`crate::rules`].
 
 use crate::{
     auth::{Action, User},

@@ -1,6 +1,6 @@
-//! REST API of the control plane (port 5681/5682), as Kuma 2.14.3 speaks it on Universal.
+//! The REST API of the control plane on ports 5681 and 5682, compatible with Kuma 2.14.3 on Universal.
 //!
-//! [`handle`] is the whole of it; `ikada-admission` judges what is written.
+//! [`handle`] serves every request. `ikada-admission` validates writes.
 
 mod attachments;
 pub mod auth;

@@ -1,4 +1,4 @@
-//! Query parameters: pages and filters of lists (reference: Kuma 2.14.3 REST contract, §2.3).
+//! Query parameters: pages and filters of lists.
 
 use crate::error::{ApiError, Parameter, title};
 use ikada_model::{Dataplane, Kind, Resource, dataplane::GatewayType, dataplane::Tags};

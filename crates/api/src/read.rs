@@ -1,4 +1,4 @@
-//! Reading resources (reference: Kuma 2.14.3 REST contract, §4.1, §4.2, §4.6).
+//! Reading resources.
 
 use crate::{
     auth::{Action, User},

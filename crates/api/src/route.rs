@@ -1,4 +1,4 @@
-//! From a path to what it names (reference: Kuma 2.14.3 REST contract, §4).
+//! From a path to what it names.
 //!
 //! Literal segments win over parameters. Paths are matched by hand: the kinds come from the registry, and what a path that exists answers to
 //! another method is part of the contract.

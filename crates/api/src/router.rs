@@ -333,7 +333,7 @@ fn url(parts: &Parts) -> String {
     format!("{scheme}://{}{}", host.unwrap_or(""), parts.uri.path())
 }
 
-/// `GET …/_config` (§4.3).
+/// `GET …/_config`.
 async fn config(state: &ApiState, query: &Query, world: &World, mesh: &str, name: &str) -> Result<Response, ApiError> {
     if state.options.mode == Mode::Global {
         return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed", "Not allowed on global CP"));

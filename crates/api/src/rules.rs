@@ -1,4 +1,4 @@
-//! What policies say about a proxy (reference: Kuma 2.14.3 REST contract, §4.4).
+//! What policies say about a proxy.
 //!
 //! Many inbounds may have the same thousands of rules. They are made and written once, and go into the answer as often as it takes without
 //! being copied.

@@ -1,4 +1,4 @@
-//! Endpoints about the control plane itself (reference: Kuma 2.14.3 REST contract, §1.3, §4.8).
+//! Endpoints about the control plane itself.
 
 use crate::{
     auth::User,

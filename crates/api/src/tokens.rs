@@ -1,4 +1,4 @@
-//! User tokens of requests, and the token endpoints (reference: Kuma 2.14.3 REST contract, §5.1, §5.2, §5.4).
+//! User tokens of requests, and the token endpoints.
 
 use crate::{
     auth::{Action, User},

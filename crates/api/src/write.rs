@@ -1,4 +1,4 @@
-//! PUT and DELETE (reference: Kuma 2.14.3 REST contract, §2.4, §3, §6.4).
+//! PUT and DELETE.
 
 use crate::{
     auth::{Action, User},
@@ -166,7 +166,7 @@ fn decode_body(kind: Kind, bytes: &[u8]) -> Result<Decoded, ApiError> {
     })
 }
 
-/// Step 5 of §3.1: the body's metadata against the path, labels, identifiers.
+/// Validates the body's metadata: it must match the path, and its labels and identifiers must be well-formed.
 fn check_meta(state: &ApiState, key: &Key, d: &Decoded) -> Result<(), ApiError> {
     let mut out = Violations::new();
     let kind = key.kind;

@@ -1,4 +1,4 @@
-//! What the benchmarks share: the table that they print and write, and the control plane that they measure.
+//! Code that the benchmark programs share: the table of results, and the control plane under test.
 
 pub mod control_plane;
 pub mod http;

@@ -1,19 +1,19 @@
-//! A cluster of nodes around the replicated store: identities, join, peer connections, and what keeps a cluster healthy.
+//! Turns Raft nodes into a cluster that operators can run: node certificates, joining, peer connections and automatic promotion of voters.
 //!
-//! | part | what it is |
+//! | module | job |
 //! |---|---|
-//! | `node` | [`start`] and [`ClusterNode`], the door |
+//! | `node` | the entry points, [`start`] and [`ClusterNode`] |
 //! | `identity`, `certificates`, `tls` | the cluster's CA, node certificates and mutual TLS |
-//! | `listen`, `service`, `client` | the peer port: who may speak, and calls between nodes |
-//! | `join`, `token` | how a node gets in |
-//! | `expected` | whether a node with an empty disk belongs to an older cluster |
-//! | `admin`, `autopilot`, `whereabouts` | changes of the cluster on the leader; a node's own place in it |
-//! | `places` | finding members that have moved |
-//! | `compare` | whether all have the same state |
-//! | `collect_status`, `tune` | what people see of it |
-//! | `applied_settings` | settings of replication for all nodes |
-//! | `relay` | questions of the process to those of other nodes |
-//! | `records` | what of this is replicated |
+//! | `listen`, `service`, `client` | the peer port, its authentication, and calls between nodes |
+//! | `join`, `token` | joining with a token |
+//! | `expected` | detects that a node with an empty disk belongs to an existing cluster |
+//! | `admin`, `autopilot`, `whereabouts` | membership changes on the leader, and a node's check of its own membership |
+//! | `places` | finds members whose address has changed |
+//! | `compare` | checks that all nodes have the same state |
+//! | `collect_status`, `tune` | the reports of `cluster status` and `cluster tune` |
+//! | `applied_settings` | replication settings that apply to all nodes |
+//! | `relay` | forwards requests to other nodes |
+//! | `records` | the replicated records of all this |
 
 mod admin;
 mod applied_settings;

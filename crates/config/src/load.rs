@@ -17,7 +17,7 @@ pub struct Values {
     pub warnings: Vec<String>,
 }
 
-/// What replaces each Postgres setting (reference: multi-zone contract, §5.7). The first whose name begins the setting's counts, in any case of
+/// What replaces each Postgres setting. The first whose name begins the setting's counts, in any case of
 /// the letters: `DB_NAME` and `dbName` are one.
 const POSTGRES: &[(&str, &str)] = &[
     ("host", "raft.dataDir for the state of this node, raft.advertise and raft.join.addresses to find the others"),
@@ -509,7 +509,7 @@ mod tests {
         assert!(v.warnings.iter().any(|w| w.contains("KUMA_STORE_POSTGRES_CONNECTION_TIMEOUT") && w.contains("raft.electionMin")));
     }
 
-    /// Every variable of Kuma 2.14.3 (reference: multi-zone contract, §5.7).
+    /// Every variable of Kuma 2.14.3.
     #[test]
     fn every_postgres_variable_has_an_answer_of_its_own() {
         const NAMES: &str = "HOST PORT USER PASSWORD DB_NAME DRIVER_NAME CONNECTION_TIMEOUT MAX_CONNECTION_IDLE_TIME MAX_CONNECTION_LIFETIME \

@@ -1,4 +1,4 @@
-//! The link between a zone and its global (reference: multi-zone contract, §1.14; enterprise contract, §7).
+//! The link between a zone and its global.
 
 use super::{TlsFiles, load::Values, servers::tls_files, tls::TlsRules, tokens::TokenKeys};
 use anyhow::{Result, bail};

@@ -1,5 +1,4 @@
-//! Whether policies find the MeshOpenTelemetryBackends that they refer to, and which of those are in use (reference: Kuma 2.14.3 policy contract,
-//! §3.3).
+//! Whether policies find the MeshOpenTelemetryBackends that they refer to, and which of those are in use.
 
 use ikada_model::{
     Json, Key, Kind, Labels, Resource,

@@ -1,4 +1,4 @@
-//! Status of MeshExternalServices, MeshMultiZoneServices and what refers to collectors, and Workloads (reference: data-plane contract §5.10 to §5.12).
+//! Status of MeshExternalServices, MeshMultiZoneServices and what refers to collectors, and Workloads.
 //!
 //! For each mesh an index is kept of who concerns whom: what changes costs what depends on it, however large the mesh is.
 

@@ -1,4 +1,4 @@
-//! Host names of services from HostnameGenerators (reference: data-plane contract §5.11).
+//! Host names of services from HostnameGenerators.
 
 use ikada_model::{
     Kind, Labels, Resource, Timestamp,

@@ -1,4 +1,4 @@
-//! MeshIdentities: their CAs, the MeshTrusts that are made for them, and their status (reference: data-plane contract §6.5).
+//! MeshIdentities: their CAs, the MeshTrusts that are made for them, and their status.
 //!
 //! Whatever changes of an identity (whom it is for, what it calls them, who vouches) goes one way. It is published first: names with the MeshServices,
 //! CAs with the MeshTrust and in the status as `next`. When everybody who has a certificate has acknowledged that, it comes into use. Until then

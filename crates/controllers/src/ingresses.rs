@@ -1,4 +1,4 @@
-//! `availableServices` of this zone's ZoneIngresses: which legacy services other zones find here (reference: legacy contract §20.3).
+//! `availableServices` of this zone's ZoneIngresses: which legacy services other zones find here.
 
 use super::{GATHER, LONGEST_GATHER, RETRY, SHARE, write};
 use ikada_config::ZoneProxies;

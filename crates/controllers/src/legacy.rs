@@ -1,6 +1,5 @@
 //! What clients of legacy services (`kuma.io/service`) need beside the dataplanes: virtual addresses for transparent proxying, and in a PERMISSIVE
-//! mesh the count of certificates, which decides when a client speaks mTLS (reference: data-plane contract §5.9, §5.10; §3.5 and §18.2 of the
-//! legacy policies).
+//! mesh the count of certificates, which decides when a client speaks mTLS.
 
 use super::{
     Touched,

@@ -1,7 +1,6 @@
-//! Components of the leader that keep derived resources as they should be.
+//! Controllers that run on the leader and maintain derived resources, such as MeshServices, virtual IPs and host names.
 //!
-//! Each is a function from the world to operations; the loop here runs it when its inputs changed, or when a deadline that it named is
-//! reached.
+//! Each controller is a function from the `World` to operations. The loop here runs it when its inputs change or its deadline passes.
 
 pub mod certificates;
 mod collectors;

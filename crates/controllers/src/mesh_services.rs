@@ -1,4 +1,4 @@
-//! Generation of MeshServices from dataplanes, and their status (reference: data-plane contract §5.12).
+//! Generation of MeshServices from dataplanes, and their status.
 //!
 //! A function of the world: what has to be written so that the MeshServices of one mesh are as they should be.
 
@@ -29,7 +29,7 @@ use std::{
 
 /// Value of `kuma.io/managed-by` on what is generated here.
 const MANAGED_BY: &str = "meshservice-generator";
-/// Inbound port that stands for "no port" (reference: data-plane contract §5.3).
+/// Inbound port that stands for "no port".
 pub const NO_PORT: u32 = 49151;
 
 /// What the functions here need beside the world.

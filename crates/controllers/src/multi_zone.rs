@@ -1,4 +1,4 @@
-//! Which MeshServices a MeshMultiZoneService selects (reference: data-plane contract §5.12).
+//! Which MeshServices a MeshMultiZoneService selects.
 
 use ikada_model::{
     Kind, Kri, Labels, Resource,

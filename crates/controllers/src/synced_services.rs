@@ -1,5 +1,4 @@
-//! MeshServices of other zones. Their spec and labels are the owner's; virtual IP and host names are given by each zone (reference: multi-zone
-//! contract §2.7).
+//! MeshServices of other zones. Their spec and labels are the owner's; virtual IP and host names are given by each zone.
 
 use super::{hostnames::Names, vips::Allocator};
 use ikada_model::{Json, Kind, Resource, labels};

@@ -1,4 +1,4 @@
-//! Allocation of virtual IPs (reference: data-plane contract §5.10).
+//! Allocation of virtual IPs.
 
 use ikada_model::{Key, Kind};
 use std::{

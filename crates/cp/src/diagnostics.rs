@@ -1,4 +1,4 @@
-//! Diagnostics port (reference: data-plane contract §8.2).
+//! Diagnostics port.
 
 use crate::{
     cluster::Readiness,

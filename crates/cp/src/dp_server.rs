@@ -1,4 +1,4 @@
-//! DP server: `POST /bootstrap`, ADS and health discovery on one TLS port (reference: data-plane contract §1).
+//! DP server: `POST /bootstrap`, ADS and health discovery on one TLS port.
 
 use crate::{
     listen::{Peer, Reply, reply},

@@ -1,4 +1,4 @@
-//! `apply` (reference: §7.4).
+//! `apply`.
 
 mod sources;
 

@@ -1,4 +1,4 @@
-//! Calls to the control plane (reference: §2.3, §2.5, §7.3).
+//! Calls to the control plane.
 
 use crate::{
     cli::Root,

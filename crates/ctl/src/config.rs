@@ -1,4 +1,4 @@
-//! The configuration file: kumactl's structure in a file of our own (reference: §7.1).
+//! The configuration file: kumactl's structure in a file of our own.
 
 use crate::cli::Root;
 use anyhow::{Context, anyhow, bail};

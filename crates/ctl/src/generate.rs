@@ -1,4 +1,4 @@
-//! `generate` (reference: §5.4, §7.3).
+//! `generate`.
 
 use crate::{
     cli::{Generate, KeyFormat, Life, Root, What},

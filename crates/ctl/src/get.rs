@@ -174,7 +174,7 @@ fn mtls(mesh: &Value) -> String {
     backend.map_or_else(|| "off".to_owned(), |b| format!("{}/{enabled}", text(b, "/type")))
 }
 
-/// The table of a kind (§7.6).
+/// The table of a kind.
 fn resources_table(kind: Kind, items: &[Value], now: OffsetDateTime) -> String {
     type Cell = fn(&Value) -> String;
     let plain: Vec<(&str, Cell)> = match kind {

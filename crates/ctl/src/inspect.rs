@@ -1,4 +1,4 @@
-//! `inspect` (reference: §7.3, §7.6): calls and their choice; what is printed is made by the modules below.
+//! `inspect`: calls and their choice; what is printed is made by the modules below.
 
 mod args;
 mod connections;

@@ -1,4 +1,4 @@
-//! `ikadactl`: the command line of people (reference: Kuma 2.14.3 REST contract, §7).
+//! `ikadactl`: the command line for operators. It has kumactl's commands, and adds those for clusters and zones.
 
 mod apply;
 mod ca;

@@ -1,4 +1,4 @@
-//! Tables and ages, as kumactl prints them (reference: §7.6).
+//! Tables and ages, as kumactl prints them.
 
 use ikada_model::escape::escape;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};

@@ -1,4 +1,4 @@
-//! The access log streamer (reference: §3.5): Envoy writes lines into a FIFO, each goes to the TCP address that it names.
+//! The access log streamer: Envoy writes lines into a FIFO, each goes to the TCP address that it names.
 
 use crate::{logging::Complaint, net::within};
 use anyhow::Context;

@@ -1,4 +1,4 @@
-//! The bootstrap call (reference: §1.2, §1.3, §3.3 step 6).
+//! The bootstrap call.
 
 use crate::{admin::AdminAddress, cli::Run, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy};
 use anyhow::{Context, anyhow, bail};

@@ -1,4 +1,4 @@
-//! Arguments and environment (reference: §3.1, §3.2). Every `KUMA_…` variable is read as `IKADA_…` too; the latter wins, flags win over both.
+//! Arguments and environment. Every `KUMA_…` variable is read as `IKADA_…` too; the latter wins, flags win over both.
 
 use crate::{
     flags::Switch,

@@ -1,4 +1,4 @@
-//! Dynamic configuration (reference: §3.5): what the control plane has for this program is served by Envoy, on a unix socket.
+//! Dynamic configuration: what the control plane has for this program is served by Envoy, on a unix socket.
 
 use crate::{
     admin::{self, AdminAddress},

@@ -1,4 +1,4 @@
-//! The Envoy process (reference: §3.3 step 5 and its command line).
+//! The Envoy process.
 
 use anyhow::{Context, anyhow, bail};
 use nix::{

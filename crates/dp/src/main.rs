@@ -1,5 +1,4 @@
-//! `ikada-dp`: fetches a proxy's bootstrap from the control plane, runs Envoy with it, serves DNS, metrics and logs beside it, and drains it
-//! (reference: data plane contract §3).
+//! `ikada-dp`: fetches a proxy's bootstrap from the control plane, then runs and drains Envoy. It also serves the proxy's DNS, metrics and logs.
 
 mod access_log;
 mod admin;

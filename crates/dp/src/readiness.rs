@@ -1,4 +1,4 @@
-//! The readiness reporter (reference: §3.5): `/ready` on a port of its own, answered by asking Envoy.
+//! The readiness reporter: `/ready` on a port of its own, answered by asking Envoy.
 
 use crate::{
     admin::{self, AdminAddress},

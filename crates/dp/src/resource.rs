@@ -1,4 +1,4 @@
-//! The proxy's resource and token, as the user gave them (reference: §3.3 steps 2 and 3).
+//! The proxy's resource and token, as the user gave them.
 
 use crate::{
     cli::Run,

@@ -1,4 +1,4 @@
-//! `ikada-dp run`: the sequence of start, drain and stop (reference: §3.3, §3.6).
+//! `ikada-dp run`: the sequence of start, drain and stop.
 
 use crate::{
     admin::{self, AdminAddress},

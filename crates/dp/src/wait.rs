@@ -1,4 +1,4 @@
-//! `ikada-dp wait` (reference: §3.5).
+//! `ikada-dp wait`.
 
 use crate::{
     admin::{self, AdminAddress},

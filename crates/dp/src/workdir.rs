@@ -1,4 +1,4 @@
-//! The directory of configuration and sockets (reference: §3.3 step 1).
+//! The directory of configuration and sockets.
 
 use anyhow::{Context, bail};
 use std::{
@@ -96,7 +96,7 @@ impl WorkDir {
         Ok(path)
     }
 
-    /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock` (reference: §2.3).
+    /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock`.
     pub fn socket(&self, name: &str) -> PathBuf {
         let mut path = self.path.join(name).display().to_string();
         let mut end = path.len().min(98);

@@ -1,7 +1,7 @@
 //! The bootstrap configuration of a proxy's Envoy: request, checks, generation, response forms.
 //!
 //! Pure: certificates are looked at by the caller ([`ServerCertificate`], the flag of [`check`]), resources are looked up and validated by the
-//! caller. Order of work for one request (reference: Kuma 2.14.3 data-plane contract, §1.2, 1.3 and 2):
+//! caller. Order of work for one request:
 //!
 //! 1. [`BootstrapRequest::parse`]
 //! 2. [`check`]: token present, host among the SANs, CA certificate

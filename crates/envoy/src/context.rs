@@ -87,7 +87,7 @@ impl Default for Settings {
     }
 }
 
-/// The Envoy node's metadata, read (data-plane contract §2.2).
+/// The Envoy node's metadata, read.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProxyMetadata {
     /// `features`.

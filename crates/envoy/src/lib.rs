@@ -1,16 +1,16 @@
-//! World + proxy → Envoy resources, and their JSON form.
+//! Generates a proxy's Envoy resources from a `World`, and renders them as JSON.
 //!
-//! Pure: reads no clock, environment, randomness or files. The same world and proxy give byte-identical resources in every process, so a
-//! resource's [`Generated::version`] is the same on every node (reference: Kuma 2.14.3 data-plane contract, §5).
+//! It reads no clock, environment, randomness or files. The same world and proxy give the same bytes in every process, so a resource's
+//! [`Generated::version`] is the same on every node.
 //!
-//! - `context`: what a generation takes and gives.
-//! - `sidecar`: what a proxy of this type gets, and in which order it is made.
-//! - `ingress`, `egress`: the same of zone proxies; `zone_proxy`: what both have.
-//! - `policies`: what applies to it and how that edits what was made.
-//! - `destination`: where outbounds lead, and the endpoints there.
-//! - `memo`: what proxies have in common, and what it was made from.
-//! - `wire`: Envoy's messages.
-//! - `native`: checks of those that people write.
+//! - `context`: the inputs and outputs of generation.
+//! - `sidecar`: the resources of a sidecar, and the order in which they are generated.
+//! - `ingress`, `egress`: the resources of zone proxies. `zone_proxy` has what they share.
+//! - `policies`: applies each kind of policy to the generated resources.
+//! - `destination`: resolves outbounds to services and endpoints.
+//! - `memo`: caches results that proxies share, and tracks the inputs of each.
+//! - `wire`: builds and encodes Envoy's messages.
+//! - `native`: validates Envoy resources that users write.
 
 pub mod bootstrap;
 mod context;

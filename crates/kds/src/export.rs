@@ -1,4 +1,4 @@
-//! What becomes of a resource that leaves its cluster, and who gets it (reference: multi-zone contract, §2.2, §2.4).
+//! What becomes of a resource that leaves its cluster, and who gets it.
 
 use crate::{
     item::Item,

@@ -1,4 +1,4 @@
-//! ZoneInsight: Kuma's subscriptions and streams (reference: multi-zone contract, §3), and under `sync` what Kuma does not tell.
+//! ZoneInsight: Kuma's subscriptions and streams, and under `sync` what Kuma does not tell.
 
 use crate::{
     intake::create_zone,

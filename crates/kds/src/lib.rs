@@ -1,8 +1,8 @@
-//! Sync between a global and its zones (reference: Kuma 2.14.3 multi-zone contract; docs/sync.md).
+//! Syncs resources between a global and its zones (KDS).
 //!
-//! A link has a stream for each [`Direction`]. On one end a [`Sender`] follows the [`Catalog`] of what its cluster has for others; on the other a
-//! [`Receiver`] turns messages into commands. Both speak either Kuma's protocol (`kuma`) or that between two Ikadas (`batches`). They touch no
-//! clock, socket or store: `net` does that for them, and a simulation does it in the tests.
+//! A KDS connection has a stream for each [`Direction`]. On one end a [`Sender`] follows the [`Catalog`] of resources that its cluster publishes.
+//! On the other a [`Receiver`] turns messages into commands. Both speak Kuma's protocol (`kuma`) or Ikada's own (`batches`). They use no clock,
+//! socket or store: `net` supplies those, and a simulation replaces it in the tests.
 
 mod batches;
 mod catalog;

@@ -1,4 +1,4 @@
-//! What may cross a link, and whose it is (reference: multi-zone contract, §2.1, §2.2, §2.5).
+//! What may cross a link, and whose it is.
 
 use ikada_admission::CLUSTER_ID;
 use ikada_model::{

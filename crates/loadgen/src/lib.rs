@@ -1,10 +1,10 @@
-//! Load generator for control planes that speak Kuma's data-plane contract: thousands of simulated proxies from one process, each with a TLS
-//! connection and an ADS stream of its own (docs/loadgen.md).
+//! A load generator for Kuma-compatible control planes. It simulates thousands of proxies in one process, each with its own TLS connection
+//! and ADS stream.
 //!
-//! - [`scenario`]: what is simulated, as a file. [`topology`]: who reaches whom, hence whom a change concerns.
-//! - [`proxy`]: one proxy, a task. [`ads`]: what it asks for and has. [`names`], [`wire`]: looking into resources without decoding them.
-//! - [`changes`]: a change, how it is recognised, who acknowledged it when.
-//! - [`fleet`]: all proxies. `steps`: what a scenario does with them. [`report`]: what came of it.
+//! - [`scenario`] reads the scenario file. [`topology`] says which proxy reaches which service, and so which proxies a change affects.
+//! - [`proxy`] is the task of one proxy, and [`ads`] its xDS state. [`names`] and [`wire`] read fields without decoding whole resources.
+//! - [`changes`] tracks when each proxy acknowledged a change.
+//! - [`fleet`] holds all proxies, `steps` runs the scenario, and [`report`] prints the results.
 
 pub mod ads;
 pub mod api;

@@ -1,4 +1,4 @@
-//! Metrics of the sync between zones and their global (reference: multi-zone contract, §6.2).
+//! Metrics of the sync between zones and their global.
 
 use super::{MOST_LABELS, OTHER, Timed, bytes_histogram, generation_histogram, number, plain::Plain, propagation_histogram};
 use ikada_kds::{Direction, Event};

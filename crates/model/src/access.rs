@@ -1,4 +1,4 @@
-//! What may be written where (reference: Kuma 2.14.3 REST contract, §1.1 and §3.6).
+//! What may be written where.
 
 use crate::{
     kind::{Kind, kds},
@@ -18,7 +18,7 @@ pub fn is_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool {
 }
 
 /// `readOnly` of `GET /_resources`. It follows another rule than writes do: a federated zone reports everything read-only, a global
-/// reports Dataplane writable. kumactl export and the GUI read it (§1.3).
+/// reports Dataplane writable. kumactl export and the GUI read it.
 pub fn is_listed_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool {
     api_read_only || mode.is_federated() || kind.descriptor().read_only
 }
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn by_mode() {
         let (global, federated, alone) = (Mode::Global, Mode::Zone { federated: true }, Mode::Zone { federated: false });
-        // Columns wG and wF of the contract's table 1.2.
+        // Which kinds Kuma lets users write on a global and in a federated zone.
         for (kind, on_global, on_federated) in [
             (Kind::Mesh, true, false),
             (Kind::Dataplane, false, true),

@@ -1,4 +1,4 @@
-//! Rules shared by flat kinds (reference: Kuma 2.14.3 REST contract, §8 "Shared rules and texts").
+//! Rules shared by flat kinds.
 
 use crate::{
     go_regex,

@@ -1,4 +1,4 @@
-//! From a REST body to a canonical spec, and the rules on it (reference: Kuma 2.14.3 REST contract, §3.1).
+//! From a REST body to a canonical spec, and the rules on it.
 //!
 //! A PUT is: [`parse`] the bytes → [`decode`] (shape, defaults, schema, the kind's own validator with empty meta: step 3) →
 //! checks of the meta data against the path and the labels (step 5: [`crate::ident`], [`crate::labels`]) → labels computed →
@@ -102,7 +102,7 @@ pub fn validate(kind: Kind, mesh: &str, name: &str, labels: &Labels, spec: &Valu
     out.into_vec()
 }
 
-/// Deprecation warnings for the answer to a PUT (§2.4). `spec` is canonical.
+/// Deprecation warnings for the answer to a PUT. `spec` is canonical.
 pub fn warnings(kind: Kind, mesh: &str, name: &str, labels: &Labels, spec: &Value) -> Vec<String> {
     (kinds::spec_of(kind).warnings)(&ValidateContext { mesh, name, labels: Some(labels) }, spec)
 }

@@ -1,4 +1,4 @@
-//! Host names that a HostnameGenerator gives (reference: data-plane contract §5.11).
+//! Host names that a HostnameGenerator gives.
 
 use crate::{
     Labels, Resource, go,

@@ -1,4 +1,4 @@
-//! Identifiers of resources (reference: Kuma 2.14.3 REST contract, §3.2 and §2.4).
+//! Identifiers of resources.
 
 use crate::{
     kind::Kind,
@@ -45,14 +45,14 @@ pub fn mesh_error(mesh: &str) -> Option<&'static str> {
     }
 }
 
-/// Rules of §3.2 on field `name`.
+/// Validates the field `name`.
 pub fn validate_name(name: &str, out: &mut Violations) {
     if let Some(message) = name_error(name) {
         out.add("name", message);
     }
 }
 
-/// Rules of §3.2 on field `mesh`.
+/// Validates the field `mesh`.
 pub fn validate_mesh(mesh: &str, out: &mut Violations) {
     if let Some(message) = mesh_error(mesh) {
         out.add("mesh", message);
@@ -67,7 +67,7 @@ pub fn validate(kind: Kind, mesh: &str, name: &str, out: &mut Violations) {
     }
 }
 
-/// Length of the name of a Mesh; applies at creation only (§3.2).
+/// Length of the name of a Mesh; applies at creation only.
 pub fn validate_new_mesh_name(name: &str, out: &mut Violations) {
     if name.len() > MAX_LABEL_LEN {
         out.add("name", "cannot be longer than 63 characters");
@@ -90,7 +90,7 @@ pub fn is_rfc1123_subdomain(text: &str) -> bool {
     })
 }
 
-/// Kubernetes' messages when `text` is no DNS-1035 label; empty when it is one (§2.4).
+/// Kubernetes' messages when `text` is no DNS-1035 label; empty when it is one.
 pub fn dns1035_errors(text: &str) -> Vec<&'static str> {
     let mut errors = Vec::new();
     if text.len() > 63 {
@@ -104,7 +104,7 @@ pub fn dns1035_errors(text: &str) -> Vec<&'static str> {
     errors
 }
 
-/// The deprecation warning for names that are no DNS-1035 label (Mesh, Zone and destinations, §2.4).
+/// The deprecation warning for names that are no DNS-1035 label. It applies to Mesh, Zone and destinations.
 pub fn dns1035_warning(kind: Kind, display_name: &str) -> Option<String> {
     let errors = dns1035_errors(display_name);
     (!errors.is_empty()).then(|| {
@@ -116,7 +116,7 @@ pub fn dns1035_warning(kind: Kind, display_name: &str) -> Option<String> {
     })
 }
 
-/// The deprecation warnings for the name of a service with these ports: the name becomes a part of an SNI for each (§2.4). None for a name
+/// The deprecation warnings for the name of a service with these ports: the name becomes a part of an SNI for each. None for a name
 /// that is not known yet.
 pub fn service_warnings(kind: Kind, display_name: &str, sections: impl Iterator<Item = String>) -> Vec<String> {
     if display_name.is_empty() {
@@ -136,7 +136,7 @@ pub fn service_warnings(kind: Kind, display_name: &str, sections: impl Iterator<
     all
 }
 
-/// Length of a display name, in characters (§3.2).
+/// Length of a display name, in characters.
 pub fn validate_name_length(display_name: &str, max: usize, out: &mut Violations) {
     if display_name.chars().count() > max {
         out.add("name", format!("must not be longer than {max} characters"));

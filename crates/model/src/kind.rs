@@ -1,4 +1,4 @@
-//! The one registry of resource kinds (reference: Kuma 2.14.3 REST contract, §1).
+//! The one registry of resource kinds.
 //!
 //! Everything that depends on what a kind *is* (path, scope, who may write it, how it travels between zones) is read from
 //! [`Descriptor`]; nothing else in the code base may list kinds.

@@ -1,4 +1,4 @@
-//! Kuma resource identifiers, hashed names and SNIs (reference: Kuma 2.14.3 REST contract §2.1, §3.3; data-plane contract §5.8).
+//! Kuma resource identifiers, hashed names and SNIs.
 
 use crate::{
     kind::Kind,

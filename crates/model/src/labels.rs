@@ -1,5 +1,4 @@
-//! Well-known labels and tags, and the labels that the control plane computes on a REST write
-//! (reference: Kuma 2.14.3 REST contract, §3.3).
+//! Well-known labels and tags, and the labels that the control plane computes on a REST write.
 
 use crate::{
     ident,
@@ -88,7 +87,7 @@ pub struct Rules<'a> {
 const ORIGIN_GLOBAL: &str = "the origin label must be set to 'global'";
 const ORIGIN_ZONE: &str = "the origin label must be set to 'zone'";
 
-/// Checks the labels of a body (§3.4), under field `labels`. `mesh` is that of the path.
+/// Checks the labels of a body, under field `labels`. `mesh` is that of the path.
 pub fn validate(rules: &Rules<'_>, kind: Kind, mesh: &str, labels: &Labels, out: &mut Violations) {
     let at = Path::of("labels");
     let get = |key: &str| labels.get(key).map(String::as_str);
@@ -131,7 +130,7 @@ fn check_origin(rules: &Rules<'_>, kind: Kind, origin: Option<&str>, at: Place<'
     }
 }
 
-/// Labels that an update may add but neither change nor remove, on computed label sets (§3.4). Fields are `labels["…"]`.
+/// Labels that an update may add but neither change nor remove, on computed label sets. Fields are `labels["…"]`.
 pub fn check_immutable(before: &Labels, after: &Labels, out: &mut Violations) {
     for key in [ORIGIN, ZONE, DISPLAY_NAME] {
         let Some(old) = before.get(key) else { continue };
@@ -146,7 +145,7 @@ pub fn check_immutable(before: &Labels, after: &Labels, out: &mut Violations) {
     }
 }
 
-/// Rule on `kuma.io/workload` of a Dataplane that is created (§3.5). The error is the detail of a 400 `Bad Request`.
+/// Rule on `kuma.io/workload` of a Dataplane that is created. The error is the detail of a 400 `Bad Request`.
 pub fn check_workload(mode: Mode, labels: &Labels) -> Result<(), String> {
     let Some(workload) = labels.get(WORKLOAD).filter(|w| !w.is_empty()) else { return Ok(()) };
     let at = Path::of("labels").key(WORKLOAD);

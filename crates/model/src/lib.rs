@@ -1,6 +1,6 @@
-//! Resources of a service mesh: the registry of kinds, their metadata, their REST form, and their validation.
+//! Kuma's resources: the registry of kinds, their metadata, their REST form and their validation.
 //!
-//! Pure: no clock, no I/O, no randomness. Facts come from the Kuma 2.14.3 contracts.
+//! It uses no clock, I/O or randomness. Names, defaults and error messages are those of Kuma 2.14.3.
 
 pub mod access;
 pub mod blame;

@@ -1,4 +1,4 @@
-//! What every body says besides its spec: type, name, mesh, labels, times (reference: Kuma 2.14.3 REST contract, §2.1).
+//! What every body says besides its spec: type, name, mesh, labels, times.
 
 use crate::{
     go,

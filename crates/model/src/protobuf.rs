@@ -1,4 +1,4 @@
-//! Protobuf by table: reading a body into its canonical form (reference: Kuma 2.14.3 REST contract, §2.2; the error texts are those
+//! Protobuf by table: reading a body into its canonical form (the error texts are those
 //! of golang/protobuf's `jsonpb`), and that form as it goes over the wire ([`wire`]).
 
 pub mod wire;

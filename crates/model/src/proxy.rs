@@ -84,7 +84,7 @@ impl ProxyId {
     pub fn dataplane(mesh: impl Into<Arc<str>>, name: impl Into<Arc<str>>) -> ProxyId {
         ProxyId { kind: ProxyKind::Dataplane, mesh: mesh.into(), name: name.into() }
     }
-    /// From an Envoy node id, `<mesh>.<name>`; split at the first dot (reference: data-plane contract §2.1).
+    /// From an Envoy node id, `<mesh>.<name>`; split at the first dot.
     pub fn from_node_id(kind: ProxyKind, id: &str) -> Option<ProxyId> {
         let (mesh, name) = id.split_once('.')?;
         (!name.is_empty()).then(|| ProxyId { kind, mesh: mesh.into(), name: name.into() })

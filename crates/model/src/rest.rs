@@ -1,4 +1,4 @@
-//! The REST form of resources (reference: Kuma 2.14.3 REST contract, §2.1, §2.2).
+//! The REST form of resources.
 
 use crate::{
     kind::{Body, Kind},

@@ -1,5 +1,5 @@
-//! Declarative schemas of `spec`-bodied kinds, applied as Kuma applies their OpenAPI schemas (reference: Kuma 2.14.3 REST
-//! contract, §3.7): [`Schema::fill_defaults`], then [`Schema::check`] with the wording of kube-openapi, then
+//! Declarative schemas of `spec`-bodied kinds, applied as Kuma applies their OpenAPI schemas:
+//! [`Schema::fill_defaults`], then [`Schema::check`] with the wording of kube-openapi, then
 //! [`Schema::canonicalize`], which gives the form that Go's typed decoding and encoding would leave behind.
 
 use crate::{

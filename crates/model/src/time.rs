@@ -1,4 +1,4 @@
-//! Wall-clock instants as the contract prints them.
+//! Wall-clock instants as Kuma prints them.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;

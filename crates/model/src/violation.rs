@@ -1,4 +1,4 @@
-//! Findings of a validator and the paths they point to (reference: Kuma 2.14.3 REST contract, §2.5).
+//! Findings of a validator and the paths they point to.
 
 use crate::go;
 use smallvec::SmallVec;

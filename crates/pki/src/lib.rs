@@ -1,5 +1,4 @@
-//! Certificate authorities, certificates, signing keys and JWT tokens (reference: Kuma 2.14.3, data plane contract §1.1, §5.4, §6.1–6.2;
-//! REST contract §5.2, §5.4).
+//! Certificate authorities, certificates, signing keys and JWT tokens.
 //!
 //! Everything here works on PEM texts and plain values. The wall clock is passed in as [`std::time::SystemTime`]; randomness (keys, serial
 //! numbers, token ids) comes from the operating system through aws-lc-rs. Nothing is read from disk, network or environment.

@@ -1,4 +1,4 @@
-//! Checks of a CA that a user brings (`provided` backend; reference: legacy policies §3.4).
+//! Checks of a CA that a user brings for the `provided` backend.
 
 use crate::{
     Error,

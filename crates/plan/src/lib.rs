@@ -1,10 +1,9 @@
-//! Which proxies does a change concern?
+//! The planner finds the proxies that a change affects.
 //!
-//! Pure. The planner knows the connected proxies, what is true of each and what its last generation read, both ways round. Given a newer
-//! world it says which of them have to be generated anew; of all others another generation would give what they have. Its work grows with the
-//! change and with whom it concerns, not with the mesh.
+//! It indexes the connected proxies by their labels and tags, and by the resources that their last generation read. Given a newer `World`, it
+//! returns the proxies to regenerate. Its work grows with the change and the affected proxies, not with the mesh. It does no I/O.
 //!
-//! When in doubt it wakes a proxy; never the other way round (`tests/planner/equivalence.rs`).
+//! It may regenerate a proxy without need, but it never misses one. `tests/planner/equivalence.rs` checks that.
 
 mod dataplane;
 mod destination;

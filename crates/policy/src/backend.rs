@@ -1,4 +1,4 @@
-//! References to destinations in confs (reference: Kuma 2.14.3 policy contract, §1.14).
+//! References to destinations in confs.
 
 use crate::select::{kri_of_ref, labels_match};
 use ikada_model::{BackendRef, Kri, Resource, Tags, TargetRefKind, labels::TAG_SERVICE};

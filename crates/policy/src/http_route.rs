@@ -1,5 +1,4 @@
-//! Confs of route policies: MeshHTTPRoute's merging by hostname and matches, and the hash that names a rule
-//! (reference: Kuma 2.14.3 policy contract, §4.5, §4.6).
+//! Confs of route policies: MeshHTTPRoute's merging by hostname and matches, and the hash that names a rule.
 
 use crate::{merge::merge, spec::Item};
 use base64::Engine;

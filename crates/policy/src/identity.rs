@@ -1,4 +1,4 @@
-//! Which MeshIdentity is a proxy's, and whom a mesh trusts (reference: Kuma 2.14.3 data-plane contract, §6.5).
+//! Which MeshIdentity is a proxy's, and whom a mesh trusts.
 
 use ikada_model::{
     Kind, Mesh, Resource,

@@ -1,4 +1,4 @@
-//! Rules for incoming traffic, from `rules` lists and `from` lists read as such (reference: Kuma 2.14.3 policy contract, §1.11).
+//! Rules for incoming traffic, from `rules` lists and `from` lists read as such.
 
 use crate::{
     order,

@@ -1,4 +1,4 @@
-//! The older policies, which find proxies by the tags of their inbounds (reference: legacy contract §1.3).
+//! The older policies, which find proxies by the tags of their inbounds.
 
 mod attachments;
 
@@ -79,12 +79,12 @@ fn destined<'a>(policies: impl Iterator<Item = &'a Resource>, tags: &Tags) -> im
     policies.flat_map(|policy| destinations(policy).map(move |s| (policy, s))).filter(|(_, s)| tags_match(s, tags))
 }
 
-/// The policy with the closest destination for an inbound, then the youngest, then the first (§2.4).
+/// The policy with the closest destination for an inbound, then the youngest, then the first.
 pub fn best_for_inbound<'a>(policies: impl Iterator<Item = &'a Resource>, tags: &Tags) -> Option<&'a Resource> {
     destined(policies, tags).min_by_key(|(policy, selector)| Reverse((rank(selector), policy.creation_time))).map(|(policy, _)| policy)
 }
 
-/// All policies for an inbound, that with the closest first source first, then the youngest (§2.5).
+/// All policies for an inbound, that with the closest first source first, then the youngest.
 pub fn all_for_inbound<'a>(policies: impl Iterator<Item = &'a Resource>, tags: &Tags) -> Vec<&'a Resource> {
     let mut all: Vec<&Resource> = destined(policies, tags).map(|(policy, _)| policy).collect();
     all.sort_by_cached_key(|policy| Reverse((sources(policy).next().map(rank), policy.creation_time)));

@@ -1,4 +1,4 @@
-//! Which policies speak about a proxy, and what they say together.
+//! Matches policies to a proxy, and merges them into rules.
 //!
 //! Pure. Everything is driven by [`ikada_model::kind::PolicyInfo`], so a new policy kind needs no code here. Confs are the JSON of the
 //! specs, merged; consumers read them into their own types.

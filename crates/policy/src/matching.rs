@@ -1,4 +1,4 @@
-//! Matching policies to a proxy and building the rules (reference: Kuma 2.14.3 policy contract, §1.5–§1.13).
+//! Matching policies to a proxy and building the rules.
 
 use crate::{
     http_route::RULE_MATCHES_HASH_TAG,
@@ -345,7 +345,7 @@ fn selects_tags(target: &TargetRef, tags: &Tags) -> bool {
     tags_of(target).is_some_and(|wanted| tags_match(&wanted, tags))
 }
 
-/// Policies of one kind for a service on a legacy zone egress (§1.13). Rules are under the one key "empty listener". Roles, zones and
+/// Policies of one kind for a service on a legacy zone egress. Rules are under the one key "empty listener". Roles, zones and
 /// namespaces are not looked at.
 pub fn match_egress<'a>(
     world: &World,

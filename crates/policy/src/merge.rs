@@ -1,4 +1,4 @@
-//! Merging of confs (reference: Kuma 2.14.3 policy contract, §1.7 and §4.5).
+//! Merging of confs.
 
 use serde_json::{Map, Value};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Precedence of policies and of their items, weakest first (reference: Kuma 2.14.3 policy contract, §1.6).
+//! Precedence of policies and of their items, weakest first.
 
 use crate::spec::role;
 use ikada_model::{Resource, TargetRef, TargetRefKind, labels};

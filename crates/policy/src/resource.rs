@@ -1,4 +1,4 @@
-//! Rules by real resource, from `to` lists (reference: Kuma 2.14.3 policy contract, §1.10).
+//! Rules by real resource, from `to` lists.
 
 use crate::{
     http_route::conf_list,
@@ -141,7 +141,7 @@ pub fn sorted_to_entries<'a>(policies: impl IntoIterator<Item = &'a Arc<Resource
     order::stable_sort(entries, |a, b| order::to_items((a.policy, &a.spec.target_ref, a.target), (b.policy, &b.spec.target_ref, b.target)))
 }
 
-/// Rules of matched policies by resource (§1.10): one for each resource, or port, that some item means.
+/// Rules of matched policies by resource: one for each resource, or port, that some item means.
 pub fn resource_rules<'a>(world: &World, policies: impl IntoIterator<Item = &'a Arc<Resource>>) -> BTreeMap<Kri, ResourceRule> {
     let entries = sorted_to_entries(policies);
     let mut keys: BTreeMap<Kri, ResolvedRef> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What matching yields: rules with merged confs (reference: Kuma 2.14.3 policy contract, §1.8–§1.12).
+//! What matching yields: rules with merged confs.
 
 use crate::{http_route::RULE_MATCHES_HASH_TAG, spec::PolicySpec, spec::tags_of};
 use ikada_model::{Kind, Kri, Match, Resource, Tags};

@@ -1,4 +1,4 @@
-//! Which listeners of a proxy a policy selects (reference: Kuma 2.14.3 policy contract, §1.5).
+//! Which listeners of a proxy a policy selects.
 
 use crate::{
     rules::{InboundKey, ListenerKey},

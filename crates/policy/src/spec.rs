@@ -1,4 +1,4 @@
-//! What all targetRef policies have in common (reference: Kuma 2.14.3 policy contract, §1.2): the parsed form is cached with the
+//! What all targetRef policies have in common: the parsed form is cached with the
 //! stored version, confs stay JSON and are shared.
 
 use ikada_model::{

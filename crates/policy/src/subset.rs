@@ -1,4 +1,4 @@
-//! Rules by tags: `from` lists and `to` lists for legacy outbounds (reference: Kuma 2.14.3 policy contract, §1.8, §1.9).
+//! Rules by tags: `from` lists and `to` lists for legacy outbounds.
 
 use crate::{
     groups::{Budget, Items, MAX_SUBSETS},

@@ -1,9 +1,9 @@
-//! The proxies that are connected to this node: who they are, what they should have, what they did with it.
+//! Serves the proxies that are connected to this node.
 //!
-//! - [`connect`]: a stream opens, is authenticated, registers its Dataplane, and ends.
-//! - [`configure`]: a change → whom it concerns → whose turn it is → generation → snapshots. Certificates and DNS names belong to it.
-//! - [`progress`]: how far each proxy is, what became of each change, DataplaneInsights, `/propagation`.
-//! - [`health`]: health discovery: what Envoy finds of the applications next to it.
+//! - [`connect`] authenticates a stream, registers its Dataplane, and cleans up when it closes.
+//! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It also issues certificates and resolves DNS names.
+//! - [`progress`] tracks acknowledgements, for DataplaneInsights and `/propagation`.
+//! - [`health`] receives Envoy's health checks of the application (HDS).
 
 mod configure;
 mod connect;

@@ -1,15 +1,15 @@
-//! The replicated store: openraft over `ikada_store` behind [`ikada_world::Replicator`].
+//! The replicated store: openraft over `ikada_store`, behind [`ikada_world::Replicator`].
 //!
-//! The only crate that names openraft; no type of it is public. The way of a write:
+//! This is the only crate that uses openraft, and none of openraft's types is public. A write takes these steps:
 //!
 //! 1. [`RaftStore`] encodes the command with the clock's time and hands it to openraft.
 //! 2. `log`: one writer appends entries and votes in one order, syncs once for all that queued up, and only then reports.
 //! 3. `machine`: applies the entry to the world, publishes it and its change set, answers the proposer.
 //! 4. `cache`: writes the changed records to the state cache, later and off this path. Snapshots are written by `machine`.
 //!
-//! A node that does not lead forwards writes (`forward`) and asks the leader how far a linearizable read must be (`reads`); nodes talk
-//! over `peer` and [`net`], openraft through `network`. Who is in the cluster: `membership`. Copies and the way out of a lost majority:
-//! `archive`. What times follow from which settings: `settings`.
+//! A follower forwards writes (`forward`) and asks the leader for the index of a linearizable read (`reads`). Nodes talk over `peer` and [`net`],
+//! and openraft uses them through `network`. `membership` tracks the members, `archive` has backups and recovery from a lost quorum, and
+//! `settings` derives the timeouts.
 
 mod archive;
 mod cache;

@@ -1,4 +1,4 @@
-//! The GUI: one page that reads the API (reference: Kuma 2.14.3 REST contract, §4.8).
+//! The GUI: one page that reads the API.
 
 use crate::state::ApiOptions;
 use axum::response::{IntoResponse, Response};

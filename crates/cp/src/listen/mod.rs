@@ -50,7 +50,7 @@ const TLS_BUFFER: usize = 32 * 1024;
 const STREAM_BUFFER: usize = 64 * 1024;
 /// Longest wait between requests on an HTTP/1 connection.
 const IDLE: Duration = Duration::from_secs(60);
-/// Interval of HTTP/2 pings, and how long the answer to one may take. Kuma's is 15 s (reference: data-plane contract §1.1): with ten thousand idle
+/// Interval of HTTP/2 pings, and how long the answer to one may take. Kuma's is 15 s: with ten thousand idle
 /// proxies that alone would be the load. The kernel finds out about machines that are gone, for nothing ([`keep_alive`]); these are for what stands
 /// between.
 const PING: Duration = Duration::from_secs(300);

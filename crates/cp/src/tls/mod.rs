@@ -1,4 +1,4 @@
-//! TLS of our own servers (reference: data-plane contract §1.1).
+//! TLS of our own servers.
 //!
 //! A server shows the certificate that the operator gave, or one that this node issued itself from the CA of the servers. That CA is in the
 //! replicated state (`authority.rs`), so every node has it, also one that joined later or was restored; proxies trust it by its file

@@ -1,4 +1,4 @@
-//! `inspect dataplane`: the policies of one proxy, as kumactl writes them (reference: §4.9).
+//! `inspect dataplane`: the policies of one proxy, as kumactl writes them.
 
 use super::{connections::list, holders::place};
 use ikada_model::{Kind, escape::escape, labels::TAG_SERVICE};

@@ -1,4 +1,4 @@
-//! The table of `inspect dataplanes` (reference: §7.6).
+//! The table of `inspect dataplanes`.
 
 use super::connections::{Connections, list, number};
 use crate::{

@@ -1,4 +1,4 @@
-//! `inspect KIND NAME`: the proxies that a policy or gateway holds for, as kumactl writes them (reference: §4.3, §4.9).
+//! `inspect KIND NAME`: the proxies that a policy or gateway holds for, as kumactl writes them.
 
 use super::{
     args::{Holder, Holders},

@@ -1,4 +1,4 @@
-//! The tables of `inspect meshes` and `inspect services` (reference: §7.6).
+//! The tables of `inspect meshes` and `inspect services`.
 
 use super::connections::number;
 use crate::table;

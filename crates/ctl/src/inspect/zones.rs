@@ -1,4 +1,4 @@
-//! The tables of `inspect zones`, `zoneingresses` and `zoneegresses` (reference: §7.6).
+//! The tables of `inspect zones`, `zoneingresses` and `zoneegresses`.
 
 use super::connections::{Connections, HEADER};
 use crate::table;

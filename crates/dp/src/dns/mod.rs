@@ -1,4 +1,4 @@
-//! The DNS server (reference: §3.5): names of the mesh are answered here, other questions are handed on.
+//! The DNS server: names of the mesh are answered here, other questions are handed on.
 
 mod records;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The metrics of Envoy and of applications as one (reference: §3.5): for Prometheus, which asks by way of Envoy, and for OpenTelemetry.
+//! The metrics of Envoy and of applications as one: for Prometheus, which asks by way of Envoy, and for OpenTelemetry.
 
 mod labels;
 mod messages;

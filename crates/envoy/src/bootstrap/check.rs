@@ -8,7 +8,7 @@ use super::{
 use ikada_model::{Dataplane, ProxyKind};
 use std::net::IpAddr;
 
-/// Steps 1 to 3 of §1.2.
+/// Validates what needs no resource: the request's token, its CA certificate and the host that it dialled.
 ///
 /// `host` is the host of the request ([`dialled_host`]). `is_ca` tells the CA flag of the basic constraints of the first certificate of a PEM text,
 /// `None` when it has none (then it is accepted, as an unreadable text is: Envoy will name the fault).
@@ -36,7 +36,7 @@ pub fn check(
     Ok(())
 }
 
-/// Step 4 of §1.2 for a Dataplane that the request carries: its mesh exists, no outbounds when all traffic is redirected to the proxy.
+/// Validates a Dataplane that the request carries: its mesh must exist, and it must have no outbounds when all traffic is redirected to the proxy.
 /// `mesh` is the mesh of the resource.
 pub fn check_dataplane(request: &BootstrapRequest, mesh: &str, mesh_exists: bool, dataplane: &Dataplane) -> Result<(), BootstrapError> {
     if !mesh_exists {

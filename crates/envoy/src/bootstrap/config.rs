@@ -1,4 +1,4 @@
-//! The bootstrap itself (§2 of the data-plane contract).
+//! The bootstrap itself.
 
 use super::{error::BootstrapError, params::BootstrapParams, request::BootstrapRequest};
 use crate::wire::naming::socket_path;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-/// Why a bootstrap request is refused. The text is printed by kuma-dp where the contract says so ([`BootstrapError::body`]).
+/// Why a bootstrap request is refused. The text is printed by kuma-dp where Kuma sends one ([`BootstrapError::body`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BootstrapError {
     /// The body is not a request.
@@ -63,7 +63,7 @@ impl BootstrapError {
             BootstrapError::Internal(_) => 500,
         }
     }
-    /// Body of the answer (`text/plain; charset=utf-8`): the text, or empty where the contract has none.
+    /// Body of the answer (`text/plain; charset=utf-8`): the text, or empty where Kuma sends none.
     pub fn body(&self) -> String {
         match self {
             BootstrapError::NotJson(_) | BootstrapError::NotFound | BootstrapError::Internal(_) => String::new(),

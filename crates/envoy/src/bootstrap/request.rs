@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Longest accepted body, bytes. A request carries at most a resource and a certificate chain.
 const MAX_BODY_BYTES: usize = 4 << 20;
 
-/// What a proxy says about itself (§1.2). Unknown fields are ignored, `null` and absent fields are empty.
+/// What a proxy says about itself. Unknown fields are ignored, `null` and absent fields are empty.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BootstrapRequest {

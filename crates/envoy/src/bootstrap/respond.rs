@@ -1,4 +1,4 @@
-//! Forms of the answer (§1.3 of the data-plane contract).
+//! Forms of the answer.
 
 use super::{config::Subject, error::BootstrapError, params::BootstrapParams, request::BootstrapRequest};
 use base64::{Engine, engine::general_purpose::STANDARD};

@@ -1,4 +1,4 @@
-//! Endpoints of destinations (data-plane contract §5.9). Functions of the world and the destination alone: they are the same for all proxies.
+//! Endpoints of destinations. Functions of the world and the destination alone: they are the same for all proxies.
 
 use crate::{
     destination::{

@@ -1,4 +1,4 @@
-//! The proxies by which traffic leaves this zone and enters others, and the legacy services behind them (legacy contract §20.4).
+//! The proxies by which traffic leaves this zone and enters others, and the legacy services behind them.
 
 use crate::{
     destination::{MeshView, mesh_gates},

@@ -1,4 +1,4 @@
-//! Zone proxies that are Dataplanes of the mesh, as their clients see them (data-plane contract §5.9). They are preferred to ZoneIngresses and
+//! Zone proxies that are Dataplanes of the mesh, as their clients see them. They are preferred to ZoneIngresses and
 //! ZoneEgresses, zone by zone.
 
 use crate::{

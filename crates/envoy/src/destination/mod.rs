@@ -359,7 +359,7 @@ impl Remembered for ServiceKey {
     const LIMIT: usize = MANY;
 }
 
-/// The protocol that all inbounds of a service can be spoken to in (data-plane contract §5.2).
+/// The protocol that all inbounds of a service can be spoken to in.
 fn legacy_protocol(mesh_view: &MeshView<'_>, tags: &Tags) -> (Protocol, Option<Arc<Trace>>) {
     let Some(service) = tags.get(TAG_SERVICE) else { return (Protocol::Unknown, None) };
     let key = ServiceKey { mesh: mesh_view.mesh_name.to_owned(), service: service.clone() };

@@ -1,4 +1,4 @@
-//! How a client speaks to a destination: with mTLS or without, by which SNI, and whom it takes for it (data-plane contract §5.6, §5.8).
+//! How a client speaks to a destination: with mTLS or without, by which SNI, and whom it takes for it.
 
 use crate::{
     destination::{

@@ -1,4 +1,4 @@
-//! Which endpoints of a destination a client prefers for where they are (policy contract §4.7, `localityAwareness`).
+//! Which endpoints of a destination a client prefers for where they are.
 
 use crate::{
     destination::{Destination, MeshView, SidecarView, gates},

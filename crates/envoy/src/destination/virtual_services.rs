@@ -1,4 +1,4 @@
-//! Destinations with virtual addresses: those of a mesh once (data-plane contract §5.13).
+//! Destinations with virtual addresses: those of a mesh once.
 
 use crate::{
     destination::{

@@ -1,4 +1,4 @@
-//! Who may call a service outside of the mesh, where no policy says it (legacy contract §20.6).
+//! Who may call a service outside of the mesh, where no policy says it.
 
 use crate::{
     destination::SidecarView,

@@ -1,4 +1,4 @@
-//! How an egress takes traffic for services outside of the mesh, and the clusters by which it calls them (legacy contract §17, §20.6).
+//! How an egress takes traffic for services outside of the mesh, and the clusters by which it calls them.
 
 use crate::{
     destination::{SidecarView, endpoints::lb_endpoint},

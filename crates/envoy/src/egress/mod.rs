@@ -1,4 +1,4 @@
-//! A ZoneEgress takes what leaves the zone, in meshes with mTLS (data-plane contract §7.4). Connections to other zones it hands on unread. For
+//! A ZoneEgress takes what leaves the zone, in meshes with mTLS. Connections to other zones it hands on unread. For
 //! services outside of the mesh it is the server, and calls them itself.
 
 mod access;

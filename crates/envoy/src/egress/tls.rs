@@ -1,4 +1,4 @@
-//! TLS from an egress to a server outside of the mesh (REST contract §8.7; legacy contract §17.3).
+//! TLS from an egress to a server outside of the mesh.
 
 use crate::{
     destination::SidecarView,

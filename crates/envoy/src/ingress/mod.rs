@@ -1,4 +1,4 @@
-//! A ZoneIngress hands connections from other zones to instances in this one (data-plane contract §7.3). It has no certificate and reads nothing
+//! A ZoneIngress hands connections from other zones to instances in this one. It has no certificate and reads nothing
 //! but the SNI, so no policy applies to it: mTLS and permissions are between client and server.
 
 use crate::{

@@ -1,4 +1,4 @@
-//! Envoy resources that people write into specs: whether they are what they say (reference: legacy contract §16.2, policy contract §4.16).
+//! Envoy resources that people write into specs: whether they are what they say.
 
 mod rules;
 

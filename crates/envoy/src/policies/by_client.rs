@@ -1,5 +1,5 @@
 //! What policies say about traffic of clients with a certain identity: routes of inbounds that match on what the TLS handshake left in the filter
-//! state (policy contract §4.1, "source-conditioned routes").
+//! state.
 
 use super::conf;
 use crate::wire::{

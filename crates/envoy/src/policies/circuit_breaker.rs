@@ -1,4 +1,4 @@
-//! MeshCircuitBreaker (policy contract §4.3).
+//! MeshCircuitBreaker.
 
 use super::{
     OnOutbounds, Outgoing,

@@ -1,4 +1,4 @@
-//! Where logs and traces go: servers outside of the mesh (policy contract §3.3).
+//! Where logs and traces go: servers outside of the mesh.
 
 use super::circuit_breaker;
 use crate::{

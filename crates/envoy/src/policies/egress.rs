@@ -1,4 +1,4 @@
-//! What policies do on a ZoneEgress (policy contract §1.13). They are matched against the service that is called, not against the proxy.
+//! What policies do on a ZoneEgress. They are matched against the service that is called, not against the proxy.
 
 use super::{OnOutbounds, POLICIES, conf, matching, older, outbound_rules::OutboundPolicies, outgoing, track};
 use crate::{

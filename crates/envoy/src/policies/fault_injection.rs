@@ -1,4 +1,4 @@
-//! MeshFaultInjection (policy contract §4.11): HTTP requests that come to an inbound fail or wait, as if something were broken.
+//! MeshFaultInjection: HTTP requests that come to an inbound fail or wait, as if something were broken.
 
 use super::{
     conf::{self, decimal, duration, fraction},

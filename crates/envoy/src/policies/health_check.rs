@@ -1,4 +1,4 @@
-//! MeshHealthCheck (policy contract §4.4).
+//! MeshHealthCheck.
 
 use super::{
     OnOutbounds, Outgoing,

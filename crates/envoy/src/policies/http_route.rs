@@ -1,4 +1,4 @@
-//! MeshHTTPRoute: makes the listeners of HTTP outbounds (policy contract §4.5).
+//! MeshHTTPRoute: makes the listeners of HTTP outbounds.
 
 use super::conf::{self, decimal, fraction};
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshLoadBalancingStrategy (policy contract §4.7): how one of several instances is chosen. Which of them are preferred for where they are is in
+//! MeshLoadBalancingStrategy: how one of several instances is chosen. Which of them are preferred for where they are is in
 //! `destination/spread.rs`.
 
 use super::{

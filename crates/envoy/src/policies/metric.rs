@@ -1,4 +1,4 @@
-//! MeshMetric (policy contract §4.10): the sidecar collects metrics of Envoy and of applications, and this tells it from where, and who gets them.
+//! MeshMetric: the sidecar collects metrics of Envoy and of applications, and this tells it from where, and who gets them.
 
 use super::{Added, collector, conf};
 use crate::{

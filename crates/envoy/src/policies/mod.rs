@@ -1,4 +1,4 @@
-//! Policies as edits of the resources made so far, in the order of their kinds (policy contract §2).
+//! Policies as edits of the resources made so far, in the order of their kinds.
 //!
 //! Each kind is a row of [`POLICIES`], from which everything else follows: what is matched, which rules proxies share, and what the planner
 //! looks at. A new one takes its module and its row.

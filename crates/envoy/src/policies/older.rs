@@ -1,4 +1,4 @@
-//! The older policies that act on inbounds: TrafficPermission, FaultInjection and RateLimit (legacy contract §4, §6, §12, §13).
+//! The older policies that act on inbounds: TrafficPermission, FaultInjection and RateLimit.
 
 use super::{conf, fault_injection, rate_limit, traffic_permission};
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshPassthrough (policy contract §4.15): what redirected traffic may reach that the mesh does not know.
+//! MeshPassthrough: what redirected traffic may reach that the mesh does not know.
 
 use super::conf;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshRateLimit (policy contract §4.12): each proxy counts what comes to its inbounds.
+//! MeshRateLimit: each proxy counts what comes to its inbounds.
 
 use super::{
     by_client::ByClient,

@@ -1,4 +1,4 @@
-//! MeshRetry (policy contract §4.2).
+//! MeshRetry.
 
 use super::{
     OnOutbounds, Outgoing,

@@ -1,4 +1,4 @@
-//! MeshTCPRoute: makes the listeners of TCP outbounds, its own and those that no HTTP route made (policy contract §4.6).
+//! MeshTCPRoute: makes the listeners of TCP outbounds, its own and those that no HTTP route made.
 
 use super::{
     conf,

@@ -1,4 +1,4 @@
-//! MeshTimeout (policy contract §4.1).
+//! MeshTimeout.
 
 use super::{
     OnOutbounds, Outgoing,

@@ -1,4 +1,4 @@
-//! MeshTLS (policy contract §4.13): whether inbounds take plain text, and which TLS versions and ciphers the mesh speaks.
+//! MeshTLS: whether inbounds take plain text, and which TLS versions and ciphers the mesh speaks.
 
 use super::conf;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshTrace (policy contract §4.9).
+//! MeshTrace.
 
 use super::{
     Added, OnOutbounds, Outgoing,

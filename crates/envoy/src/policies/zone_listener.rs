@@ -1,4 +1,4 @@
-//! What policies do on the listener of a Dataplane that is a zone proxy (policy contract §2). To most of them each of its chains is an inbound.
+//! What policies do on the listener of a Dataplane that is a zone proxy. To most of them each of its chains is an inbound.
 
 use super::{access_log, fault_injection, rate_limit, timeout, trace, traffic_permission};
 use crate::{

@@ -1,4 +1,4 @@
-//! Envoy admin and readiness (data-plane contract §5.4).
+//! Envoy admin and readiness.
 
 use crate::{
     context::{GenerateError, Generated, type_urls},

@@ -1,4 +1,4 @@
-//! Direct access to instances by their own addresses under transparent proxying (data-plane contract §5.7, "direct access").
+//! Direct access to instances by their own addresses under transparent proxying.
 
 use crate::{
     destination::SidecarView,

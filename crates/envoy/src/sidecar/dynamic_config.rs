@@ -1,4 +1,4 @@
-//! What the sidecar fetches from Envoy over a unix socket (data-plane contract §5.7, "dynamic config listener").
+//! What the sidecar fetches from Envoy over a unix socket.
 
 use crate::{
     destination::SidecarView,

@@ -1,4 +1,4 @@
-//! The order in which a sidecar's resources are made (data-plane contract §5.1; policy contract §2).
+//! The order in which a sidecar's resources are made.
 
 use crate::{
     context::{GenerateError, Generated, ProxyContext},

@@ -1,4 +1,4 @@
-//! Who a proxy is to others, and whom it takes for a member of its mesh (data-plane contract §6.5).
+//! Who a proxy is to others, and whom it takes for a member of its mesh.
 
 use crate::{
     context::{GenerateError, ProxyContext},

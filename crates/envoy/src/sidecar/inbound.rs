@@ -1,4 +1,4 @@
-//! Listeners and clusters of a proxy's own ports (data-plane contract §5.5).
+//! Listeners and clusters of a proxy's own ports.
 
 use crate::{
     context::GenerateError,

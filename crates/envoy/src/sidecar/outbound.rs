@@ -1,4 +1,4 @@
-//! One outbound: its listener, its clusters and their endpoints (data-plane contract §5.6, §5.9, §5.13).
+//! One outbound: its listener, its clusters and their endpoints.
 
 use crate::{
     context::{Generated, type_urls},

@@ -1,4 +1,4 @@
-//! `probes` of a Dataplane: single paths of the application for checkers that have no certificate (data-plane contract §5.7).
+//! `probes` of a Dataplane: single paths of the application for checkers that have no certificate.
 
 use crate::{
     context::GenerateError,

@@ -1,4 +1,4 @@
-//! `Mesh.metrics` with a Dataplane's `metrics` over it (data-plane contract §5.7, "Prometheus"). A MeshMetric takes their place.
+//! `Mesh.metrics` with a Dataplane's `metrics` over it. A MeshMetric takes their place.
 
 use crate::{
     destination::SidecarView,

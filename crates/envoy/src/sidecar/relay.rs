@@ -1,4 +1,4 @@
-//! OpenTelemetry by way of the sidecar (policy contract §3.3, "pipe mode"): the document that tells it where to send what Envoy hands over.
+//! OpenTelemetry by way of the sidecar: the document that tells it where to send what Envoy hands over.
 
 use ikada_model::{
     GoDuration,

@@ -1,4 +1,4 @@
-//! Transparent proxying: passthrough listeners, DNS and the outbounds that virtual addresses make (data-plane contract §5.7, §5.10, §5.13).
+//! Transparent proxying: passthrough listeners, DNS and the outbounds that virtual addresses make.
 
 use crate::{
     context::{GenerateError, Generated, type_urls},

@@ -1,4 +1,4 @@
-//! Inspection: a configuration as JSON, and the difference of two of them (REST contract §4.3).
+//! Inspection: a configuration as JSON, and the difference of two of them.
 
 use crate::{
     context::{Generated, type_urls},

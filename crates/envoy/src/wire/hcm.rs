@@ -1,4 +1,4 @@
-//! HTTP connection managers, static clusters and plain routes that several generators share (data-plane contract §5.1).
+//! HTTP connection managers, static clusters and plain routes that several generators share.
 
 use crate::{
     destination::MeshView,

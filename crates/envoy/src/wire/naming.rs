@@ -1,4 +1,4 @@
-//! Names of generated resources, legacy and unified (data-plane contract §5.1; policy contract §3.1).
+//! Names of generated resources, legacy and unified.
 
 use crate::wire::proto::host_port;
 use ikada_model::{Kri, kri::fnv1a64};

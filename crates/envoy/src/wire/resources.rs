@@ -80,7 +80,7 @@ impl Protocol {
             _ => Protocol::Unknown,
         }
     }
-    /// In which all instances can be spoken to, by their tags (data-plane contract §5.2).
+    /// In which all instances can be spoken to, by their tags.
     pub(crate) fn common<'t>(tags: impl Iterator<Item = Option<&'t String>>) -> Protocol {
         let stack = |p: Protocol| -> &'static [Protocol] {
             match p {

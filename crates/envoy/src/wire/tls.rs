@@ -1,4 +1,4 @@
-//! TLS contexts and secrets of members of a mesh (data-plane contract §6.3 to §6.5).
+//! TLS contexts and secrets of members of a mesh.
 
 use crate::{
     context::{GenerateError, ProxySecrets, type_urls},

@@ -1,4 +1,4 @@
-//! Zone proxies of one mesh: Dataplanes with `networking.listeners` (data-plane contract §7.5). They are sidecars in all else, so policies select
+//! Zone proxies of one mesh: Dataplanes with `networking.listeners`. They are sidecars in all else, so policies select
 //! them as they select those.
 
 mod egress;

@@ -1,5 +1,4 @@
-//! What a ZoneIngress and a ZoneEgress have in common: one listener for all meshes, on which the SNI says where a connection goes (data-plane
-//! contract §7.3, §7.4).
+//! What a ZoneIngress and a ZoneEgress have in common: one listener for all meshes, on which the SNI says where a connection goes.
 
 pub(crate) mod generate;
 pub(crate) mod subsets;

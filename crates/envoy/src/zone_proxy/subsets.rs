@@ -1,4 +1,4 @@
-//! The tags by which clients may ask for a legacy service. Each selection has an SNI, which a zone proxy has to know (legacy contract §20.6).
+//! The tags by which clients may ask for a legacy service. Each selection has an SNI, which a zone proxy has to know.
 
 use crate::{
     destination::{MeshView, spread},

@@ -1,4 +1,4 @@
-//! Kuma's protocol: delta xDS with a subscription for each kind (reference: multi-zone contract, §1.6 to §1.9).
+//! Kuma's protocol: delta xDS with a subscription for each kind.
 
 pub mod codec;
 mod receiver;

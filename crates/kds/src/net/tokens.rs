@@ -1,4 +1,4 @@
-//! Tokens by which zones prove their names (reference: enterprise contract, §7).
+//! Tokens by which zones prove their names.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ikada_admission::secrets;

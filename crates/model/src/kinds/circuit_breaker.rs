@@ -1,4 +1,4 @@
-//! CircuitBreaker: when clients leave out an instance, and how much they ask of all (reference: legacy contract §11).
+//! CircuitBreaker: when clients leave out an instance, and how much they ask of all.
 
 use super::{KindSpec, NO_EFFECT, selectors};
 use crate::{

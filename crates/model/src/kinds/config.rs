@@ -1,4 +1,4 @@
-//! Config: state of the control plane itself (reference: Kuma 2.14.3 REST contract, §8.4).
+//! Config: state of the control plane itself.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! DataplaneInsight: its shape, as it is never written over REST (reference: Kuma 2.14.3 REST contract, §8.14), and a typed view of what the
+//! DataplaneInsight: its shape, as it is never written over REST, and a typed view of what the
 //! control plane itself asks of it. The rest, which is most of it, stays text.
 
 use super::KindSpec;

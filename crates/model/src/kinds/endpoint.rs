@@ -1,4 +1,4 @@
-//! Addresses in kinds with `spec`, whose messages differ from those of flat kinds (reference: Kuma 2.14.3 REST contract, §8).
+//! Addresses in kinds with `spec`, whose messages differ from those of flat kinds.
 
 use crate::{
     checks,

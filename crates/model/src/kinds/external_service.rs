@@ -1,4 +1,4 @@
-//! ExternalService: an endpoint outside of the mesh, under the name of a service (reference: legacy contract §17).
+//! ExternalService: an endpoint outside of the mesh, under the name of a service.
 
 use super::{KindSpec, data_source::DataSource, dataplane::Tags, mesh::ca::DATA_SOURCE};
 use crate::{

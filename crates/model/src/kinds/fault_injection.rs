@@ -1,4 +1,4 @@
-//! FaultInjection: requests that a service delays, fails or answers slowly, on purpose (reference: legacy contract §12).
+//! FaultInjection: requests that a service delays, fails or answers slowly, on purpose.
 
 use super::{
     KindSpec,

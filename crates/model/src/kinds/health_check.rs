@@ -1,4 +1,4 @@
-//! HealthCheck: how clients find out which instances of a service are well (reference: legacy contract §10).
+//! HealthCheck: how clients find out which instances of a service are well.
 
 use super::{KindSpec, NO_EFFECT, selectors};
 use crate::{

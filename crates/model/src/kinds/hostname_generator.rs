@@ -1,4 +1,4 @@
-//! HostnameGenerator (reference: Kuma 2.14.3 REST contract, §8.9). What it gives: [`crate::hostname`].
+//! HostnameGenerator. What it gives: [`crate::hostname`].
 
 use super::{
     KindSpec,

@@ -1,4 +1,4 @@
-//! MeshCircuitBreaker (reference: Kuma 2.14.3 policy contract, §4.3).
+//! MeshCircuitBreaker.
 
 use super::KindSpec;
 use crate::{

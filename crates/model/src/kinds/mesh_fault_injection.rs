@@ -1,4 +1,4 @@
-//! MeshFaultInjection (reference: Kuma 2.14.3 policy contract, §4.11).
+//! MeshFaultInjection.
 
 use super::KindSpec;
 use crate::{

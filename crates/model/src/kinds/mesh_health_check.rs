@@ -1,4 +1,4 @@
-//! MeshHealthCheck (reference: Kuma 2.14.3 policy contract, §4.4).
+//! MeshHealthCheck.
 
 use super::{KindSpec, mesh_http_route::HeaderModifier};
 use crate::{

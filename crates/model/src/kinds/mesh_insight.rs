@@ -1,5 +1,4 @@
-//! MeshInsight: its shape. It is counted when somebody asks for it, so that only what others have written is ever stored (reference: Kuma 2.14.3
-//! REST contract, §4.5, §8.14).
+//! MeshInsight: its shape. It is counted when somebody asks for it, so that only what others have written is ever stored.
 
 use super::KindSpec;
 use crate::{

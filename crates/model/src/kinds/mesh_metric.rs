@@ -1,4 +1,4 @@
-//! MeshMetric (reference: Kuma 2.14.3 policy contract, §4.10).
+//! MeshMetric.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshMultiZoneService (reference: Kuma 2.14.3 REST contract, §8.8).
+//! MeshMultiZoneService.
 
 use super::{
     KindSpec,

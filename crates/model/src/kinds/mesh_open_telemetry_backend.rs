@@ -1,4 +1,4 @@
-//! MeshOpenTelemetryBackend (reference: Kuma 2.14.3 REST contract, §8.11; policy contract, §3.3).
+//! MeshOpenTelemetryBackend.
 
 use super::{KindSpec, endpoint, status::Condition};
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshPassthrough (reference: Kuma 2.14.3 policy contract, §4.15).
+//! MeshPassthrough.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshRateLimit (reference: Kuma 2.14.3 policy contract, §4.12).
+//! MeshRateLimit.
 
 use super::{KindSpec, mesh_http_route::HeaderValue};
 use crate::{

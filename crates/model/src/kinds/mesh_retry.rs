@@ -1,4 +1,4 @@
-//! MeshRetry (reference: Kuma 2.14.3 policy contract, §4.2).
+//! MeshRetry.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshTCPRoute (reference: Kuma 2.14.3 policy contract, §4.6).
+//! MeshTCPRoute.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshTimeout (reference: Kuma 2.14.3 policy contract, §4.1).
+//! MeshTimeout.
 
 use super::KindSpec;
 use crate::{

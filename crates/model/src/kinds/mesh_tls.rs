@@ -1,4 +1,4 @@
-//! MeshTLS (reference: Kuma 2.14.3 policy contract, §4.13).
+//! MeshTLS.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshTrace (reference: Kuma 2.14.3 policy contract, §4.9).
+//! MeshTrace.
 
 use super::KindSpec;
 use crate::{

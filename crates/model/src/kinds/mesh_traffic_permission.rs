@@ -1,4 +1,4 @@
-//! MeshTrafficPermission (reference: Kuma 2.14.3 policy contract, §4.14).
+//! MeshTrafficPermission.
 
 use super::KindSpec;
 use crate::{

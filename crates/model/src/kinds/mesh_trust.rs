@@ -1,4 +1,4 @@
-//! MeshTrust (reference: Kuma 2.14.3 REST contract, §8.11; data-plane contract, §6.5).
+//! MeshTrust.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! MeshZoneAddress (reference: Kuma 2.14.3 REST contract, §8.11): all its rules are in its schema.
+//! MeshZoneAddress: all its rules are in its schema.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! ProxyTemplate: raw Envoy resources, and changes of those that are generated (reference: legacy contract §16).
+//! ProxyTemplate: raw Envoy resources, and changes of those that are generated.
 
 use super::{
     KindSpec, NO_EFFECT,

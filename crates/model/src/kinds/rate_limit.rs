@@ -1,4 +1,4 @@
-//! RateLimit: how many requests a service takes from its clients (reference: legacy contract §13).
+//! RateLimit: how many requests a service takes from its clients.
 
 use super::{
     KindSpec,

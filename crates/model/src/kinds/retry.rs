@@ -1,4 +1,4 @@
-//! Retry: which requests and connections clients try again (reference: legacy contract §14).
+//! Retry: which requests and connections clients try again.
 
 use super::{KindSpec, NO_EFFECT, selectors};
 use crate::{

@@ -1,4 +1,4 @@
-//! Secrets, of a mesh and global ones (reference: Kuma 2.14.3 REST contract, §8.4).
+//! Secrets, of a mesh and global ones.
 
 use super::KindSpec;
 use crate::{

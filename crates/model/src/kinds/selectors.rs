@@ -1,4 +1,4 @@
-//! Selectors of the older policies: lists of tags that connections or proxies must have (reference: legacy contract §1.3).
+//! Selectors of the older policies: lists of tags that connections or proxies must have.
 
 use crate::{
     checks::{self, SERVICE_MISSING, TagValues, list, text_map},

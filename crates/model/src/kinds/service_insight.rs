@@ -1,5 +1,4 @@
-//! ServiceInsight: what is known of the services of a mesh that go by tags. There is one for each mesh; REST shows its services one by one
-//! (reference: Kuma 2.14.3 REST contract, §4.5, §8.14).
+//! ServiceInsight: what is known of the services of a mesh that go by tags. There is one for each mesh; REST shows its services one by one.
 
 use super::KindSpec;
 use crate::{

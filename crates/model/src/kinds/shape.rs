@@ -1,4 +1,4 @@
-//! The two shapes of a body, and how Kuma reads each (reference: Kuma 2.14.3 REST contract, §2.2, §3.1).
+//! The two shapes of a body, and how Kuma reads each.
 
 use super::KindSpec;
 use crate::{

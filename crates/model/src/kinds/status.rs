@@ -1,4 +1,4 @@
-//! Parts of `status` that several kinds have (reference: Kuma 2.14.3 REST contract, §8.6 to §8.11; data-plane contract, §5.11).
+//! Parts of `status` that several kinds have.
 
 use serde::{Deserialize, Serialize};
 

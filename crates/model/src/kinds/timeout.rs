@@ -1,4 +1,4 @@
-//! Timeout: how long clients wait for a service (reference: legacy contract §15).
+//! Timeout: how long clients wait for a service.
 
 use super::{KindSpec, NO_EFFECT, selectors};
 use crate::{

@@ -1,4 +1,4 @@
-//! TrafficLog: which logging backend of the mesh gets the access logs of clients (reference: legacy contract §8).
+//! TrafficLog: which logging backend of the mesh gets the access logs of clients.
 
 use super::{KindSpec, NO_EFFECT, selectors};
 use crate::{

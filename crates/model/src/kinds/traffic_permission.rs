@@ -1,4 +1,4 @@
-//! TrafficPermission: who may connect to whom (reference: legacy contract §6).
+//! TrafficPermission: who may connect to whom.
 
 use super::{
     KindSpec,

@@ -1,4 +1,4 @@
-//! TrafficTrace: which tracing backend of the mesh gets the spans of a proxy (reference: legacy contract §9).
+//! TrafficTrace: which tracing backend of the mesh gets the spans of a proxy.
 
 use super::{
     KindSpec, NO_EFFECT,

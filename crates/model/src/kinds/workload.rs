@@ -1,4 +1,4 @@
-//! Workload (reference: Kuma 2.14.3 REST contract, §8.11): the Dataplanes whose label `kuma.io/workload` has its name. There is nothing to say in
+//! Workload: the Dataplanes whose label `kuma.io/workload` has its name. There is nothing to say in
 //! its spec.
 
 use super::KindSpec;

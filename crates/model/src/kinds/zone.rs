@@ -1,4 +1,4 @@
-//! Zone (reference: Kuma 2.14.3 REST contract, §8.4).
+//! Zone.
 
 use super::KindSpec;
 use crate::{

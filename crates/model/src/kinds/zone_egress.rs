@@ -1,4 +1,4 @@
-//! ZoneEgress (reference: Kuma 2.14.3 REST contract, §8.3; legacy contract, §20.2).
+//! ZoneEgress.
 
 use super::KindSpec;
 use crate::{

@@ -1,4 +1,4 @@
-//! ZoneIngress (reference: Kuma 2.14.3 REST contract, §8.3; legacy contract, §20.2).
+//! ZoneIngress.
 
 use super::{KindSpec, dataplane::Tags, zone_egress};
 use crate::{

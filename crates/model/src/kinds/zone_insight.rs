@@ -1,4 +1,4 @@
-//! ZoneInsight: its shape only, it is never written over REST (reference: Kuma 2.14.3 REST contract, §8.14).
+//! ZoneInsight: its shape only, it is never written over REST.
 
 use super::KindSpec;
 use crate::{

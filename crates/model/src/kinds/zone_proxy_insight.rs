@@ -1,5 +1,4 @@
-//! ZoneIngressInsight and ZoneEgressInsight: as a DataplaneInsight without a certificate, and like it never written over REST (reference: Kuma
-//! 2.14.3 REST contract, §8.14).
+//! ZoneIngressInsight and ZoneEgressInsight: as a DataplaneInsight without a certificate, and like it never written over REST.
 
 use super::{
     KindSpec,

@@ -1,4 +1,4 @@
-//! Values and checks that many policy kinds share (reference: Kuma 2.14.3 policy contract, §3.4, 3.5).
+//! Values and checks that many policy kinds share.
 
 use super::{
     matches::{self, Match},

@@ -1,4 +1,4 @@
-//! Matches of inbound rules: who the client is and what it asked for (reference: Kuma 2.14.3 policy contract, §1.3).
+//! Matches of inbound rules: who the client is and what it asked for.
 
 use crate::{
     ident::dns1123_subdomain,

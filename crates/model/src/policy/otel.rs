@@ -1,4 +1,4 @@
-//! Where OpenTelemetry data go, as MeshAccessLog, MeshTrace and MeshMetric say it (reference: Kuma 2.14.3 policy contract, §3.3).
+//! Where OpenTelemetry data go, as MeshAccessLog, MeshTrace and MeshMetric say it.
 
 use crate::{
     schema::{Property, choice, field, object, required, text, text_map},

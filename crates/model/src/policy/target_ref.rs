@@ -1,4 +1,4 @@
-//! `targetRef` and `backendRef`: typed form, schema and rules (reference: Kuma 2.14.3 policy contract, §1.2, 1.14).
+//! `targetRef` and `backendRef`: typed form, schema and rules.
 
 use crate::{
     kind::Kind,

@@ -1,4 +1,4 @@
-//! Whether a genuine token is the right one for a proxy (reference: data plane contract §1.5).
+//! Whether a genuine token is the right one for a proxy.
 
 use super::{DataplaneClaims, TokenError, ZoneClaims};
 use std::collections::{BTreeMap, BTreeSet};

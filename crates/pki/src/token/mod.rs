@@ -1,4 +1,4 @@
-//! JWT tokens of users, zones and data plane proxies (reference: REST contract §5.2, §5.4; data plane contract §1.5).
+//! JWT tokens of users, zones and data plane proxies.
 
 mod check;
 mod claims;

@@ -1,4 +1,4 @@
-//! Which of the older policies win at which part of a proxy (reference: legacy contract §2.3–§2.6).
+//! Which of the older policies win at which part of a proxy.
 
 use super::{all_for_inbound, best_for_inbound, rank, selectors};
 use crate::{InboundKey, select::tags_match};

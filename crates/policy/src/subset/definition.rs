@@ -1,4 +1,4 @@
-//! The rules of a list of items by their definition (policy contract §1.8), whatever it costs. What [`super::with_negations`] is compared with.
+//! The rules of a list of items by their definition, whatever it costs. What [`super::with_negations`] is compared with.
 
 use super::{SubsetRule, SubsetTag, TagItem, push_rules};
 use ikada_model::Tags;

@@ -1,4 +1,4 @@
-//! Worked examples of the policy contract, and the rules that the corpus does not reach.
+//! Worked examples of Kuma's policy semantics, and the rules that the corpus does not reach.
 
 use ikada_model::{BackendRef, Json, Key, Kind, Kri, Labels, Resource, Timestamp, labels};
 use ikada_policy::{

@@ -1,4 +1,4 @@
-//! The admin listener of a proxy and its certificate (reference: data-plane contract §5.4).
+//! The admin listener of a proxy and its certificate.
 //!
 //! Its version is that of the listener without certificate and key, with the addresses that the certificate is for: the same on every node, and
 //! known without issuing anything. So a proxy that comes back, to this node or another, keeps what it has.

@@ -1,4 +1,4 @@
-//! DNS names in addresses of dataplanes, resolved by the control plane (reference: data-plane contract §5.9).
+//! DNS names in addresses of dataplanes, resolved by the control plane.
 //!
 //! Nothing runs while no dataplane has a name for an address. Otherwise names are resolved when a dataplane changes, and again after
 //! `general.dnsCacheTTL`; only a changed answer regenerates proxies.

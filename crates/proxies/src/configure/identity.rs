@@ -1,4 +1,4 @@
-//! Certificates of workloads and of their admin listeners (reference: data-plane contract §5.4, §6).
+//! Certificates of workloads and of their admin listeners.
 //!
 //! A proxy that comes back, to this node or another, keeps its certificate: the version of the secret that it claims to have says when it was
 //! issued and when it ends, under a code whose key all nodes derive from the CA's. The code covers proxy, CA, tags and mTLS settings, so what

@@ -1,5 +1,4 @@
-//! Secrets of zone proxies. An ingress has no certificate; an egress has one in each mesh for whose external services it answers (reference:
-//! data-plane contract §6.2).
+//! Secrets of zone proxies. An ingress has no certificate; an egress has one in each mesh for whose external services it answers.
 
 use crate::{
     Proxies, Proxy,

@@ -1,4 +1,4 @@
-//! Whether a stream may speak for a dataplane (reference: data-plane contract §1.5).
+//! Whether a stream may speak for a dataplane.
 
 use crate::ProxyId;
 use base64::{Engine, engine::general_purpose::STANDARD};

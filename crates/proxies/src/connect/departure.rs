@@ -1,4 +1,4 @@
-//! After a proxy is gone (reference: data-plane contract §4.4).
+//! After a proxy is gone.
 
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
 use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};

@@ -1,4 +1,4 @@
-//! First request of a stream: who is it, may it, and what is its dataplane (reference: data-plane contract §1.5, §4.1, §4.2).
+//! First request of a stream: who is it, may it, and what is its dataplane.
 
 use crate::structs::struct_to_json;
 use crate::{

@@ -1,4 +1,4 @@
-//! What is different when a ZoneIngress or ZoneEgress connects (reference: data-plane contract §1.5, §4.2).
+//! What is different when a ZoneIngress or ZoneEgress connects.
 
 use crate::{
     Proxies, ProxyId,

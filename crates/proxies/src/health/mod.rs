@@ -1,4 +1,4 @@
-//! Health discovery: Envoy probes the applications next to it and tells what it found (reference: data-plane contract §7.1).
+//! Health discovery: Envoy probes the applications next to it and tells what it found.
 //!
 //! - [`specifier`]: what shall be probed, made from the stored Dataplane.
 //! - [`report`]: what was found, and the states of inbounds that follow.

@@ -1,4 +1,4 @@
-//! What Envoy found, and what follows from it for the inbounds (reference: data-plane contract §7.1).
+//! What Envoy found, and what follows from it for the inbounds.
 
 use super::specifier::{ADMIN, WORKLOAD};
 use envoy_types::pb::envoy::{config::core::v3::HealthStatus, service::health::v3::EndpointHealthResponse};

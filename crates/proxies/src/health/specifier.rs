@@ -1,4 +1,4 @@
-//! What Envoy shall probe (reference: data-plane contract §7.1).
+//! What Envoy shall probe.
 
 use envoy_types::pb::{
     envoy::{

@@ -1,4 +1,4 @@
-//! DataplaneInsights: who is connected since when, what was accepted, which certificate it has (reference: data-plane contract §4.5).
+//! DataplaneInsights: who is connected since when, what was accepted, which certificate it has.
 //!
 //! Kept in memory per stream and written in batches: one command for many proxies.
 
@@ -90,7 +90,7 @@ impl Subscription {
     pub fn new(instance: &str, metadata: &Value) -> Self {
         let mut version = metadata.get("version").cloned().unwrap_or_else(|| json!({}));
         if let Some(Value::Object(kuma_dp)) = version.get_mut("kumaDp") {
-            // Proxies of the same minor version and of the two before work (reference: REST contract §8.14).
+            // Proxies of the same minor version and of the two before work.
             let compatible = kuma_dp.get("version").and_then(Value::as_str).is_some_and(is_compatible);
             kuma_dp.insert("kumaCpCompatible".into(), compatible.into());
         }

@@ -1,4 +1,4 @@
-//! MeshAccessLog (policy contract §4.8).
+//! MeshAccessLog.
 
 mod entry;
 

@@ -1,4 +1,4 @@
-//! MeshProxyPatch (policy contract §4.16): users change what was generated, after everything else.
+//! MeshProxyPatch: users change what was generated, after everything else.
 //!
 //! Each cluster and listener goes through all modifications by itself, in its JSON form, in which policies write them. Only those that a modification
 //! is about are read, and what comes out is remembered: proxies have many resources in common.

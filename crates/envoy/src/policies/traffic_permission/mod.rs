@@ -1,4 +1,4 @@
-//! MeshTrafficPermission (policy contract §4.14).
+//! MeshTrafficPermission.
 
 mod clients;
 pub(super) mod matches;

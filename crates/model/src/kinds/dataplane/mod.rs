@@ -1,4 +1,4 @@
-//! Dataplane (reference: Kuma 2.14.3 REST contract, §8.2): what is known of it, and the typed view of its canonical spec.
+//! Dataplane: what is known of it, and the typed view of its canonical spec.
 
 mod rules;
 

@@ -1,4 +1,4 @@
-//! Dataplane: fields, rules, and what a write changes in it (reference: Kuma 2.14.3 REST contract, §8.2 and §6.5).
+//! Dataplane: fields, rules, and what a write changes in it.
 
 use crate::{
     checks::{self, SERVICE_MISSING, TagValues, list, number, text, text_map},

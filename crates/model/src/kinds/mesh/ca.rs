@@ -1,5 +1,4 @@
-//! CA backends of a Mesh: the checks that need neither cryptography nor stored secrets
-//! (reference: Kuma 2.14.3 REST contract, §8.1; legacy contract §3.4).
+//! CA backends of a Mesh: the checks that need neither cryptography nor stored secrets.
 
 use super::{builtin_ca_cert_secret, parse_lifetime};
 use crate::{

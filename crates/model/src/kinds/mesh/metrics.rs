@@ -1,4 +1,4 @@
-//! The Prometheus metrics backend, the same in Mesh and Dataplane (reference: Kuma 2.14.3 REST contract, §8.1; legacy §3.7).
+//! The Prometheus metrics backend, the same in Mesh and Dataplane.
 
 use crate::{
     checks::{list, regular_expression, text},

@@ -1,4 +1,4 @@
-//! Mesh (reference: Kuma 2.14.3 REST contract, §8.1): what is known of it, and the typed view of its canonical spec.
+//! Mesh: what is known of it, and the typed view of its canonical spec.
 
 pub(crate) mod ca;
 pub(crate) mod metrics;

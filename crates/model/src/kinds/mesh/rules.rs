@@ -1,4 +1,4 @@
-//! Mesh: fields, rules, defaults (reference: Kuma 2.14.3 REST contract, §8.1; legacy contract §3).
+//! Mesh: fields, rules, defaults.
 
 use super::{ca, metrics, parse_lifetime};
 use crate::{

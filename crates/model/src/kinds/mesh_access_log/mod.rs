@@ -1,4 +1,4 @@
-//! MeshAccessLog (reference: Kuma 2.14.3 policy contract, §4.8).
+//! MeshAccessLog.
 
 mod rules;
 

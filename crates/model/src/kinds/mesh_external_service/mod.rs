@@ -1,4 +1,4 @@
-//! MeshExternalService (reference: Kuma 2.14.3 REST contract, §8.7): what is known of it, and the typed view of its canonical spec and status.
+//! MeshExternalService: what is known of it, and the typed view of its canonical spec and status.
 
 mod rules;
 

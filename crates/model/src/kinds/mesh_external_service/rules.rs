@@ -1,4 +1,4 @@
-//! MeshExternalService as it is written (reference: Kuma 2.14.3 REST contract, §8.7).
+//! MeshExternalService as it is written.
 
 use super::{DataSource, MeshExternalService, Tls, TlsVersion};
 use crate::{

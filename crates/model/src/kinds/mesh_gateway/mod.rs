@@ -1,4 +1,4 @@
-//! MeshGateway (reference: Kuma 2.14.3 REST contract, §8.13; legacy contract, §19.2): what is known of it, and the typed view of its canonical spec.
+//! MeshGateway: what is known of it, and the typed view of its canonical spec.
 
 mod rules;
 pub(super) mod selectors;

@@ -1,4 +1,4 @@
-//! MeshGateway as it is written (reference: Kuma 2.14.3 legacy contract, §19.2).
+//! MeshGateway as it is written.
 
 use super::{Listener, MeshGateway, Protocol, TlsMode, selectors};
 use crate::{

@@ -1,4 +1,4 @@
-//! `selectors` of gateways and their routes (reference: Kuma 2.14.3 legacy contract, §1.3).
+//! `selectors` of gateways and their routes.
 
 use super::Selector;
 use crate::{

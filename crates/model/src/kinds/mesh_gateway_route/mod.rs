@@ -1,4 +1,4 @@
-//! MeshGatewayRoute (reference: Kuma 2.14.3 legacy contract, §19.3): what is known of it, and the typed view of its canonical spec.
+//! MeshGatewayRoute: what is known of it, and the typed view of its canonical spec.
 
 mod rules;
 mod table;

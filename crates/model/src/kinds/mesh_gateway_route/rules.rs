@@ -1,4 +1,4 @@
-//! MeshGatewayRoute as it is written (reference: Kuma 2.14.3 legacy contract, §19.3). Some paths have the names of the protobuf fields.
+//! MeshGatewayRoute as it is written. Some paths have the names of the protobuf fields.
 
 use super::{Backend, Filter, Header, HeaderFilter, HeaderMatchType, HttpRule, Match, MeshGatewayRoute, Mirror, PathMatchType, Redirect};
 use crate::{

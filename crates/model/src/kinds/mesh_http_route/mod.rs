@@ -1,4 +1,4 @@
-//! MeshHTTPRoute (reference: Kuma 2.14.3 policy contract, §4.5).
+//! MeshHTTPRoute.
 
 mod validate;
 

@@ -1,4 +1,4 @@
-//! MeshIdentity (reference: Kuma 2.14.3 REST contract, §8.10; data-plane contract, §6.5): what is known of it, and the typed view of its canonical
+//! MeshIdentity: what is known of it, and the typed view of its canonical
 //! spec and status.
 
 mod names;

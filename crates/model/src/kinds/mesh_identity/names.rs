@@ -1,4 +1,4 @@
-//! The SPIFFE ids that a MeshIdentity gives (reference: Kuma 2.14.3 data-plane contract, §6.5).
+//! The SPIFFE ids that a MeshIdentity gives.
 
 use super::MeshIdentity;
 use crate::{

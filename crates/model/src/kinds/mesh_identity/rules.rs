@@ -1,4 +1,4 @@
-//! MeshIdentity as it is written (reference: Kuma 2.14.3 REST contract, §8.10).
+//! MeshIdentity as it is written.
 
 use super::{Bundled, MeshIdentity, Provider, ProviderType, SecureSource, SourceType, names::check_domain};
 use crate::{

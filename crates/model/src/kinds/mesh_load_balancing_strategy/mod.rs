@@ -1,4 +1,4 @@
-//! MeshLoadBalancingStrategy (reference: Kuma 2.14.3 policy contract, §4.7).
+//! MeshLoadBalancingStrategy.
 
 mod rules;
 

@@ -1,4 +1,4 @@
-//! MeshProxyPatch (reference: Kuma 2.14.3 policy contract, §4.16).
+//! MeshProxyPatch.
 
 mod rules;
 

@@ -1,4 +1,4 @@
-//! MeshService (reference: Kuma 2.14.3 REST contract, §8.6): what is known of it, and the typed view of its canonical spec and status.
+//! MeshService: what is known of it, and the typed view of its canonical spec and status.
 
 mod rules;
 

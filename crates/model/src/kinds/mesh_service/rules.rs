@@ -1,4 +1,4 @@
-//! MeshService as it is written (reference: Kuma 2.14.3 REST contract, §8.6); its typed view is [`MeshService`].
+//! MeshService as it is written; its typed view is [`MeshService`].
 
 use super::{MeshService, Port};
 use crate::{

@@ -1,4 +1,4 @@
-//! TrafficRoute: where requests for a service go (reference: legacy contract §7).
+//! TrafficRoute: where requests for a service go.
 
 mod rules;
 

@@ -1,4 +1,4 @@
-//! Rules on a TrafficRoute (reference: legacy contract §7.2).
+//! Rules on a TrafficRoute.
 
 use crate::{
     checks::{EMPTY, list, number, text, text_map},

@@ -1,4 +1,4 @@
-//! VirtualOutbound: host names and ports for services, made from their tags (reference: legacy contract §18).
+//! VirtualOutbound: host names and ports for services, made from their tags.
 
 use super::{
     KindSpec, NO_EFFECT,
