@@ -2,10 +2,7 @@
 
 use anyhow::{Context, Result, anyhow};
 use serde_json::{Map, Value};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 /// One recorded request and its answer.
 #[derive(Debug)]

@@ -3,6 +3,8 @@
 mod defaults;
 mod outside;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod zones;
 
 use crate::{

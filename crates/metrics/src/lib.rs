@@ -214,7 +214,6 @@ impl Metrics {
     }
 }
 
-#[cfg(test)]
 impl Default for Metrics {
     fn default() -> Self {
         Metrics::new("default")

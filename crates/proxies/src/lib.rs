@@ -16,13 +16,13 @@ mod tests;
 pub use configure::inspect::Inspector;
 pub use connect::open::ProxySource;
 
-use ikada_admission::{now, timestamp};
+#[cfg(test)]
+use ikada_admission::now;
+use ikada_admission::timestamp;
 use ikada_api::load::Load;
 use ikada_envoy::{Assignments, Settings};
 use ikada_metrics::Metrics;
-use ikada_model::{
-    DataplaneInsight, Mode, ProxyId, Resource, Timestamp, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight,
-};
+use ikada_model::{DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight};
 use ikada_world::Replicator;
 use ikada_xds::{Encoded, Snapshot, StreamHandle};
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{Arc, Weak, atomic::AtomicBool},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 use tokio::sync::watch;
 use tonic::Status;

@@ -68,7 +68,7 @@ fn report(what: &str, mut times: Vec<Duration>, spent: Duration) {
 }
 
 /// Runs `work` on the stores in turn with so many clients.
-async fn run<F>(
+async fn measure<F>(
     what: &str,
     stores: &[Arc<RaftStore>],
     clients: usize,
@@ -131,16 +131,16 @@ pub async fn run(args: Vec<String>) -> Result<()> {
     let read = |store: Arc<RaftStore>, _| async move { store.linearizable().await.map(|_| ()).map_err(|e| e.to_string()) };
     let only = std::env::var("ONLY").unwrap_or_default();
     if only.is_empty() || only == "writes" {
-        run("1 client, writes at the leader", &stores[..1], 1, time, write.clone()).await;
-        run("1 client, writes at a follower", &stores[1..2], 1, time, write.clone()).await;
-        run("64 clients, writes at the leader", &stores[..1], 64, time, write.clone()).await;
-        run("64 clients, writes at a follower", &stores[1..2], 64, time, write.clone()).await;
-        run("64 clients, writes at all", &stores, 64, time, write).await;
+        measure("1 client, writes at the leader", &stores[..1], 1, time, write.clone()).await;
+        measure("1 client, writes at a follower", &stores[1..2], 1, time, write.clone()).await;
+        measure("64 clients, writes at the leader", &stores[..1], 64, time, write.clone()).await;
+        measure("64 clients, writes at a follower", &stores[1..2], 64, time, write.clone()).await;
+        measure("64 clients, writes at all", &stores, 64, time, write).await;
     }
     if only.is_empty() || only == "reads" {
-        run("1 client, linearizable reads at the leader", &stores[..1], 1, time, read).await;
-        run("64 clients, linearizable reads at the leader", &stores[..1], 64, time, read).await;
-        run("64 clients, linearizable reads at all", &stores, 64, time, read).await;
+        measure("1 client, linearizable reads at the leader", &stores[..1], 1, time, read).await;
+        measure("64 clients, linearizable reads at the leader", &stores[..1], 64, time, read).await;
+        measure("64 clients, linearizable reads at all", &stores, 64, time, read).await;
     }
     println!("fsync {:?}", leader.timings().fsync);
     for store in &stores {

@@ -9,7 +9,7 @@ use ikada_world::{Applied, ChangeSet, Command, EntryMeta, Op, ProposeError, Put,
 use serde_json::Value;
 use std::{
     fs,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},

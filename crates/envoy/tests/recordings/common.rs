@@ -3,10 +3,7 @@
 use ikada_model::{Json, Key, Kind, Labels, Resource, labels, rest};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::Value;
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 /// A recorded reply: one line of request, then JSON.
 pub fn recorded(path: &Path) -> Value {

@@ -5,10 +5,7 @@ use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_vi
 use ikada_model::Kind;
 use ikada_world::World;
 use serde_json::{Value, json};
-use std::{
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{path::Path, process::Command};
 
 pub fn world(mode: &str) -> Filler {
     let mut w = Filler::default();

@@ -7,10 +7,7 @@ use ikada_model::{
     yaml,
 };
 use serde_json::{Value, json};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::fs;
 
 mod observability;
 mod patches;

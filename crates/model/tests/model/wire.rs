@@ -7,11 +7,7 @@ use ikada_model::{
     protobuf::{Message, Type, field, wire},
 };
 use serde_json::Value;
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs};
 
 static ANY: Message = Message { name: "google.protobuf.Any", fields: &[field(1, "typeUrl", Type::String), field(2, "value", Type::Bytes)] };
 static RESPONSE: Message = Message {
