@@ -38,6 +38,7 @@ import time
 import tomllib
 import urllib.parse
 
+import conformance_exceptions
 import conformance_nodes
 import conformance_proxies
 import ports
@@ -85,7 +86,23 @@ def load_runner(corpus):
         return status, body
 
     run.http = http
+    conformance_exceptions.install(run)
+    compare_lookup_family(run)
     return run
+
+
+def compare_lookup_family(run):
+    """The corpus has `dnsLookupFamily` removed. Its proxies have IPv4 addresses, so a cluster with DNS names that lacks `V4_ONLY` is made to differ."""
+    plain = run.envoyconfig
+
+    def envoyconfig(answer):
+        normalized = plain(answer)
+        for name, cluster in (answer.get("xds") or {}).get(run.T_CLUSTER, {}).items():
+            if cluster.get("type") == "STRICT_DNS" and cluster.get("dnsLookupFamily") != "V4_ONLY":
+                normalized["xds"][run.T_CLUSTER][run.strings(name)]["dnsLookupFamily"] = cluster.get("dnsLookupFamily", "AUTO")
+        return normalized
+
+    run.envoyconfig = envoyconfig
 
 
 def environment(case, api_port, dp_port, peer_port, data):
@@ -270,6 +287,7 @@ class Worker:
     def one(self, case):
         run = self.run
         seen.replies = []
+        conformance_exceptions.begin(case["id"])
         try:
             if case["kind"] == "kumactl-response":
                 self.inspection(case)
@@ -277,7 +295,7 @@ class Worker:
                 self.semantic_check(case)
             else:
                 self.runner.run(self.prepared(case))
-            result, message = "passed", ""
+            result, message = "passed", conformance_exceptions.remark()
         except run.Skip as e:
             result, message = "skipped", str(e)
         except run.Fail as e:

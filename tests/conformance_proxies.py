@@ -15,6 +15,8 @@ import subprocess
 import sys
 import time
 
+import conformance_exceptions
+
 SUITES = ["envoyconfig-sidecars", "envoyconfig-zoneproxies"]
 ACCEPTS = "envoy-accepts"
 UNSHARE = ["unshare", *(["--map-root-user"] if os.geteuid() else []), "--net", "--pid", "--kill-child", "--mount-proc"]
@@ -370,9 +372,10 @@ def inside(run, corpus):
     if group_of(first) == "rest":
         bed.add_targets()
     for case in task["cases"]:
+        conformance_exceptions.begin(case["id"])
         try:
             judge = {"rest": bed.policy, "xds-part": bed.dataplane, "apply-modifications": bed.patched}.get(group_of(case), bed.configuration)
-            results.append(("passed", judge(case) or ""))
+            results.append(("passed", judge(case) or conformance_exceptions.remark()))
         except run.Fail as e:
             results.append(("failed", str(e)))
             # The rest is only of interest to who mends this one.

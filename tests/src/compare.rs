@@ -38,6 +38,12 @@ pub fn difference(want: &Value, got: &Value) -> Option<String> {
     diff(&by_name(bare(want)), &by_name(bare(got)), "$".to_owned())
 }
 
+/// [`difference`] from what Kuma gives for a case, beyond what `tests/exceptions.yaml` allows.
+pub fn difference_from_kuma(case: &str, want: &Value, got: &Value) -> Option<String> {
+    let got = by_name(bare(got));
+    difference(&ikada_testkit::exceptions::expected(case, &by_name(bare(want)), &got), &got)
+}
+
 fn short(v: &Value) -> String {
     let text = v.to_string();
     if text.chars().count() <= 160 { text } else { text.chars().take(157).collect::<String>() + "..." }

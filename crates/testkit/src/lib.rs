@@ -9,6 +9,7 @@
 //! | `#[ignore = "needs shared"]` | `make conformance`; only these tests may call [`shared`] |
 //! | `#[ignore = "soak"]` | `make soak` |
 
+pub mod exceptions;
 mod ports;
 
 pub use ports::free_port;

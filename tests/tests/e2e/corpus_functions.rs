@@ -1,7 +1,7 @@
 //! Every case of the complete suites of kind `function`, compared as the corpus's own runner compares.
 
 use ikada_tests::{
-    compare::difference,
+    compare::difference_from_kuma,
     corpus,
     functions::{EvalError, evaluate},
 };
@@ -24,7 +24,7 @@ fn complete_suites() {
         let mut passed = 0;
         for case in &all {
             let problem = match evaluate(case) {
-                Ok(got) => difference(&case.expected().unwrap(), &got),
+                Ok(got) => difference_from_kuma(case.field("id"), &case.expected().unwrap(), &got),
                 Err(EvalError::Unsupported(why)) => Some(why),
                 Err(EvalError::Failed(e)) => Some(format!("{e:#}")),
             };

@@ -1,5 +1,6 @@
 //! What a stock Kuma answered in the same state (`../shared/live`), against a running control plane with two real sidecars.
 
+use ikada_testkit::exceptions;
 use ikada_tests::{
     process::{ControlPlane, envoy, eventually},
     recordings::{Recording, masked},
@@ -121,6 +122,7 @@ async fn a_stock_control_plane_answered_the_same() {
             let recorded: Value = recorded_config(&live.join(scenario).join(format!("{name}._config.json")));
             let path = format!("/meshes/default/dataplanes/{name}/_config?include=diff&shadow=false");
             let ours = cp.api.get(&path).await.unwrap().json().unwrap();
+            let recorded = exceptions::expected(&format!("live/{scenario}"), &recorded, &ours);
             ikada_tests::recordings::compare_configs(&format!("{scenario}/{name}"), &ours, &recorded, &mut differences);
         }
         for resource in applied.iter().rev() {
@@ -186,7 +188,7 @@ async fn the_dp_server_answers_as_stock() {
             }
         }
         let (ours, theirs) = (ikada_tests::recordings::bootstrap_masked(&ours), ikada_tests::recordings::bootstrap_masked(&theirs));
-        assert_eq!(ours, theirs, "{file}");
+        assert_eq!(ours, exceptions::expected(&format!("live/01-defaults/{file}"), &theirs, &ours), "{file}");
     }
     let recording = Recording::read(&live.join("01-defaults/rest/bootstrap-no-token.txt")).unwrap();
     let mut no_token = request(json!([]));

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::{
-    cluster::v3::cluster::{ClusterDiscoveryType, DiscoveryType},
+    cluster::v3::cluster::{ClusterDiscoveryType, DiscoveryType, DnsLookupFamily},
     core::v3::{GrpcService, HttpService, HttpUri, grpc_service, http_uri::HttpUpstreamType},
 };
 use ikada_model::{
@@ -90,6 +90,11 @@ impl Target {
         let mut item = static_cluster(name, address, ProxyPart::System);
         if self.relay.is_none() && self.host.parse::<IpAddr>().is_err() {
             item.cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns as i32));
+            // By default Envoy prefers IPv6 addresses, which a machine with an IPv4 address may be unable to reach.
+            let own = &sidecar.dataplane.networking.address;
+            if !sidecar.world.resolve(own).unwrap_or(own).contains(':') {
+                item.cluster.dns_lookup_family = DnsLookupFamily::V4Only as i32;
+            }
         }
         if self.tls {
             item.cluster.transport_socket = Some(tls::external(&self.host, &sidecar.context.metadata.system_ca));

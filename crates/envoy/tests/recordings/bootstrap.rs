@@ -4,6 +4,7 @@ use ikada_envoy::bootstrap::{
     BootstrapError, BootstrapParams, BootstrapRequest, Response, ServerCertificate, Subject, check, check_dataplane, dialled_host, generate, respond,
 };
 use ikada_model::{Dataplane, Json, Key, Kind, Resource};
+use ikada_testkit::exceptions;
 use serde_json::Value;
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -110,7 +111,7 @@ fn conformance_suite() {
                     let mut got: Value = serde_saphyr::from_str(&text).unwrap();
                     mask(&mut expected);
                     mask(&mut got);
-                    assert_eq!(got, expected, "{name}");
+                    assert_eq!(got, exceptions::expected(&format!("bootstrap/{name}"), &expected, &got), "{name}");
                 }
                 "text" => {
                     assert_eq!(text.trim_end(), fs::read_to_string(case_dir.join(step["expect"].as_str().unwrap())).unwrap().trim_end(), "{name}")
@@ -148,6 +149,6 @@ fn recorded_bootstraps() {
         let mut got: Value = serde_saphyr::from_str(&response.body).unwrap();
         mask(&mut got);
         mask(&mut expected);
-        assert_eq!(got, expected, "{name}");
+        assert_eq!(got, exceptions::expected(&format!("live/01-defaults/{name}"), &expected, &got), "{name}");
     }
 }

@@ -1,6 +1,6 @@
 //! Cases of the conformance corpus that generation alone can answer.
 
-use crate::common::{Filler, differences, recorded, yaml};
+use crate::common::{Filler, differences_from_kuma, recorded, yaml};
 use ikada_envoy::{Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, generate_base, json, json_patch_diff};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
@@ -115,7 +115,7 @@ fn check_part(case: &Path, world: Filler) {
         resource.as_object_mut().unwrap().remove("@type");
         let found: Option<&Generated> = got.iter().find(|g| &*g.name == name && g.type_url == type_url);
         let value = found.map_or(Value::Null, |g| json::to_value(g.type_url, &g.bytes).unwrap());
-        differences(name, &value, &resource, &mut wrong);
+        differences_from_kuma(spec["id"].as_str().unwrap(), "", &json!({name: value}), &json!({name: resource}), &mut wrong);
     }
     assert!(wrong.is_empty(), "{title}: {} differences\n{}", wrong.len(), wrong.join("\n"));
 }
@@ -212,6 +212,18 @@ fn sidecar(world: &World, dp: &Arc<Resource>, include_shadow: bool) -> Value {
     config_view(&generate(&context).unwrap()).unwrap()
 }
 
+/// The suite has `dnsLookupFamily` removed. Its proxies have IPv4 addresses, so Kuma gave every cluster with DNS names `V4_ONLY`.
+fn restore_lookup_family(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(restore_lookup_family),
+        Value::Object(fields) if fields.get("type").is_some_and(|kind| kind == "STRICT_DNS") => {
+            fields.insert("dnsLookupFamily".to_owned(), "V4_ONLY".into());
+        }
+        Value::Object(fields) => fields.values_mut().for_each(restore_lookup_family),
+        _ => {}
+    }
+}
+
 /// The suite's normalisation.
 struct Normalizer {
     v4: Regex,
@@ -240,7 +252,7 @@ impl Normalizer {
             Value::Array(a) => a.iter().map(|x| self.value(x)).collect(),
             Value::Object(m) => {
                 let mut out = Map::new();
-                for (k, x) in m.iter().filter(|(k, _)| *k != "dnsLookupFamily") {
+                for (k, x) in m {
                     let x = if k == "statPrefix" && x.is_string() { "STAT_PREFIX_REDACTED".into() } else { self.value(x) };
                     out.insert(self.text(k), x);
                 }
@@ -294,9 +306,10 @@ fn envoyconfig_sidecars() {
             let (running, shadow) = (sidecar(&world, dp, false), sidecar(&world, dp, true));
             let diff = Value::Array(json_patch_diff(&running["xds"], &shadow["xds"]));
             let got = normalizer.config(&shadow["xds"], &diff);
-            let want = recorded(&case.join(format!("expected.{proxy}.json")));
+            let mut want = recorded(&case.join(format!("expected.{proxy}.json")));
+            restore_lookup_family(&mut want);
             let want = normalizer.config(&want["xds"], &want["diff"]);
-            differences(&format!("{name} {proxy}"), &got, &want, &mut wrong);
+            differences_from_kuma(&format!("envoyconfig-sidecars/{name}"), &format!("{name} {proxy}"), &got, &want, &mut wrong);
         }
         answered.push(name);
     }

@@ -87,8 +87,12 @@ impl Filler {
     }
 }
 
-/// Where two documents differ, as paths with both values.
-pub fn differences(path: &str, got: &Value, want: &Value, out: &mut Vec<String>) {
+/// Where a document differs from Kuma's for a case, beyond what `tests/exceptions.yaml` allows, as paths with both values.
+pub fn differences_from_kuma(case: &str, path: &str, got: &Value, want: &Value, out: &mut Vec<String>) {
+    differences(path, got, &ikada_testkit::exceptions::expected(case, want, got), out);
+}
+
+fn differences(path: &str, got: &Value, want: &Value, out: &mut Vec<String>) {
     match (got, want) {
         (a, b) if a == b => {}
         (Value::Object(a), Value::Object(b)) => {

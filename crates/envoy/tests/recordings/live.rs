@@ -1,6 +1,6 @@
 //! The recorded configurations of a running stock Kuma: the same resources must give the same configuration.
 
-use crate::common::{Filler, differences, recorded, yaml};
+use crate::common::{Filler, differences_from_kuma, recorded, yaml};
 use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, type_urls};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
@@ -113,7 +113,7 @@ fn compare(live: &Path, scenario: &str, world: &World, proxies: &[(&str, ProxyMe
         let mut got = view(world, name, metadata, true);
         mask_trust_bundle(&mut got);
         assert!(want["xds"].as_object().is_some_and(|t| t.len() >= 2), "{scenario}: the recording is empty");
-        differences(name, &got["xds"], &want["xds"], &mut wrong);
+        differences_from_kuma(&format!("live/{scenario}"), name, &got["xds"], &want["xds"], &mut wrong);
     }
     assert!(wrong.is_empty(), "{scenario}: {} differences\n{}", wrong.len(), wrong.join("\n"));
 }

@@ -1,6 +1,6 @@
 //! Two stock zones: with the resources that a zone had, as its talk with the global tells, its proxies get what theirs got.
 
-use crate::common::{Filler, differences, recorded};
+use crate::common::{Filler, differences_from_kuma, recorded};
 use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, Settings, config_view, generate, json, type_urls};
 use ikada_model::{Kind, ProxyKind};
 use ikada_world::World;
@@ -99,7 +99,7 @@ fn compare(recording: &str, cases: &[(&str, &str, u64, &str)]) {
             of_dump(&want)
         });
         assert!(want[type_urls::LISTENER].is_object(), "{file} is empty");
-        differences(file, &got, &want, &mut wrong);
+        differences_from_kuma(&format!("live/{recording}"), file, &got, &want, &mut wrong);
     }
     assert!(wrong.is_empty(), "{} differences\n{}", wrong.len(), wrong.join("\n"));
 }
