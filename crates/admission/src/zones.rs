@@ -24,6 +24,20 @@ pub struct GlobalAccess {
     pub skip_verify: bool,
 }
 
+/// The result of testing one address of a global from a zone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProbeResult {
+    /// The address that was dialled.
+    pub address: String,
+    /// Why the zone cannot sync through it.
+    pub error: Option<String>,
+    /// The global has accepted the zone's token, or requires none.
+    pub token_checked: bool,
+    /// The global's `kuma-cluster-id`. Kuma and earlier versions do not send it.
+    pub global_cluster_id: Option<String>,
+}
+
 /// What an operator has decided about a zone.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "camelCase")]

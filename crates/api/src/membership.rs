@@ -1,6 +1,12 @@
 //! `/zone…`: a zone joins a global or leaves it, and an operator confirms deletions that the sync holds back. Not in Kuma.
 
-use crate::{body, error::ApiError, route::ZoneRoute, state::ApiState};
+use crate::{
+    body,
+    error::ApiError,
+    probe::{self, ProbeRequest},
+    route::ZoneRoute,
+    state::ApiState,
+};
 use axum::response::Response;
 use http::{StatusCode, Uri};
 use ikada_admission::{
@@ -83,6 +89,11 @@ pub async fn answer(state: &ApiState, route: ZoneRoute, bytes: &[u8]) -> Result<
         ZoneRoute::Status => return Ok(body::json(StatusCode::OK, &status(state, &world))),
         ZoneRoute::Export => return Ok(body::json(StatusCode::OK, &export(&world))),
         ZoneRoute::Join => propose(state, join(state, &world, parse(bytes)?)?).await?,
+        ZoneRoute::Probe => {
+            let request: ProbeRequest = parse(bytes)?;
+            check_access(state, &request.global)?;
+            return probe::answer(state, request).await;
+        }
         ZoneRoute::Leave => leave(state).await?,
         ZoneRoute::Confirm => propose(state, confirm(state, &world, parse(bytes)?)?).await?,
     }

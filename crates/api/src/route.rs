@@ -197,6 +197,8 @@ pub enum ZoneRoute {
     Export,
     /// `/zone/join`
     Join,
+    /// `/zone/probe`
+    Probe,
     /// `/zone/leave`
     Leave,
     /// `/zone/confirm`
@@ -351,6 +353,7 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["zone"] => Some(Route::Zone(ZoneRoute::Status)),
         ["zone", "export"] => Some(Route::Zone(ZoneRoute::Export)),
         ["zone", "join"] => Some(Route::Zone(ZoneRoute::Join)),
+        ["zone", "probe"] => Some(Route::Zone(ZoneRoute::Probe)),
         ["zone", "leave"] => Some(Route::Zone(ZoneRoute::Leave)),
         ["zone", "confirm"] => Some(Route::Zone(ZoneRoute::Confirm)),
         ["tokens", "zone"] => Some(Route::Token(TokenKind::Zone)),

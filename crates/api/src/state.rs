@@ -6,6 +6,7 @@ use crate::{
     error::ApiError,
     feed::Feed,
     load::Load,
+    probe::GlobalProber,
     route::EnvoyPage,
 };
 use async_trait::async_trait;
@@ -239,6 +240,8 @@ pub struct ApiState {
     pub cluster: Option<Arc<dyn ClusterAdmin>>,
     /// `…/xds`, `…/stats`, `…/clusters`; without it those paths answer 501.
     pub envoys: Option<Arc<dyn Envoys>>,
+    /// `/zone/probe`; without it that path answers 501.
+    pub prober: Option<Arc<dyn GlobalProber>>,
     /// Shared by everything of the process that takes bodies.
     pub load: Load,
     pub(crate) turns: Arc<Turns>,
@@ -251,7 +254,18 @@ impl ApiState {
     pub fn new(replicator: Arc<dyn Replicator>, inspector: Arc<dyn ConfigInspector>, options: ApiOptions) -> Self {
         let feed = Feed::start(replicator.clone(), options.waiters);
         let (turns, stop) = (Arc::new(Turns::new()), CancellationToken::new());
-        ApiState { replicator, inspector, options: Arc::new(options), cluster: None, envoys: None, load: Load::default(), turns, feed, stop }
+        ApiState {
+            replicator,
+            inspector,
+            options: Arc::new(options),
+            cluster: None,
+            envoys: None,
+            prober: None,
+            load: Load::default(),
+            turns,
+            feed,
+            stop,
+        }
     }
     /// For one request: a zone joins and leaves its global while it runs.
     pub(crate) fn in_current_mode(mut self: Arc<Self>) -> Arc<Self> {

@@ -241,6 +241,7 @@ impl Remarks {
         let mut cautions = Vec::from_iter(kind.inert.map(|what| format!("{}: {what}", key.kind)));
         cautions.extend(ikada_policy::legacy::cautions(world, key, &d.spec));
         cautions.extend(ikada_admission::certificates::of_write(world, state.options.mode, key, &d.spec, now()));
+        cautions.extend(ikada_admission::display_name::collision(&state.options.admission(), world, key, &d.labels));
         cautions.extend((kind.unused)(d.spec.value()));
         Remarks { warnings: warnings(state, world, key, d), cautions }
     }
