@@ -171,7 +171,7 @@ pub struct Get {
     /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name, or ZONE/NAME as it is called in its zone; without it all resources of the type are listed
+    /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone; without it all resources of the type are listed
     pub name: Option<String>,
     /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
@@ -218,7 +218,7 @@ pub struct Delete {
     /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name, or ZONE/NAME as it is called in its zone
+    /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
     pub name: String,
     /// Mesh of the resource
     #[arg(short, long, default_value = "default")]

@@ -2,11 +2,12 @@
 
 use crate::{
     cli::{Delete, Format, Get, Root},
-    client::{Client, collection, encode, item, kind},
+    client::{Client, collection, encode, kind},
+    names::{hint, locate},
     output, table,
 };
 use anyhow::{Context, anyhow, bail};
-use ikada_model::{Kind, Scope, labels};
+use ikada_model::{Kind, Scope};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
@@ -57,20 +58,6 @@ pub async fn all_items(client: &Client, path: &str) -> anyhow::Result<(u64, Vec<
     Ok((all.total, all.items))
 }
 
-/// Path of one resource. `ZONE/NAME` is the one that has this name in that zone: elsewhere its name ends with a hash.
-pub async fn locate(client: &Client, kind: Kind, mesh: &str, name: &str) -> anyhow::Result<String> {
-    let Some((zone, plain)) = name.split_once('/') else { return Ok(item(kind, mesh, name)) };
-    let of_zone = encode(&format!("filter[labels.{}]", labels::ZONE));
-    let (_, items) = all_items(client, &format!("{}?name={}&{of_zone}={}", collection(kind, mesh), encode(plain), encode(zone))).await?;
-    let items = items.iter().map(|i| serde_json::from_str(i.get())).collect::<Result<Vec<Value>, _>>()?;
-    let called_so = |r: &&Value| r["labels"].get(labels::DISPLAY_NAME).unwrap_or(&r["name"]) == plain;
-    match items.iter().filter(called_so).map(|r| text(r, "/name")).collect::<Vec<_>>().as_slice() {
-        [] => bail!("there is no {kind} {plain:?} of zone {zone:?}"),
-        [stored] => Ok(item(kind, mesh, stored)),
-        several => bail!("zone {zone:?} has several of this name: take one of {}", several.join(", ")),
-    }
-}
-
 /// Prints a list. `columns` makes the table.
 pub fn print_list(
     total: u64,
@@ -116,9 +103,10 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
     };
     let answer = client.get(&locate(&client, kind, &args.mesh, name).await?).await?;
     if answer.is_absent() {
+        let hint = hint(&client, kind, &args.mesh, name).await;
         match kind.descriptor().scope {
-            Scope::Mesh => bail!("No resources found in {} mesh", args.mesh),
-            Scope::Global => bail!("No resources found"),
+            Scope::Mesh => bail!("No resources found in {} mesh{hint}", args.mesh),
+            Scope::Global => bail!("No resources found{hint}"),
         }
     }
     let answer = answer.ok()?;
@@ -139,7 +127,7 @@ pub async fn delete(root: &Root, args: &Delete) -> anyhow::Result<()> {
     let client = Client::new(root)?;
     let answer = client.call(Method::DELETE, &locate(&client, kind, &args.mesh, &args.name).await?, None).await?;
     if answer.is_absent() {
-        bail!("there is no {kind} with name {:?}", args.name);
+        bail!("there is no {kind} with name {:?}{}", args.name, hint(&client, kind, &args.mesh, &args.name).await);
     }
     answer.ok()?;
     output::line(&format!("deleted {kind} {:?}", args.name))

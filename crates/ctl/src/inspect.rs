@@ -11,29 +11,31 @@ mod propagation;
 mod zones;
 
 pub use args::Inspect;
-pub use links::{is_connected, links};
+pub use links::{check, is_connected, links};
 
 use crate::{
     cli::{Format, Root},
     client::{Client, collection, encode},
-    get::{all_items, locate, print_list},
+    get::{all_items, print_list},
+    names::locate_existing,
     output,
 };
 use args::{Aspect, Inspected, ZonePart, ZoneProxy};
 use ikada_cli::Pairs;
 use ikada_model::Kind;
 use serde_json::Value;
+use std::process::ExitCode;
 use time::OffsetDateTime;
 
 /// `ikadactl inspect`.
 ///
 /// # Errors
 /// The call fails.
-pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
+pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
     let client = &Client::new(root)?;
     let now = OffsetDateTime::now_utc();
     let overview = |kind: Kind| format!("{}/_overview", collection(kind, ""));
-    match &args.what {
+    let shown = match &args.what {
         Inspected::Dataplanes { mesh, tag, gateway, output } => {
             let mut query: Vec<String> = Pairs::all(tag).map(|(k, v)| format!("tag={}", encode(&format!("{k}:{v}")))).collect();
             if *gateway {
@@ -47,7 +49,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
             show(client, &path, *output, |items| dataplanes::table(items, now)).await
         }
         Inspected::Dataplane { name, mesh, part, eds, shadow, include } => {
-            let proxy = locate(client, Kind::Dataplane, mesh, name).await?;
+            let proxy = locate_existing(client, Kind::Dataplane, mesh, name).await?;
             match part {
                 Aspect::Policies => {
                     let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.json()?;
@@ -69,7 +71,12 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
         Inspected::IdlePolicies { mesh, output } => crate::effect::list(client, mesh, output.output).await,
         Inspected::Meshes(o) => show(client, &collection(Kind::MeshInsight, ""), o.output, insights::meshes).await,
         Inspected::Services { mesh, output } => show(client, &collection(Kind::ServiceInsight, mesh), output.output, insights::services).await,
-        Inspected::Zones(o) => show(client, &overview(Kind::Zone), o.output, |items| zones::zones(items, now) + &links(items)).await,
+        Inspected::Zones { check: is_check, output } => {
+            let (total, items) = all_items(client, &overview(Kind::Zone)).await?;
+            let all = items.iter().map(|item| serde_json::from_str(item.get())).collect::<Result<Vec<Value>, _>>()?;
+            print_list(total, items, None, output.output, |items| zones::zones(items, now) + &links(items))?;
+            return Ok(if *is_check { check(&all) } else { ExitCode::SUCCESS });
+        }
         Inspected::Zoneingresses(o) => {
             show(client, &overview(Kind::ZoneIngress), o.output, |items| zones::proxies(items, "zoneIngressInsight", now)).await
         }
@@ -80,7 +87,8 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<()> {
         Inspected::Zoneegress(proxy) => zone_proxy(client, Kind::ZoneEgress, proxy).await,
         Inspected::Propagation { last, revision, output } => propagation::run(client, *last, *revision, *output).await,
         Inspected::Holders(holders) => holders::run(client, holders).await,
-    }
+    };
+    shown.map(|()| ExitCode::SUCCESS)
 }
 
 /// Prints a complete list.
@@ -104,5 +112,5 @@ async fn zone_proxy(client: &Client, kind: Kind, proxy: &ZoneProxy) -> anyhow::R
         ZonePart::Stats => "stats".to_owned(),
         ZonePart::Clusters => "clusters".to_owned(),
     };
-    raw(client, &format!("{}/{what}", locate(client, kind, "", &proxy.name).await?)).await
+    raw(client, &format!("{}/{what}", locate_existing(client, kind, "", &proxy.name).await?)).await
 }

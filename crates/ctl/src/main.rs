@@ -11,6 +11,7 @@ mod effect;
 mod generate;
 mod get;
 mod inspect;
+mod names;
 mod output;
 mod table;
 mod zone;
@@ -43,13 +44,13 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let root = &cli.root;
     let done = match cli.command {
         Command::Cluster(args) => return cluster::run(root, &args).await,
-        Command::Zone(args) => zone::run(root, &args).await,
+        Command::Zone(args) => return zone::run(root, &args).await,
         Command::Apply(args) => apply::run(root, &args).await,
         Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,
         Command::Delete(args) => get::delete(root, &args).await,
         Command::Generate(args) => generate::run(root, &args).await,
-        Command::Inspect(args) => inspect::run(root, &args).await,
+        Command::Inspect(args) => return inspect::run(root, &args).await,
         Command::Config(args) => config_command::run(root, &args).await,
         Command::Version(args) => config_command::version(root, &args).await,
         Command::Completion { shell } => {

@@ -34,7 +34,7 @@ pub enum Inspected {
     /// One data plane proxy: the policies that hold for it, or its configuration
     #[command(after_help = DATAPLANE_EXAMPLES)]
     Dataplane {
-        /// Name, or ZONE/NAME as it is called in its zone
+        /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
         name: String,
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -71,7 +71,13 @@ pub enum Inspected {
         output: Output,
     },
     /// Zones with their connection: since when, how far behind, what was refused and why
-    Zones(Output),
+    Zones {
+        /// Exit with code 3 unless every enabled zone is connected and nothing waits for an operator
+        #[arg(long)]
+        check: bool,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Zone ingresses with their connection
     #[command(alias = "zone-ingresses")]
     Zoneingresses(Output),
@@ -136,7 +142,7 @@ pub struct Eds {
 /// A zone ingress or egress.
 #[derive(Debug, Args)]
 pub struct ZoneProxy {
-    /// Name, or ZONE/NAME as it is called in its zone
+    /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
     pub name: String,
     /// What to show
     #[arg(long = "type", value_enum, default_value_t = ZonePart::ConfigDump, value_name = "WHAT")]

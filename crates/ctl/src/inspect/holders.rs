@@ -8,7 +8,8 @@ use crate::{
     cli::Format,
     client::Client,
     effect::{warn_if_idle, warn_if_inert},
-    get::{all_items, locate, print_list},
+    get::{all_items, print_list},
+    names::locate,
     output, table,
 };
 use ikada_model::kinds::spec_of;

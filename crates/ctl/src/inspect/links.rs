@@ -4,6 +4,33 @@ use super::connections::{Connections, list, number};
 use crate::table;
 use ikada_model::escape::escape;
 use serde_json::Value;
+use std::process::ExitCode;
+
+/// The exit code of `--check` for a zone that does not sync, as `cluster status --check` has it.
+const NOT_SYNCING: u8 = 3;
+
+/// Whether a zone is connected, and nothing waits for an operator's decision.
+fn is_syncing(zone: &Value) -> bool {
+    let insight = &zone["zoneInsight"];
+    is_connected(insight) && ["held", "heldByPeer", "withheld"].iter().all(|field| insight["sync"][field].is_null())
+}
+
+/// The exit code of `--check`. A zone that is disabled does not count.
+pub fn check(zones: &[Value]) -> ExitCode {
+    if zones.iter().all(|zone| zone["zone"]["enabled"] == false || is_syncing(zone)) { ExitCode::SUCCESS } else { ExitCode::from(NOT_SYNCING) }
+}
+
+/// The fields of `sync` with resources that are not synced: the examples, their number, and how they are shown.
+const UNSYNCED: [(&str, &str, &str); 3] = [
+    ("refused", "refusedCount", "refused here"),
+    ("refusedByPeer", "refusedCountByPeer", "refused on the other side"),
+    ("notSent", "notSentCount", "not sent"),
+];
+
+/// Earlier versions list examples and do not count.
+fn unsynced(sync: &Value, examples: &str, count: &str) -> u64 {
+    number(&sync[count]).max(list(sync, examples).len() as u64)
+}
 
 /// Whether a ZoneInsight has an open connection.
 pub fn is_connected(insight: &Value) -> bool {
@@ -30,7 +57,7 @@ fn row(zone: &Value) -> Vec<String> {
         text(&zone["name"]).to_owned(),
         if connections.online() { time(text(&connections.last()["connectTime"])) } else { "-".to_owned() },
         behind,
-        (list(sync, "refused").len() + list(sync, "refusedByPeer").len()).to_string(),
+        UNSYNCED.iter().map(|(examples, count, _)| unsynced(sync, examples, count)).fold(0, u64::saturating_add).to_string(),
         number(&sync["held"]["count"]).saturating_add(number(&sync["heldByPeer"]["count"])).to_string(),
     ]
 }
@@ -41,16 +68,22 @@ fn remarks(zone: &Value) -> Vec<String> {
     if zone["zone"]["enabled"] == false {
         all.push("disabled: other zones do not call it".to_owned());
     }
-    for (field, what) in [("error", "link"), ("withheld", "waiting"), ("namesake", "two clusters have this name"), ("formerName", "was called")] {
+    let since = sync["errorSince"].as_str().map(|at| format!(" (since {})", time(at))).unwrap_or_default();
+    all.extend(sync["error"].as_str().map(|why| format!("link: {why}{since}")));
+    for (field, what) in [("withheld", "waiting"), ("namesake", "two clusters have this name"), ("formerName", "was called")] {
         all.extend(sync[field].as_str().map(|said| format!("{what}: {said}")));
     }
-    for (refused, held, side) in [("refused", "held", "here"), ("refusedByPeer", "heldByPeer", "on the other side")] {
-        all.extend(list(sync, refused).iter().map(|why| format!("refused {side}: {}", text(why))));
+    for (held, side) in [("held", "here"), ("heldByPeer", "on the other side")] {
         if let Some(held) = sync.get(held) {
             all.push(format!("{} deletions or older versions are held back {side}: {}", number(&held["count"]), text(&held["reason"])));
             all.extend(list(held, "examples").iter().map(|example| format!("  {}", text(example))));
             all.push(format!("to let them happen, run {side}: ikadactl zone confirm {}", text(&zone["name"])));
         }
+    }
+    for (examples, count, what) in UNSYNCED {
+        all.extend(list(sync, examples).iter().map(|why| format!("{what}: {}", text(why))));
+        let more = unsynced(sync, examples, count) - list(sync, examples).len() as u64;
+        all.extend((more > 0).then(|| format!("{what}: {more} more")));
     }
     all
 }
@@ -74,6 +107,25 @@ pub fn links(zones: &[Value]) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn all_unsynced_resources_are_counted_and_the_error_has_its_time() {
+        let sync = json!({"refused": ["a"], "refusedCount": 30, "notSent": ["b"], "notSentCount": 1, "error": "gone", "errorSince": "T2.5Z"});
+        let shown = links(&[json!({"name": "west", "zoneInsight": {"sync": sync}})]);
+        assert!([" 31 ", "refused here: 29 more", "not sent: b", "link: gone (since T2Z)"].iter().all(|part| shown.contains(part)), "{shown}");
+    }
+
+    #[test]
+    fn the_check_fails_for_an_enabled_zone_that_is_offline_or_waits() {
+        let zone = |connection: Value, sync: Value| json!({"zoneInsight": {"subscriptions": [connection], "sync": sync}});
+        let open = json!({"connectTime": "T1"});
+        assert_eq!(check(&[zone(open.clone(), json!({"refused": ["a"]})), json!({"zone": {"enabled": false}})]), ExitCode::SUCCESS);
+        for zone in
+            [zone(json!({"connectTime": "T1", "disconnectTime": "T2"}), json!({})), zone(open, json!({"heldByPeer": {"count": 1}})), json!({})]
+        {
+            assert_eq!(check(&[zone]), ExitCode::from(NOT_SYNCING));
+        }
+    }
 
     #[test]
     fn trouble_is_named_and_a_zone_cannot_forge_lines() {

@@ -30,7 +30,8 @@ fn overviews<const N: usize>(
 /// Where a zone keeps its state, from the configuration that it reported.
 fn store(last: &Value) -> String {
     let config: Option<Value> = last["config"].as_str().and_then(|c| serde_json::from_str(c).ok());
-    config.map(|c| text(&c, "/store/type")).unwrap_or_default()
+    // An Ikada zone tells its global "postgres", because Kuma rejects store types that it does not know.
+    config.map(|c| if c["raft"].is_object() { "raft".to_owned() } else { text(&c, "/store/type") }).unwrap_or_default()
 }
 
 /// Zones; one that is switched off is offline.
@@ -50,6 +51,13 @@ mod tests {
     use super::*;
     use serde_json::json;
     use time::format_description::well_known::Rfc3339;
+
+    #[test]
+    fn an_ikada_zone_has_the_backend_raft_also_on_a_kuma_global() {
+        let shown = |config: Value| store(&json!({"config": config.to_string()}));
+        assert_eq!(shown(json!({"store": {"type": "postgres"}, "raft": {"profile": "lan"}})), "raft");
+        assert_eq!(shown(json!({"store": {"type": "postgres"}})), "postgres");
+    }
 
     #[test]
     fn tables_have_kumactls_columns() {

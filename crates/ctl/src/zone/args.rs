@@ -15,7 +15,14 @@ pub struct Zone {
 #[derive(Debug, Subcommand)]
 pub enum What {
     /// Show whether this zone is a member of a global, and how its link is doing
-    Status(Output),
+    #[command(after_help = "Examples:\n  ikadactl zone status\n  ikadactl zone status --check > /dev/null || echo 'the zone does not sync'")]
+    Status {
+        /// Exit with code 3 unless the zone is connected to its global and nothing waits for an operator
+        #[arg(long)]
+        check: bool,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Make this running zone a member of a global
     Join(Join),
     /// Make this zone stand alone, with all it has; the global need not answer
@@ -45,12 +52,14 @@ pub struct Consent {
 /// `zone join`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Talks to the zone (--address, --context) and to the global, as the administrator of both. Meshes that the global lacks move there with
+    after_help = "Talks to the zone (--address, --context) and to the global, as the administrator of both. The zone first tests address, CA and token;
+if that fails, nothing is changed. Meshes that the global lacks move there with
 their CAs and signing keys. Whatever would be replaced or deleted is listed first and needs your consent. No restart is needed; where the zone's
 configuration has multizone.zone.globalAddress, a CA or a token, those count. Running it again does no harm and renews the token.
 
 Examples:
   ikadactl zone join --context west --global prod --dry-run
+  ikadactl zone join --context west --global prod --move-policies
   ikadactl zone join --global https://global.example.org:5682 --global-ca-cert-file global-ca.pem --global-token-file admin.token"
 )]
 pub struct Join {
@@ -75,7 +84,10 @@ pub struct Join {
     /// How long to wait for the first sync
     #[arg(long, value_parser = ikada_cli::duration, default_value = "30s", value_name = "DURATION")]
     pub wait: Duration,
-    /// Say what would happen, and change nothing
+    /// Move the zone's own policies to the global, where they apply to all zones; otherwise they outrank the global's in this zone
+    #[arg(long)]
+    pub move_policies: bool,
+    /// Test the connection, say what would happen, and change nothing
     #[arg(long)]
     pub dry_run: bool,
     #[command(flatten)]

@@ -11,10 +11,19 @@ impl Consent {
             return Ok(());
         }
         ensure!(stdin().is_terminal(), "nothing was changed: this needs your consent, give it with --yes");
-        eprint!("{question} [y/N] ");
-        let mut answer = String::new();
-        stdin().read_line(&mut answer)?;
-        ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
+        ensure!(is_agreed(question)?, "nothing was changed");
         Ok(())
     }
+
+    /// Asks a question that may be declined. The answer is no with `--yes`, and without a terminal.
+    pub fn offer(self, question: &str) -> Result<bool> {
+        Ok(!self.yes && stdin().is_terminal() && is_agreed(question)?)
+    }
+}
+
+fn is_agreed(question: &str) -> Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

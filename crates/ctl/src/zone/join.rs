@@ -2,7 +2,9 @@
 
 use super::{
     args::Join,
+    own_policies::OwnPolicies,
     plan::{Item, Plan},
+    probe,
 };
 use crate::{
     cli::Root,
@@ -75,7 +77,7 @@ fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<St
 }
 
 /// Compares what the zone has with what the global would send it.
-async fn compare(own: &[Item], without_keys: &[Item], global: &Client) -> Result<Plan> {
+async fn compare(own: &[Item], without_keys: &[Item], global: &Client) -> Result<(Plan, OwnPolicies)> {
     let (mut theirs, mut in_use) = (Vec::new(), BTreeSet::new());
     let sent = |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
     for kind in Kind::all().filter(sent).filter(|kind| !matches!(kind, Kind::Config | Kind::GlobalSecret)) {
@@ -91,7 +93,7 @@ async fn compare(own: &[Item], without_keys: &[Item], global: &Client) -> Result
             in_use.insert(mesh.name.clone());
         }
     }
-    Ok(Plan::of(own, &theirs, &in_use))
+    Ok((Plan::of(own, &theirs, &in_use), OwnPolicies::of(own, &theirs)))
 }
 
 /// What else a zone that is no member yet has to agree to.
@@ -100,7 +102,7 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
     let namesake = global.get(&format!("{}/_overview", item(Kind::Zone, "", name))).await?;
     if !namesake.is_absent() {
         let state = if is_connected(&namesake.ok()?.json()?["zoneInsight"]) { "connected" } else { "away" };
-        risks.push(format!("the global knows a zone {name:?} already ({state}); unless this one takes its place, change multizone.zone.name"));
+        risks.push(format!("the global knows a zone {name:?} already ({state}); unless this one takes its place, restart all its nodes with another multizone.zone.name"));
     }
     for kind in [Kind::ZoneIngress, Kind::ZoneEgress] {
         for proxy in list(zone, &collection(kind, "")).await?.iter().filter(|proxy| proxy["labels"][ORIGIN] != "global") {
@@ -124,8 +126,14 @@ fn notes_on_access(args: &Join, addresses: &[String], config: &Value) -> Vec<Str
     notes
 }
 
-fn print(plan: &Plan) -> Result<()> {
-    for (title, lines) in [("Moves to the global:", &plan.moves), ("Good to know:", &plan.notes), ("Needs your consent:", &plan.risks)] {
+fn print(plan: &Plan, policies: &OwnPolicies, args: &Join) -> Result<()> {
+    let of_policies = match args.move_policies {
+        true => "The zone's own policies move to the global; those that cannot move outrank the global's here:",
+        false => "The zone's own policies outrank the global's here, so a Deny on the global may have no effect; --move-policies moves them there:",
+    };
+    for (title, lines) in
+        [("Moves to the global:", &plan.moves), (of_policies, &policies.lines), ("Good to know:", &plan.notes), ("Needs your consent:", &plan.risks)]
+    {
         if !lines.is_empty() {
             output::line(&lines.iter().fold(title.to_owned(), |text, line| format!("{text}\n  {}", escape(line))))?;
         }
@@ -176,36 +184,57 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     if let Some(rotation) = own.iter().find(|item| item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)) {
         bail!("the CA of mesh {:?} is being rotated: bring that to its end first (`ikadactl ca --help`)", rotation.mesh);
     }
-    let mut plan = compare(&own, &without_keys, global).await?;
-    if list(global, "/zones").await?.iter().any(|other| other["name"] != name) {
+    let global_id = get(global, "/").await?["clusterId"].clone();
+    let notes = notes_on_access(args, &addresses, &get(zone, "/config").await?);
+    // A token is only signed, and not stored: making one changes nothing.
+    let access = json!({"addresses": addresses, "caPem": ca, "skipVerify": api.skip_verify, "token": token(args, name, global).await?});
+    let unchanged = || match notes.iter().find(|note| note.contains("its configuration wins")) {
+        Some(note) => format!("nothing was changed ({note})"),
+        None => "nothing was changed".to_owned(),
+    };
+    let tested = probe::run(zone, &access, &global_id, false).await.with_context(unchanged)?;
+
+    let (mut plan, policies) = compare(&own, &without_keys, global).await?;
+    plan.notes.extend(notes.iter().cloned().chain(tested.notes));
+    let has_other_zones = list(global, "/zones").await?.iter().any(|other| other["name"] != name);
+    let reach = if has_other_zones { "They then apply to the other zones too." } else { "They then apply to every zone that joins." };
+    if has_other_zones && args.move_policies && !policies.movable.is_empty() {
+        plan.risks.push(format!("the {} policies that move will apply to the other zones too", policies.movable.len()));
+    }
+    if has_other_zones {
         plan.risks.extend(plan.overwritten.iter().map(|secret| format!("{secret} is replaced for the other zones too: what it has signed is void")));
     }
-    plan.notes.extend(notes_on_access(args, &addresses, &get(zone, "/config").await?));
-    let global_id = get(global, "/").await?["clusterId"].clone();
     if before["globalClusterId"] != global_id {
         plan.risks.extend(risks_of_a_newcomer(name, zone, global).await?);
     }
     if api.skip_verify {
         plan.risks.push("the zone will not check the global's certificate: give --global-ca-cert-file".to_owned());
     }
-    print(&plan)?;
+    print(&plan, &policies, args)?;
     if args.dry_run {
         return output::line("Nothing was changed (--dry-run).");
     }
     if !plan.risks.is_empty() {
         args.consent.ask("Join nevertheless?")?;
     }
+    let offer = format!("Move the zone's {} policies to the global? {reach}", policies.movable.len());
+    let moves_policies = !policies.movable.is_empty() && (args.move_policies || args.consent.offer(&offer)?);
+    if tested.is_token_unchecked {
+        probe::run(zone, &access, &global_id, true).await.with_context(unchanged)?;
+    }
 
-    let access = json!({"addresses": addresses, "caPem": ca, "skipVerify": api.skip_verify, "token": token(args, name, global).await?});
     for write in &plan.writes {
         let answer = global.call(Method::PUT, &item(write.kind, &write.mesh, &write.name), Some(&write.for_global())).await?;
         answer.ok().with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
     }
-    let now = compare(&own, &without_keys, global).await?;
+    let (now, _) = compare(&own, &without_keys, global).await?;
     let keys_as_planned = now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
     ensure!(keys_as_planned, "somebody else has changed the keys on the global meanwhile; the zone is unchanged, join again");
     let request = json!({"digest": export["digest"], "globalClusterId": global_id, "global": access, "replaceSecrets": plan.replaced_secrets});
     zone.call(Method::POST, "/zone/join", Some(&request)).await?.ok()?;
     first_sync(zone, &global_id, args.wait).await?;
+    if moves_policies {
+        policies.move_to(global, zone, args.wait).await?;
+    }
     output::line(&format!("Zone {name:?} is a member. Meshes are written on the global from now on."))
 }

@@ -3,14 +3,16 @@
 mod args;
 mod consent;
 mod join;
+mod own_policies;
 mod plan;
+mod probe;
 
 pub use args::Zone;
 
 use crate::{
     cli::{Format, Root},
     client::{Client, item},
-    inspect::links,
+    inspect::{check, links},
     output,
 };
 use anyhow::{Result, ensure};
@@ -18,29 +20,38 @@ use args::{Consent, What};
 use ikada_model::Kind;
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::process::ExitCode;
 
 /// `ikadactl zone`.
 ///
 /// # Errors
 /// A call fails or is refused, or consent is not given.
-pub async fn run(root: &Root, args: &Zone) -> Result<()> {
+pub async fn run(root: &Root, args: &Zone) -> Result<ExitCode> {
     let client = &Client::new(root)?;
-    match &args.what {
-        What::Status(format) => print_status(&join::status(client).await?, format.output),
+    let done = match &args.what {
+        What::Status { check: is_check, output } => {
+            let status = join::status(client).await?;
+            print_status(&status, output.output)?;
+            return Ok(if *is_check { check(&[status]) } else { ExitCode::SUCCESS });
+        }
         What::Join(args) => join::run(root, client, args).await,
         What::Leave(consent) => leave(client, *consent).await,
         What::Confirm { zone, consent } => confirm(client, zone.as_deref(), *consent).await,
-    }
+    };
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 fn print_status(status: &Value, format: Format) -> Result<()> {
     let state = match status["state"].as_str() {
         Some("member") => "is a member of a global",
-        Some("waiting") => "has a global in its configuration and meshes of its own: it does not sync until `ikadactl zone join`",
+        Some("waiting") => {
+            "has a global in its configuration and meshes of its own: it does not sync until it joins (see `ikadactl zone join --help`)"
+        }
         Some("left") => "has left its global and stands alone, whatever its configuration says",
         _ => "stands alone",
     };
-    let link = if status["state"] == "member" { links(std::slice::from_ref(status)) } else { String::new() };
+    let has_lost_its_address = status["state"] == "standalone" && status["zoneInsight"]["sync"]["error"].is_string();
+    let link = if status["state"] == "member" || has_lost_its_address { links(std::slice::from_ref(status)) } else { String::new() };
     match format {
         Format::Table => output::write(format!("Zone {} {state}.\n{link}", status["name"]).as_bytes()),
         Format::Yaml => output::write(output::yaml(status)?.as_bytes()),

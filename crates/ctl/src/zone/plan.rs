@@ -19,6 +19,8 @@ pub struct Item {
     pub mesh: String,
     /// As it is, or would be, called on the global.
     pub name: String,
+    /// Its name where it was read.
+    pub stored_name: String,
     labels: Labels,
     /// Its REST form without metadata and status.
     content: Map<String, Value>,
@@ -33,7 +35,14 @@ impl Item {
         let (kind, mesh, name) = (Kind::by_name(&take("type")?)?, take("mesh").unwrap_or_default(), take("name")?);
         content.retain(|field, _| !["creationTime", "modificationTime", "kri", "snis", "status", SKIP_POLICIES].contains(&field.as_str()));
         let display_name = labels.get(labels::DISPLAY_NAME).filter(|_| !matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret)).cloned();
-        Some(Item { kind, mesh: if kind == Kind::Mesh { name.clone() } else { mesh }, name: display_name.unwrap_or(name), labels, content })
+        Some(Item {
+            kind,
+            mesh: if kind == Kind::Mesh { name.clone() } else { mesh },
+            name: display_name.unwrap_or_else(|| name.clone()),
+            stored_name: name,
+            labels,
+            content,
+        })
     }
 
     /// The body of a PUT on the global.
@@ -66,7 +75,20 @@ impl Item {
         let data = self.content.get("data").and_then(|data| STANDARD.decode(data.as_str()?).ok()).unwrap_or_default();
         String::from_utf8_lossy(&data).split(|c: char| c == ',' || c.is_whitespace()).filter(|id| !id.is_empty()).map(str::to_owned).collect()
     }
-    fn key(&self) -> (Kind, &str, &str) {
+    /// The spec of a kind that has one.
+    pub fn spec(&self) -> &Value {
+        self.content.get("spec").unwrap_or(&Value::Null)
+    }
+    /// Whether the global sends this item of its own to zones.
+    pub fn is_sent(&self) -> bool {
+        self.label(labels::ORIGIN) != "zone" && self.is_sent_when_moved()
+    }
+    /// Whether the global would send it back.
+    pub fn is_sent_when_moved(&self) -> bool {
+        self.label("kuma.io/kds-sync") != "disabled"
+    }
+    /// Kind, mesh and name on the global.
+    pub fn key(&self) -> (Kind, &str, &str) {
         (self.kind, &self.mesh, &self.name)
     }
     fn label(&self, label: &str) -> &str {
@@ -114,7 +136,7 @@ pub struct Plan {
 impl Plan {
     /// `in_use`: the global's meshes that have proxies in some zone.
     pub fn of(zone: &[Item], global: &[Item], in_use: &BTreeSet<String>) -> Plan {
-        let sent = |item: &&Item| item.label(labels::ORIGIN) != "zone" && item.label("kuma.io/kds-sync") != "disabled";
+        let sent = |item: &&Item| item.is_sent();
         let offered: Offered<'_> = global.iter().filter(sent).map(|item| (item.key(), item)).collect();
         let mut plan = Plan::default();
         for mesh in zone.iter().filter(|item| item.kind == Kind::Mesh) {

@@ -1,0 +1,158 @@
+//! Finds a synced resource by the name that it has in its zone. Elsewhere its name ends with a hash.
+
+use crate::{
+    client::{Client, collection, encode, item},
+    get::all_items,
+};
+use anyhow::{Result, bail};
+use ikada_model::{Kind, labels};
+use serde_json::Value;
+
+/// The number of resources that a message suggests.
+const SUGGESTIONS: usize = 10;
+
+/// `NAME`, `ZONE/NAME` or `ZONE/NAMESPACE/NAME`. `NAME.NAMESPACE`, as a Kubernetes zone lists it, can stand for the last two parts.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    zone: Option<&'a str>,
+    namespace: Option<&'a str>,
+    name: &'a str,
+}
+
+fn label<'a>(resource: &'a Value, label: &str) -> Option<&'a str> {
+    resource["labels"][label].as_str().filter(|value| !value.is_empty())
+}
+
+fn stored_name(resource: &Value) -> &str {
+    resource["name"].as_str().unwrap_or_default()
+}
+
+fn display_name(resource: &Value) -> &str {
+    label(resource, labels::DISPLAY_NAME).unwrap_or(stored_name(resource))
+}
+
+/// The name that selects a resource without its hash, if it has a zone.
+fn full_name(resource: &Value) -> String {
+    match label(resource, labels::ZONE) {
+        Some(zone) => [zone].into_iter().chain(label(resource, labels::NAMESPACE)).chain([display_name(resource)]).collect::<Vec<_>>().join("/"),
+        None => stored_name(resource).to_owned(),
+    }
+}
+
+/// Names that each select one of these resources.
+fn choices(found: &[Value]) -> String {
+    let names: Vec<String> = found.iter().map(full_name).collect();
+    let is_unique = |name: &String| names.iter().filter(|other| *other == name).count() == 1;
+    let shown = names.iter().zip(found).take(SUGGESTIONS).map(|(name, resource)| if is_unique(name) { name.as_str() } else { stored_name(resource) });
+    let more = if found.len() > SUGGESTIONS { format!(" and {} more", found.len() - SUGGESTIONS) } else { String::new() };
+    format!("{}{more}", shown.collect::<Vec<_>>().join(", "))
+}
+
+impl<'a> Wanted<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        match *text.split('/').collect::<Vec<_>>() {
+            ref parts if parts.contains(&"") => None,
+            [name] => Some(Wanted { zone: None, namespace: None, name }),
+            [zone, name] => Some(Wanted { zone: Some(zone), namespace: None, name }),
+            [zone, namespace, name] => Some(Wanted { zone: Some(zone), namespace: Some(namespace), name }),
+            _ => None,
+        }
+    }
+
+    /// Reads the name as `NAME.NAMESPACE`.
+    fn dotted(self) -> Option<Self> {
+        let (name, namespace) = self.name.rsplit_once('.').filter(|_| self.namespace.is_none())?;
+        Some(Wanted { namespace: Some(namespace), name, ..self })
+    }
+
+    fn matches(self, resource: &Value) -> bool {
+        let has = |name, wanted: Option<&str>| wanted.is_none() || label(resource, name) == wanted;
+        display_name(resource) == self.name && has(labels::ZONE, self.zone) && has(labels::NAMESPACE, self.namespace)
+    }
+
+    fn select(self, resources: Vec<Value>) -> Vec<Value> {
+        let wanted = if resources.iter().any(|r| self.matches(r)) { self } else { self.dotted().unwrap_or(self) };
+        resources.into_iter().filter(|r| wanted.matches(r)).collect()
+    }
+
+    async fn search(self, client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Value>> {
+        let zone = self.zone.map(|zone| format!("&{}={}", encode(&format!("filter[labels.{}]", labels::ZONE)), encode(zone))).unwrap_or_default();
+        let (_, items) = all_items(client, &format!("{}?name={}{zone}", collection(kind, mesh), encode(self.dotted().unwrap_or(self).name))).await?;
+        Ok(self.select(items.iter().map(|item| serde_json::from_str(item.get())).collect::<Result<_, _>>()?))
+    }
+}
+
+/// The path of one resource.
+pub async fn locate(client: &Client, kind: Kind, mesh: &str, name: &str) -> Result<String> {
+    if !name.contains('/') {
+        return Ok(item(kind, mesh, name));
+    }
+    let Some(wanted @ Wanted { zone: Some(zone), .. }) = Wanted::parse(name) else {
+        bail!("{name:?} must be NAME, ZONE/NAME or ZONE/NAMESPACE/NAME");
+    };
+    match wanted.search(client, kind, mesh).await?.as_slice() {
+        [one] => Ok(item(kind, mesh, stored_name(one))),
+        [] => {
+            let namespace = wanted.namespace.map(|namespace| format!(" in namespace {namespace:?}")).unwrap_or_default();
+            bail!("there is no {kind} {:?}{namespace} of zone {zone:?}{}", wanted.name, hint(client, kind, mesh, wanted.name).await)
+        }
+        several => bail!("zone {zone:?} has several of this name: take one of {}", choices(several)),
+    }
+}
+
+/// The end of the message for a name that was not found: the synced resources that have this name where they were written. Empty if there are none.
+pub async fn hint(client: &Client, kind: Kind, mesh: &str, name: &str) -> String {
+    let Some(wanted) = Wanted::parse(name).filter(|wanted| wanted.zone.is_none()) else { return String::new() };
+    match wanted.search(client, kind, mesh).await {
+        Ok(found) if !found.is_empty() => format!("; did you mean {}?", choices(&found)),
+        _ => String::new(),
+    }
+}
+
+/// [`locate`] for commands that read below the resource: a bare name that only synced resources have is an error that lists them.
+pub async fn locate_existing(client: &Client, kind: Kind, mesh: &str, name: &str) -> Result<String> {
+    let path = locate(client, kind, mesh, name).await?;
+    if !name.contains('/') && client.get(&path).await?.is_absent() {
+        let hint = hint(client, kind, mesh, name).await;
+        anyhow::ensure!(hint.is_empty(), "there is no {kind} with name {name:?}{hint}");
+    }
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn service(stored: &str, zone: &str, namespace: &str, name: &str) -> Value {
+        json!({"name": stored, "labels": {labels::ZONE: zone, labels::NAMESPACE: namespace, labels::DISPLAY_NAME: name}})
+    }
+
+    fn select(text: &str) -> String {
+        let all = vec![
+            service("web-1", "kube", "shop", "web"),
+            service("web-2", "kube", "bank", "web"),
+            service("web-3", "west", "", "web"),
+            service("web.shop-4", "west", "", "web.shop"),
+            service("web-5", "", "", "web"),
+            service("web-api-6", "kube", "shop", "web-api"),
+        ];
+        choices(&Wanted::parse(text).unwrap().select(all))
+    }
+
+    #[test]
+    fn every_suggested_name_selects_one_resource() {
+        assert_eq!(select("web"), "kube/shop/web, kube/bank/web, west/web, web-5");
+        assert_eq!(select("kube/web"), "kube/shop/web, kube/bank/web");
+        for name in ["kube/shop/web", "kube/bank/web", "west/web"] {
+            assert_eq!(select(name), name);
+        }
+        assert_eq!(select("kube/other/web"), "");
+    }
+
+    #[test]
+    fn a_dot_stands_for_a_namespace_unless_the_name_has_it() {
+        assert_eq!([select("kube/web.shop"), select("west/web.shop"), select("web.bank")], ["kube/shop/web", "west/web.shop", "kube/bank/web"]);
+        assert!(["kube/", "/web", "kube//web", "a/b/c/d"].iter().all(|text| Wanted::parse(text).is_none()));
+    }
+}
