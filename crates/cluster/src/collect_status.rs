@@ -128,7 +128,7 @@ pub(crate) async fn ask_all(shared: &Arc<NodeContext>, status: &RaftStatus, meas
 }
 
 /// The whole status.
-pub(crate) async fn cluster_status(shared: &Arc<NodeContext>) -> ClusterStatus {
+pub(crate) async fn cluster_status(shared: &Arc<NodeContext>, warnings: Vec<String>) -> ClusterStatus {
     let status = shared.store.status();
     let answers = ask_all(shared, &status, false).await;
     // Where nobody tells this node who leads, a member that answered may know better.
@@ -136,7 +136,7 @@ pub(crate) async fn cluster_status(shared: &Arc<NodeContext>) -> ClusterStatus {
     let claimed = answers.values().filter_map(claims).max();
     let known = status.leader.filter(|_| shared.store.contact().is_recent());
     let leader = claimed.map(|(_, node)| node).or(known);
-    summarize(&status, leader, &answers, shared.now())
+    summarize(&status, leader, &answers, shared.now(), warnings)
 }
 
 /// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their alarm.
@@ -147,7 +147,13 @@ fn unwritable(answer: &Answer) -> Option<&str> {
 }
 
 /// Puts together what the members said.
-fn summarize(status: &RaftStatus, leader: Option<u64>, answers: &BTreeMap<u64, Answer>, now: Timestamp) -> ClusterStatus {
+fn summarize(
+    status: &RaftStatus,
+    leader: Option<u64>,
+    answers: &BTreeMap<u64, Answer>,
+    now: Timestamp,
+    further_warnings: Vec<String>,
+) -> ClusterStatus {
     let of_leader = leader.and_then(|l| answers.get(&l)?.as_ref().ok()).map(|(s, _)| s);
     let members: Vec<MemberInfo> = status
         .members
@@ -232,6 +238,7 @@ fn summarize(status: &RaftStatus, leader: Option<u64>, answers: &BTreeMap<u64, A
     if versions.len() > 1 {
         warnings.push(format!("different versions run: {versions:?}; finish the upgrade"));
     }
+    warnings.extend(further_warnings);
     let unwritable = answers.iter().filter_map(|(id, answer)| Some((*id, unwritable(answer)?))).collect();
     let health = health(&members, leader, &unwritable, warnings.len());
     ClusterStatus { cluster: status.cluster.to_string(), node: status.node, leader, term: status.term, health, members, warnings }
@@ -319,13 +326,13 @@ mod tests {
     #[test]
     fn a_dead_voter_is_seen_and_counted() {
         let answers = BTreeMap::from([(1, answer(1, true)), (2, answer(2, false)), (3, Err("refused".to_owned()))]);
-        let s = summarize(&status(&[1, 2, 3], &[]), Some(1), &answers, Timestamp(0));
+        let s = summarize(&status(&[1, 2, 3], &[]), Some(1), &answers, Timestamp(0), Vec::new());
         let h = &s.health;
         assert_eq!((h.healthy, h.writable, h.voters, h.reachable_voters, h.tolerates), (false, true, 3, 2, 0));
         assert_eq!((s.members[1].lag, s.members[1].last_contact_ms, s.members[0].last_contact_ms), (Some(2), Some(5), None));
         assert_eq!(s.warnings, ["node 3 (n3, h3:1) does not answer: refused"]);
         let answers = BTreeMap::from([(1, answer(1, false)), (2, Err(String::new())), (3, Err(String::new()))]);
-        let s = summarize(&status(&[1, 2, 3], &[]), None, &answers, Timestamp(0));
+        let s = summarize(&status(&[1, 2, 3], &[]), None, &answers, Timestamp(0), Vec::new());
         assert!(!s.health.writable && s.warnings[0].contains("recover") && s.health.summary.contains("1 of 3"), "{s:?}");
     }
 
@@ -340,7 +347,7 @@ mod tests {
         };
         let health = |answers: [Answer; 3]| {
             let answers = (1..).zip(answers).collect();
-            summarize(&status(&[1, 2, 3], &[]), Some(1), &answers, Timestamp(0)).health
+            summarize(&status(&[1, 2, 3], &[]), Some(1), &answers, Timestamp(0), Vec::new()).health
         };
         for new in [true, false] {
             let full_leader = health([unable(1, true, new), answer(2, false), answer(3, false)]);
@@ -354,16 +361,16 @@ mod tests {
 
     #[test]
     fn what_to_do_is_said() {
-        let s = summarize(&status(&[], &[]), None, &BTreeMap::new(), Timestamp(0));
+        let s = summarize(&status(&[], &[]), None, &BTreeMap::new(), Timestamp(0), Vec::new());
         assert!(!s.health.writable && s.warnings.len() == 1 && s.warnings[0].contains("advertises"), "{s:?}");
         let answers = BTreeMap::from([(1, answer(1, true)), (2, answer(2, false)), (3, Err("x".to_owned()))]);
-        let s = summarize(&status(&[1], &[2, 3]), Some(1), &answers, Timestamp(0));
+        let s = summarize(&status(&[1], &[2, 3]), Some(1), &answers, Timestamp(0), Vec::new());
         assert!(s.warnings.iter().any(|w| w.contains("node 2") && w.contains("one more node")), "{:?}", s.warnings);
         assert!(s.warnings.iter().any(|w| w.contains("node 3") && w.contains("remove 3")), "{:?}", s.warnings);
         let mut two = status(&[1, 2], &[]);
         two.members[0].member.address = "h2:1".to_owned();
         let answers = BTreeMap::from([(1, Err("x".to_owned())), (2, answer(2, true))]);
-        let s = summarize(&two, Some(2), &answers, Timestamp(0));
+        let s = summarize(&two, Some(2), &answers, Timestamp(0), Vec::new());
         assert!(s.warnings.iter().any(|w| w.contains("replaced by node 2")), "{:?}", s.warnings);
         assert!(s.warnings.iter().any(|w| w.contains("2 voters tolerate no more")), "{:?}", s.warnings);
     }

@@ -191,7 +191,15 @@ impl ClusterNode {
     /// # Errors
     /// None at the moment; a cluster without a leader has a status too.
     pub async fn status(&self) -> Result<ClusterStatus, ClusterError> {
-        Ok(collect_status::cluster_status(&self.shared).await)
+        self.status_with(Vec::new()).await
+    }
+
+    /// [`ClusterNode::status`] with further warnings of the process around the node. They do not make the cluster unhealthy.
+    ///
+    /// # Errors
+    /// As of [`ClusterNode::status`].
+    pub async fn status_with(&self, warnings: Vec<String>) -> Result<ClusterStatus, ClusterError> {
+        Ok(collect_status::cluster_status(&self.shared, warnings).await)
     }
 
     /// Makes a join token for `uses` nodes (1 to 100), valid for one minute to 30 days from now.

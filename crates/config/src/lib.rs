@@ -10,6 +10,7 @@ mod networks;
 mod replication;
 mod servers;
 mod settings;
+pub mod shared;
 mod tls;
 mod tokens;
 mod zone_proxies;

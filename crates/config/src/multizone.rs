@@ -2,7 +2,7 @@
 
 use super::{TlsFiles, load::Values, servers::tls_files, tls::TlsRules, tokens::TokenKeys};
 use anyhow::{Result, bail};
-use ikada_kds::{Dialing, parse_address};
+use ikada_kds::{Dialing, Exemption, parse_address};
 use ikada_model::Mode;
 use serde_json::Value;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
@@ -24,6 +24,8 @@ pub struct KdsServer {
     pub tls: Option<TlsFiles>,
     /// A zone has to bring a token.
     pub requires_token: bool,
+    /// Zones that need none.
+    pub exemptions: Vec<Exemption>,
     /// Keys of such tokens.
     pub token_keys: TokenKeys,
 }
@@ -37,6 +39,8 @@ pub struct Multizone {
     pub dialing: Dialing,
     /// Bytes of a message.
     pub max_message: usize,
+    /// The bytes that all zones together may store on a global.
+    pub max_stored: usize,
     /// How long a message may wait for its answer.
     pub patience: Duration,
     /// Labels that are not sent.
@@ -49,6 +53,19 @@ pub struct Multizone {
     pub zone_token_issuer: bool,
     /// A global serves `POST /tokens/dataplane`.
     pub dp_token_issuer: bool,
+}
+
+fn exemptions(v: &mut Values, requires_token: bool) -> Result<Vec<Exemption>> {
+    const KEY: &str = "multizone.global.kds.auth.exemptZones";
+    let parsed: Result<Vec<Exemption>, String> = v.list(KEY).unwrap_or_default().iter().map(|text| text.parse()).collect();
+    let exemptions = parsed.map_err(|why| anyhow::anyhow!("{KEY}{}: {why}", v.origin(KEY)))?;
+    if !requires_token && !exemptions.is_empty() {
+        v.warnings.push(format!("{KEY}{} has no effect: no zone needs a token until multizone.global.kds.auth.type is \"zoneToken\"", v.origin(KEY)));
+    }
+    for Exemption { zone, .. } in exemptions.iter().filter(|exemption| exemption.sources.prefix_len() == 0) {
+        v.warnings.push(format!("{KEY}{}: whoever calls itself {zone:?} gets the keys of all meshes, from any address", v.origin(KEY)));
+    }
+    Ok(exemptions)
 }
 
 fn server(v: &mut Values) -> Result<Option<KdsServer>> {
@@ -73,6 +90,7 @@ fn server(v: &mut Values) -> Result<Option<KdsServer>> {
         tls_rules: v.flag("multizone.global.kds.tlsEnabled").then(|| TlsRules::read(v, "multizone.global.kds")).transpose()?,
         tls: tls_files(v, "multizone.global.kds.tlsCertFile", "multizone.global.kds.tlsKeyFile")?,
         requires_token,
+        exemptions: exemptions(v, requires_token)?,
         token_keys: TokenKeys::read(v, "multizone.global.kds.auth.zoneToken", false)?,
     }))
 }
@@ -88,7 +106,7 @@ fn dialing(v: &mut Values) -> Result<Dialing> {
         bail!("{TOKEN_INLINE}{} and {TOKEN_PATH}{}: set only one of them", v.origin(TOKEN_INLINE), v.origin(TOKEN_PATH));
     }
     let ca_file = v.optional("multizone.zone.kds.rootCaFile").map(PathBuf::from);
-    Ok(Dialing { addresses, ca_file, skip_verify: v.flag("multizone.zone.kds.tlsSkipVerify"), token_file, token })
+    Ok(Dialing { addresses, ca_file, skip_verify: v.flag("multizone.zone.kds.tlsSkipVerify"), token_file, token, ..Dialing::default() })
 }
 
 impl Multizone {
@@ -106,6 +124,7 @@ impl Multizone {
             server: if mode == Mode::Global { server(v)? } else { None },
             dialing: dialing(v)?,
             max_message,
+            max_stored: v.number("multizone.global.kds.maxStoredBytes")?,
             patience,
             skip_prefixes: v.list(&key("labels.skipPrefixes")).unwrap_or_default(),
             flush_interval: v.duration("multizone.global.kds.zoneInsightFlushInterval")?,

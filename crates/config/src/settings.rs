@@ -233,6 +233,8 @@ pub static SETTINGS: &[Setting] = &[
     s("multizone.global.kds.tlsMaxVersion", "MULTIZONE_GLOBAL_KDS_TLS_MAX_VERSION", Text, ""),
     s("multizone.global.kds.tlsCipherSuites", "MULTIZONE_GLOBAL_KDS_TLS_CIPHER_SUITES", List, ""),
     s("multizone.global.kds.auth.type", "MULTIZONE_GLOBAL_KDS_AUTH_TYPE", Text, "none"),
+    s("multizone.global.kds.auth.exemptZones", "MULTIZONE_GLOBAL_KDS_AUTH_EXEMPT_ZONES", List, ""),
+    s("multizone.global.kds.maxStoredBytes", "MULTIZONE_GLOBAL_KDS_MAX_STORED_BYTES", Int, "1073741824"),
     s("multizone.global.kds.auth.zoneToken.enableIssuer", "MULTIZONE_GLOBAL_KDS_AUTH_ZONE_TOKEN_ENABLE_ISSUER", Bool, "true"),
     s("multizone.global.kds.auth.zoneToken.validator.useSecrets", "MULTIZONE_GLOBAL_KDS_AUTH_ZONE_TOKEN_VALIDATOR_USE_SECRETS", Bool, "true"),
     s("multizone.global.kds.auth.zoneToken.validator.publicKeys", "", List, ""),

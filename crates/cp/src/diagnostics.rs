@@ -1,7 +1,7 @@
 //! Diagnostics port.
 
 use crate::{
-    cluster::Readiness,
+    cluster::{Agreement, Readiness},
     debug::Debug,
     listen::{Peer, Reply, reply},
 };
@@ -36,6 +36,8 @@ pub struct Diagnostics {
     stopping: AtomicBool,
     /// Once it is open.
     store: OnceLock<Arc<RaftStore>>,
+    /// Once the node follows the settings of its cluster.
+    agreement: OnceLock<Arc<Agreement>>,
     /// Once proxies may connect.
     proxies: OnceLock<Arc<Proxies>>,
 }
@@ -56,12 +58,17 @@ impl Diagnostics {
             readiness: watch::channel(Readiness::waiting("starting")).0,
             stopping: AtomicBool::new(false),
             store: OnceLock::new(),
+            agreement: OnceLock::new(),
             proxies: OnceLock::new(),
         })
     }
     /// The store is open.
     pub fn opened(&self, store: Arc<RaftStore>) {
         self.store.set(store).ok();
+    }
+    /// The node follows the settings of its cluster.
+    pub fn agreed(&self, agreement: Arc<Agreement>) {
+        self.agreement.set(agreement).ok();
     }
     /// Proxies may connect.
     pub fn serving(&self, proxies: Arc<Proxies>) {
@@ -94,6 +101,11 @@ impl Diagnostics {
                 if let Some(store) = self.store.get() {
                     self.metrics.raft.observe(&store.status(), &store.timings());
                     self.metrics.leads(*store.leadership().borrow());
+                }
+                if let Some((store, agreement)) = self.store.get().zip(self.agreement.get()) {
+                    let config = agreement.current();
+                    self.metrics.zones.observe(&store.world(), config.mode, &config.zone, store.contact().is_recent());
+                    self.metrics.differing_settings.set(agreement.differences().len().try_into().unwrap_or(i64::MAX));
                 }
                 if let Some(proxies) = self.proxies.get() {
                     self.metrics.observe(proxies.observed());

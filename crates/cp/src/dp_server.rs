@@ -46,6 +46,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// The server.
 pub struct DpServer {
     store: Arc<dyn Replicator>,
+    proxies: Arc<Proxies>,
     params: BootstrapParams,
     zone: String,
     identity: Identity,
@@ -70,6 +71,7 @@ impl DpServer {
         let hds = params.hds_enabled.then(|| health::service(proxies.clone()));
         DpServer {
             store,
+            proxies: proxies.clone(),
             params,
             zone,
             identity,
@@ -125,7 +127,9 @@ impl DpServer {
         // Envoy also takes an address that a certificate has as a name.
         let names_host = shown.info.as_ref().is_some_and(|info| info.covers_host(host)) || sans.iter().any(|san| san.eq_ignore_ascii_case(host));
         let certificate = ServerCertificate { pem: &shown.anchor_pem, sans, names_host };
-        bootstrap::check(&request, host, &self.params, &certificate, |pem| {
+        let required = self.proxies.required();
+        let params = BootstrapParams { dp_token_required: required.dataplane_token, zone_token_required: required.zone_token, ..self.params.clone() };
+        bootstrap::check(&request, host, &params, &certificate, |pem| {
             let chain = ikada_pki::parse_chain(pem).ok()?;
             let first = chain.first()?;
             first.has_basic_constraints.then_some(first.is_ca)

@@ -1,6 +1,7 @@
 //! One node of the control plane: starts everything, waits for its end, stops everything.
 
 mod defaults;
+mod identity;
 mod outside;
 mod tasks;
 #[cfg(test)]
@@ -9,7 +10,7 @@ mod zones;
 
 use crate::{
     RunArgs, bundle,
-    cluster::{self, Admin, Readiness},
+    cluster::{self, Admin, Agreement, Readiness},
     debug,
     diagnostics::Diagnostics,
     dp_server::DpServer,
@@ -17,6 +18,7 @@ use crate::{
     socket,
 };
 use anyhow::{Context, Result, anyhow};
+use arc_swap::ArcSwap;
 use axum::extract::ConnectInfo;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
@@ -125,11 +127,14 @@ async fn with_store(
     }
     let store = cluster.store();
     diagnostics.opened(store.clone());
+    let config = Arc::new(config);
+    let instance_id = format!("{hostname}-{}", uuid::Uuid::new_v4().simple().to_string().get(..4).unwrap_or("0000"));
     let node = Node {
+        agreement: Agreement::new(store.clone(), config.clone(), instance_id),
         hostname,
         store,
         cluster: cluster.clone(),
-        config: Arc::new(config),
+        config,
         tracker: TaskTracker::new(),
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
@@ -148,7 +153,10 @@ struct Node {
     hostname: String,
     store: Arc<RaftStore>,
     cluster: Arc<ClusterNode>,
+    /// As this node is configured.
     config: Arc<Config>,
+    /// The configuration with the settings of the other members applied.
+    agreement: Arc<Agreement>,
     tracker: TaskTracker,
     stop: CancellationToken,
     /// A task that the node cannot do without has ended.
@@ -212,10 +220,17 @@ impl Node {
         signals: &mut StopSignals,
     ) -> Result<()> {
         let c = &self.config;
-        let instance_id = format!("{}-{}", self.hostname, uuid::Uuid::new_v4().simple().to_string().get(..4).unwrap_or("0000"));
+        let instance_id = self.agreement.instance().to_owned();
         diagnostics.metrics.identified(&instance_id);
         let tasks = &diagnostics.debug.tasks;
         let proxies = Proxies::new(self.store.clone(), self.proxies_options(&instance_id), diagnostics.metrics.clone());
+        if !args.api_only {
+            self.agreement.refresh();
+            self.tracker.spawn(tasks.named("settings of the cluster", self.agreement.clone().run(self.stop.clone())));
+            let proxies = proxies.clone();
+            self.agreement.follow(move |config| proxies.require(config));
+            diagnostics.agreed(self.agreement.clone());
+        }
         // Proxies have their own share: clients of the API cannot take it from them, nor they from an operator.
         let budget = outside.connections;
         let places = Places::new(budget / 4, c.api.connections_per_address, "apiServer.connectionsPerAddress");
@@ -239,12 +254,23 @@ impl Node {
         // Half of the API's connections may wait for changes, so that there is always room for who does not.
         let api_tls = listeners.https.as_ref().map(|_| outside.certificates.of(c.api.tls.as_ref())).transpose()?;
         let shown_names = api_tls.iter().flat_map(crate::tls::Identity::names);
-        let names = shown_names.chain(outside::known_as(c, &self.hostname)).collect();
-        let api = ApiOptions { names, complete_dataplanes: !args.api_only, waiters: (budget / 8).min(4096), ..self.api_options(&instance_id) };
-        let state = ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), api).until(self.stop.clone()).with_load(proxies.load());
+        let names: Vec<String> = shown_names.chain(outside::known_as(c, &self.hostname)).collect();
+        let (node, complete_dataplanes, waiters) = (self.clone(), !args.api_only, (budget / 8).min(4096));
+        let api = move || ApiOptions { names: names.clone(), complete_dataplanes, waiters, ..node.api_options(node.agreement.instance()) };
+        let state = ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), api()).until(self.stop.clone()).with_load(proxies.load());
         let envoys = self.envoy_admin();
-        let state = Arc::new(state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone()))));
-        let handler = move |request: Request<Incoming>| api_request(state.clone(), request);
+        let mut state = state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone(), self.agreement.clone())));
+        state.prober = Some(Arc::new(self.clone()));
+        let state = Arc::new(ArcSwap::from_pointee(state));
+        if !args.api_only {
+            let state = state.clone();
+            self.agreement.follow(move |_| {
+                let mut next = ApiState::clone(&state.load());
+                next.options = Arc::new(api());
+                state.store(Arc::new(next));
+            });
+        }
+        let handler = move |request: Request<Incoming>| api_request(state.load_full(), request);
         if let Some(l) = listeners.http {
             self.tracker.spawn(tasks.named(
                 "listener api",
@@ -286,6 +312,8 @@ impl Node {
             return Ok(());
         }
         let defaults = async {
+            self.run_announcement(tasks);
+            cluster::waiting("waiting for the settings of the other members", self.agree_on_identity(diagnostics)).await;
             self.defaults().await;
             Ok(())
         };
@@ -299,8 +327,7 @@ impl Node {
         let insights_stop = CancellationToken::new();
         let insights = tokio::spawn(tasks.named("insights", proxies.clone().run_insights(insights_stop.clone())));
         if !args.api_only {
-            self.run_sync(listeners.kds, outside, diagnostics, &instance_id, Some(envoys))?;
-            self.run_announcement(tasks, instance_id);
+            self.run_sync(listeners.kds, outside, diagnostics, Some(envoys))?;
             self.run_leader_tasks(tasks, &proxies);
         }
         let grace = c.raft.settings.derived().worst_failover;
@@ -374,7 +401,7 @@ impl Node {
     }
 
     fn api_options(&self, instance_id: &str) -> ApiOptions {
-        let c = &self.config;
+        let c = self.agreement.current();
         ApiOptions {
             mode: c.mode,
             zone: c.zone.clone(),

@@ -1,12 +1,13 @@
 //! All that a cluster has for the other side, kept once for all links. Following a world costs what has changed in it.
 
 use crate::{
-    export::{Entry, Exporter, is_disabled},
+    export::{Entry, Exporter, FEATURES, is_disabled},
+    item::size_of,
     proto::ikada::Position,
     rules::{Direction, has_flags},
 };
 use ikada_admission::zones::{Lineage, Peer};
-use ikada_model::{Key, Kind, kind::kds};
+use ikada_model::{Key, Kind, Resource, kind::kds, labels};
 use ikada_world::World;
 use imbl::{OrdMap, ordmap::DiffItem};
 use std::{
@@ -19,6 +20,10 @@ use std::{
 pub struct Snapshot {
     pub(crate) position: Position,
     pub(crate) entries: OrdMap<Key, Arc<Entry>>,
+    /// Resources that are not sent because another one gets the same name on the other side: by that name, the one that is sent comes first.
+    pub(crate) shadowed: OrdMap<Key, Arc<[Key]>>,
+    /// On a global: the bytes of all that the zones have sent.
+    pub(crate) zone_bytes: usize,
     /// [`Lineage::cluster`].
     pub(crate) cluster: Option<Arc<str>>,
     /// Zones, each with its [`Peer::heard_by`].
@@ -26,6 +31,18 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// One reason for each resource that is not sent to this zone, or from it.
+    pub fn not_sent<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = String> + 'a {
+        let applies = move |name: &Key| self.entries.get(name).is_some_and(|entry| entry.audience.includes(zone, &FEATURES));
+        let groups = self.shadowed.iter().filter(move |(name, _)| applies(name)).filter_map(|(_, sources)| sources.split_first());
+        groups.flat_map(|(sent, others)| others.iter().map(move |other| shadowed(other, sent)))
+    }
+
+    /// On a global: the bytes of all that the zones have sent.
+    pub fn zone_bytes(&self) -> usize {
+        self.zone_bytes
+    }
+
     pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Entry>> {
         self.entries.range(Key::new(kind, "", "")..).take_while(move |(key, _)| key.kind == kind).map(|(_, entry)| entry)
     }
@@ -40,6 +57,16 @@ impl Snapshot {
         let seen = sides.map(|(key, old, new)| (key, old.is_some_and(|e| gets(e)), new.filter(|e| gets(e))));
         seen.filter(|(_, had, new)| *had || new.is_some()).map(|(key, _, new)| (key.clone(), new.cloned())).collect()
     }
+}
+
+fn shadowed(other: &Key, sent: &Key) -> String {
+    format!("{other} has the same kuma.io/display-name as {sent}: delete the one whose label is wrong, and apply it without that label")
+}
+
+/// What a resource on a global counts against the storage limit of all zones.
+fn zone_bytes(r: Option<&Resource>) -> usize {
+    let is_from_zone = |r: &&Resource| Direction::ToGlobal.carries(r.kind()) && r.label(labels::ORIGIN) == Some("zone");
+    r.filter(is_from_zone).map_or(0, |r| size_of(r, Direction::ToGlobal))
 }
 
 /// Follows the worlds of a node.
@@ -73,6 +100,10 @@ impl Catalog {
         position.index = world.index();
         for change in changes.policy.iter().chain(&changes.status) {
             position.newest = position.newest.max(change.after.as_ref().map_or(0, |r| r.modification_time.0));
+            if self.exporter.direction == Direction::ToZone {
+                let total = self.snapshot.zone_bytes + zone_bytes(change.after.as_deref());
+                self.snapshot.zone_bytes = total.saturating_sub(zone_bytes(change.before.as_deref()));
+            }
             let Some(key) = change.key() else { continue };
             if key.kind == Kind::Zone {
                 switched |= change.before.as_deref().is_some_and(is_disabled) != change.after.as_deref().is_some_and(is_disabled);
@@ -119,15 +150,25 @@ impl Catalog {
         let sources = self.sources.get(name).map(Vec::as_slice).unwrap_or_default();
         let Some((source, entry)) = sources.iter().min_by_key(|(source, entry)| (entry.audience.is_from_a_zone(), source != name, source)) else {
             self.sources.remove(name);
+            self.snapshot.shadowed.remove(name);
             return self.snapshot.entries.remove(name).is_some();
         };
-        if let Some((other, _)) = sources.iter().find(|(other, _)| other != source) {
-            tracing::warn!("{other} is not synced: it has the label kuma.io/display-name of {source}");
+        let mut others: Vec<&Key> = sources.iter().map(|(other, _)| other).filter(|other| *other != source).collect();
+        others.sort();
+        let group: Option<Arc<[Key]>> = (!others.is_empty()).then(|| [source].into_iter().chain(others).cloned().collect());
+        let is_regrouped = self.snapshot.shadowed.get(name) != group.as_ref();
+        match group.filter(|_| is_regrouped) {
+            Some(group) => {
+                group.iter().skip(1).for_each(|other| tracing::warn!("a resource is not synced: {}", shadowed(other, source)));
+                self.snapshot.shadowed.insert(name.clone(), group);
+            }
+            None if is_regrouped => _ = self.snapshot.shadowed.remove(name),
+            None => {}
         }
         let is_new = self.snapshot.entries.get(name) != Some(entry);
         if is_new {
             self.snapshot.entries.insert(name.clone(), entry.clone());
         }
-        is_new
+        is_new || is_regrouped
     }
 }

@@ -53,6 +53,15 @@ fn is_compatible(a: &Value, b: &Value) -> bool {
     numbers(a).zip(numbers(b)).is_none_or(|(a, b)| a.0 == b.0 && a.1.abs_diff(b.1) <= 2)
 }
 
+/// An Ikada zone reports the store type `postgres`, because a Kuma global rejects unknown types. People read the insight, so it says `raft`.
+fn with_real_store(config: &str) -> String {
+    let corrected = serde_json::from_str::<Value>(config).ok().filter(|config| config["raft"].is_object()).and_then(|mut config| {
+        *config.pointer_mut("/store/type")? = "raft".into();
+        Some(config.to_string())
+    });
+    corrected.unwrap_or_else(|| config.to_owned())
+}
+
 /// A subscription as the sender of a stream notes it.
 pub fn subscription(id: &str, direction: Direction, own: &Introduction, peer: &Introduction, now: Timestamp) -> Value {
     let (global, zone) = if direction == Direction::ToZone { (own, peer) } else { (peer, own) };
@@ -66,7 +75,7 @@ pub fn subscription(id: &str, direction: Direction, own: &Introduction, peer: &I
         "connectTime": now, "version": {"kumaCp": version}, "status": {"total": {}},
     });
     if (1..=MAX_CONFIG).contains(&peer.config.len()) {
-        all["config"] = peer.config.as_str().into();
+        all["config"] = with_real_store(&peer.config).into();
     }
     all
 }
@@ -140,10 +149,26 @@ impl Insight {
         self.set("sync", name, value.into());
     }
 
+    /// Sets why there is no connection, and since when that is the reason. An empty text clears both.
+    pub(crate) fn note_error(&mut self, why: &str, now: Timestamp) {
+        if why.is_empty() || self.fields.get("sync").is_none_or(|sync| sync["error"] != why) {
+            self.note("error", why);
+            self.note("errorSince", json!((!why.is_empty()).then_some(now)));
+        }
+    }
+
+    /// Notes that the global has rejected a call under this name. Anybody can make such a call, so a connected zone is left alone.
+    pub(crate) fn note_rejection(&mut self, why: &str, now: Timestamp) {
+        if !self.subscriptions.iter().any(is_open) {
+            self.note_error(why, now);
+        }
+    }
+
     /// `by`: "" for this side's, `ByPeer` for the other's.
     pub(crate) fn note_report(&mut self, report: &Report, by: &str) {
         let shown = |held: &Held| json!({"count": held.count, "reason": held.reason, "examples": held.examples});
         self.note(&format!("refused{by}"), report.refused.clone());
+        self.note(&format!("refusedCount{by}"), report.refused_count);
         self.note(&format!("held{by}"), report.held.as_ref().map(shown));
     }
 
@@ -222,7 +247,7 @@ impl Insight {
     pub(crate) fn close(&mut self, id: &str, why: &str, now: Timestamp) {
         if let Some(subscription) = self.open(id) {
             subscription["disconnectTime"] = json!(now);
-            self.note("error", shortened(why));
+            self.note_error(&shortened(why), now);
         }
     }
 }

@@ -9,13 +9,14 @@ use crate::{
     machine::{EXAMPLES, End, Event, LinkError, Report, shortened},
     proto::ikada::{Held, Position},
     rules::{Direction, attribute, has_flags, hashed_name, may_cross},
+    unsynced::{Obstacle, Unsynced},
 };
 use ikada_admission::{
     synced,
     zones::{self, Lineage, Membership, Peer},
 };
-use ikada_model::{Json, Key, Kind, Labels, Resource, ident, kind::kds, labels};
-use ikada_world::{Expect, Op, Put, Reason, Rejection, World};
+use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
+use ikada_world::{Expect, Op, Put, World};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +27,6 @@ const MAX_STORED: usize = 256 * 1024 * 1024;
 const SHARED_WEIGHT: usize = 8;
 /// Bytes that a zone takes from its global at once.
 const MAX_FROM_GLOBAL: usize = 4 * MAX_STORED;
-/// Refusals that are remembered.
-const MAX_REFUSALS: usize = 1000;
 /// The one doubt that is not about the global's past.
 const NOT_ALL_JOINED: &str = "the zones of these have not joined it yet";
 
@@ -65,6 +64,8 @@ struct Proposed {
     queued: usize,
     written: BTreeSet<Key>,
     stored: usize,
+    /// What is left of [`Intake::room`].
+    room: usize,
 }
 
 pub(crate) struct Intake {
@@ -87,9 +88,9 @@ pub(crate) struct Intake {
     had: usize,
     is_complete: bool,
     doubt: String,
-    /// Their names are taken here: they are stored when that ends.
-    blocked: BTreeMap<Key, Item>,
-    refused: BTreeMap<Key, String>,
+    unsynced: Unsynced,
+    /// On a global: the bytes that all zones together may still add.
+    pub room: usize,
     passed_over: BTreeSet<String>,
     /// Since the last answer.
     newly_refused: BTreeMap<Kind, Vec<String>>,
@@ -113,8 +114,8 @@ impl Intake {
             had: 0,
             is_complete: false,
             doubt: String::new(),
-            blocked: BTreeMap::new(),
-            refused: BTreeMap::new(),
+            unsynced: Unsynced::default(),
+            room: usize::MAX,
             passed_over: BTreeSet::new(),
             newly_refused: BTreeMap::new(),
             events: Vec::new(),
@@ -175,8 +176,7 @@ impl Intake {
     fn forget(&mut self, key: &Key) {
         self.lacking.remove(key);
         self.replacing.remove(key);
-        self.blocked.remove(key);
-        self.refused.remove(key);
+        self.unsynced.forget(key);
     }
 
     fn enqueue(&mut self, place: (Stage, Key), item: Option<Item>) -> Result<(), LinkError> {
@@ -227,10 +227,11 @@ impl Intake {
     }
 
     fn refuse(&mut self, key: &Key, text: &str) {
-        let text = shortened(text);
-        if self.refused.len() < MAX_REFUSALS && key.name.len().max(key.mesh.len()) <= ident::MAX_LEN {
-            self.refused.insert(key.clone(), text.clone());
-        }
+        self.unsynced.reject(key, text);
+        self.note_for_answer(key, shortened(text));
+    }
+
+    fn note_for_answer(&mut self, key: &Key, text: String) {
         let of_kind = self.newly_refused.entry(key.kind).or_default();
         if of_kind.len() < EXAMPLES && !of_kind.contains(&text) {
             of_kind.push(text);
@@ -254,7 +255,8 @@ impl Intake {
             reason: self.doubt.clone(),
             examples: replaced.chain(self.lacking.iter().map(Key::to_string)).take(EXAMPLES).collect(),
         });
-        Report { refused: self.refused.values().chain(&self.passed_over).take(EXAMPLES).cloned().collect(), held }
+        let refused = self.unsynced.reasons().chain(self.passed_over.iter().cloned()).take(EXAMPLES).collect();
+        Report { refused, refused_count: (self.unsynced.count() + self.passed_over.len()) as u64, held }
     }
 
     fn may_replace(&self, stored: &Resource, item: &Item) -> bool {
@@ -328,33 +330,62 @@ impl Intake {
         }
     }
 
-    fn unblock(&mut self, world: &World) {
-        let is_free = |item: &&Item| world.get(&item.key).is_none_or(|stored| self.may_replace(stored, item));
-        for item in self.blocked.values().filter(is_free).cloned().collect::<Vec<_>>() {
-            self.forget(&item.key);
-            self.queue.insert((stage(item.key.kind), item.key.clone()), Some(item));
+    /// Takes the bytes for a resource of this size from the zone's limit and from that of all zones. A write that adds nothing always fits.
+    fn reserve(&self, budget: &mut Proposed, size: usize, kind: Kind, stored: Option<&Resource>) -> Result<(), Obstacle> {
+        let before = stored.map_or(0, |r| size_of(r, self.end.direction));
+        let total = (budget.stored + size * weight(kind)).saturating_sub(before * weight(kind));
+        if self.sender().is_some() {
+            if total > MAX_STORED.max(budget.stored) {
+                return Err(Obstacle::ZoneLimit);
+            }
+            budget.room = budget.room.checked_sub(size.saturating_sub(before)).ok_or(Obstacle::TotalLimit)?;
         }
+        budget.stored = total;
+        Ok(())
+    }
+
+    /// Queues the deferred resources whose obstacle is gone. Errors if their contents were not kept: the next stream sends them again.
+    fn unblock(&mut self, world: &World) -> Result<(), LinkError> {
+        let mut budget = Proposed { stored: self.stored_bytes.unwrap_or(0), room: self.room, ..Proposed::default() };
+        let free = self.unsynced.deferred().filter(|(key, deferred)| {
+            let stored = world.get(key).map(|r| &**r);
+            let is_name_free = stored.is_none_or(|r| deferred.item.as_ref().map_or_else(|| self.owns(r), |item| self.may_replace(r, item)));
+            is_name_free && self.reserve(&mut budget, deferred.size, key.kind, stored).is_ok()
+        });
+        let free: Vec<(Key, bool)> = free.map(|(key, deferred)| (key.clone(), deferred.item.is_some())).collect();
+        for (key, _) in free.iter().filter(|(_, is_kept)| *is_kept) {
+            if let Some(item) = self.unsynced.forget(key).and_then(|deferred| deferred.item) {
+                self.queue.insert((stage(key.kind), key.clone()), Some(item));
+            }
+        }
+        if self.queue.is_empty() && (!free.is_empty() || self.unsynced.has_only_dropped()) {
+            return Err("resources that were refused can be stored now; the zone reconnects to sync them".into());
+        }
+        Ok(())
+    }
+
+    fn defer(&mut self, item: &Item, obstacle: Obstacle) -> Option<Op> {
+        self.unsynced.defer(item, obstacle);
+        self.note_for_answer(&item.key, obstacle.describe(&item.key));
+        None
     }
 
     fn write(&mut self, world: &World, item: &Item) -> Option<Op> {
         let (key, stored) = (&item.key, world.get(&item.key));
         if stored.is_some_and(|r| !self.may_replace(r, item)) {
-            self.refuse(key, &Rejection { key: key.clone(), reason: Reason::AlreadyExists }.to_string());
-            if self.blocked.len() < EXAMPLES {
-                self.blocked.insert(key.clone(), item.clone());
-            }
-            return None;
+            return self.defer(item, Obstacle::NameTaken);
         }
+        // An earlier plan, whose command lost a race, may have deferred it.
+        self.unsynced.forget(key);
         if stored.is_some_and(|r| item.is_stored_as(r) && !self.lacks_owner(r)) {
             return None;
         }
-        let total = (self.proposed.stored + item.size() * weight(key.kind))
-            .saturating_sub(stored.map_or(0, |r| size_of(r, self.end.direction) * weight(key.kind)));
-        if self.sender().is_some() && total > MAX_STORED.max(self.proposed.stored) {
-            self.refuse(key, &format!("{key}: the zone has used up its room on the global (docs/bounds.md)"));
-            return None;
+        let mut proposed = std::mem::take(&mut self.proposed);
+        let reserved = self.reserve(&mut proposed, item.size(), key.kind, stored.map(|r| &**r));
+        self.proposed = proposed;
+        if let Err(obstacle) = reserved {
+            return self.defer(item, obstacle);
         }
-        self.proposed.stored = total;
         // Not the version: the zone writes the status of the same resource meanwhile.
         let expect = if stored.is_some() { Expect::Exists } else { Expect::Absent };
         Some(Op::Put(Put {
@@ -381,7 +412,7 @@ impl Intake {
         let End { direction, zone, .. } = &self.end;
         let count =
             || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction) * weight(r.kind())).sum();
-        self.proposed = Proposed { queued: 0, written: BTreeSet::new(), stored: *self.stored_bytes.get_or_insert_with(count) };
+        self.proposed = Proposed { queued: 0, written: BTreeSet::new(), stored: *self.stored_bytes.get_or_insert_with(count), room: self.room };
         let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
         for ((_, key), item) in &queue {
             let size = item.as_ref().map_or_else(|| key_size(key), Item::size);
@@ -430,7 +461,7 @@ impl Intake {
             return Err(LinkError(format!("{key} is the global's, and was changed in this zone: a new link brings it back")));
         }
         let mut next = self.review(world, &known);
-        self.unblock(world);
+        self.unblock(world)?;
         let changes = self.changes(world);
         // Of a first batch that takes several commands, with the last: until then the rest is as a backup had it.
         if self.is_complete && self.proposed.queued == self.queue.len() {
@@ -453,6 +484,7 @@ impl Intake {
             self.queue.pop_first();
         }
         (self.stored_bytes, self.queued_bytes) = (Some(self.proposed.stored), 0);
+        self.room = self.proposed.room;
         (self.position, self.source) = (None, None);
     }
 }

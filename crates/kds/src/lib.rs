@@ -17,10 +17,11 @@ mod net;
 pub mod proto;
 mod protocol;
 mod rules;
+mod unsynced;
 
 pub use catalog::{Catalog, Snapshot};
 pub use item::Item;
 pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Report, Sender, Step};
-pub use net::{AdminRpc, AdminStreams, Dialing, Global, Observer, Options, Pipe, ZoneTokens, parse_address, run_zone};
+pub use net::{AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, parse_address, probe, run_zone};
 pub use protocol::Protocol;
 pub use rules::Direction;

@@ -96,6 +96,8 @@ pub enum Event {
 pub struct Report {
     /// Resources that it refuses, with the reasons.
     pub refused: Vec<String>,
+    /// How many it refuses in all: `refused` has only examples.
+    pub refused_count: u64,
     /// Deletions that it holds back.
     pub held: Option<Held>,
 }
@@ -133,6 +135,10 @@ pub trait Sender: Send {
     fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError>;
     /// The next message, if there is one to send now.
     fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes>;
+    /// Sends again what the receiver has rejected, where the receiver does not retry by itself. Returns whether there was anything.
+    fn retry(&mut self) -> bool {
+        false
+    }
     /// Who receives, once it has said so.
     fn peer(&self) -> Option<&Introduction>;
     /// How far it is.
@@ -160,6 +166,8 @@ pub trait Receiver: Send {
     fn step(&mut self, world: &World) -> Result<Step, LinkError>;
     /// The last proposal took effect.
     fn committed(&mut self);
+    /// On a global: the bytes that all zones together may still add.
+    fn set_room(&mut self, bytes: usize);
     /// Kinds that have not been answered by now are not waited for.
     fn stop_waiting(&mut self) {}
     /// Whether it has heard all that the other side had at the start.

@@ -5,6 +5,7 @@ mod line;
 mod plain;
 mod raft;
 mod stage;
+mod zones;
 
 pub use line::Line;
 pub use stage::Stage;
@@ -84,6 +85,10 @@ pub struct Metrics {
     pub raft: RaftMetrics,
     /// Sync between zones.
     pub kds: kds::KdsMetrics,
+    /// Whether zones are connected.
+    pub zones: zones::ZoneMetrics,
+    /// Settings in which the members of the cluster differ.
+    pub differing_settings: Gauge,
 }
 
 /// Labels of a family that are kept; what comes then shares the label [`OTHER`].
@@ -162,9 +167,12 @@ impl Metrics {
             meshes: Mutex::default(),
             raft: RaftMetrics::default(),
             kds: kds::KdsMetrics::new(&mut registry),
+            zones: zones::ZoneMetrics::new(&mut registry),
+            differing_settings: Gauge::default(),
             registry: Registry::default(),
         };
         registry.register("cp_info", "1, with labels that say which program this is", m.info.clone());
+        registry.register("ikada_cluster_differing_settings", "Settings that must agree and differ between members", m.differing_settings.clone());
         registry.register("leader", "1 on the node that leads", m.leader.clone());
         registry.register("xds_generation", "Milliseconds to generate the configuration of one proxy", m.generation.clone());
         registry.register("xds_generation_errors", "Configurations that could not be generated", m.generation_errors.clone());

@@ -66,6 +66,7 @@ pub struct ProxiesOptions {
 pub struct Proxies {
     store: Arc<dyn Replicator>,
     options: ProxiesOptions,
+    required: Mutex<connect::required::Required>,
     metrics: Arc<Metrics>,
     /// Locked before `departed` and before the state of a proxy.
     table: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
@@ -150,6 +151,7 @@ impl Proxies {
             configure: configure::Configure::new(options.settings.clone()),
             progress: progress::Progress::default(),
             health: health::State::default(),
+            required: Mutex::new(connect::required::Required::of(&options)),
             options,
             metrics,
             table: Mutex::default(),

@@ -1,6 +1,7 @@
 //! Real processes, real Envoys.
 
 mod cluster;
+mod cluster_settings;
 mod corpus_functions;
 mod envoy_admin;
 mod examples;
@@ -21,5 +22,6 @@ mod sync;
 mod telemetry;
 mod thirty;
 mod transparent;
+mod zone_faults;
 mod zone_traffic;
 mod zone_trust;

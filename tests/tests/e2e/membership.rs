@@ -111,10 +111,39 @@ async fn a_join_that_does_not_reach_the_global_says_why_and_can_be_repeated() {
     let (global, zone) = tokio::try_join!(Global::start(dir.path(), &[]), Zone::start(dir.path(), "west", &[])).unwrap();
     let file = dir.path().join("token");
     std::fs::write(&file, global.token("east", "cp").await.unwrap()).unwrap();
-    let failed = join(&zone, &global, &["--zone-token-file", file.to_str().unwrap(), "--wait", "1s"]).await.unwrap_err().to_string();
-    assert!(failed.contains("has not synced"), "{failed}");
-    shows(&zone.cp, "/zone", |zone| zone["zoneInsight"]["sync"]["error"].as_str().is_some_and(|why| why.contains("token"))).await.unwrap();
+    zone.cp.api.apply(&zones::mesh()).await.unwrap();
+    for last in ["--dry-run", "--yes"] {
+        let failed = join(&zone, &global, &["--zone-token-file", file.to_str().unwrap(), last]).await.unwrap_err().to_string();
+        assert!(failed.contains("nothing was changed") && failed.contains("is different than in token"), "{failed}");
+        let failed = ikadactl(&zone.cp, &["zone", "join", "--global", &api_url(&global.cp), last]).await.unwrap_err().to_string();
+        assert!(failed.contains("nothing was changed") && failed.contains("--global-ca-cert-file"), "{failed}");
+    }
+    join(&zone, &global, &["--dry-run"]).await.unwrap();
+    assert_eq!(get(&zone.cp, "/zone").await["state"], "standalone");
+    assert_eq!((global.cp.api.get(CA).await.unwrap().status, &get(&global.cp, "/zones").await["total"]), (404, &json!(0)));
     join(&zone, &global, &[]).await.unwrap();
+}
+
+#[tokio::test]
+async fn own_policies_are_listed_and_can_be_moved_after_the_join() {
+    const PERMISSIONS: &str = "/meshes/default/meshtrafficpermissions";
+    let dir = tempfile::tempdir().unwrap();
+    let (global, zone) = tokio::try_join!(Global::start(dir.path(), &[]), Zone::start(dir.path(), "west", &[])).unwrap();
+    let mut by_name = timeout();
+    by_name["spec"]["to"][0]["targetRef"] = json!({"kind": "MeshService", "name": "web"});
+    for resource in [zones::mesh(), permission("Allow"), by_name] {
+        zone.cp.api.apply(&resource).await.unwrap();
+    }
+    let listed = join(&zone, &global, &[]).await.unwrap();
+    assert!(
+        ["outrank", "--move-policies", "MeshTrafficPermission \"all\"", "cannot move: it refers to"].iter().all(|p| listed.contains(p)),
+        "{listed}"
+    );
+
+    join(&zone, &global, &["--move-policies"]).await.unwrap();
+    get(&zone.cp, "/meshes/default/meshtimeouts/slow").await;
+    global.cp.api.apply(&permission("Deny")).await.unwrap();
+    shows(&zone.cp, PERMISSIONS, |all| all["total"] == 1 && all["items"][0]["spec"]["from"][0]["default"]["action"] == "Deny").await.unwrap();
 }
 
 #[tokio::test]
@@ -128,7 +157,11 @@ async fn a_zone_takes_nothing_of_another_global_than_it_was_compared_with() {
     other.link(dir.path(), "west").await.unwrap().iter().for_each(|(key, value)| zone.cp.set(key, value));
     zone.cp.restart().await.unwrap();
     let failed = join(&zone, &global, &["--wait", "1s"]).await.unwrap_err().to_string();
-    assert!(failed.contains("its configuration wins") && failed.contains("has not synced"), "{failed}");
+    assert!(failed.contains("its configuration wins") && failed.contains("leads to another global"), "{failed}");
+    assert_eq!(get(&zone.cp, "/zone").await["state"], "waiting");
+    // A client that skips the test is protected by the id in its request.
+    let request = json!({"digest": get(&zone.cp, "/zone/export").await["digest"], "globalClusterId": get(&global.cp, "/").await["clusterId"]});
+    assert_eq!(zone.cp.api.request("POST", "/zone/join", Some(&request)).await.unwrap().status, 200);
     shows(&zone.cp, "/zone", |zone| zone["zoneInsight"]["sync"]["error"].as_str().is_some_and(|why| why.contains("another global"))).await.unwrap();
     get(&zone.cp, "/meshes/own").await;
 }

@@ -1,5 +1,6 @@
 //! The cluster behind the REST API's `/cluster…`.
 
+use super::Agreement;
 use async_trait::async_trait;
 use bytes::Bytes;
 use ikada_api::cluster::{ClusterAdmin, ClusterError, Snapshot};
@@ -21,7 +22,7 @@ const QUEUE: usize = 8;
 const PART: usize = 64 << 10;
 
 /// Administration of the cluster that this node is a member of.
-pub struct Admin(pub Arc<ClusterNode>);
+pub struct Admin(pub Arc<ClusterNode>, pub Arc<Agreement>);
 
 fn error(e: ikada_cluster::ClusterError) -> ClusterError {
     use ikada_cluster::ClusterError as E;
@@ -41,7 +42,8 @@ fn json(value: &impl Serialize) -> Result<Value, ClusterError> {
 #[async_trait]
 impl ClusterAdmin for Admin {
     async fn status(&self) -> Result<Value, ClusterError> {
-        json(&self.0.status().await.map_err(error)?)
+        self.1.refresh();
+        json(&self.0.status_with(self.1.differences()).await.map_err(error)?)
     }
     async fn create_join_token(&self, valid_for: Duration, voter: bool, uses: u32) -> Result<Value, ClusterError> {
         json(&self.0.create_join_token(valid_for, voter, uses).await.map_err(error)?)

@@ -4,16 +4,59 @@
 //! Every node keeps the id of its process in the replicated state, in a resource of the internal kind `Config`. The leader knows which nodes
 //! answer.
 
+use super::identity::Identity;
+use ikada_admission::zones::GlobalAccess;
+use ikada_config::shared::SharedValues;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{RaftStatus, RaftStore};
-use ikada_world::{Command, Op, ProposeError, Put, Replicator, World};
-use serde_json::json;
+use ikada_world::{Expect, Op, Put, World};
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio_util::sync::CancellationToken;
 
 const PREFIX: &str = "ikada-cluster-instance-";
-/// Wait before the id is written again when the store did not take it.
-const RETRY: Duration = Duration::from_secs(1);
+
+/// What a node publishes about its process. Earlier versions write and read only `instance`.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// The id of the process.
+    pub instance: String,
+    /// The id of its Raft cluster.
+    pub cluster: String,
+    /// The mode and zone name that it is configured with.
+    pub identity: Identity,
+    /// Its values of the settings that must agree.
+    pub settings: SharedValues,
+    /// How it is configured to reach the global.
+    pub global_access: GlobalAccess,
+}
+
+impl Record {
+    /// `None` also for the record of an earlier version.
+    pub fn read(world: &World, node: u64) -> Option<Record> {
+        Record::deserialize(world.get(&key(node))?.spec.value()).ok()
+    }
+
+    /// Replaces the record of this node.
+    pub fn write(&self, node: u64) -> Op {
+        Op::Put(Put::new(key(node), Labels::new(), Json::from_value(&serde_json::to_value(self).unwrap_or_default())))
+    }
+}
+
+/// Whether this is the record of a node, or the identity of the cluster.
+pub fn is_cluster_record(key: &Key) -> bool {
+    key.kind == Kind::Config && key.name.starts_with("ikada-cluster-")
+}
+
+/// Whether a process of any version has announced itself on this node.
+pub fn has_run(world: &World, node: u64) -> bool {
+    world.get(&key(node)).is_some()
+}
+
+/// A precondition that the node's record is still as in this world.
+pub fn require_unchanged(world: &World, node: u64) -> Option<Op> {
+    world.get(&key(node)).map(|r| Op::Require { key: key(node), expect: Expect::Version(r.version) })
+}
 
 fn key(node: u64) -> Key {
     Key::new(Kind::Config, "", &format!("{PREFIX}{node}"))
@@ -21,25 +64,6 @@ fn key(node: u64) -> Key {
 
 fn instance(world: &World, node: u64) -> Option<String> {
     Some(world.get(&key(node))?.spec.value().get("instance")?.as_str()?.to_owned())
-}
-
-/// Makes this process known; until the store has taken it.
-pub async fn announce(store: Arc<RaftStore>, instance_id: String, stop: CancellationToken) {
-    let node = store.node_id();
-    while instance(&store.world(), node).as_deref() != Some(instance_id.as_str()) {
-        let put = Put::new(key(node), Labels::new(), Json::from_value(&json!({"instance": instance_id})));
-        match store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await {
-            Ok(_) => return,
-            Err(error @ (ProposeError::Rejected(_) | ProposeError::TooLarge { .. })) => {
-                return tracing::error!(%error, "this process cannot be announced");
-            }
-            Err(error) => tracing::debug!(%error, "this process is not announced yet"),
-        }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY) => {}
-        }
-    }
 }
 
 /// Tells which processes live.
@@ -63,15 +87,14 @@ fn living(world: &World, status: &RaftStatus, patience: Duration) -> BTreeSet<St
 mod tests {
     use super::*;
     use ikada_raft::{Member, MemberStatus, Options, Progress};
+    use ikada_world::{Command, Replicator};
+    use serde_json::json;
 
     #[tokio::test]
     async fn the_process_of_a_member_that_answers_lives() {
         let dir = tempfile::tempdir().unwrap();
         let store = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
-        let stop = CancellationToken::new();
-        announce(store.clone(), "first-1".into(), stop.clone()).await;
-        announce(store.clone(), "first-2".into(), stop).await;
-        for (node, id) in [(7, "second"), (8, "third"), (9, "removed")] {
+        for (node, id) in [(store.node_id(), "first-1"), (store.node_id(), "first-2"), (7, "second"), (8, "third"), (9, "removed")] {
             let put = Put::new(key(node), Labels::new(), Json::from_value(&json!({"instance": id})));
             store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await.unwrap();
         }

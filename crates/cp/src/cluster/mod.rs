@@ -1,11 +1,15 @@
 //! The node's part in its cluster: how it is started, when it serves, what operators see and may do.
 
 mod admin;
+mod agreement;
+mod identity;
 mod instances;
 mod readiness;
 
 pub use admin::Admin;
-pub use instances::{Instances, announce};
+pub use agreement::Agreement;
+pub use identity::{Identity, Step};
+pub use instances::Instances;
 pub use readiness::{Readiness, reason, watch};
 
 use crate::listen;

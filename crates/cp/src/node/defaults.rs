@@ -51,7 +51,7 @@ impl Node {
     }
 
     fn defaults_options(&self) -> DefaultsOptions {
-        let c = &self.config;
+        let c = self.agreement.current();
         DefaultsOptions {
             settings: Settings { mode: zones::mode(c.mode, &self.store.world()), ..self.api_options("").admission() },
             skip_tenant_resources: c.skip_tenant_resources,

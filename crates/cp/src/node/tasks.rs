@@ -2,10 +2,7 @@
 //! `/debug/pprof/goroutine` shows it.
 
 use super::Node;
-use crate::{
-    cluster::{self, Instances},
-    debug::Tasks,
-};
+use crate::{cluster::Instances, debug::Tasks};
 use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
 use ikada_model::{Kind, Mode};
 use ikada_proxies::Proxies;
@@ -17,13 +14,19 @@ impl Node {
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         self.name_older_policies();
         let (reconcile, lost) = (proxies.clone().run_reconcile(self.stop.clone()), self.lost.clone().drop_guard());
+        // A global configures no proxies. The names in its Dataplanes are chosen by zones, and mean something only in their networks.
+        let has_proxies = self.config.mode != Mode::Global;
         let (waiting, stop) = (proxies.clone(), self.stop.clone());
         self.tracker.spawn(tasks.named("reconcile", async move {
-            stop.run_until_cancelled(waiting.first_lookups()).await;
+            if has_proxies {
+                stop.run_until_cancelled(waiting.first_lookups()).await;
+            }
             reconcile.await;
             drop(lost);
         }));
-        self.tracker.spawn(tasks.named("DNS names in dataplanes", proxies.clone().run_hosts(self.config.dns_cache_ttl, self.stop.clone())));
+        if has_proxies {
+            self.tracker.spawn(tasks.named("DNS names in dataplanes", proxies.clone().run_hosts(self.config.dns_cache_ttl, self.stop.clone())));
+        }
         if self.config.bootstrap.hds_enabled {
             self.tracker.spawn(tasks.named("health discovery", proxies.clone().run_health(self.stop.clone())));
         }
@@ -38,9 +41,9 @@ impl Node {
         }
     }
 
-    /// Every node tells the others that its process lives: the leader closes what is left of one that does not.
-    pub(super) fn run_announcement(&self, tasks: &Tasks, instance_id: String) {
-        self.tracker.spawn(tasks.named("announce", cluster::announce(self.store.clone(), instance_id, self.stop.clone())));
+    /// Every node tells the others its settings, and that its process lives: the leader closes what is left of one that does not.
+    pub(super) fn run_announcement(&self, tasks: &Tasks) {
+        self.tracker.spawn(tasks.named("announce", self.agreement.clone().publish(self.stop.clone())));
     }
 
     /// What is done for the whole cluster. Every node starts these tasks, and each of them acts while its node leads.

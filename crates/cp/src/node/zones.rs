@@ -11,15 +11,18 @@ use crate::{
     listen::{self, Peer, Places},
 };
 use anyhow::Result;
+use async_trait::async_trait;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_config::KdsServer;
-use ikada_kds::{AdminStreams, Global, Introduction, Options, ZoneTokens};
+use ikada_admission::zones::{GlobalAccess, ProbeResult};
+use ikada_api::GlobalProber;
+use ikada_config::{Config, KdsServer};
+use ikada_kds::{AdminStreams, Global, Introduction, Observer, Options, ZoneTokens};
 use ikada_model::Mode;
 use serde_json::json;
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::watch};
 
 /// How long a zone may take for its first request, and its streams to end at shutdown.
 const HEAD: Duration = Duration::from_secs(10);
@@ -27,32 +30,58 @@ const GRACE: Duration = Duration::from_secs(2);
 /// The zones of a node that the leader has not heard for so long count as offline.
 const NODE_PATIENCE: Duration = Duration::from_secs(5);
 
+fn zone_tokens(server: &KdsServer) -> ZoneTokens {
+    let public_keys = server.token_keys.fixed.iter().map(|key| (key.kid.clone(), key.pem.clone())).collect();
+    ZoneTokens { required: server.requires_token, exemptions: server.exemptions.clone(), use_secrets: server.token_keys.secrets, public_keys }
+}
+
+#[async_trait]
+impl GlobalProber for Node {
+    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, String> {
+        let (c, options) = (self.agreement.current(), self.sync_options(Arc::new(|_, _| ()), None));
+        ikada_kds::probe(options, &c.zone, &c.multizone.dialing, offered, may_register).await.map_err(|e| e.0)
+    }
+}
+
 impl Node {
+    /// A part of the configuration that follows the settings of the cluster. `None` keeps the last value.
+    fn watched<T: Send + Sync + 'static>(&self, first: T, part: fn(&Config) -> Option<T>) -> watch::Receiver<T> {
+        let (sender, receiver) = watch::channel(first);
+        self.agreement.follow(move |config| part(config).into_iter().for_each(|value| _ = sender.send_replace(value)));
+        receiver
+    }
+
+    fn sync_options(&self, observer: Observer, admin: Option<Arc<dyn AdminStreams>>) -> Options {
+        let (c, agreement) = (&self.config, self.agreement.clone());
+        Options {
+            store: self.store.clone(),
+            cluster: self.store.cluster_id().to_string(),
+            introduction: self.introduction(self.agreement.instance()),
+            max_message: c.multizone.max_message,
+            max_stored: Arc::new(move || agreement.current().multizone.max_stored),
+            patience: c.multizone.patience,
+            skip_prefixes: c.multizone.skip_prefixes.clone(),
+            flush_interval: c.multizone.flush_interval,
+            subscription_limit: c.multizone.subscription_limit,
+            observer,
+            admin,
+        }
+    }
+
     /// A global takes zones; a zone links to its global whenever it has one. Not before the node has caught up.
     pub(super) fn run_sync(
         &self,
         listener: Option<TcpListener>,
         outside: &Outside,
         diagnostics: &Diagnostics,
-        instance_id: &str,
         admin: Option<Arc<dyn AdminStreams>>,
     ) -> Result<()> {
         let (c, metrics) = (&self.config, diagnostics.metrics.clone());
         let is_global = c.mode == Mode::Global;
-        let options = Options {
-            store: self.store.clone(),
-            cluster: self.store.cluster_id().to_string(),
-            introduction: self.introduction(instance_id),
-            max_message: c.multizone.max_message,
-            patience: c.multizone.patience,
-            skip_prefixes: c.multizone.skip_prefixes.clone(),
-            flush_interval: c.multizone.flush_interval,
-            subscription_limit: c.multizone.subscription_limit,
-            observer: Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)),
-            admin,
-        };
+        let options = self.sync_options(Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)), admin);
         if !is_global {
-            let link = ikada_kds::run_zone(options, c.zone.clone(), c.multizone.dialing.clone(), self.stop.clone());
+            let dialing = self.watched(c.multizone.dialing.clone(), |c| Some(c.multizone.dialing.clone()));
+            let link = ikada_kds::run_zone(options, c.zone.clone(), dialing, self.stop.clone());
             self.tracker.spawn(diagnostics.debug.tasks.named("link to the global", link));
         } else if let Some((listener, server)) = listener.zip(c.multizone.server.as_ref()) {
             self.take_zones(listener, server, options, outside, diagnostics)?;
@@ -81,8 +110,7 @@ impl Node {
 
     fn take_zones(&self, listener: TcpListener, server: &KdsServer, options: Options, outside: &Outside, diagnostics: &Diagnostics) -> Result<()> {
         let tasks = &diagnostics.debug.tasks;
-        let public_keys = server.token_keys.fixed.iter().map(|key| (key.kid.clone(), key.pem.clone())).collect();
-        let tokens = ZoneTokens { required: server.requires_token, use_secrets: server.token_keys.secrets, public_keys };
+        let tokens = self.watched(zone_tokens(server), |c| c.multizone.server.as_ref().map(zone_tokens));
         let (global, instances) = (Global::new(options, tokens, self.stop.clone()), Instances(self.store.clone()));
         self.tracker.spawn(tasks.named("sync of zones", global.clone().run(move |world| instances.living(world, NODE_PATIENCE))));
 

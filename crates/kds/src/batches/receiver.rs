@@ -118,7 +118,7 @@ impl BatchReceiver {
     }
 
     fn last_told(&self) -> Ack {
-        Ack { refused: self.told.refused.clone(), held: self.told.held.clone(), ..Ack::default() }
+        Ack { refused: self.told.refused.clone(), refused_count: self.told.refused_count, held: self.told.held.clone(), ..Ack::default() }
     }
 
     fn ack(&mut self, applied: bool) -> Step {
@@ -172,6 +172,10 @@ impl Receiver for BatchReceiver {
 
     fn committed(&mut self) {
         self.intake.committed();
+    }
+
+    fn set_room(&mut self, bytes: usize) {
+        self.intake.room = bytes;
     }
 
     fn is_complete(&self) -> bool {

@@ -155,7 +155,7 @@ impl BatchSender {
         self.steps += 1;
         let texts = |all: &[String]| all.iter().take(EXAMPLES).map(|text| shortened(text)).collect();
         let held = ack.held.map(|held| Held { count: held.count, reason: shortened(&held.reason), examples: texts(&held.examples) });
-        self.report = Report { refused: texts(&ack.refused), held };
+        self.report = Report { refused: texts(&ack.refused), refused_count: ack.refused_count.max(ack.refused.len() as u64), held };
         if let (true, State::AwaitsAck(kinds, ..)) = (ack.applied && self.pieces.is_empty(), &self.state) {
             self.events.extend(kinds.iter().map(|kind| Event::Answered(*kind, !ack.refused_kinds.iter().any(|name| name == kind.name()))));
             self.state = State::Idle;

@@ -121,6 +121,10 @@ impl Receiver for DeltaReceiver {
         self.is_patient = false;
     }
 
+    fn set_room(&mut self, bytes: usize) {
+        self.intake.room = bytes;
+    }
+
     fn is_complete(&self) -> bool {
         self.intake.is_complete()
     }

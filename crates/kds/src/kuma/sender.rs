@@ -13,7 +13,10 @@ use ikada_model::{Key, Kind};
 use ikada_world::World;
 use prost::Message;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Bytes of a response besides its resources, and of the frame around each.
 const ENVELOPE: usize = 256;
@@ -39,6 +42,8 @@ pub(crate) struct DeltaSender {
     nonce: u64,
     /// Until that resource is sent again.
     refused: BTreeMap<Key, String>,
+    /// What the receiver has NACKed, until it ACKs it. A NACK that names no resource is shown for the first of its response only.
+    rejected: BTreeMap<Key, Option<Arc<str>>>,
     events: Vec<Event>,
 }
 
@@ -48,8 +53,18 @@ fn encoded(entry: &Entry) -> Result<Bytes, String> {
 
 impl DeltaSender {
     pub fn new(end: End) -> Self {
-        let (subscriptions, refused) = Default::default();
-        DeltaSender { end, peer: None, features: Vec::new(), subscriptions, seen: Snapshot::default(), nonce: 0, refused, events: Vec::new() }
+        let (subscriptions, refused, rejected) = Default::default();
+        DeltaSender {
+            end,
+            peer: None,
+            features: Vec::new(),
+            subscriptions,
+            seen: Snapshot::default(),
+            nonce: 0,
+            refused,
+            rejected,
+            events: Vec::new(),
+        }
     }
 
     fn gets(&self, entry: &Entry) -> bool {
@@ -72,9 +87,25 @@ impl DeltaSender {
     }
 
     fn note_refusal(&mut self, key: &Key, why: &str) {
-        if self.refused.len() < EXAMPLES {
-            self.refused.insert(key.clone(), shortened(why));
+        self.refused.insert(key.clone(), shortened(why));
+    }
+
+    /// Kuma stores the rest of a response that it NACKs, and quotes the names of the resources that it has left out.
+    fn note_nack(&mut self, kind: Kind, keys: Vec<Key>, error: &str) {
+        let sent: BTreeSet<&str> = keys.iter().map(|key| &*key.name).collect();
+        let named: BTreeSet<&str> = error.split('"').filter(|quoted| sent.contains(quoted)).collect();
+        let text: Arc<str> = shortened(&format!("{kind}: {}", shortened(error))).into();
+        for (i, key) in keys.iter().filter(|key| named.is_empty() || named.contains(&*key.name)).enumerate() {
+            self.rejected.insert(key.clone(), (i == 0 || !named.is_empty()).then(|| text.clone()));
         }
+    }
+
+    fn report(&self) -> Report {
+        let unsendable = || self.subscriptions.values().filter_map(|s| s.obstacle.as_deref()).chain(self.refused.values().map(String::as_str));
+        let mut reasons: Vec<&str> = unsendable().chain(self.rejected.values().filter_map(Option::as_deref)).collect();
+        let refused_count = reasons.len() as u64;
+        reasons.dedup();
+        Report { refused: reasons.into_iter().take(EXAMPLES).map(str::to_owned).collect(), refused_count, ..Report::default() }
     }
 
     /// It has to be whole: the receiver deletes what is not in it.
@@ -144,12 +175,13 @@ impl Sender for DeltaSender {
         let awaited = &mut self.subscriptions.entry(kind).or_default().awaited;
         let answered = request["responseNonce"].as_str().and_then(|nonce| nonce.parse().ok());
         let Some((_, keys)) = awaited.take_if(|(nonce, _)| Some(*nonce) == answered) else { return Ok(()) };
-        let error = request.get("errorDetail").map(|error| shortened(error["message"].as_str().unwrap_or_default()));
+        let error = request.get("errorDetail").map(|error| error["message"].as_str().unwrap_or_default());
         self.events.push(Event::Answered(kind, error.is_none()));
-        if let Some(error) = error
-            && let Some(key) = keys.iter().find(|key| error.contains(&format!("\"{}\"", key.name))).or(keys.first())
-        {
-            self.note_refusal(key, &format!("{kind}: {error}"));
+        for key in &keys {
+            self.rejected.remove(key);
+        }
+        if let Some(error) = error {
+            self.note_nack(kind, keys, error);
         }
         Ok(())
     }
@@ -178,6 +210,15 @@ impl Sender for DeltaSender {
         }
     }
 
+    fn retry(&mut self) -> bool {
+        for key in self.rejected.keys() {
+            if let Some(subscription) = self.subscriptions.get_mut(&key.kind) {
+                subscription.changed.insert(key.clone());
+            }
+        }
+        !self.rejected.is_empty()
+    }
+
     fn peer(&self) -> Option<&Introduction> {
         self.peer.as_ref()
     }
@@ -199,7 +240,7 @@ impl Sender for DeltaSender {
             is_withheld: false,
             behind: stuck + all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum::<usize>(),
             waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
-            report: Report { refused: all().filter_map(|s| s.obstacle.as_ref()).chain(self.refused.values()).cloned().collect(), held: None },
+            report: self.report(),
         }
     }
 

@@ -1,9 +1,14 @@
 //! A connection of a zone to one node of its global.
 
-use super::stream::{BATCHES, CLUSTER, HEALTH_CHECK, OUTGOING, Raw};
+use super::{
+    activity::{Activity, Metered},
+    diagnosis,
+    stream::{BATCHES, CLUSTER, HEALTH_CHECK, OUTGOING, Raw},
+    tokens,
+};
 use crate::{
     export::HASH_SUFFIX,
-    machine::{End, LinkError},
+    machine::{End, LinkError, shortened},
     protocol::Protocol,
 };
 use bytes::Bytes;
@@ -24,7 +29,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 use tonic::{
-    Code, Request, Status, Streaming,
+    Code, Request, Response, Status, Streaming,
     client::Grpc,
     codec::CompressionEncoding,
     metadata::MetadataMap,
@@ -49,6 +54,8 @@ pub struct Dialing {
     pub token_file: Option<PathBuf>,
     /// In place of the file.
     pub token: Option<String>,
+    /// What other nodes of the cluster have in their configuration. It applies where this node has nothing.
+    pub inherited: GlobalAccess,
 }
 
 impl fmt::Debug for Dialing {
@@ -68,13 +75,40 @@ impl Dialing {
             Some(Membership::Joined(access)) => access,
             _ => GlobalAccess::default(),
         };
-        let token = self.token_file.as_deref().map(read).transpose()?.or_else(|| self.token.clone()).unwrap_or(joined.token);
+        self.over(joined)
+    }
+
+    /// Each part from the first source that has it: this node's configuration, that of the other nodes, `joined`.
+    pub(super) fn over(&self, joined: GlobalAccess) -> Result<GlobalAccess, LinkError> {
+        let (own, others) = (self.configured()?, self.inherited.clone());
+        let has_configured_ca = self.ca_file.is_some() || !others.ca_pem.is_empty();
+        let first = |all: [String; 2]| all.into_iter().find(|text| !text.is_empty()).unwrap_or_default();
+        let has_own_token = self.token_file.is_some() || self.token.is_some();
         Ok(GlobalAccess {
-            addresses: if self.addresses.is_empty() { joined.addresses } else { self.addresses.clone() },
-            ca_pem: self.ca_file.as_deref().map(read).transpose()?.unwrap_or(joined.ca_pem),
-            token: token.trim().to_owned(),
-            skip_verify: self.skip_verify || (joined.skip_verify && self.ca_file.is_none()),
+            addresses: [own.addresses, others.addresses, joined.addresses].into_iter().find(|all| !all.is_empty()).unwrap_or_default(),
+            ca_pem: if self.ca_file.is_some() { own.ca_pem } else { first([others.ca_pem, joined.ca_pem]) },
+            token: if has_own_token { own.token } else { first([others.token, joined.token]).trim().to_owned() },
+            skip_verify: self.skip_verify || others.skip_verify || (joined.skip_verify && !has_configured_ca),
         })
+    }
+
+    /// This node's configuration alone, with the files as they are now.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn configured(&self) -> Result<GlobalAccess, LinkError> {
+        let token = self.token_file.as_deref().map(read).transpose()?.or_else(|| self.token.clone()).unwrap_or_default();
+        Ok(GlobalAccess {
+            addresses: self.addresses.clone(),
+            ca_pem: self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
+            token: token.trim().to_owned(),
+            skip_verify: self.skip_verify,
+        })
+    }
+
+    /// Whether any node of the cluster is configured with the address of a global.
+    pub fn has_address(&self) -> bool {
+        !self.addresses.is_empty() || !self.inherited.addresses.is_empty()
     }
 }
 
@@ -89,13 +123,27 @@ pub fn parse_address(address: &str) -> Result<(bool, String, u16), String> {
     address.parse().ok().and_then(parts).ok_or_else(|| format!("{address:?} must be like grpcs://global.example:5685, or grpc://… without TLS"))
 }
 
-async fn secure(tcp: TcpStream, host: &str, access: &GlobalAccess) -> Result<TlsStream<TcpStream>, String> {
+async fn secure(tcp: Metered<TcpStream>, host: &str, access: &GlobalAccess) -> Result<TlsStream<Metered<TcpStream>>, LinkError> {
     let of_system = || SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
     let bundle = if access.ca_pem.is_empty() && !access.skip_verify { of_system() } else { access.ca_pem.clone() };
-    let mut config = client_config(if access.skip_verify { Trust::Anything } else { Trust::Bundle(&bundle) }).map_err(|e| e.to_string())?;
+    let unusable = |e| LinkError(format!("the zone has no usable CA for the global's certificate: see multizone.zone.kds.rootCaFile ({e})"));
+    let mut config = client_config(if access.skip_verify { Trust::Anything } else { Trust::Bundle(&bundle) }).map_err(unusable)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
-    TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| e.to_string())
+    let name = ServerName::try_from(host.to_owned()).map_err(|e| LinkError(format!("{host:?} is not a host name: {e}")))?;
+    TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|e| diagnosis::of_tls(&e, host, !access.ca_pem.is_empty()))
+}
+
+/// Explains a connection that ended before the first response. For a `grpc://` address it tries a TLS handshake, and sends nothing over it.
+async fn closed_early(address: &str, detail: &str) -> LinkError {
+    if let Ok((false, host, port)) = parse_address(address) {
+        let (host, access) = (host.trim_matches(['[', ']']), GlobalAccess { skip_verify: true, ..GlobalAccess::default() });
+        if let Ok(tcp) = TcpStream::connect((host, port)).await
+            && secure(Metered(tcp, Activity::default()), host, &access).await.is_ok()
+        {
+            return diagnosis::NEEDS_TLS.into();
+        }
+    }
+    diagnosis::of_early_close(&shortened(detail))
 }
 
 fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
@@ -114,6 +162,8 @@ fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
 pub(super) struct Connection {
     grpc: Grpc<Channel>,
     metadata: MetadataMap,
+    address: Arc<str>,
+    pub activity: Activity,
 }
 
 /// By the features of the global. A proxy on the way may have joined them with commas.
@@ -127,29 +177,59 @@ impl Connection {
         let (is_secure, host, port) = parse_address(address).map_err(LinkError)?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
-        let tcp = TcpStream::connect((bare, port)).await.map_err(|e| failed(&e))?;
+        let tcp = TcpStream::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();
-        let hint = |e| LinkError(format!("TLS has failed: {e}; see multizone.zone.kds.rootCaFile here, and general.tlsNames of the global"));
-        let mut socket = Some(if is_secure { Either::Left(secure(tcp, bare, access).await.map_err(hint)?) } else { Either::Right(tcp) });
+        let activity = Activity::default();
+        let tcp = Metered(tcp, activity.clone());
+        let mut socket = Some(if is_secure { Either::Left(secure(tcp, bare, access).await?) } else { Either::Right(tcp) });
         // The library must not connect again by itself: the next connection may be to another address.
         let once = tower::service_fn(move |_: Uri| std::future::ready(socket.take().map(TokioIo::new).ok_or_else(|| io::Error::other("closed"))));
         let origin = format!("{}://{host}:{port}", if is_secure { "https" } else { "http" }).parse::<Uri>().map_err(|e| failed(&e))?;
         let endpoint = Endpoint::from_shared(format!("http://{host}:{port}")).map_err(|e| failed(&e))?.origin(origin);
-        let channel = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(PONG).connect_with_connector(once).await.map_err(|e| failed(&e))?;
+        let channel = endpoint.http2_keep_alive_interval(PING).keep_alive_timeout(PONG).connect_with_connector(once).await;
+        let channel = match channel {
+            Ok(channel) => channel,
+            Err(error) => return Err(closed_early(address, &error.to_string()).await),
+        };
         let gzip = CompressionEncoding::Gzip;
         let grpc = Grpc::new(channel).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
-        Ok(Connection { grpc, metadata: metadata(end, &access.token)? })
+        Ok(Connection { grpc, metadata: metadata(end, &access.token)?, address: address.into(), activity })
+    }
+
+    /// Adds what the address itself suggests about a failure.
+    pub fn hinted(address: &str, error: LinkError) -> LinkError {
+        match parse_address(address) {
+            Ok((.., port)) => diagnosis::with_port_hint(error, port),
+            Err(_) => error,
+        }
+    }
+
+    /// Explains why the first call on this connection failed.
+    pub async fn explain(&self, status: Status) -> LinkError {
+        if std::error::Error::source(&status).is_some() {
+            return closed_early(&self.address, status.message()).await;
+        }
+        let zone = self.metadata.get("client-id").and_then(|zone| zone.to_str().ok()).unwrap_or_default();
+        match status.code() {
+            Code::Unauthenticated => LinkError(tokens::with_advice(&shortened(status.message()), zone)),
+            _ => status.into(),
+        }
+    }
+
+    /// A unary call without a request body.
+    pub async fn call(mut self, path: &'static str) -> Result<Response<Bytes>, Status> {
+        let request = self.request(Bytes::new()).await?;
+        self.grpc.unary(request, PathAndQuery::from_static(path), Raw).await
     }
 
     async fn request<T>(&mut self, message: T) -> Result<Request<T>, Status> {
-        self.grpc.ready().await.map_err(|e| Status::unavailable(format!("the connection has ended ({e})")))?;
+        self.grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
         Ok(Request::from_parts(self.metadata.clone(), Default::default(), message))
     }
 
     /// What the global speaks, and its answer.
-    pub async fn check_health(mut self) -> Result<(Protocol, Bytes), Status> {
-        let request = self.request(Bytes::new()).await?;
-        match self.grpc.unary(request, PathAndQuery::from_static(HEALTH_CHECK), Raw).await {
+    pub async fn check_health(self) -> Result<(Protocol, Bytes), Status> {
+        match self.call(HEALTH_CHECK).await {
             Ok(answer) => Ok((common_protocol(answer.metadata()), answer.into_inner())),
             // Kuma makes the Zone when a stream opens, and may not take a health check before.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => Ok((Protocol::Kuma, Bytes::new())),
@@ -179,6 +259,16 @@ mod tests {
         for odd in ["", "global:5685", "https://global:5682", "grpcs://", "grpcs://global:99999", "grpcs://:1"] {
             assert!(parse_address(odd).is_err(), "{odd}");
         }
+    }
+
+    #[test]
+    fn own_settings_come_before_those_of_other_nodes_and_of_the_join() {
+        let access =
+            |from: &str| GlobalAccess { addresses: vec![from.to_owned()], ca_pem: from.to_owned(), token: from.to_owned(), skip_verify: false };
+        let joined = || GlobalAccess { skip_verify: true, ..access("join") };
+        let dialing = Dialing { token: Some("own\n".to_owned()), inherited: access("other"), ..Dialing::default() };
+        assert!(dialing.over(joined()).unwrap() == GlobalAccess { token: "own".to_owned(), ..access("other") });
+        assert!(Dialing::default().over(joined()).unwrap() == joined());
     }
 
     #[test]

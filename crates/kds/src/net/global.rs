@@ -1,10 +1,12 @@
 //! The gRPC service of a node of the global.
 
 use super::{
+    activity::Activity,
     node::{Node, Options, now, ticks},
     receiving::receive,
+    rejections::Rejections,
     sending::{Caller, Sending},
-    stream::{AdminRpc, BATCHES, CLUSTER, HEALTH_CHECK, OUTGOING, Pipe, Raw, Wire},
+    stream::{AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, NOT_A_METHOD, OUTGOING, PROBE, Pipe, Raw, Wire},
     tokens::{self, ZoneTokens},
 };
 use crate::{
@@ -16,6 +18,7 @@ use crate::{
 use bytes::Bytes;
 use futures::{StreamExt, future::ready, stream::BoxStream};
 use http::HeaderMap;
+use http_body_util::BodyExt;
 use ikada_admission::zones::{Lineage, Peer};
 use ikada_model::{Kind, ident};
 use ikada_world::World;
@@ -27,7 +30,7 @@ use std::{
     sync::{Arc, Weak},
     time::SystemTime,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Request, Response, Status, Streaming, body::Body, codec::CompressionEncoding, metadata::MetadataValue, server::Grpc};
@@ -64,23 +67,30 @@ impl Method {
     }
 }
 
-/// The calls of a zone take turns in entering themselves into its insight.
-type InsightLock = tokio::sync::Mutex<()>;
+/// What the open calls of one zone on this node share.
+#[derive(Default)]
+struct ZoneCalls {
+    /// The calls take turns in entering themselves into the zone's insight.
+    insight: tokio::sync::Mutex<()>,
+    activity: Activity,
+}
 
 /// A call that was let in.
 struct Call {
     zone: String,
     caller: Caller,
+    source: IpAddr,
     token: Option<String>,
     opened: SystemTime,
-    turn: Arc<InsightLock>,
+    turn: Arc<ZoneCalls>,
 }
 
 /// Takes zones.
 pub struct Global {
     node: Node,
-    tokens: ZoneTokens,
-    turns: Mutex<HashMap<String, Weak<InsightLock>>>,
+    tokens: watch::Receiver<ZoneTokens>,
+    rejections: Rejections,
+    turns: Mutex<HashMap<String, Weak<ZoneCalls>>>,
     /// Ids of the subscriptions that this process serves.
     served: Mutex<BTreeSet<String>>,
     tasks: TaskTracker,
@@ -99,9 +109,17 @@ fn former_name(world: &World, zone: &str, cluster: &str) -> Option<String> {
 
 impl Global {
     /// It needs [`Global::run`] beside it. All streams end with `stop`.
-    pub fn new(options: Options, tokens: ZoneTokens, stop: CancellationToken) -> Arc<Global> {
+    pub fn new(options: Options, tokens: watch::Receiver<ZoneTokens>, stop: CancellationToken) -> Arc<Global> {
         let node = Node::new(options, Direction::ToZone, "");
-        Arc::new(Global { node, tokens, turns: Mutex::default(), served: Mutex::default(), tasks: TaskTracker::new(), stop })
+        Arc::new(Global {
+            node,
+            tokens,
+            rejections: Rejections::default(),
+            turns: Mutex::default(),
+            served: Mutex::default(),
+            tasks: TaskTracker::new(),
+            stop,
+        })
     }
 
     /// Follows the store, and closes subscriptions that nobody serves. `living`: the processes of this cluster, as its leader sees them.
@@ -156,7 +174,7 @@ impl Global {
         }
     }
 
-    fn turn(&self, zone: &str) -> Result<Arc<InsightLock>, Status> {
+    fn turn(&self, zone: &str) -> Result<Arc<ZoneCalls>, Status> {
         let mut turns = self.turns.lock();
         turns.retain(|_, turn| turn.strong_count() > 0);
         let turn = turns.get(zone).and_then(Weak::upgrade).unwrap_or_default();
@@ -179,18 +197,18 @@ impl Global {
             return Err(Status::unavailable(NO_QUORUM));
         }
         let token = text("authorization").map(|value| value.trim().rsplit(' ').next().unwrap_or_default());
-        self.tokens.check(&tokens::deciding(&world), zone, token, opened).map_err(|why| unauthenticated(&why))?;
+        self.tokens.borrow().check(&tokens::deciding(&world), (zone, address), token, opened).map_err(|why| unauthenticated(&why))?;
         if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES {
             return Err(Status::resource_exhausted(format!("the global has {MAX_ZONES} zones: delete one, or create this one by hand")));
         }
         let caller = Caller { cluster: shortened(text(CLUSTER).unwrap_or_default()), address: address.to_string(), has_token: token.is_some() };
-        Ok(Call { zone: zone.to_owned(), caller, token: token.map(str::to_owned), opened, turn: self.turn(zone)? })
+        Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), opened, turn: self.turn(zone)? })
     }
 
     /// Makes the Zone, and notes the call in its insight, unless another cluster has that name.
     async fn enter(&self, call: &Call, method: Option<Method>) -> Result<(), Status> {
         let (Call { zone, caller, .. }, Options { store, introduction, .. }) = (call, &self.node.options);
-        let _turn = call.turn.lock().await;
+        let _turn = call.turn.insight.lock().await;
         let former = method.is_none().then(|| former_name(&store.world(), zone, &caller.cluster)).flatten();
         if let Some(former) = &former {
             tracing::warn!(zone, "this zone was named {former} before; other zones get what it had then until `ikadactl delete zone {former}`");
@@ -207,31 +225,60 @@ impl Global {
         self.node.edit_insight(zone, true, note).await.map_err(|e| Status::unavailable(e.0))?.map_err(Status::already_exists)
     }
 
+    /// Logs a rejected call. If a known zone of that name is offline, its insight gets the reason.
+    async fn report_rejection(&self, zone: &str, address: IpAddr, status: &Status) {
+        let (world, reason) = (self.node.options.store.world(), status.message());
+        let is_known = world.find(Kind::Zone, "", zone).is_some();
+        if !self.rejections.is_due(is_known.then_some(zone), reason) {
+            return;
+        }
+        tracing::warn!(zone, %address, "a zone is refused: {reason}");
+        if is_known && status.code() == tonic::Code::Unauthenticated {
+            let text = format!("a call from {address} under this name was refused: {reason}");
+            self.node.edit_insight(zone, false, |insight| insight.note_rejection(&text, now())).await.ok();
+        }
+    }
+
     /// Answers a gRPC request from this address.
     pub async fn handle(self: Arc<Self>, request: http::Request<Body>, address: IpAddr) -> http::Response<Body> {
         let (head, body) = request.into_parts();
         let method = Method::of(head.uri.path()).filter(|method| !matches!(method, Method::Admin(_)) || self.node.options.admin.is_some());
-        if method.is_none() && head.uri.path() != HEALTH_CHECK {
-            return Status::unimplemented("this port is for the sync of zones").into_http();
+        let is_probe = head.uri.path() == PROBE;
+        if method.is_none() && !is_probe && head.uri.path() != HEALTH_CHECK {
+            return Status::unimplemented(NOT_A_METHOD).into_http();
         }
         let entered = async {
             let call = self.let_in(&head.headers, address)?;
-            self.enter(&call, method).await.map(|()| call)
+            if !is_probe {
+                self.enter(&call, method).await?;
+                self.rejections.clear(&call.zone);
+            }
+            Ok::<_, Status>(call)
         };
         let call = match entered.await {
             Ok(call) => Arc::new(call),
             Err(status) => {
                 let zone = shortened(head.headers.get("client-id").and_then(|name| name.to_str().ok()).unwrap_or_default());
-                tracing::warn!(zone, %address, "a zone is refused: {}", status.message());
+                if !is_probe {
+                    self.report_rejection(&zone, address, &status).await;
+                }
                 return status.into_http();
             }
         };
+        let activity = call.turn.activity.clone();
+        let body = Body::new(body.map_frame(move |frame| {
+            activity.record(frame.data_ref().map_or(0, Bytes::len));
+            frame
+        }));
         let (gzip, request) = (CompressionEncoding::Gzip, http::Request::from_parts(head, body));
         let mut grpc = Grpc::new(Raw).accept_compressed(gzip).send_compressed(gzip).max_decoding_message_size(self.node.options.max_message);
         let Some(method) = method else {
             let healthy = |_: Request<Bytes>| {
                 let mut response = Response::new(NO_INTERVAL);
                 response.metadata_mut().insert("features", MetadataValue::from_static(BATCHES));
+                if let Ok(id) = rules::deployment(&self.node.options.store.world()).parse() {
+                    response.metadata_mut().insert(DEPLOYMENT, id);
+                }
                 ready(Ok(response))
             };
             return grpc.unary(tower::service_fn(healthy), request).await;
@@ -250,7 +297,7 @@ impl Global {
 
     async fn serve(&self, call: &Call, method: Method, pipe: Pipe) -> Status {
         let (node, zone) = (&self.node, &call.zone);
-        let wire = |protocol, pipe: Pipe| Wire::new(protocol, pipe.tx, ready(Ok(pipe.rx)));
+        let wire = |protocol, pipe: Pipe| Wire::new(protocol, call.turn.activity.clone(), pipe.tx, ready(Ok(pipe.rx)));
         match method {
             Method::Sync(protocol, Direction::ToZone) => {
                 let sending = Sending::new(node, zone, protocol, call.caller.clone());
@@ -287,7 +334,7 @@ impl Global {
         tokio::select! {
             Err(why) = stream => Status::aborted(why.0),
             status = self.objection(call) => status,
-            () = self.stop.cancelled() => Status::unavailable("this node of the global stops"),
+            () = self.stop.cancelled() => Status::unavailable("the global's node that held the connection was shut down"),
         }
     }
 
@@ -297,9 +344,9 @@ impl Global {
         let (mut checked, mut lonely) = (None, 0);
         while lonely < LONELY_TICKS {
             ticks.tick().await;
-            let deciding = tokens::deciding(&store.world());
+            let deciding = (self.tokens.borrow().clone(), tokens::deciding(&store.world()));
             if checked.as_ref() != Some(&deciding)
-                && let Err(why) = self.tokens.check(&deciding, &call.zone, call.token.as_deref(), call.opened)
+                && let Err(why) = deciding.0.check(&deciding.1, (&call.zone, call.source), call.token.as_deref(), call.opened)
             {
                 return unauthenticated(&why);
             }

@@ -1,9 +1,13 @@
 //! Links over gRPC: the clock, the sockets and the store for the state machines.
 
+mod activity;
+mod diagnosis;
 mod dial;
 mod global;
 mod node;
+mod probe;
 mod receiving;
+mod rejections;
 mod sending;
 mod stream;
 mod tokens;
@@ -12,6 +16,7 @@ mod zone;
 pub use dial::{Dialing, parse_address};
 pub use global::Global;
 pub use node::{Observer, Options};
+pub use probe::probe;
 pub use stream::{AdminRpc, AdminStreams, Pipe};
-pub use tokens::ZoneTokens;
+pub use tokens::{Exemption, ZoneTokens};
 pub use zone::run_zone;

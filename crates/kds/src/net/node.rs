@@ -4,7 +4,7 @@ use super::stream::AdminStreams;
 use crate::{
     catalog::{Catalog, Snapshot},
     insight::Insight,
-    machine::{End, Event, Introduction, LinkError},
+    machine::{EXAMPLES, End, Event, Introduction, LinkError},
     rules::Direction,
 };
 use ikada_model::{Kind, Timestamp};
@@ -39,6 +39,8 @@ pub struct Options {
     pub introduction: Introduction,
     /// Bytes of a message, unpacked.
     pub max_message: usize,
+    /// On a global: the bytes that all zones together may store.
+    pub max_stored: Arc<dyn Fn() -> usize + Send + Sync>,
     /// A link whose message has no answer for so long is ended.
     pub patience: Duration,
     /// Labels that are not sent.
@@ -144,6 +146,23 @@ impl Node {
         self.options.store.linearizable().await?;
         self.refresh().await?;
         Ok(self.snapshots.subscribe())
+    }
+
+    /// The bytes that all zones together may still add on a global, as of its latest state.
+    pub async fn room(&self) -> Result<usize, LinkError> {
+        if self.direction == Direction::ToGlobal {
+            return Ok(usize::MAX);
+        }
+        if self.snapshots.borrow().position.index < self.options.store.world().index() {
+            self.refresh().await?;
+        }
+        Ok((self.options.max_stored)().saturating_sub(self.snapshots.borrow().zone_bytes()))
+    }
+
+    /// What is not sent on the link of this zone: the number of resources, and examples with their reasons.
+    pub fn not_sent(&self, zone: &str) -> (usize, Vec<String>) {
+        let snapshot = self.snapshots.borrow().clone();
+        (snapshot.not_sent(zone).count(), snapshot.not_sent(zone).take(EXAMPLES).collect())
     }
 
     /// Keeps the catalog up to date, until the store ends.

@@ -26,6 +26,8 @@ type LockedReceiver = Arc<Mutex<Box<dyn Receiver>>>;
 async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire, mut incoming: Option<Bytes>) -> Result<(), LinkError> {
     let mut lost = 0;
     while lost < ATTEMPTS {
+        let room = node.room().await?;
+        receiver.lock().set_room(room);
         let (world, received) = (node.options.store.world(), incoming.take());
         let step = blocking(receiver, move |r| received.map_or(Ok(()), |message| r.receive(message, &world)).and_then(|()| r.step(&world)));
         match step.await?? {
@@ -93,7 +95,7 @@ pub(super) async fn receive(node: &Node, end: End, protocol: Protocol, mut wire:
         if first_heard.is_some_and(|at| at.elapsed() > ALL_KINDS) {
             receiver.lock().stop_waiting();
         }
-        if complete.is_some() && !may_be_silent && last_heard.elapsed() > node.options.patience {
+        if complete.is_some() && !may_be_silent && last_heard.elapsed().min(wire.activity.since_payload()) > node.options.patience {
             let is_unanswered = protocol == Protocol::Kuma && first_heard.is_none();
             let hint = if is_unanswered { " (if the global is a restored Ikada, it waits for `ikadactl zone confirm`)" } else { "" };
             return Err(node.stalled(&end.zone, &format!("the subscriptions{hint}")));

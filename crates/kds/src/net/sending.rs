@@ -1,6 +1,7 @@
 //! Drives a sender, and keeps its subscription in the ZoneInsight.
 
 use super::{
+    activity::transfer_time,
     node::{Node, TICK, blocking, now, ticks},
     stream::Wire,
 };
@@ -21,6 +22,9 @@ use std::{
 const WITHHELD: &str = "this control plane was restored or recovered, and sends nothing to Kuma, which would delete what is missing here. When all \
                         is here again, run `ikadactl zone confirm` here";
 
+/// The pause before NACKed resources are sent again. It doubles from the first value to the second while the peer keeps rejecting them.
+const RETRY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(300)];
+
 /// The zone of a stream.
 #[derive(Clone, Default)]
 pub(super) struct Caller {
@@ -38,6 +42,8 @@ struct Ledger {
     since: Option<(Instant, Timestamp)>,
     /// When a piece of it last got through.
     stepped: Option<Instant>,
+    /// The size of the largest message since everything was last answered.
+    largest: usize,
 }
 
 /// What an insight tells at once.
@@ -45,6 +51,8 @@ struct Ledger {
 struct Trouble {
     behind: Option<(usize, Timestamp)>,
     report: Report,
+    /// The number of resources that are not sent, and examples.
+    not_sent: (usize, Vec<String>),
     is_withheld: bool,
 }
 
@@ -84,12 +92,13 @@ impl<'a> Sending<'a> {
         insight.subscribe(subscription, self.node.options.subscription_limit);
         insight.note("protocol", self.protocol.name());
         insight.note("cluster", self.caller.cluster.as_str());
-        insight.note("error", "");
+        insight.note_error("", now());
         Ok(())
     }
 
-    fn record(&self, progress: Progress, events: Vec<Event>) {
+    fn record(&self, progress: Progress, events: Vec<Event>, sent_bytes: usize) {
         let mut ledger = self.ledger.lock();
+        ledger.largest = if progress.waiting.is_some() { ledger.largest.max(sent_bytes) } else { 0 };
         for event in events {
             ledger.counts.add(event);
             self.node.observe(&self.end.zone, event);
@@ -121,19 +130,24 @@ impl<'a> Sending<'a> {
         let peer = blocking(&sender, move |s| s.receive(first, &world).map(|()| s.peer().cloned().unwrap_or_default())).await??;
         node.edit_insight(zone, false, |insight| self.subscribe(insight, &peer)).await?.map_err(LinkError)?;
         let exchange = async {
-            let mut incoming = None;
+            let (mut incoming, mut pause) = (None, RETRY[0]);
+            let mut retry_at = tokio::time::Instant::now() + pause;
             loop {
                 let (snapshot, world, received) = (snapshots.borrow_and_update().clone(), options.store.world(), incoming.take());
                 let (message, progress, events) = blocking(&sender, move |s| {
                     received.map_or(Ok(()), |message| s.receive(message, &world)).map(|()| (s.poll(&snapshot), s.progress(), s.events()))
                 })
                 .await??;
-                self.record(progress, events);
+                self.record(progress, events, message.as_ref().map_or(0, |message| message.len()));
                 match message {
                     Some(message) => wire.send(message, options.patience).await?,
                     None => tokio::select! {
                         message = wire.message() => incoming = Some(message?),
                         Ok(()) = snapshots.changed() => {}
+                        () = tokio::time::sleep_until(retry_at) => {
+                            pause = if sender.lock().retry() { (pause * 2).min(RETRY[1]) } else { RETRY[0] };
+                            retry_at = tokio::time::Instant::now() + pause;
+                        }
                     },
                 }
             }
@@ -154,15 +168,17 @@ impl<'a> Sending<'a> {
             if insight::open_subscription(&node.options.store.world(), zone).is_none_or(|open| open["id"] != self.id()) {
                 return Err("a newer connection of this zone has taken over, or the zone was deleted".into());
             }
-            let Ledger { counts, progress, since, stepped } = self.ledger.lock().clone();
+            let Ledger { counts, progress, since, stepped, largest } = self.ledger.lock().clone();
             let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
             node.observe(zone, Event::Behind(progress.behind, lag));
-            if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > node.options.patience) {
+            let limit = node.options.patience + transfer_time(largest);
+            if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit) {
                 return Err(node.stalled(zone, &what));
             }
             let trouble = Trouble {
                 behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)),
                 report: progress.report,
+                not_sent: node.not_sent(zone),
                 is_withheld: progress.is_withheld,
             };
             if written.as_ref().is_some_and(|(at, c, t)| *t == trouble && (*c == counts || at.elapsed() < node.options.flush_interval)) {
@@ -181,6 +197,8 @@ impl<'a> Sending<'a> {
             insight.note("behind", trouble.behind.map(|(count, _)| count));
             insight.note("behindSince", json!(trouble.behind.map(|(_, since)| since)));
             insight.note("withheld", trouble.is_withheld.then_some(WITHHELD));
+            insight.note("notSentCount", trouble.not_sent.0);
+            insight.note("notSent", trouble.not_sent.1.clone());
             insight.note_report(&trouble.report, "ByPeer");
         }
     }

@@ -1,20 +1,33 @@
 //! A gRPC stream as messages of bytes. The transport writes from a queue and a task of its own reads: neither waits for the other.
 
+use super::{
+    activity::{Activity, transfer_time},
+    diagnosis,
+};
 use crate::{
     machine::{LinkError, shortened},
     protocol::Protocol,
 };
 use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes};
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
-    Status, Streaming,
+    Code, Status, Streaming,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
 pub(super) const HEALTH_CHECK: &str = "/kuma.mesh.v1alpha1.GlobalKDSService/HealthCheck";
+/// Authenticates a zone and stores nothing. It is in Kuma's service so that Kuma's answer tells its KDS port from its other gRPC ports.
+pub(super) const PROBE: &str = "/kuma.mesh.v1alpha1.KDSSyncService/IkadaProbe";
+/// The header of the answer to [`PROBE`] with the global's `kuma-cluster-id`.
+pub(super) const DEPLOYMENT: &str = "ikada-global-id";
+/// The global's answer to an unknown method. Zones recognize earlier versions by this text.
+pub(super) const NOT_A_METHOD: &str = "this port is for the sync of zones";
 /// In the header `features`: the protocol between two Ikadas is spoken.
 pub(super) const BATCHES: &str = "ikada-batches";
 /// The header with the id of a zone's cluster.
@@ -119,7 +132,12 @@ impl From<Status> for LinkError {
     fn from(status: Status) -> Self {
         let is_transport = std::error::Error::source(&status).is_some();
         let text = if status.message().is_empty() { status.code().description() } else { status.message() };
-        LinkError(if is_transport { format!("the connection has ended ({})", shortened(text)) } else { shortened(text) })
+        let text = shortened(text);
+        LinkError(match status.code() {
+            _ if is_transport => format!("the connection has ended: the peer stopped, or a load balancer or firewall on the way closed it ({text})"),
+            Code::Unimplemented => format!("{} ({text})", diagnosis::NOT_KDS),
+            _ => text,
+        })
     }
 }
 
@@ -129,17 +147,21 @@ type Incoming = Result<Bytes, LinkError>;
 pub(super) struct Wire {
     tx: mpsc::Sender<Bytes>,
     rx: mpsc::Receiver<Incoming>,
+    pub activity: Activity,
+    /// The size of the largest message that was sent.
+    largest: AtomicUsize,
     _reader: AbortOnDropHandle<()>,
 }
 
 async fn read(
     opened: impl Future<Output = Result<Streaming<Bytes>, Status>>,
     silence: Duration,
+    activity: &Activity,
     to: &mpsc::Sender<Incoming>,
 ) -> Result<(), LinkError> {
-    let silent = |_| LinkError(format!("the other side has said nothing for {silence:?}"));
-    let mut messages = timeout(silence, opened).await.map_err(silent)??;
-    while let Some(message) = timeout(silence, messages.message()).await.map_err(silent)?? {
+    let silent = || LinkError(format!("the other side has sent nothing for {silence:?}: it is down, or the network drops its packets"));
+    let mut messages = activity.unless_silent(silence, opened).await.ok_or_else(silent)??;
+    while let Some(message) = activity.unless_silent(silence, messages.message()).await.ok_or_else(silent)?? {
         if !message.is_empty() && to.send(Ok(message)).await.is_err() {
             break;
         }
@@ -156,18 +178,24 @@ async fn beat(tx: mpsc::Sender<Bytes>) -> Result<(), LinkError> {
 
 impl Wire {
     /// Messages can be sent before the stream is `opened`: Kuma sends its headers with its first response.
-    pub fn new(protocol: Protocol, tx: mpsc::Sender<Bytes>, opened: impl Future<Output = Result<Streaming<Bytes>, Status>> + Send + 'static) -> Wire {
+    pub fn new(
+        protocol: Protocol,
+        activity: Activity,
+        tx: mpsc::Sender<Bytes>,
+        opened: impl Future<Output = Result<Streaming<Bytes>, Status>> + Send + 'static,
+    ) -> Wire {
         let ((to, rx), beats, has_heartbeats) = (mpsc::channel(INCOMING), tx.clone(), protocol == Protocol::Ikada);
+        let watched = activity.clone();
         let reader = tokio::spawn(async move {
             let ended = tokio::select! {
-                ended = read(opened, if has_heartbeats { SILENCE } else { Duration::MAX }, &to) => ended,
+                ended = read(opened, if has_heartbeats { SILENCE } else { Duration::MAX }, &watched, &to) => ended,
                 never = beat(beats), if has_heartbeats => never,
             };
             if let Err(why) = ended {
                 to.send(Err(why)).await.ok();
             }
         });
-        Wire { tx, rx, _reader: AbortOnDropHandle::new(reader) }
+        Wire { tx, rx, activity, largest: AtomicUsize::new(0), _reader: AbortOnDropHandle::new(reader) }
     }
 
     /// May be dropped and called again.
@@ -177,6 +205,8 @@ impl Wire {
 
     /// Of a stream that is closed, [`Wire::message`] tells why.
     pub async fn send(&self, message: Bytes, patience: Duration) -> Result<(), LinkError> {
+        let largest = self.largest.fetch_max(message.len(), Ordering::Relaxed);
+        let patience = patience + transfer_time(largest);
         timeout(patience, self.tx.send(message)).await.map(drop).map_err(|_| LinkError(format!("the other side has read nothing for {patience:?}")))
     }
 }

@@ -5,8 +5,12 @@ use ikada_admission::secrets;
 use ikada_model::{Kind, Resource};
 use ikada_pki::token::{KeyScope, Revocations, VerificationKeys, ZoneClaims, validate};
 use ikada_world::World;
+use ipnet::IpNet;
 use serde_json::Value;
 use std::{
+    fmt,
+    net::IpAddr,
+    str::FromStr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -14,11 +18,41 @@ use std::{
 /// A token is said to expire so long before, or in the last quarter of a shorter life.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 
+/// Allows one zone to connect without a token from one network. A stock Kuma zone cannot send a token.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Exemption {
+    /// The name of the zone.
+    pub zone: String,
+    /// The source addresses, as the global sees them.
+    pub sources: IpNet,
+}
+
+impl FromStr for Exemption {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = |(zone, sources): (&str, &str)| {
+            let (zone, sources) = (zone.trim(), sources.trim());
+            let sources = sources.parse::<IpNet>().or_else(|_| sources.parse::<IpAddr>().map(IpNet::from)).ok()?.trunc();
+            (!zone.is_empty() && ikada_model::ident::mesh_error(zone).is_none()).then(|| Exemption { zone: zone.to_owned(), sources })
+        };
+        text.split_once('=').and_then(parse).ok_or_else(|| format!("{text:?} must be a zone and a network, such as \"kube=10.8.0.0/16\""))
+    }
+}
+
+impl fmt::Display for Exemption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.zone, self.sources)
+    }
+}
+
 /// What a global asks of zones.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZoneTokens {
     /// A zone without a token is refused. One that is sent is checked in any case.
     pub required: bool,
+    /// Zones that need no token.
+    pub exemptions: Vec<Exemption>,
     /// The signing keys of the store count.
     pub use_secrets: bool,
     /// Public keys of the configuration: id and PEM.
@@ -31,13 +65,58 @@ pub(super) fn deciding(world: &World) -> Vec<Arc<Resource>> {
     world.list(Kind::GlobalSecret).filter(|r| r.name().starts_with(&keys) || r.name() == revocations).cloned().collect()
 }
 
+/// The command that makes the token of a zone's control planes.
+pub(super) fn command(zone: &str) -> String {
+    format!("ikadactl generate zone-token --zone {zone} --scope cp --valid-for 8760h")
+}
+
+/// Appends the likely cause of a rejected token, and how to get a working one. The advice of an earlier version, whose command fails, is removed.
+pub(super) fn with_advice(reason: &str, zone: &str) -> String {
+    let command = command(zone);
+    if reason.contains(&command) {
+        return reason.to_owned();
+    }
+    let reason = reason.split(": `ikadactl").next().unwrap_or_default();
+    // These are Kuma's texts, which every kind of global sends.
+    let cause = match reason {
+        _ if reason.contains("signature is invalid") => ": the token is from another global, or the zone dials the wrong global",
+        _ if reason.contains("no signing key with KID") => "; otherwise the token is from another global",
+        _ => "",
+    };
+    format!("{reason}{cause}. Run `{command}` against the global, and put the token into the zone's multizone.zone.kds.auth.tokenPath")
+}
+
 impl ZoneTokens {
+    fn check_without_token(&self, zone: &str, source: IpAddr) -> Result<(), String> {
+        const SETTING: &str = "multizone.global.kds.auth.exemptZones";
+        let (source, mut exemptions) = (source.to_canonical(), self.exemptions.iter().filter(|exemption| exemption.zone == zone).peekable());
+        let is_listed = exemptions.peek().is_some();
+        if !self.required || exemptions.any(|exemption| exemption.sources.contains(&source)) {
+            return Ok(());
+        }
+        Err(match is_listed {
+            true => format!("a token is required, because {SETTING} does not exempt this zone at the source address {source}"),
+            false => format!("a token is required (a stock Kuma zone cannot send one: add \"{zone}={source}\" to the global's {SETTING})"),
+        })
+    }
+
     /// `opened`: when the stream began. A link outlives the end of its token, but not its revocation.
-    pub(super) fn check(&self, deciding: &[Arc<Resource>], zone: &str, token: Option<&str>, opened: SystemTime) -> Result<(), String> {
-        let Some(token) = token else {
-            let how = format!("a token is required: `ikadactl generate zone-token --zone {zone} --scope cp`, for multizone.zone.kds.auth.tokenPath");
-            return if self.required { Err(how) } else { Ok(()) };
+    pub(super) fn check(
+        &self,
+        deciding: &[Arc<Resource>],
+        (zone, source): (&str, IpAddr),
+        token: Option<&str>,
+        opened: SystemTime,
+    ) -> Result<(), String> {
+        let checked = match token {
+            Some(token) => self.check_token(deciding, zone, token, opened),
+            None => self.check_without_token(zone, source),
         };
+        // The reason may quote the token's own fields, and must leave room for the advice.
+        checked.map_err(|reason| with_advice(&reason.chars().take(300).collect::<String>(), zone))
+    }
+
+    fn check_token(&self, deciding: &[Arc<Resource>], zone: &str, token: &str, opened: SystemTime) -> Result<(), String> {
         let stored: Vec<(&str, Vec<u8>)> = deciding.iter().filter_map(|r| Some((r.name(), secrets::data(r)?))).collect();
         let counting = stored.iter().filter(|_| self.use_secrets).map(|(name, data)| (*name, data.as_slice()));
         let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, counting);
@@ -68,6 +147,32 @@ pub(super) fn ends_soon(token: &str, now: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_exemption_holds_for_one_name_from_its_networks_only() {
+        let exemptions = ["kube=10.8.0.0/16", " kube = fd00::/8", "edge=192.0.2.7"].map(|text| text.parse().unwrap()).into();
+        let tokens = ZoneTokens { required: true, exemptions, use_secrets: true, public_keys: Vec::new() };
+        let check = |zone, source: &str, token| tokens.check(&[], (zone, source.parse().unwrap()), token, SystemTime::now());
+        for (zone, source) in [("kube", "10.8.255.1"), ("kube", "::ffff:10.8.0.1"), ("kube", "fd12::1"), ("edge", "192.0.2.7")] {
+            assert_eq!(check(zone, source, None), Ok(()), "{zone} at {source}");
+        }
+        assert!(check("kube", "10.9.0.1", None).unwrap_err().contains("at the source address 10.9.0.1"));
+        assert!(check("edge", "10.8.0.1", None).is_err());
+        assert!(check("west", "10.8.0.1", None).unwrap_err().contains("add \"west=10.8.0.1\""));
+        assert!(check("kube", "10.8.0.1", Some("forged")).is_err(), "a token that is sent is always checked");
+        for invalid in ["kube", "kube=", "=10.0.0.0/8", "*=10.0.0.0/8", "kube=10.0.0.0/33", "kube=example.org"] {
+            assert!(invalid.parse::<Exemption>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn the_advice_of_an_earlier_global_is_replaced_once() {
+        let old = "authentication failed: a token is required: `ikadactl generate zone-token --zone west --scope cp`, for multizone.zone.kds.auth.tokenPath";
+        let new = with_advice(old, "west");
+        assert!(new.matches("ikadactl").count() == 1 && new.contains("--valid-for"), "{new}");
+        assert_eq!(with_advice(&new, "west"), new);
+        assert!(with_advice("could not parse token: token signature is invalid", "west").contains("from another global"));
+    }
 
     #[test]
     fn the_end_of_a_token_is_told_in_time() {

@@ -1,6 +1,7 @@
 //! The leader of a zone holds the link to the global.
 
 use super::{
+    diagnosis,
     dial::{Connection, Dialing},
     node::{Node, Options, TICK, now, ticks},
     receiving::receive,
@@ -15,7 +16,7 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_admission::zones::{self, GlobalAccess, Membership};
+use ikada_admission::zones::{self, GlobalAccess, Membership, Peer};
 use ikada_model::{
     GoDuration, Timestamp,
     protobuf::{Message, Type, field, wire},
@@ -26,7 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    sync::{Notify, broadcast::error::RecvError},
+    sync::{Notify, broadcast::error::RecvError, watch},
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -42,13 +43,18 @@ const STEADY: Duration = Duration::from_secs(5);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(300);
 /// What goes on is said again after this.
 const REMINDER: Duration = Duration::from_secs(600);
-const NOT_JOINED: &str = "this zone has meshes of its own and does not sync with its global, which would replace them: run `ikadactl zone join`";
+const NOT_JOINED: &str =
+    "this zone has meshes of its own and does not sync with its global, which would replace them: see `ikadactl zone join --help`";
+const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone.globalAddress is not set on its leader, so sync has stopped: set it on \
+                          every node, or run `ikadactl zone leave`";
 
 static HEALTH: Message = Message { name: "kuma.mesh.v1alpha1.ZoneHealthCheckResponse", fields: &[field(1, "interval", Type::Duration)] };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Standing {
     Alone,
+    /// It has synced before, and no node has an address any more.
+    NoAddress,
     NotJoined,
     Member,
 }
@@ -56,11 +62,11 @@ enum Standing {
 struct Zone<'a> {
     name: &'a str,
     node: Node,
-    dialing: &'a Dialing,
+    dialing: &'a watch::Receiver<Dialing>,
 }
 
 /// Runs on every node of a zone, and acts while that leads and the zone has a global.
-pub async fn run_zone(options: Options, name: String, dialing: Dialing, stop: CancellationToken) {
+pub async fn run_zone(options: Options, name: String, dialing: watch::Receiver<Dialing>, stop: CancellationToken) {
     let mut leads = options.store.leadership();
     let terms = async {
         while leads.wait_for(|leads| *leads).await.is_ok() {
@@ -91,12 +97,19 @@ async fn check_health(connection: &Connection, mut answer: Bytes) -> Result<Infa
 
 impl Zone<'_> {
     fn standing(&self, world: &World) -> Standing {
+        let has_address = self.dialing.borrow().has_address();
         match zones::membership(world) {
             Some(Membership::Left) => Standing::Alone,
-            None if self.dialing.addresses.is_empty() => Standing::Alone,
+            None if !has_address && Peer::read(world, None).is_some() => Standing::NoAddress,
+            None if !has_address => Standing::Alone,
             _ if zones::may_sync(world) => Standing::Member,
             _ => Standing::NotJoined,
         }
+    }
+
+    fn access(&self) -> Result<GlobalAccess, LinkError> {
+        let dialing = self.dialing.borrow().clone();
+        dialing.access(&self.node.options.store.world())
     }
 
     /// Until it has another standing.
@@ -104,7 +117,8 @@ impl Zone<'_> {
         let store = &self.node.options.store;
         let mut changes = store.subscribe();
         while self.standing(&store.world()) == standing {
-            if matches!(changes.recv().await, Err(RecvError::Closed)) {
+            // The address may also come from the settings of another node, without a change of the store.
+            if matches!(timeout(TICK, changes.recv()).await, Ok(Err(RecvError::Closed))) {
                 std::future::pending::<()>().await;
             }
             // A busy store is not followed entry by entry.
@@ -116,9 +130,10 @@ impl Zone<'_> {
     async fn act(&self, standing: Standing) -> Infallible {
         match standing {
             Standing::Alone => self.note_offline("").await,
-            Standing::NotJoined => {
-                tracing::warn!("{NOT_JOINED}");
-                self.note_offline(NOT_JOINED).await;
+            Standing::NoAddress | Standing::NotJoined => {
+                let why = if standing == Standing::NoAddress { NO_ADDRESS } else { NOT_JOINED };
+                tracing::warn!("{why}");
+                self.note_offline(why).await;
             }
             Standing::Member => tokio::select! {
                 () = self.node.follow() => {}
@@ -134,7 +149,7 @@ impl Zone<'_> {
         let open = insight::open_subscription(&world, self.name).and_then(|open| open["id"].as_str()).unwrap_or_default();
         let note = |insight: &mut Insight| {
             insight.close(open, why, now());
-            insight.note("error", why);
+            insight.note_error(why, now());
         };
         self.node.edit_insight(self.name, false, note).await.ok();
     }
@@ -159,7 +174,7 @@ impl Zone<'_> {
     async fn round(&self, first: usize, limit: Duration) -> (String, bool) {
         let (mut reasons, mut was_steady) = (Vec::new(), false);
         loop {
-            let access = match self.dialing.access(&self.node.options.store.world()) {
+            let access = match self.access() {
                 Ok(access) if access.addresses.is_empty() => return ("multizone.zone.globalAddress is not set".to_owned(), false),
                 Ok(access) => access,
                 Err(why) => return (why.0, false),
@@ -175,11 +190,13 @@ impl Zone<'_> {
                     if began.elapsed() > STEADY {
                         was_steady = true;
                         tracing::warn!(address, "the link to the global has ended: {why}");
+                        why
+                    } else {
+                        Connection::hinted(address, why)
                     }
-                    why
                 }
-                Ok(Err(why)) => why,
-                Err(_) => "no answer".into(),
+                Ok(Err(why)) => Connection::hinted(address, why),
+                Err(_) => Connection::hinted(address, diagnosis::NO_ANSWER.into()),
             };
             reasons.push(format!("{address}: {why}"));
         }
@@ -187,8 +204,10 @@ impl Zone<'_> {
 
     async fn connect(&self, address: &str, access: &GlobalAccess) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
         let connection = Connection::open(address, access, &self.node.end(Direction::ToGlobal, self.name)).await?;
-        let health = connection.clone().check_health().await?;
-        Ok((connection, health))
+        match connection.clone().check_health().await {
+            Ok(health) => Ok((connection, health)),
+            Err(status) => Err(connection.explain(status).await),
+        }
     }
 
     /// All streams of a connection, until one of those of sync ends.
@@ -196,7 +215,7 @@ impl Zone<'_> {
         let (node, known) = (&self.node, Notify::new());
         let wire = |direction| {
             let (tx, opened) = connection.stream(protocol.path(direction));
-            Wire::new(protocol, tx, opened)
+            Wire::new(protocol, connection.activity.clone(), tx, opened)
         };
         let caller = Caller { cluster: node.options.cluster.clone(), address: String::new(), has_token: !access.token.is_empty() };
         let sending = Sending::new(node, self.name, protocol, caller);
@@ -245,12 +264,15 @@ impl Zone<'_> {
         loop {
             ticks.tick().await;
             ticks.reset_after(PAUSES[1]);
-            if self.dialing.access(&self.node.options.store.world()).is_ok_and(|access| !access.token.is_empty() && access.token != token) {
+            if self.access().is_ok_and(|access| !access.token.is_empty() && access.token != token) {
                 return Err("there is a new token".into());
             }
             if let Some(end) = tokens::ends_soon(token, now().seconds().unsigned_abs()).filter(|_| warned.is_none_or(|at| at.elapsed() > REMINDER)) {
                 let end = Timestamp::from_millis(end.saturating_mul(1000));
-                tracing::warn!("the token of this zone expires at {end}, and no new link can be made then: see `ikadactl generate zone-token`");
+                tracing::warn!(
+                    "{}",
+                    tokens::with_advice(&format!("the token of this zone expires at {end}, and it cannot reconnect after that"), self.name)
+                );
                 warned = Some(Instant::now());
             }
         }

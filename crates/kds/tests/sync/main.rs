@@ -6,4 +6,5 @@ mod recordings;
 mod restores;
 mod simulation;
 mod site;
+mod unsynced;
 mod versions;

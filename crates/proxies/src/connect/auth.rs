@@ -8,7 +8,14 @@ use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, V
 use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::World;
 use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc, time::SystemTime};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::SystemTime,
+};
 
 /// Names and versions of secrets.
 type Print = Vec<(Arc<str>, u64)>;
@@ -18,6 +25,8 @@ type Keys = HashMap<Arc<str>, (Print, Arc<VerificationKeys>)>;
 #[derive(Default)]
 pub struct KeyCache {
     configured: TokenKeys,
+    /// Another node of the cluster has `useSecrets: false`.
+    ignores_secrets: AtomicBool,
     parsed: Mutex<Keys>,
 }
 
@@ -33,7 +42,11 @@ fn scope(mesh: &str) -> KeyScope {
 impl KeyCache {
     /// With what the configuration says.
     pub fn new(configured: TokenKeys) -> KeyCache {
-        KeyCache { configured, parsed: Mutex::default() }
+        KeyCache { configured, ..KeyCache::default() }
+    }
+    /// Sets whether the cluster lets the stored signing keys count.
+    pub fn use_secrets(&self, is_allowed: bool) {
+        self.ignores_secrets.store(!is_allowed, Ordering::Relaxed);
     }
     #[cfg(test)]
     pub fn len(&self) -> usize {
@@ -41,7 +54,8 @@ impl KeyCache {
     }
     fn keys(&self, world: &World, mesh: &Arc<str>) -> Arc<VerificationKeys> {
         let prefix = scope(mesh).prefix();
-        let stored = world.list_in(Kind::Secret, mesh).filter(|s| self.configured.secrets && s.name().starts_with(&prefix));
+        let uses_secrets = self.configured.secrets && !self.ignores_secrets.load(Ordering::Relaxed);
+        let stored = world.list_in(Kind::Secret, mesh).filter(|s| uses_secrets && s.name().starts_with(&prefix));
         let secrets: Vec<_> = stored.collect();
         let print: Print = secrets.iter().map(|s| (s.key.name.clone(), s.version)).collect();
         if print.is_empty() {

@@ -7,6 +7,7 @@ pub(crate) mod metadata;
 pub(crate) mod namesake;
 pub(crate) mod open;
 pub(crate) mod registration;
+pub(crate) mod required;
 pub(crate) mod session;
 mod zone_proxy;
 

@@ -145,7 +145,7 @@ impl Proxies {
         if id.kind != ProxyKind::Dataplane {
             return self.authenticate_zone_proxy(&world, id, &dataplanes, credential).map(|()| false);
         }
-        if !self.options.require_token {
+        if !self.required().dataplane_token {
             return Ok(true);
         }
         let checked = self.connect.keys.authenticate((&world, &self.options.zone), id, &dataplanes, credential);
@@ -160,7 +160,7 @@ impl Proxies {
         if id.kind != ProxyKind::Dataplane {
             return self.authenticate_zone_proxy(&self.store.world(), id, &[], credential);
         }
-        if !self.options.require_token {
+        if !self.required().dataplane_token {
             return Ok(());
         }
         self.connect.keys.authenticate((&self.store.world(), &self.options.zone), id, &[], credential).map(drop).map_err(|(_, e)| refused(e))

@@ -31,7 +31,7 @@ impl Proxies {
         credential: Option<&str>,
     ) -> Result<(), Status> {
         let zone = &self.options.zone;
-        if self.options.zone_proxies.require_token {
+        if self.required().zone_token {
             let claims = self.zone_claims(world, credential.unwrap_or("")).map_err(refused)?;
             check_zone(&claims, if id.kind == ProxyKind::Ingress { ZoneProxy::Ingress } else { ZoneProxy::Egress }, zone).map_err(refused)?;
         }
@@ -52,7 +52,7 @@ impl Proxies {
             let valid = validate::<ZoneClaims>(token, &self.zone_keys(world, prefix)?, &revoked, SystemTime::now());
             valid.map(|token| token.claims).map_err(|e| e.to_string())
         };
-        let is_member = ikada_admission::zones::mode(self.options.mode, world) == Mode::Zone { federated: true };
+        let is_member = ikada_admission::zones::mode(self.required().mode, world) == Mode::Zone { federated: true };
         let public = scope.public_prefix().unwrap_or_default();
         match by(public) {
             // A zone that has joined goes by its own key until it has the global's.
@@ -63,8 +63,8 @@ impl Proxies {
 
     /// Those of the configuration, and of the GlobalSecrets whose names begin so.
     fn zone_keys(&self, world: &World, prefix: &str) -> Result<VerificationKeys, String> {
-        let configured = &self.options.zone_proxies.token_keys;
-        let stored = world.list(Kind::GlobalSecret).filter(|s| configured.secrets && s.name().starts_with(prefix));
+        let (configured, uses_secrets) = (&self.options.zone_proxies.token_keys, self.required().zone_token_secrets);
+        let stored = world.list(Kind::GlobalSecret).filter(|s| uses_secrets && s.name().starts_with(prefix));
         let stored: Vec<_> = stored.filter_map(|s| Some((s.name(), secret_data(s)?))).collect();
         let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, stored.iter().map(|(name, data)| (*name, data.as_slice())));
         for key in &configured.fixed {

@@ -1,0 +1,58 @@
+//! The state of each zone's KDS connection. It is read from the replicated ZoneInsights, so every node reports it, also for a zone that is down.
+
+use super::MOST_LABELS;
+use ikada_admission::zones;
+use ikada_model::{Kind, Mode, Timestamp};
+use ikada_world::World;
+use prometheus_client::{
+    metrics::{family::Family, gauge::Gauge},
+    registry::Registry,
+};
+use serde_json::Value;
+
+/// The values of the label `reason`, with the fields of `sync` that count them.
+const UNSYNCED: [(&str, &str); 3] = [("refused", "refusedCount"), ("refused_by_peer", "refusedCountByPeer"), ("not_sent", "notSentCount")];
+
+/// Gauges that are set when they are scraped.
+#[derive(Default)]
+pub struct ZoneMetrics {
+    connected: Family<[(&'static str, String); 1], Gauge>,
+    disconnected_at: Family<[(&'static str, String); 1], Gauge>,
+    unsynced: Family<[(&'static str, String); 2], Gauge>,
+}
+
+impl ZoneMetrics {
+    pub(super) fn new(registry: &mut Registry) -> Self {
+        let m = ZoneMetrics::default();
+        registry.register("ikada_zone_connected", "1 while the zone has a KDS connection to its global, otherwise 0", m.connected.clone());
+        registry.register("ikada_zone_disconnect_timestamp_seconds", "When an offline zone lost its last KDS connection", m.disconnected_at.clone());
+        registry.register("ikada_zone_unsynced_resources", "Resources that were refused on either side, or are not sent", m.unsynced.clone());
+        m
+    }
+
+    /// `has_quorum` is false on a node that cannot know whether its state is current. A zone without a quorum does not sync.
+    pub fn observe(&self, world: &World, mode: Mode, own_zone: &str, has_quorum: bool) {
+        let names: Vec<&str> = match zones::mode(mode, world) {
+            Mode::Global => world.list(Kind::Zone).map(|zone| zone.name()).take(MOST_LABELS).collect(),
+            Mode::Zone { federated } if federated || zones::Peer::read(world, None).is_some() => vec![own_zone],
+            Mode::Zone { .. } => Vec::new(),
+        };
+        self.connected.clear();
+        self.disconnected_at.clear();
+        self.unsynced.clear();
+        for name in names {
+            let insight = world.find(Kind::ZoneInsight, "", name).map_or(&Value::Null, |insight| insight.spec.value());
+            let last = insight["subscriptions"].as_array().and_then(|all| all.last());
+            let is_connected = has_quorum && last.is_some_and(|last| last["disconnectTime"].is_null());
+            let zone = [("zone_name", name.to_owned())];
+            self.connected.get_or_create(&zone).set(is_connected.into());
+            if let Some(at) = last.and_then(|last| Timestamp::parse(last["disconnectTime"].as_str()?).ok()) {
+                self.disconnected_at.get_or_create(&zone).set(at.seconds());
+            }
+            for (reason, field) in UNSYNCED {
+                let count = insight["sync"][field].as_u64().map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
+                self.unsynced.get_or_create(&[("zone_name", name.to_owned()), ("reason", reason.to_owned())]).set(count);
+            }
+        }
+    }
+}

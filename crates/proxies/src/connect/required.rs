@@ -1,0 +1,49 @@
+//! What proxies have to prove. It follows the strictest settings of the cluster while the node runs.
+
+use crate::{Proxies, ProxiesOptions};
+use ikada_config::{Config, ProxyAuth};
+use ikada_model::Mode;
+
+/// The authentication settings that apply now.
+#[derive(Clone, Copy, Debug)]
+pub struct Required {
+    /// The mode, which decides whose keys sign zone tokens.
+    pub mode: Mode,
+    /// Dataplanes must bring a token.
+    pub dataplane_token: bool,
+    /// Zone ingresses and egresses must bring a token.
+    pub zone_token: bool,
+    /// The stored signing keys of zone tokens count.
+    pub zone_token_secrets: bool,
+}
+
+impl Required {
+    /// What this node's own configuration says.
+    pub fn of(options: &ProxiesOptions) -> Required {
+        let zone_proxies = &options.zone_proxies;
+        Required {
+            mode: options.mode,
+            dataplane_token: options.require_token,
+            zone_token: zone_proxies.require_token,
+            zone_token_secrets: zone_proxies.token_keys.secrets,
+        }
+    }
+}
+
+impl Proxies {
+    /// The authentication settings that apply now.
+    pub fn required(&self) -> Required {
+        *self.required.lock()
+    }
+
+    /// Applies the authentication settings of this configuration from now on.
+    pub fn require(&self, config: &Config) {
+        *self.required.lock() = Required {
+            mode: config.mode,
+            dataplane_token: config.dp.as_ref().is_none_or(|dp| dp.dp_auth == ProxyAuth::Token),
+            zone_token: config.zone_proxies.require_token,
+            zone_token_secrets: config.zone_proxies.token_keys.secrets,
+        };
+        self.connect.keys.use_secrets(config.dp.as_ref().is_none_or(|dp| dp.token_keys.secrets));
+    }
+}
