@@ -3,7 +3,7 @@
 use crate::{hidden, mesh_ca, system_time};
 use ikada_envoy::{CredentialsFlaw, credentials_flaw};
 use ikada_model::{Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, mesh::CaBackend};
-use ikada_pki::{Ca, CertInfo, parse_chain};
+use ikada_pki::{CertInfo, parse_chain, verify_trial_certificate};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Issuer {
         let backend = enabled_backend(world, mesh)?;
         let pair = mesh_ca::load(world, mesh, backend).ok();
         let chain = pair.as_ref().and_then(|ca| parse_chain(&ca.cert_pem).ok()).unwrap_or_default();
-        let flaw = pair.and_then(|ca| Ca::from_pair(&ca).err()).map(|e| e.to_string());
+        let flaw = pair.and_then(|ca| verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh).err()).map(|e| e.to_string());
         Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain, flaw })
     }
 

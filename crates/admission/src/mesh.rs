@@ -140,7 +140,11 @@ fn check_backends(world: &World, name: &str, mesh: &Mesh) -> Result<(), Refusal>
             }
         }
         if let [cert, key] = texts.as_slice() {
-            found.extend(ikada_pki::validate_provided(cert, key).into_iter().map(|v| Violation::new(at(&v.field), v.message)));
+            let violations = ikada_pki::validate_provided(cert, key);
+            if violations.is_empty() {
+                found.extend(ikada_pki::verify_trial_certificate(cert, key, name).err().map(|e| Violation::new(at("cert"), e.to_string())));
+            }
+            found.extend(violations.into_iter().map(|v| Violation::new(at(&v.field), v.message)));
         }
     }
     if found.is_empty() { Ok(()) } else { Err(Refusal::Invalid(found)) }

@@ -36,7 +36,7 @@ pub(crate) fn source_text(world: &World, mesh: &str, source: &Value) -> Result<S
             return Err((".secret", "cannot be empty".into()));
         }
         let found = world.find(Kind::Secret, mesh, secret).and_then(|r| secrets::data(r));
-        let bytes = found.ok_or(("", format!("could not load data: secret {secret:?} does not exist in mesh {mesh:?}")))?;
+        let bytes = found.ok_or(("", format!("could not load data: resource not found: type=\"Secret\" name={secret:?} mesh={mesh:?}")))?;
         return String::from_utf8(bytes).map_err(|_| ("", format!("could not load data: secret {secret:?} is not text")));
     }
     if let Some(inline) = text("inline") {

@@ -4,10 +4,11 @@ use crate::{
     Error, Result,
     cert::{CertInfo, certificates_der, parse_certificate, private_key_der},
     key, pem,
+    signer::Signer,
 };
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType, SerialNumber, string::Ia5String,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, PublicKeyData, SanType,
+    SerialNumber, string::Ia5String,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,10 +23,8 @@ pub const DEFAULT_CA_EXPIRY: Duration = Duration::from_secs(3650 * 24 * 3600);
 pub const DEFAULT_WORKLOAD_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 /// Common name of the CA of Envoy admin listeners.
 pub const ADMIN_CA_COMMON_NAME: &str = "Envoy Admin CA";
-/// How far before `now` mesh certificates start, against skewed clocks.
-const MESH_SKEW: Duration = Duration::from_secs(10);
-/// The same for our own server certificates.
-const SERVER_SKEW: Duration = Duration::from_secs(5 * 60);
+/// Certificates are valid from this long before they are made, because the clock of a peer may be behind. Kuma allows 10 s.
+const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 
 /// A certificate (or chain) and its private key.
 #[derive(Clone, PartialEq, Eq)]
@@ -64,7 +63,7 @@ pub struct WorkloadCertificate {
     pub chain_pem: String,
     /// PKCS#8 PEM of its P-256 key.
     pub key_pem: String,
-    /// Start of validity: `now` − 10 s.
+    /// Start of validity: `now` − 5 min.
     pub not_before: SystemTime,
     /// End of validity: `now` + expiry.
     pub not_after: SystemTime,
@@ -81,7 +80,7 @@ impl std::fmt::Debug for WorkloadCertificate {
 /// A CA parsed once and used for many certificates.
 #[derive(Debug)]
 pub struct Ca {
-    issuer: Issuer<'static, KeyPair>,
+    signer: Signer,
     info: CertInfo,
     /// Its certificates but the root, PEM.
     intermediates: String,
@@ -133,7 +132,7 @@ pub(crate) fn empty_params() -> CertificateParams {
 /// A host name that is not ASCII.
 pub fn self_signed_server(hostnames: &[String], ips: &[IpAddr], now: SystemTime) -> Result<PemPair> {
     let mut params = empty_params();
-    let start = now.checked_sub(SERVER_SKEW).ok_or(Error::Time)?;
+    let start = now.checked_sub(CLOCK_SKEW).ok_or(Error::Time)?;
     validity(&mut params, start, Duration::ZERO, start.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?)?;
     params.serial_number = Some(random_serial());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -150,7 +149,7 @@ pub fn self_signed_server(hostnames: &[String], ips: &[IpAddr], now: SystemTime)
 
 fn root(common_name: &str, uri: Option<String>, serial: SerialNumber, rsa_bits: u32, expiry: Duration, now: SystemTime) -> Result<PemPair> {
     let mut params = empty_params();
-    validity(&mut params, now, MESH_SKEW, now.checked_add(expiry).ok_or(Error::Time)?)?;
+    validity(&mut params, now, CLOCK_SKEW, now.checked_add(expiry).ok_or(Error::Time)?)?;
     params.serial_number = Some(serial);
     params.distinguished_name.push(DnType::OrganizationName, "Kuma");
     params.distinguished_name.push(DnType::OrganizationalUnitName, "Mesh");
@@ -177,7 +176,7 @@ fn no_serial() -> SerialNumber {
     SerialNumber::from_slice(&[0])
 }
 
-/// The CA of a `builtin` backend: serial 0, `O=Kuma, OU=Mesh, CN=<mesh>`, URI SAN `spiffe://<mesh>`, valid from `now` − 10 s to `now` + `expiry`.
+/// The CA of a `builtin` backend: serial 0, `O=Kuma, OU=Mesh, CN=<mesh>`, URI SAN `spiffe://<mesh>`, valid from `now` − 5 min to `now` + `expiry`.
 /// `rsa_bits` 0 means a P-256 key, which signs thirty times as fast as Kuma's default of RSA 2048; sizes that the library lacks are rounded up
 /// (2048, 3072, 4096), and their keys take long to make.
 ///
@@ -217,10 +216,10 @@ impl Ca {
         if key.subject_public_key_info() != info.public_key {
             return Err(Error::Mismatch);
         }
-        let issuer = Issuer::from_ca_cert_der(first, key).map_err(|e| Error::Certificate(e.to_string()))?;
+        let signer = Signer::new(first, key)?;
         let is_root = |der: &[u8]| parse_certificate(der).is_ok_and(|c| c.is_self_issued);
         let intermediates = chain.iter().filter(|der| !is_root(der)).map(|der| pem::encode("CERTIFICATE", der)).collect();
-        Ok(Ca { issuer, info, intermediates })
+        Ok(Ca { signer, info, intermediates })
     }
 
     /// From a [`PemPair`].
@@ -236,8 +235,9 @@ impl Ca {
         &self.info
     }
 
-    pub(crate) fn issuer(&self) -> &Issuer<'static, KeyPair> {
-        &self.issuer
+    /// Signs a certificate and returns it as PEM.
+    pub(crate) fn sign(&self, params: &CertificateParams, public_key: &impl PublicKeyData) -> Result<String> {
+        self.signer.sign(params, public_key)
     }
 
     fn issue(&self, mut params: CertificateParams) -> Result<(String, String, String)> {
@@ -245,9 +245,10 @@ impl Ca {
         let hex = serial.to_bytes().iter().map(|b| format!("{b:02x}")).collect();
         params.serial_number = Some(serial);
         params.use_authority_key_identifier_extension = true;
+        // An X509-SVID must have basic constraints with `cA: false`.
+        params.is_ca = IsCa::ExplicitNoCa;
         let key = key::p256()?;
-        let cert = params.signed_by(&key, &self.issuer).map_err(crypto)?;
-        Ok((cert.pem(), key.serialize_pem(), hex))
+        Ok((self.sign(&params, &key)?, key.serialize_pem(), hex))
     }
 
     /// The identity of a data plane proxy: a P-256 leaf with empty subject and URI SANs `spiffe://<mesh>/<service>` for each service
@@ -285,7 +286,7 @@ impl Ca {
         let mut params = empty_params();
         // A life that no certificate can hold must not leave a whole mesh without identities: nothing outlives its CA usefully.
         let end = now.checked_add(expiry).filter(|end| seconds(*end).is_ok()).unwrap_or(self.info.not_after);
-        validity(&mut params, now, MESH_SKEW, end)?;
+        validity(&mut params, now, CLOCK_SKEW, end)?;
         let (not_before, not_after) = (instant(params.not_before), instant(params.not_after));
         for uri in uris {
             params.subject_alt_names.push(SanType::URI(ascii(uri)?));
@@ -315,7 +316,7 @@ impl Ca {
 
     fn server(&self, names: &[String], usage: ExtendedKeyUsagePurpose, now: SystemTime) -> Result<PemPair> {
         let mut params = empty_params();
-        validity(&mut params, now, MESH_SKEW, now.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?)?;
+        validity(&mut params, now, CLOCK_SKEW, now.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?)?;
         for name in names {
             params.subject_alt_names.push(match name.parse::<IpAddr>() {
                 Ok(ip) => SanType::IpAddress(ip),

@@ -104,7 +104,7 @@ impl Ca {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        Ok(params.signed_by(&request.0.public_key, self.issuer()).map_err(crypto)?.pem())
+        self.sign(&params, &request.0.public_key)
     }
 }
 

@@ -15,6 +15,9 @@ pub enum Error {
     /// Certificate and key do not belong together.
     #[error("private key does not match public key")]
     Mismatch,
+    /// The CA issues certificates that proxies do not accept.
+    #[error("proxies would reject a certificate of this CA: {0}")]
+    Trial(String),
     /// A name that cannot stand in a certificate.
     #[error("{0:?} cannot be written into a certificate: only ASCII is allowed")]
     Name(String),

@@ -15,8 +15,10 @@ mod mac;
 mod pem;
 mod provided;
 mod server;
+mod signer;
 pub mod tls;
 pub mod token;
+mod trial;
 
 pub use ca::{
     ADMIN_CA_COMMON_NAME, Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY, PemPair, WorkloadCertificate, builtin_ca, envoy_admin_ca, identity_ca,
@@ -30,6 +32,7 @@ pub use error::Error;
 pub use mac::MacKey;
 pub use provided::{CaViolation, validate_provided};
 pub use server::server_ca;
+pub use trial::verify_trial_certificate;
 
 /// Result of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -64,8 +64,7 @@ impl Ca {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let key = key::p256()?;
-        let cert = params.signed_by(&key, self.issuer()).map_err(crypto)?;
-        Ok(PemPair { cert_pem: cert.pem(), key_pem: key.serialize_pem() })
+        Ok(PemPair { cert_pem: self.sign(&params, &key)?, key_pem: key.serialize_pem() })
     }
 
     /// A second certificate for the key of `other`, a [`server_ca`], issued by this CA. Sent along with a server's certificate it lets those
@@ -87,6 +86,6 @@ impl Ca {
         let mut params = ca_params(organization, common_name);
         validity(&mut params, now, SKEW, end)?;
         let key = key::signing_key(&other.key_pem)?;
-        Ok(params.signed_by(&key, self.issuer()).map_err(crypto)?.pem())
+        self.sign(&params, &key)
     }
 }

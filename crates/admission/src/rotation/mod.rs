@@ -94,17 +94,17 @@ fn name_after(name: &str) -> String {
     format!("{stem}-{number}")
 }
 
-fn checked(given: &Provided, now: Timestamp) -> Result<PemPair, Obstacle> {
+fn checked(given: &Provided, mesh: &str, now: Timestamp) -> Result<PemPair, Obstacle> {
     if let Some(flaw) = ikada_pki::validate_provided(&given.cert, &given.key).into_iter().next() {
         return Err(invalid(&format!("provided.{}", flaw.field), flaw.message));
     }
     let pair = PemPair { cert_pem: certificates(&given.cert), key_pem: given.key.clone() };
-    check_usable(&pair, now).map_err(|why| invalid("provided.cert", why))?;
+    check_usable(&pair, mesh, now).map_err(|why| invalid("provided.cert", why))?;
     Ok(pair)
 }
 
-fn check_usable(pair: &PemPair, now: Timestamp) -> Result<(), String> {
-    ikada_pki::Ca::from_pair(pair).map_err(|e| e.to_string())?;
+fn check_usable(pair: &PemPair, mesh: &str, now: Timestamp) -> Result<(), String> {
+    ikada_pki::verify_trial_certificate(&pair.cert_pem, &pair.key_pem, mesh).map_err(|e| e.to_string())?;
     let chain = ikada_pki::parse_chain(&pair.cert_pem).map_err(|e| e.to_string())?;
     let untimely = chain.iter().find(|c| !(c.not_before..c.not_after).contains(&system_time(now)));
     untimely.map_or(Ok(()), |c| Err(format!("the certificate of {:?} has ended, or is not valid yet", c.subject)))
@@ -202,7 +202,7 @@ impl<'w> SecuredMesh<'w> {
         let current = mesh_ca::load(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?;
         let backend = self.new_backend(request)?;
         let pair = match &request.provided {
-            Some(given) => checked(given, now)?,
+            Some(given) => checked(given, self.name(), now)?,
             None => builtin_pair(self.name(), 0, &backend, now).await?,
         };
         if pair.cert_pem == current.cert_pem {
@@ -252,7 +252,7 @@ impl<'w> SecuredMesh<'w> {
         if pair.cert_pem != next.certificates {
             return Err(invalid("step", format!("the Secrets of {} hold another CA than the one that proxies were told of", next.name)));
         }
-        check_usable(&pair, now).map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
+        check_usable(&pair, self.name(), now).map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
         let mesh = Put::new(self.resource.key.clone(), self.resource.labels.clone(), self.spec_with(next)?);
         let mut ops: Vec<Op> = self.secret_keys(&next.backend()).into_iter().map(|key| self.unchanged(key)).collect();
         ops.push(Op::Put(Put { expect: Expect::Version(self.resource.version), ..mesh }));

@@ -65,7 +65,7 @@ fn builtin_ca_has_kumas_shape() {
     assert!(info.is_ca && info.has_basic_constraints);
     assert_eq!(info.uris, ["spiffe://default"]);
     let life = info.not_after.duration_since(info.not_before).unwrap();
-    assert_eq!(life, DEFAULT_CA_EXPIRY + Duration::from_secs(10));
+    assert_eq!(life, DEFAULT_CA_EXPIRY + Duration::from_secs(300));
     assert!(ca_pair().key_pem.starts_with("-----BEGIN PRIVATE KEY-----\n"), "P-256 unless RSA is asked for");
     assert!(key_matches(&ca_pair().cert_pem, &ca_pair().key_pem).unwrap());
     cert.verify_signature(None).unwrap();
@@ -113,9 +113,9 @@ fn workload_certificate_has_spiffe_and_kuma_uris_in_order() {
             "kuma://version/v2",
         ]
     );
-    assert!(!info.is_ca);
+    assert!(!info.is_ca && info.has_basic_constraints);
     assert_eq!((info.not_before, info.not_after), (leaf.not_before, leaf.not_after));
-    assert_eq!(leaf.not_after.duration_since(leaf.not_before).unwrap(), 24 * HOUR + Duration::from_secs(10));
+    assert_eq!(leaf.not_after.duration_since(leaf.not_before).unwrap(), 24 * HOUR + Duration::from_secs(300));
     assert_eq!(info.serial, leaf.serial);
     let der = der(&leaf.chain_pem);
     let (_, cert) = X509Certificate::from_der(&der).unwrap();
