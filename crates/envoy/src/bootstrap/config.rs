@@ -10,6 +10,12 @@ use std::{net::IpAddr, time::Duration};
 /// Mode of the admin socket, 0600.
 const ADMIN_SOCKET_MODE: u32 = 384;
 
+const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+/// Envoy pings the control plane at this interval, with up to 15% of jitter, and reconnects when a ping has no answer for [`PING_TIMEOUT`].
+/// TCP keepalive is not enough: it does not run while sent data is unacknowledged, and retransmissions go on for 15 minutes.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Whose bootstrap it is.
 #[derive(Debug, Clone, Copy)]
 pub struct Subject<'a> {
@@ -210,7 +216,7 @@ impl<'a> Generator<'a> {
             "channelArgs": {"args": {
                 "grpc.http2.max_pings_without_data": int(0),
                 "grpc.keepalive_time_ms": int(10_000),
-                "grpc.keepalive_timeout_ms": int(30_000),
+                "grpc.keepalive_timeout_ms": int(10_000),
                 "grpc.max_receive_message_length": int(self.params.xds_grpc_max_receive_message_bytes),
             }},
         })
@@ -243,6 +249,8 @@ impl<'a> Generator<'a> {
         if !literal && self.ipv4_only && self.host != "localhost" {
             cluster["dnsLookupFamily"] = json!("V4_ONLY");
         }
+        cluster["typedExtensionProtocolOptions"][HTTP_OPTIONS]["explicitHttpConfig"]["http2ProtocolOptions"]["connectionKeepalive"] =
+            json!({"interval": duration(PING_INTERVAL), "timeout": duration(PING_TIMEOUT)});
         cluster["transportSocket"] = json!({
             "name": "envoy.transport_sockets.tls",
             "typedConfig": {
@@ -258,7 +266,6 @@ impl<'a> Generator<'a> {
     }
 
     fn cluster(&self, name: &str, kind: &str, address: Value) -> Value {
-        const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
         json!({
             "name": name,
             "type": kind,
