@@ -47,7 +47,7 @@
 - name: trust-needs-exclusive-mesh
   reason: A MeshTrust has no effect unless `meshServices.mode` is `Exclusive`.
   cases: [differences/32-*]
-  paths: [combinedValidationContext, "Secret/mesh_ca:secret:*", Secret/system_trust_bundle]
+  paths: [combinedValidationContext, "mesh_ca:secret:*", system_trust_bundle]
 
 - name: passthrough-timeout
   reason: HTTP requests that a MeshPassthrough allows have no timeout of 15 seconds.
@@ -85,7 +85,7 @@
 - name: port-by-name-or-number
   reason: A port is the same whether a reference gives its name or its number. It has one cluster and gets the policies of its `sectionName`.
   cases: [differences/40-*, differences/41-*]
-  paths: [connectTimeout, Cluster/kri_msvc_*, ClusterLoadAssignment/kri_msvc_*, route/cluster]
+  paths: [connectTimeout, "*.Cluster/kri_msvc_*", "*.ClusterLoadAssignment/kri_msvc_*", route/cluster]
 
 - name: subset-clusters-get-policies
   reason: The cluster of a backendRef with tags gets the policies of the mesh.
@@ -96,7 +96,7 @@
 - name: mirror-cluster
   reason: A mirror to a MeshService uses the cluster of that service.
   cases: [differences/43-*]
-  paths: [Cluster/store, ClusterLoadAssignment/store, requestMirrorPolicies/0/cluster]
+  paths: ["*.Cluster/store", "*.ClusterLoadAssignment/store", requestMirrorPolicies/0/cluster]
 
 - name: route-kri-in-logs
   reason: The KRI of a route keeps the underscore of its section.

@@ -22,6 +22,7 @@ mod memo;
 pub mod native;
 mod policies;
 mod sidecar;
+mod versions;
 mod wire;
 mod zone_listeners;
 mod zone_proxy;
@@ -39,5 +40,6 @@ pub use sidecar::{
     generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared},
     view::{config_view, json_patch_diff},
 };
+pub use versions::version_warnings;
 pub use wire::{encode, json};
 pub use zone_proxy::subsets::ROUTE_KINDS;

@@ -53,6 +53,12 @@ impl Destination {
         assignment(&self.cluster, out)
     }
 
+    /// Whether it is a MeshMultiZoneService that selects no MeshService of this zone.
+    pub(crate) fn is_only_in_other_zones(&self, mesh_view: &MeshView<'_>) -> bool {
+        let Target::Resource { resource, .. } = &self.target else { return false };
+        resource.kind() == Kind::MeshMultiZoneService && members(mesh_view, resource).iter().all(|(member, _)| is_remote(member))
+    }
+
     /// Its instances in this zone, as an ingress has them.
     pub(crate) fn local_endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         let mut out = Localities::new();

@@ -230,10 +230,9 @@ impl Destination {
 
     fn new(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Destination {
         let kri = Kri::of(resource);
-        let legacy = format!("{}_{}_{}_{}_{}_{}", kri.mesh, kri.name, kri.namespace, kri.zone, resource.kind().descriptor().short, port.port);
         let kri_of_outbound = kri.clone().with_section(section);
         Destination {
-            cluster: if mesh_view.naming.unified { kri.clone().with_section(port.section()).to_string() } else { legacy },
+            cluster: if mesh_view.naming.unified { kri.clone().with_section(port.section()).to_string() } else { legacy_name(resource, port) },
             kri: Some(kri_of_outbound),
             section_kri: Some(kri.with_section(port.section())),
             protocol: Protocol::parse(port.protocol()),
@@ -332,6 +331,12 @@ impl Destination {
         let port = resolve_port(resource, section).and_then(|(number, name)| ports.iter().find(|p| p.port == number && p.section() == name));
         Ok(port.map(|p| Destination::interned(mesh_view, resource, p, section.to_owned())))
     }
+}
+
+/// The name of a port of a destination without unified naming.
+pub(crate) fn legacy_name(resource: &Resource, port: &Port) -> String {
+    let kri = Kri::of(resource);
+    format!("{}_{}_{}_{}_{}_{}", kri.mesh, kri.name, kri.namespace, kri.zone, resource.kind().descriptor().short, port.port)
 }
 
 /// A kind that can be a destination.

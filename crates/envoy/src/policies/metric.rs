@@ -132,6 +132,7 @@ fn add_prometheus(sidecar: &SidecarView<'_>, to: &mut Added<'_>, given: &Prometh
     let address = &sidecar.dataplane.networking.address;
     to.set.add_listener(ListenerItem {
         listener: Listener {
+            stat_prefix: sidecar.naming.stat_prefix(&listener),
             name: listener,
             address: socket(sidecar.world.resolve(address).unwrap_or(address), given.port),
             traffic_direction: TrafficDirection::Inbound as i32,
@@ -194,9 +195,11 @@ fn extra_labels(sidecar: &SidecarView<'_>) -> BTreeMap<String, String> {
     put("zone", resource.label(labels::ZONE).unwrap_or_default());
     put("kuma.proxy_role", role(sidecar));
     put("kuma.workload", if is_only_zone_proxy(sidecar) { "" } else { workload });
-    put("dataplane", resource.name());
-    let service = sidecar.dataplane.services().into_iter().next();
-    put("service", service.as_deref().filter(|_| workload.is_empty()).unwrap_or_default());
+    if !sidecar.naming.unified {
+        put("dataplane", resource.name());
+        let service = sidecar.dataplane.services().into_iter().next();
+        put("service", service.as_deref().filter(|_| workload.is_empty()).unwrap_or_default());
+    }
     all
 }
 

@@ -43,6 +43,7 @@ use ikada_policy::{Matched, TypedMatch};
 pub(crate) use reporter::Reporter;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+pub(crate) use timeout::omit_default_http_timeouts;
 
 /// A kind of policies, and what it does to a proxy.
 pub struct Policy {

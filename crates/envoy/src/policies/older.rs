@@ -26,11 +26,8 @@ pub const OLDER_POLICIES: [Kind; 3] = [Kind::TrafficPermission, Kind::FaultInjec
 /// Those that tell clients apart by what their requests say.
 pub(super) const MARKING: [Kind; 2] = [Kind::FaultInjection, Kind::RateLimit];
 
-/// Edits listeners of inbounds, and notes for the newer policies where it did. Proxies with unified naming get none of it.
+/// Edits listeners of inbounds, and notes for the newer policies where it did.
 pub(crate) fn edit_inbounds(sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
-    if sidecar.naming.unified {
-        return;
-    }
     let networking = &sidecar.dataplane.networking;
     edit_servers(sidecar, set, |key| {
         let inbound = networking.inbound.iter().rfind(|i| i.port == key.port && networking.inbound_address(i) == key.address)?;

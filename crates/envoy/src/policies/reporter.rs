@@ -4,7 +4,10 @@ use super::{
     collector::{self, Target},
     trace::Tracer,
 };
-use crate::{destination::SidecarView, wire::naming::socket_path};
+use crate::{
+    destination::SidecarView,
+    wire::{naming::socket_path, proto::host_port},
+};
 use ikada_model::{Kind, Kri, kinds::mesh_access_log, labels, policy::otel::Collector};
 use ikada_policy::TypedMatch;
 use std::collections::BTreeMap;
@@ -71,18 +74,25 @@ impl Reporter {
 fn collectors(sidecar: &SidecarView<'_>, logs: &TypedMatch) -> BTreeMap<String, (String, Target)> {
     let mut all: BTreeMap<String, (String, Target)> = BTreeMap::new();
     let mut clusters: Vec<Target> = Vec::new();
+    let networking = &sidecar.dataplane.networking;
+    let lists: &[&str] = if networking.inbound.is_empty() && networking.listeners.is_empty() { &["to"] } else { &["from", "rules", "to"] };
     for policy in &logs.policies {
         let spec = policy.spec.value();
-        let items = ["from", "rules", "to"].into_iter().filter_map(|list| spec.get(list)?.as_array()).flatten();
+        let items = lists.iter().filter_map(|list| spec.get(list)?.as_array()).flatten();
         for conf in items.filter_map(|item| item.get("default")) {
             let conf: mesh_access_log::Conf = super::conf::read(conf);
             for given in conf.backends.iter().flatten().filter_map(|b| Some(&b.open_telemetry.as_ref()?.collector)) {
-                let Some(target) = collector::resolve(sidecar, given) else { continue };
+                let Some(mut target) = collector::resolve(sidecar, given) else { continue };
+                let is_inline = given.endpoint().is_some();
+                if is_inline {
+                    target.name = host_port(&target.host, target.port);
+                }
                 let n = clusters.iter().position(|known| *known == target).unwrap_or_else(|| {
                     clusters.push(target.clone());
                     clusters.len() - 1
                 });
                 let name = match sidecar.naming.unified {
+                    true if is_inline => format!("system_meshaccesslog_{}", target.clean_name()),
                     true => format!("system_meshaccesslog_otel_{}", target.clean_name()),
                     false => format!("meshaccesslog:opentelemetry:{n}"),
                 };

@@ -20,7 +20,7 @@ use envoy_types::pb::{
     },
     google::protobuf::Duration,
 };
-use ikada_model::{GoDuration, Kind, kinds::mesh_timeout::Conf};
+use ikada_model::{GoDuration, kinds::mesh_timeout::Conf};
 use ikada_policy::{InboundKey, TypedMatch};
 use std::sync::Arc;
 
@@ -80,10 +80,13 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
 /// Edits the cluster of a destination.
 fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
     cluster(item, outbound.destination.protocol, &outbound.conf().unwrap_or_default());
-    // Upstream sets none of them for a MeshMultiZoneService. Here they are left out where they say what Envoy does anyway.
-    if let Some(http) = item.http.as_mut().filter(|_| outbound.destination.kri.as_ref().is_some_and(|kri| kri.kind == Kind::MeshMultiZoneService)) {
-        let usual = [IDLE, 0, 0].map(seconds);
-        http.common_http_protocol_options.take_if(|o| [o.idle_timeout, o.max_stream_duration, o.max_connection_duration] == usual);
+}
+
+/// Removes the HTTP timeouts of a cluster when they equal Envoy's defaults.
+pub(crate) fn omit_default_http_timeouts(item: &mut ClusterItem) {
+    let defaults = [IDLE, 0, 0].map(seconds);
+    if let Some(http) = &mut item.http {
+        http.common_http_protocol_options.take_if(|o| [o.idle_timeout, o.max_stream_duration, o.max_connection_duration] == defaults);
     }
 }
 

@@ -122,7 +122,9 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let Some(reporter) = outbound.reporter else { return };
     let destination = match &outbound.destination.target {
         destination::Target::Resource { resource, .. } if resource.kind() == ikada_model::Kind::MeshExternalService => return,
-        _ => outbound.destination.label(),
+        // Dashboards go by the service name, so unified naming does not change it.
+        destination::Target::Resource { resource, port } => destination::legacy_name(resource, port),
+        destination::Target::Legacy { .. } => outbound.destination.label().to_owned(),
     };
     let Some(tracing) = tracing_of(reporter, |service| format!("{service}_OUTBOUND_{destination}")) else { return };
     chain.hcms_mut().for_each(|hcm| hcm.manager.tracing = Some(tracing.clone()));

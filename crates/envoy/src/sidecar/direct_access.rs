@@ -18,10 +18,12 @@ use std::{collections::BTreeSet, sync::Arc};
 const CLUSTER: &str = "direct_access";
 
 /// Adds a listener per inbound of the services that the proxy wants to reach directly, and the cluster behind them. Instances that are
-/// not healthy are reachable too; addresses that have an outbound are left to it.
+/// not healthy are reachable too; addresses of outbounds, virtual or listed in the Dataplane, are left out.
 pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, outbounds: &[Outbound]) {
     let Some(services) = sidecar.dataplane.networking.transparent_proxying.as_ref().map(|t| &t.direct_access_services) else { return };
-    let taken: BTreeSet<(&str, u32)> = outbounds.iter().map(|o| (o.address.as_str(), o.port)).collect();
+    let listed = sidecar.dataplane.networking.outbound.iter();
+    let listed = listed.filter_map(|o| Some((if o.address.is_empty() { "127.0.0.1" } else { sidecar.world.resolve(&o.address)? }, o.port)));
+    let taken: BTreeSet<(&str, u32)> = outbounds.iter().map(|o| (o.address.as_str(), o.port)).chain(listed).collect();
     let wanted = |service: Option<&str>| services.iter().any(|w| w == "*" || Some(w.as_str()) == service);
     // The listener of `Mesh.metrics` counts as an inbound that every proxy has.
     let metrics = Endpoint::of_mesh(sidecar).filter(|endpoint| wanted(endpoint.service()));

@@ -48,7 +48,7 @@ impl DynamicConfig {
         hcm.routes.max_direct_response_body_size_bytes = u32v(u32::try_from(longest).unwrap_or(u32::MAX));
         let path = socket_path(&sidecar.context.metadata.workdir, SOCKET);
         set.add_listener(ListenerItem {
-            listener: Listener { name, address: pipe(&path), ..Default::default() },
+            listener: Listener { stat_prefix: sidecar.naming.stat_prefix(&name), name, address: pipe(&path), ..Default::default() },
             chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }],
             part: ProxyPart::System,
         });

@@ -182,7 +182,7 @@ fn add_listener(sidecar: &SidecarView<'_>, set: &mut ResourceSet, i: &Inb<'_>, t
             name: i.listener.clone(),
             address: socket(&i.address, i.inbound.port),
             metadata: Some(metadata),
-            stat_prefix: if sidecar.naming.unified { i.listener.clone() } else { String::new() },
+            stat_prefix: sidecar.naming.stat_prefix(&i.listener),
             traffic_direction: TrafficDirection::Inbound as i32,
             enable_reuse_port: boolv(sidecar.context.metadata.has_feature("feature-reuse-port")),
             bind_to_port: if transparent { boolv(false) } else { None },

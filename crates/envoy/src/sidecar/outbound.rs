@@ -269,6 +269,10 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
                 destination.older_snis(mesh_view).into_iter().map(|(zone, sni)| tls::for_zone(zone, socket(&sni))).collect();
         }
         policies::edit_cluster(mesh_view, &mut item, destination, &effective, &client);
+        // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no HTTP timeouts without one.
+        if destination.is_only_in_other_zones(mesh_view) {
+            policies::omit_default_http_timeouts(&mut item);
+        }
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
         Ok(EncodedCluster { destination: destination.clone(), cluster, uses_mesh_secrets })
     })

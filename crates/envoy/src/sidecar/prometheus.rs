@@ -93,7 +93,9 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
     let Some(port) = endpoint.port().filter(|port| ![0, *port].contains(&meta.admin_port) && !is_taken(sidecar.dataplane, *port)) else { return };
     let Some(address) = sidecar.world.resolve(&sidecar.dataplane.networking.address) else { return };
     let sidecar_socket = socket_path(&meta.workdir, &format!("kuma-mh-{}-{}", resource.name(), sidecar.mesh_name));
-    set.add_cluster(static_cluster(CLUSTER, pipe(&sidecar_socket), ProxyPart::System));
+    let mut cluster = static_cluster(CLUSTER, pipe(&sidecar_socket), ProxyPart::System);
+    crate::policies::track(&mut cluster);
+    set.add_cluster(cluster);
     let mut action = to_cluster(CLUSTER);
     action.prefix_rewrite = endpoint.rewrite();
     let route = prefix_route(endpoint.text("/path").unwrap_or("/metrics"), action);

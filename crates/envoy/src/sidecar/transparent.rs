@@ -87,7 +87,7 @@ impl Transparent {
             if sidecar.mesh.passthrough() {
                 set.add_cluster(original_dst(&name));
             }
-            set.add_listener(passthrough(&name, any, self.outbound_port, TrafficDirection::Outbound, vec![to(&name)]));
+            set.add_listener(passthrough(sidecar, &name, any, self.outbound_port, TrafficDirection::Outbound, vec![to(&name)]));
             if self.inbound_port == 0 {
                 continue;
             }
@@ -115,10 +115,11 @@ fn to(cluster: &str) -> Chain {
     Chain { filters: vec![NetworkFilter::TcpProxy(Box::new(tcp_proxy(cluster, cluster)))], ..Default::default() }
 }
 
-fn passthrough(name: &str, address: &str, port: u32, direction: TrafficDirection, chains: Vec<Chain>) -> ListenerItem {
+fn passthrough(sidecar: &SidecarView<'_>, name: &str, address: &str, port: u32, direction: TrafficDirection, chains: Vec<Chain>) -> ListenerItem {
     ListenerItem {
         listener: Listener {
             name: name.to_owned(),
+            stat_prefix: sidecar.naming.stat_prefix(name),
             address: socket(address, port),
             use_original_dst: boolv(true),
             traffic_direction: direction as i32,
@@ -130,7 +131,7 @@ fn passthrough(name: &str, address: &str, port: u32, direction: TrafficDirection
 }
 
 fn inbound_passthrough(sidecar: &SidecarView<'_>, name: &str, address: &str, port: u32, strict: bool) -> ListenerItem {
-    let mut item = passthrough(name, address, port, TrafficDirection::Inbound, inbound_chains(sidecar, name, strict));
+    let mut item = passthrough(sidecar, name, address, port, TrafficDirection::Inbound, inbound_chains(sidecar, name, strict));
     item.listener.enable_reuse_port = boolv(sidecar.context.metadata.has_feature("feature-reuse-port"));
     item
 }

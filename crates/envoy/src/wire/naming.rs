@@ -21,6 +21,10 @@ impl Naming {
     fn pick(self, legacy: &str, unified: &str) -> String {
         if self.unified { unified.to_owned() } else { legacy.to_owned() }
     }
+    /// `stat_prefix` of a listener. Without one, Envoy names its statistics by its address.
+    pub(crate) fn stat_prefix(self, listener: &str) -> String {
+        self.pick("", listener)
+    }
     /// Cluster and listener of the Envoy admin.
     pub(crate) fn admin(self) -> String {
         self.pick("kuma:envoy:admin", "system_envoy_admin")

@@ -345,6 +345,13 @@ impl ResourceSet {
         self.uses_mesh_secrets |= shared.uses_mesh_secrets;
         self.shared = Some(shared);
     }
+    /// Whether this text, such as the name of a cluster, occurs in any listener.
+    pub(crate) fn listeners_mention(&self, text: &str) -> bool {
+        let Ok(pattern) = regex::bytes::Regex::new(&regex::escape(text)) else { return true };
+        let shared = self.shared.iter().flat_map(|shared| &shared.listeners);
+        self.ready_listeners.values().chain(shared).any(|listener| pattern.is_match(&listener.bytes))
+            || self.listeners.values().any(|item| pattern.is_match(&item.clone().finish().encode_to_vec()))
+    }
     /// There are endpoints under this name.
     pub(crate) fn has_endpoints(&self, name: &str) -> bool {
         self.endpoints.contains_key(name) || self.shared.as_ref().is_some_and(|shared| has(&shared.endpoints, name))

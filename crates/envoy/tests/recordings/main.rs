@@ -5,6 +5,7 @@ mod cases;
 mod common;
 mod live;
 mod live_zones;
+mod naming;
 mod passthrough;
 mod patches;
 mod real_envoy;

@@ -141,7 +141,7 @@ fn open_telemetry(given: &OpenTelemetry, traffic: &Traffic<'_>) -> Option<Access
         grpc_service,
         http_service,
         body: Some(body),
-        attributes: (!attributes.is_empty()).then_some(KeyValueList { values: attributes }),
+        attributes: Some(KeyValueList { values: attributes }),
         resource_attributes: Some(KeyValueList { values: resource }),
         ..Default::default()
     };

@@ -91,13 +91,16 @@ pub(super) fn zone_listener(proxy: &SidecarView<'_>, chains: &mut [Chain], key: 
     }
 }
 
-/// The clusters of collectors.
+/// The clusters of the collectors that some listener logs to.
 pub(super) fn clusters(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
     if rules.policies.is_empty() {
         return;
     }
     let reporter = Reporter::new(sidecar, rules, &TypedMatch::default());
     for (name, target) in reporter.collectors.values() {
+        if !to.set.listeners_mention(name) {
+            continue;
+        }
         to.dynamic.relays.add(target.relay.as_ref(), "logs", None);
         to.set.add_cluster(target.otlp_cluster(sidecar, name));
     }
