@@ -287,19 +287,41 @@ impl Client {
         m.0
     }
 
-    /// Rejects a response: nothing of it is kept.
-    pub fn reject(&mut self, response: &Response<'_>, reason: &str) -> Vec<u8> {
-        self.answer(response.kind, response.nonce, response.version_info, Some(reason))
+    /// Rejects the first resource of a response. As Envoy does, it applies the removals and the other resources, and names the rejected one.
+    pub fn reject(&mut self, response: &Response<'_>, reason: &str) -> Outcome {
+        let invalid = response.entries().next().map_or("", |(name, ..)| name);
+        let mut out = self.apply(response, Some(invalid));
+        let message = if invalid.is_empty() { reason.to_owned() } else { format!("{invalid}: {reason}") };
+        out.requests.push(self.answer(response.kind, response.nonce, response.version_info, Some(&message)));
+        out
     }
 
     /// Takes a response.
     pub fn accept(&mut self, response: &Response<'_>) -> Outcome {
+        let mut out = self.apply(response, None);
+        if response.kind == Type::Cluster {
+            self.held.push((response.nonce.to_owned(), response.version_info.to_owned()));
+        } else {
+            self.acknowledge(response.kind, response.nonce, response.version_info, &mut out);
+        }
+        if self.cold.is_empty() {
+            self.warm(&mut out);
+        }
+        out
+    }
+
+    /// Applies a response but for one resource, and subscribes to what it refers to.
+    fn apply(&mut self, response: &Response<'_>, invalid: Option<&str>) -> Outcome {
         let t = response.kind;
         let mut out = Outcome::default();
         let (mut endpoints, mut secrets, mut routes, mut dropped) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let sotw = self.variant == Variant::Sotw;
         let mut present = HashSet::new();
         for (name, version, body) in response.entries() {
+            if invalid == Some(name) {
+                present.insert(intern(name));
+                continue;
+            }
             let name = intern(name);
             let version = if sotw { Version::Number(digest(body)) } else { Version::of(version) };
             let mut known = Known { version, endpoints: None, count: 0 };
@@ -352,14 +374,6 @@ impl Client {
         }
         out.requests.extend(self.subscribe(Type::Secret, &secrets, &[]));
         out.requests.extend(self.subscribe(Type::Route, &routes, &[]));
-        if t == Type::Cluster {
-            self.held.push((response.nonce.to_owned(), response.version_info.to_owned()));
-        } else {
-            self.acknowledge(t, response.nonce, response.version_info, &mut out);
-        }
-        if self.cold.is_empty() {
-            self.warm(&mut out);
-        }
         out
     }
 

@@ -1,6 +1,25 @@
 //! What a stock proxy says of itself in the first request of a stream.
 
 use crate::wire::Message;
+use std::sync::LazyLock;
+
+/// Envoy lists the extensions of its build in the node. In Envoy 1.40 they take about this many bytes of a first request of 62.6 KB.
+const EXTENSIONS_BYTES: usize = 61_000;
+
+/// The field `extensions` of a node: entries of the usual shape and size.
+static EXTENSIONS: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut m = Message::default();
+    let mut n = 0;
+    while m.0.len() < EXTENSIONS_BYTES {
+        m.message(9, |m| {
+            m.text(1, &format!("envoy.filters.http.simulated_{n}"));
+            m.text(2, "envoy.filters.http");
+            m.text(6, &format!("envoy.extensions.filters.http.simulated_{n}.v3.Config"));
+        });
+        n += 1;
+    }
+    m.0
+});
 
 /// The node of a sidecar, with its Dataplane in REST form, as the bootstrap of a stock control plane has it.
 pub fn node(mesh: &str, name: &str, service: &str, dataplane: &str) -> Vec<u8> {
@@ -43,6 +62,7 @@ pub fn node(mesh: &str, name: &str, service: &str, dataplane: &str) -> Vec<u8> {
         });
     });
     m.text(6, "envoy");
+    m.0.extend_from_slice(&EXTENSIONS);
     m.0
 }
 
@@ -72,6 +92,7 @@ mod tests {
     fn a_node_is_what_the_bootstrap_has() {
         let node = Node::decode(&*super::node("default", "web-1", "web", "{\"type\":\"Dataplane\"}")).unwrap();
         assert_eq!((&*node.id, &*node.cluster), ("default.web-1", "web"));
+        assert!((60_000..65_000).contains(&node.encoded_len()) && node.extensions.len() > 400, "as large as a real Envoy's");
         let fields = node.metadata.unwrap().fields;
         let text = |k: &str| match fields[k].kind.as_ref().unwrap() {
             Kind::StringValue(t) => t.clone(),

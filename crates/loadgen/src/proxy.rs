@@ -99,7 +99,7 @@ pub struct Proxy {
     pub resume: AtomicBool,
     /// It does not read from its connection.
     pub paused: AtomicBool,
-    /// It rejects clusters.
+    /// It rejects one cluster of each response.
     pub rejects: AtomicBool,
     /// Responses that it rejected.
     pub rejected: AtomicU32,
@@ -288,7 +288,7 @@ fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8],
     if response.kind == Type::Cluster && proxy.rejects.load(Ordering::Acquire) {
         proxy.rejected.fetch_add(1, Ordering::AcqRel);
         c.nacks.fetch_add(1, Ordering::Relaxed);
-        return Ok(Outcome { requests: vec![client.reject(&response, "rejected by the load generator")], acknowledged: Vec::new() });
+        return Ok(client.reject(&response, "rejected by the load generator"));
     }
     let shown = proxy.pendings.look(response.kind, response.resources());
     if !shown.is_empty() {

@@ -129,6 +129,8 @@ struct State {
     assignments: Option<Assignments>,
     /// Why the last generation failed.
     error: Option<String>,
+    /// Policies that select it and need a newer Envoy.
+    warnings: Vec<String>,
     /// Another proxy that wants its name.
     namesake: Option<connect::namesake::Namesake>,
     /// Its first configuration is being made.

@@ -257,7 +257,7 @@ async fn the_way_of_a_change_is_reported() {
     web.on_ack(type_url::SECRET, "1");
     web.on_synced(digest(&web).unwrap());
     sent(&api);
-    api.on_nack(&ikada_xds::Nack { type_url: type_url::SECRET, nonce: "1", message: "no room", rejected: &[("ca".into(), 1)] });
+    api.on_nack(&ikada_xds::Nack { type_url: type_url::SECRET, nonce: "1", message: "no room", rejected: &[("ca".into(), 1)], is_retry: false });
     let report = b.proxies.propagation_report(Some(1));
     let [change] = report.changes.as_slice() else { panic!("{report:?}") };
     assert_eq!((change.revision, change.woken, change.acknowledged, change.unchanged, change.left, change.pending), (revision, 2, 1, 0, 0, 1));

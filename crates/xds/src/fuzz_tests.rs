@@ -148,8 +148,7 @@ fn stream(message: impl Strategy<Value = Vec<u8>> + 'static) -> impl Strategy<Va
 }
 
 fn machine(variant: Variant) -> Machine {
-    let limits =
-        Limits { max_names: 20, nack_backoff: Duration::from_secs(1), endpoint_grace: Duration::from_secs(1), ack_timeout: Duration::from_secs(60) };
+    let limits = Limits { max_names: 20, nack_backoff: Duration::from_secs(1), ..Limits::from(&crate::Options::default()) };
     let table = Interner::default();
     let mut b = SnapshotBuilder::new(&table);
     for (url, name) in [(CLUSTER, "a"), (CLUSTER, "b"), (ENDPOINTS, "a"), (LISTENER, "c"), (SECRET, "d")] {

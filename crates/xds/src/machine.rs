@@ -1,22 +1,28 @@
 //! All state of one stream, without clock, socket or task: requests and snapshots go in, responses come out.
 //!
-//! Invariants: at most one response per type is unanswered; a response is diffed from the newest snapshot at the moment it is made; what the client is
-//! believed to have (`known`) changes only by an acknowledgement or by the client's own word.
+//! Invariants: at most one response per type is awaited; a response is diffed from the newest snapshot at the moment it is made; what the client is
+//! believed to have (`known`) changes only by an acknowledgement or by the client's own word. Envoy applies the valid part of a response that it
+//! rejects, so after a NACK every resource of that response is unknown, and is sent or removed again. The rejected ones are retried by a timer,
+//! because the cause may go away by itself: another program may release a port.
 //!
-//! Order: clusters, their endpoints, listeners, routes. Listeners and routes wait until the types before them have nothing to send and nothing
-//! unanswered. Endpoints are sent after clusters but must not wait for their acknowledgement: Envoy withholds it until the clusters are warm, which takes
-//! their endpoints. Clusters are removed last, when listeners and routes have settled (make before break). Secrets and runtime wait for nobody. Listeners are added and removed
-//! in one response: Envoy removes first, and a renamed listener keeps its port.
+//! Order: clusters, their endpoints, listeners, routes. Listeners and routes wait for clusters for a bounded time (see [`order`]). Endpoints are sent
+//! after clusters but must not wait for their acknowledgement: Envoy withholds it until the clusters are warm, which takes their endpoints. For the
+//! same reason a newer set of clusters replaces an unanswered one. Clusters are removed last, when listeners and routes have settled (make before
+//! break). Secrets and runtime wait for nobody. Listeners are added and removed in one response: Envoy removes first, and a renamed listener keeps
+//! its port.
 
 mod names;
+mod order;
 mod request;
 mod state;
 
 use crate::{
+    options::Options,
     resource::Encoded,
     snapshot::Snapshot,
     type_url::{CLUSTER, ENDPOINTS, LISTENER, ROUTE, rank},
 };
+use order::Release;
 use request::Answer;
 pub(crate) use request::{Refusal, Request, Update};
 use state::{Pending, TypeState};
@@ -44,8 +50,18 @@ pub(crate) enum Variant {
 pub(crate) struct Limits {
     pub max_names: usize,
     pub nack_backoff: Duration,
+    pub nack_retry: Duration,
     pub endpoint_grace: Duration,
+    pub warming_grace: Duration,
+    pub warming_limit: Duration,
     pub ack_timeout: Duration,
+}
+
+impl From<&Options> for Limits {
+    fn from(options: &Options) -> Self {
+        let Options { max_names, nack_backoff, nack_retry, endpoint_grace, warming_grace, warming_limit, ack_timeout, .. } = *options;
+        Limits { max_names, nack_backoff, nack_retry, endpoint_grace, warming_grace, warming_limit, ack_timeout }
+    }
 }
 
 /// A response to send.
@@ -64,7 +80,7 @@ pub(crate) struct Outgoing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Ack { nonce: u64 },
-    Nack { nonce: u64, message: String, rejected: Vec<(Arc<str>, u64)> },
+    Nack { nonce: u64, message: String, rejected: Vec<(Arc<str>, u64)>, is_retry: bool },
 }
 
 /// What a type would send now.
@@ -125,6 +141,10 @@ pub(crate) struct Machine {
     expected_until: Option<Instant>,
     /// Until then clusters are not removed unless the client asked for listeners: on a new stream its first requests come one after the other.
     settle_until: Option<Instant>,
+    /// From then on, newer clusters replace the unanswered response with clusters.
+    replace_clusters_at: Option<Instant>,
+    /// The clusters of the snapshot have changed since that response.
+    has_newer_clusters: bool,
 }
 
 impl Machine {
@@ -141,6 +161,8 @@ impl Machine {
             expected_endpoints: BTreeSet::new(),
             expected_until: None,
             settle_until: None,
+            replace_clusters_at: None,
+            has_newer_clusters: false,
         }
     }
 
@@ -155,8 +177,10 @@ impl Machine {
         for t in &mut self.types {
             if !self.has_target || changed(t.type_url()) {
                 t.diff = None;
+                t.is_retrying = false;
             }
         }
+        self.has_newer_clusters |= changed(CLUSTER);
         let same_names = || old.typed(ENDPOINTS).zip(snapshot.typed(ENDPOINTS)).is_some_and(|(a, b)| a.has_names_of(b));
         if changed(ENDPOINTS) && !same_names() {
             let present = |name: &str| snapshot.typed(ENDPOINTS).is_some_and(|t| t.get(name).is_some());
@@ -222,12 +246,15 @@ impl Machine {
                 Answer::Nothing => {}
                 Answer::Ack(pending) => {
                     t.accept(variant, &pending);
+                    t.is_retrying = false;
                     verdict = Some((pending, None));
                 }
                 Answer::Nack(pending, message) => {
-                    let rejected = t.reject(variant, &pending, &message);
-                    t.hold_until = Some(now + self.limits.nack_backoff);
-                    verdict = Some((pending, Some((message, rejected))));
+                    let rejected = t.reject(variant, &pending, &message, now + self.limits.nack_retry);
+                    // A failed retry must not delay the next change.
+                    let is_retry = t.is_retrying;
+                    t.hold_until = (!is_retry).then(|| now + self.limits.nack_backoff);
+                    verdict = Some((pending, Some((message, rejected, is_retry))));
                 }
             }
         }
@@ -253,7 +280,7 @@ impl Machine {
                 }
                 Verdict::Ack { nonce: pending.nonce }
             }
-            Some((message, rejected)) => Verdict::Nack { nonce: pending.nonce, message, rejected },
+            Some((message, rejected, is_retry)) => Verdict::Nack { nonce: pending.nonce, message, rejected, is_retry },
         }))
     }
 
@@ -292,9 +319,12 @@ impl Machine {
 
     /// When [`next`](Self::next), which had nothing at `now`, may have something without a new request or snapshot. To be asked with the same `now`.
     pub fn wake_at(&self, now: Instant) -> Option<Instant> {
-        let holds = self.types.iter().filter_map(|t| t.hold_until);
+        let holds = self.types.iter().flat_map(|t| [t.hold_until, t.retry_at()]).flatten();
+        let phases = [self.limits.warming_grace, self.limits.warming_limit];
+        let waits = self.types.iter().filter_map(|t| t.waiting_since).flat_map(|since| phases.map(|phase| since + phase));
+        let replacement = self.replace_clusters_at.filter(|_| self.has_newer_clusters);
         let grace = if self.expected_endpoints.is_empty() { None } else { self.expected_until };
-        holds.chain(grace).chain(self.settle_until).filter(|at| *at > now).min()
+        holds.chain(waits).chain(replacement).chain(grace).chain(self.settle_until).filter(|at| *at > now).min()
     }
 
     /// The first response that has not been answered for the timeout and was not told yet; tells it once.
@@ -329,40 +359,51 @@ impl Machine {
             self.expected_endpoints.clear();
             self.expected_until = None;
         }
+        let replaces = self.has_newer_clusters && self.replace_clusters_at.is_some_and(|at| at <= now);
+        let replaced = self.state_mut(CLUSTER).filter(|_| replaces).and_then(TypeState::abandon);
         self.release();
         let none = BTreeMap::new();
         for t in &mut self.types {
             let retained = if &**t.type_url() == ENDPOINTS { &self.retained } else { &none };
-            t.refresh(self.variant, snapshot.typed(t.type_url()).map(|t| &**t), retained);
+            let typed = snapshot.typed(t.type_url()).map(|t| &**t);
+            t.refresh(self.variant, typed, retained);
+            if t.begin_retry(now) {
+                t.refresh(self.variant, typed, retained);
+            }
+            if let Some(diff) = t.diff.as_ref().filter(|_| matches!(&**t.type_url(), LISTENER | ROUTE)) {
+                t.waiting_since = if diff.is_empty() { None } else { t.waiting_since.or(Some(now)) };
+            }
         }
         // While the client rejects a listener or route, what it has instead may refer to clusters that are gone from the snapshot.
         let settled =
             |m: &Self, url: &str| m.state(url).is_none_or(|t| t.pending.is_none() && !t.has_rejected() && t.diff.as_ref().is_none_or(Diff::is_empty));
-        let quiet = |m: &Self, url: &str| m.state(url).is_none_or(|t| t.pending.is_none() && t.diff.as_ref().is_none_or(|d| !d.adds()));
-        let clusters_quiet = quiet(self, CLUSTER);
-        let endpoints_quiet = quiet(self, ENDPOINTS) && self.expected_endpoints.is_empty();
-        let listeners_quiet = quiet(self, LISTENER);
         let listeners_asked = self.state(LISTENER).is_some() || self.settle_until.is_none_or(|until| until <= now);
         let cluster_removals = listeners_asked && settled(self, LISTENER) && settled(self, ROUTE);
-        let mut chosen = None;
-        for (at, t) in self.types.iter().enumerate() {
-            let may = match &**t.type_url() {
-                LISTENER => clusters_quiet && endpoints_quiet,
-                ROUTE => clusters_quiet && endpoints_quiet && listeners_quiet,
-                _ => true,
-            };
+        let (at, removals, release) = self.types.iter().enumerate().find_map(|(at, t)| {
             let removals = &**t.type_url() != CLUSTER || cluster_removals;
-            let something = t.diff.as_ref().is_some_and(|d| d.adds() || (removals && !d.removals.is_empty()));
-            if may && something && t.pending.is_none() && t.hold_until.is_none_or(|at| at <= now) {
-                chosen = Some((at, removals));
-                break;
+            let diff = t.diff.as_ref().filter(|d| d.adds() || (removals && !d.removals.is_empty()))?;
+            if t.pending.is_some() || t.hold_until.is_some_and(|until| until > now) {
+                return None;
             }
-        }
-        let (at, removals) = chosen?;
+            match self.release_of(t, diff, &snapshot, now) {
+                Release::Nothing => None,
+                release => Some((at, removals, release)),
+            }
+        })?;
         self.nonces += 1;
         let t = self.types.get_mut(at)?;
+        match (release, &mut t.diff) {
+            (Release::Only(upserts), Some(diff)) => (diff.upserts, diff.undecided) = (upserts, true),
+            _ => t.waiting_since = None,
+        }
         let out = t.send(self.variant, self.nonces, removals, now);
         if &*out.type_url == CLUSTER {
+            // A client that answers nothing is found out however often its clusters change.
+            if let Some((pending, replaced)) = t.pending.as_mut().zip(replaced) {
+                (pending.sent_at, pending.overdue_told) = (replaced.sent_at, replaced.overdue_told);
+            }
+            self.replace_clusters_at = Some(now + self.limits.warming_grace);
+            self.has_newer_clusters = false;
             let changed: Vec<_> = t.pending.iter().flat_map(|p| &p.upserts).filter_map(|c| c.endpoints().cloned()).collect();
             self.repeat_endpoints(changed);
         }
@@ -389,3 +430,5 @@ impl Machine {
 mod hostile_tests;
 #[cfg(test)]
 mod model_tests;
+#[cfg(test)]
+mod recovery_tests;

@@ -22,6 +22,12 @@ pub struct Options {
     pub stuck_timeout: Duration,
     /// Pause of a type after a rejected response (`xdsServer.nackBackoff`).
     pub nack_backoff: Duration,
+    /// Interval at which rejected resources are sent again.
+    pub nack_retry: Duration,
+    /// How long listeners wait for clusters that they do not name, and newer clusters for the answer to older ones.
+    pub warming_grace: Duration,
+    /// How long listeners wait for the clusters that they name.
+    pub warming_limit: Duration,
     /// How long listeners wait for the client to ask for the endpoints of clusters it just got.
     pub endpoint_grace: Duration,
 }
@@ -37,6 +43,9 @@ impl Default for Options {
             ack_timeout: Duration::from_secs(60),
             stuck_timeout: Duration::from_secs(600),
             nack_backoff: Duration::from_secs(5),
+            nack_retry: Duration::from_secs(15),
+            warming_grace: Duration::from_secs(1),
+            warming_limit: Duration::from_secs(3),
             endpoint_grace: Duration::from_secs(1),
         }
     }

@@ -87,6 +87,11 @@ pub trait Session: Send + Sync + 'static {
     fn on_first(&self, type_url: &str, has: &HashMap<String, String>) {
         let _ = (type_url, has);
     }
+    /// Whether the client rejected a response on its previous stream. Envoy does not record the part of a rejected response that it applied,
+    /// so the versions that it reports for clusters, listeners and routes are not believed then.
+    fn rejected_before(&self) -> bool {
+        false
+    }
     /// The client needs resources of which the snapshot holds only the version ([`crate::Encoded::held`]). Nothing is sent of them until they are
     /// in a snapshot. May be told again.
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
@@ -100,7 +105,7 @@ pub trait Session: Send + Sync + 'static {
     fn on_ack(&self, type_url: &str, nonce: &str) {
         let _ = (type_url, nonce);
     }
-    /// The client rejected a response; it keeps what it had.
+    /// The client rejected a response. It may have applied the valid part.
     fn on_nack(&self, nack: &Nack<'_>) {
         let _ = nack;
     }
@@ -146,8 +151,10 @@ pub struct Nack<'a> {
     pub nonce: &'a str,
     /// The client's `error_detail.message`.
     pub message: &'a str,
-    /// Names and wire versions that will not be sent again until they change.
+    /// Names and wire versions that are left out of responses until they change or are retried.
     pub rejected: &'a [(Arc<str>, u64)],
+    /// The response only repeated what the client had rejected before.
+    pub is_retry: bool,
 }
 
 /// A response without an answer.

@@ -173,13 +173,7 @@ where
 {
     async fn serve<P: Protocol>(&mut self, options: &Options, responses: &Responses) -> Option<Status> {
         let first = self.first.take()?;
-        let limits = Limits {
-            max_names: options.max_names,
-            nack_backoff: options.nack_backoff,
-            endpoint_grace: options.endpoint_grace,
-            ack_timeout: options.ack_timeout,
-        };
-        let machine = Machine::new(P::VARIANT, limits);
+        let machine = Machine::new(P::VARIANT, Limits::from(options));
         let mut stream = Stream { session: &self.closing.session, options, responses, node_id: &self.node_id, machine, unread_since: None };
         let (reason, status) = stream.serve::<P, B>(&mut self.requests, first, &self.handle).await;
         tracing::debug!(stream = self.id, %reason, "Stream ended.");
@@ -300,19 +294,23 @@ impl<S: Session> Stream<'_, S> {
         }
     }
 
-    fn on_request(&mut self, request: Request) -> Result<(), End> {
+    fn on_request(&mut self, mut request: Request) -> Result<(), End> {
         let type_url = request.type_url.clone();
         if let Update::Difference { initial, .. } = &request.update
             && !self.machine.knows(&type_url)
         {
             self.session.on_first(&type_url, initial);
         }
+        let is_applied_in_parts = matches!(&*type_url, type_url::CLUSTER | type_url::LISTENER | type_url::ROUTE);
+        if is_applied_in_parts && !self.machine.knows(&type_url) && request.update.has_versions() && self.session.rejected_before() {
+            request.update.forget_versions();
+        }
         match self.machine.on_request(request, Instant::now()) {
             Err(refusal) => return Err(refused(refusal.to_string())),
             Ok(None) => {}
             Ok(Some(Verdict::Ack { nonce })) => self.session.on_ack(&type_url, &nonce.to_string()),
-            Ok(Some(Verdict::Nack { nonce, message, rejected })) => {
-                self.session.on_nack(&Nack { type_url: &type_url, nonce: &nonce.to_string(), message: &message, rejected: &rejected });
+            Ok(Some(Verdict::Nack { nonce, message, rejected, is_retry })) => {
+                self.session.on_nack(&Nack { type_url: &type_url, nonce: &nonce.to_string(), message: &message, rejected: &rejected, is_retry });
             }
         }
         Ok(())

@@ -86,6 +86,7 @@ fn row(overview: &Value, now: OffsetDateTime) -> Vec<String> {
     let backends = list(mtls, "supportedBackends").iter().filter_map(Value::as_str).collect::<Vec<_>>();
     let (status, mut notes) = status(overview);
     notes.extend(insight["lastError"].as_str().map(str::to_owned));
+    notes.extend(list(insight, "warnings").iter().map(text));
     vec![
         text(&overview["mesh"]),
         text(&overview["name"]),

@@ -216,13 +216,15 @@ fn a_proxy_that_comes_back_says_what_it_has() {
 }
 
 #[test]
-fn what_is_rejected_is_not_kept() {
+fn the_valid_part_of_a_rejected_response_is_applied() {
     let mut c = configured();
-    let body = delta(Type::Cluster, "n7", &[("c", "1", cluster("c", ""))], &[]);
-    let nack = c.reject(&Response::read(Variant::Delta, &body).unwrap().unwrap(), "no");
-    let nack = DeltaDiscoveryRequest::decode(&*nack).unwrap();
-    assert_eq!((nack.response_nonce.as_str(), nack.error_detail.unwrap().message.as_str()), ("n7", "no"));
-    assert_eq!(c.counts(), [2, 2, 1, 1, 2]);
+    let valid = ["d", "e"].map(|name| (name, "1", cluster(name, "")));
+    let body = delta(Type::Cluster, "n7", &[&[("c", "1", cluster("c", ""))][..], &valid].concat(), &["a"]);
+    let out = c.reject(&Response::read(Variant::Delta, &body).unwrap().unwrap(), "no");
+    let nack = DeltaDiscoveryRequest::decode(&**out.requests.last().unwrap()).unwrap();
+    assert_eq!((nack.response_nonce.as_str(), nack.error_detail.unwrap().message.as_str()), ("n7", "c: no"));
+    let clusters = c.kinds[Type::Cluster as usize].known.keys().map(|name| name.to_string()).collect();
+    assert_eq!((names(clusters), out.acknowledged), ("b,d,e".to_owned(), vec![]));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{
     },
     progress::changes::TRACE,
 };
-use ikada_envoy::{GenerateError, Generation, Memo, ProxyContext, Settings, generate_traced};
+use ikada_envoy::{GenerateError, Generation, Memo, ProxyContext, Settings, generate_traced, version_warnings};
 use ikada_model::{Mesh, ProxyKind};
 use ikada_plan::Outcome;
 use ikada_world::World;
@@ -266,6 +266,19 @@ impl Proxies {
         self.progress.insight_wake.notify_one();
     }
 
+    fn set_warnings(&self, proxy: &Proxy, warnings: Vec<String>) {
+        let mut state = proxy.state.lock();
+        if state.warnings == warnings {
+            return;
+        }
+        for warning in warnings.iter().filter(|warning| !state.warnings.contains(warning)) {
+            tracing::warn!(proxy = %proxy.id, warning, "the proxy's Envoy is too old for a policy");
+        }
+        state.warnings = warnings;
+        state.insight_dirty = true;
+        self.progress.insight_wake.notify_one();
+    }
+
     /// What a proxy should have. `outcome`: what that depends on, which stays as it is when it is not known.
     fn snapshot_of(&self, inputs: &Inputs, proxy: &Proxy, outcome: &mut Outcome) -> Result<Option<Snapshot>, String> {
         proxy.state.lock().assignments = None;
@@ -284,6 +297,7 @@ impl Proxies {
             ProxyContext { world, dataplane, metadata: proxy.metadata(), settings: &inputs.settings, secrets: &secrets, include_shadow: false };
         let Generation { resources, reach, assignments } = generate_traced(&context, &inputs.shared);
         outcome.reach = reach;
+        self.set_warnings(proxy, version_warnings(&context, &inputs.shared));
         let snapshot = self.assemble(world, proxy, dataplane, resources.map_err(|e| e.to_string())?)?;
         proxy.state.lock().assignments = assignments;
         Ok(Some(snapshot))

@@ -232,6 +232,7 @@ impl Proxies {
             insight_counted: false,
             assignments: None,
             error: None,
+            warnings: Vec::new(),
             namesake: None,
             turn: None,
         };

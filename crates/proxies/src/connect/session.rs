@@ -32,6 +32,9 @@ impl Session for ProxySession {
             self.proxies.on_claim(&self.proxy, has);
         }
     }
+    fn rejected_before(&self) -> bool {
+        self.proxies.rejected_before(&self.proxy)
+    }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         tracing::debug!(proxy = %self.proxy.id, type_url, ?names, "the proxy does not have what it was believed to have");
         self.proxies.on_missing(&self.proxy, type_url);
@@ -56,7 +59,11 @@ impl Session for ProxySession {
         self.proxies.metrics.answered(nack.type_url, false);
         tracing::debug!(target: TRACE, proxy = %self.proxy.id, type_url = nack.type_url, nonce = nack.nonce, reason = nack.message, "nack");
         let names: Vec<_> = nack.rejected.iter().map(|(n, _)| &**n).collect();
-        tracing::warn!(proxy = %self.proxy.id, type_url = nack.type_url, resources = ?names, reason = nack.message, "the proxy rejected a configuration and keeps the one before");
+        if nack.is_retry {
+            // The log and the insight have this rejection already.
+            return;
+        }
+        tracing::warn!(proxy = %self.proxy.id, type_url = nack.type_url, resources = ?names, reason = nack.message, "the proxy rejected a configuration; the rejected resources are retried");
         self.proxies.rejected(&self.proxy, &format!("{} {names:?}: {}", nack.type_url, nack.message));
         let mut state = self.proxy.state.lock();
         state.subscription.rejected(format!("{} {names:?} rejected: {}", nack.type_url, nack.message));

@@ -324,7 +324,19 @@ impl Proxies {
             // Ours, beside Kuma's fields: readers of the insight ignore what they do not know.
             spec["lastError"] = error.clone().into();
         }
+        if !state.warnings.is_empty() {
+            spec["warnings"] = state.warnings.clone().into();
+        }
         spec
+    }
+
+    /// Whether the stored insight counts a rejected response on the stream that the proxy had before this one.
+    pub(crate) fn rejected_before(&self, proxy: &Proxy) -> bool {
+        let world = self.store.world();
+        let Some(insight) = world.get(&proxy.id.insight()).filter(|r| r.spec.text().contains("responsesRejected")) else { return false };
+        let (spec, own) = (insight.spec.parsed(), proxy.state.lock().subscription.id.clone());
+        let previous = spec["subscriptions"].as_array().into_iter().flatten().rfind(|s| s["id"] != own);
+        previous.is_some_and(|s| !s["status"]["total"]["responsesRejected"].is_null())
     }
 
     /// A response of a proxy was sent or answered: that is written at leisure.

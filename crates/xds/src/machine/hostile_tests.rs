@@ -9,8 +9,9 @@ use crate::{
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-const LIMITS: Limits =
-    Limits { max_names: 6, nack_backoff: Duration::from_secs(5), endpoint_grace: Duration::from_secs(1), ack_timeout: Duration::from_secs(60) };
+fn limits() -> Limits {
+    Limits { max_names: 6, ..Limits::from(&Options::default()) }
+}
 
 #[derive(Debug, Clone)]
 enum Nonce {
@@ -65,7 +66,7 @@ fn names(picked: &[usize]) -> Vec<String> {
 }
 
 fn run(variant: Variant, ops: Vec<Op>) -> Result<(), TestCaseError> {
-    let mut m = Machine::new(variant, LIMITS);
+    let mut m = Machine::new(variant, limits());
     let mut now = Instant::now();
     let mut outstanding: HashMap<Arc<str>, String> = HashMap::new();
     let mut used = BTreeSet::new();
@@ -106,7 +107,12 @@ fn run(variant: Variant, ops: Vec<Op>) -> Result<(), TestCaseError> {
             }
         }
         // A response per type at most can come, so this ends.
-        while let Some(out) = m.next(now) {
+        loop {
+            // Only clusters replace an unanswered response, when they have changed and the grace is over.
+            if m.has_newer_clusters && m.replace_clusters_at.is_some_and(|at| at <= now) {
+                outstanding.remove(CLUSTER);
+            }
+            let Some(out) = m.next(now) else { break };
             prop_assert!(outstanding.insert(out.type_url.clone(), out.nonce.to_string()).is_none(), "two unanswered responses of {}", out.type_url);
             prop_assert!(used.insert(out.nonce), "nonce {} twice", out.nonce);
             let sent: BTreeSet<&str> = out.resources.iter().map(|e| &**e.name()).collect();
@@ -147,7 +153,7 @@ proptest! {
 
 #[test]
 fn too_many_types() {
-    let mut m = Machine::new(Variant::Delta, LIMITS);
+    let mut m = Machine::new(Variant::Delta, limits());
     let update = Update::Difference { subscribe: vec![], unsubscribe: vec![], initial: HashMap::new() };
     let ask = |m: &mut Machine, url: &str| {
         m.on_request(Request { type_url: url.into(), response_nonce: String::new(), error: None, update: update.clone() }, Instant::now())

@@ -12,9 +12,17 @@ use proptest::prelude::*;
 use prost::Message;
 use std::collections::{HashMap, VecDeque};
 
-/// No grace shorter than the test's time: the client always asks for endpoints.
-const LIMITS: Limits =
-    Limits { max_names: 100, nack_backoff: Duration::from_secs(5), endpoint_grace: Duration::from_secs(1000), ack_timeout: Duration::from_secs(60) };
+/// Longer than any test: the client always asks for endpoints, its clusters always warm up, and what it rejects stays invalid.
+const NEVER: Duration = Duration::from_secs(100_000);
+const LIMITS: Limits = Limits {
+    max_names: 100,
+    nack_backoff: Duration::from_secs(5),
+    nack_retry: NEVER,
+    endpoint_grace: NEVER,
+    warming_grace: Duration::from_secs(1),
+    warming_limit: NEVER,
+    ack_timeout: Duration::from_secs(60),
+};
 const CLUSTERS: [&str; 4] = ["ca", "cb", "cc", "cd"];
 const LISTENERS: [&str; 3] = ["la", "lb", "lc"];
 /// Content that the client rejects.
@@ -45,7 +53,8 @@ impl World {
         for (name, listener) in LISTENERS.iter().zip(&self.listeners) {
             if let Some((content, mask)) = listener {
                 let refers = CLUSTERS.iter().enumerate().filter(|(i, _)| mask & (1 << i) != 0 && self.clusters[*i].is_some()).map(|(_, c)| *c);
-                put(LISTENER, name, format!("v{content}:{}", refers.collect::<Vec<_>>().join(",")).into_bytes());
+                // Each name follows its length, as in a protobuf string.
+                put(LISTENER, name, format!("v{content}:\x02{}", refers.collect::<Vec<_>>().join("\x02")).into_bytes());
             }
         }
         if let Some(s) = self.secret {
@@ -161,21 +170,22 @@ impl Sim {
         let (url, nonce) = (out.type_url.clone(), out.nonce.to_string());
         self.nonces.insert(url.clone(), nonce.clone());
         let bad: Vec<String> = out.resources.iter().filter(|e| is_bad(e.body())).map(|e| e.name().to_string()).collect();
-        if !bad.is_empty() {
-            let message = format!("Error adding/updating listener(s) {}: rejected", bad.join(": rejected, "));
-            self.ask(&url, self.names_of(&url), vec![], vec![], &nonce, Some(message));
-            return Ok(());
-        }
         let has = self.has.entry(url.clone()).or_default();
         let before = has.clone();
         if self.variant == Variant::StateOfTheWorld && (&*url == CLUSTER || &*url == LISTENER) {
-            has.clear();
+            has.retain(|name, _| bad.contains(name));
         }
         for n in &out.removed {
             has.remove(&**n);
         }
-        has.extend(out.resources.iter().map(|e| (e.name().to_string(), e.body().to_vec())));
+        // As Envoy: the removals and the valid resources of a rejected response are applied.
+        has.extend(out.resources.iter().filter(|e| !is_bad(e.body())).map(|e| (e.name().to_string(), e.body().to_vec())));
         let after = has.clone();
+        if !bad.is_empty() {
+            let message = format!("Error adding/updating listener(s) {}: rejected", bad.join(": rejected, "));
+            self.ask(&url, self.names_of(&url), vec![], vec![], &nonce, Some(message));
+            return self.check();
+        }
         self.accepted.insert(url.clone(), out.version);
         if &*url != CLUSTER {
             self.ask(&url, self.names_of(&url), vec![], vec![], &nonce, None);
@@ -221,7 +231,7 @@ impl Sim {
         let listeners = self.has.get(LISTENER).into_iter().flatten();
         for (name, body) in listeners {
             let text = String::from_utf8_lossy(body);
-            let refers = text.split_once(':').map_or("", |(_, r)| r).split(',').filter(|c| !c.is_empty());
+            let refers = text.split_once(':').map_or("", |(_, r)| r).split('\x02').filter(|c| !c.is_empty());
             for cluster in refers {
                 let there = self.has.get(CLUSTER).is_some_and(|c| c.contains_key(cluster));
                 prop_assert!(there && self.served.contains(cluster), "listener {name} refers to cluster {cluster}, there: {there}");
@@ -315,7 +325,7 @@ fn converge(variant: Variant, steps: Vec<Step>, last: World) -> Result<(), TestC
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
     fn delta(steps in steps(world()), last in world()) {
         converge(Variant::Delta, steps, last)?;

@@ -25,6 +25,25 @@ pub(crate) enum Update {
     Difference { subscribe: Vec<String>, unsubscribe: Vec<String>, initial: HashMap<String, String> },
 }
 
+impl Update {
+    /// Whether the client reports what it has.
+    pub fn has_versions(&self) -> bool {
+        match self {
+            Update::Full { version_info, .. } => !version_info.is_empty(),
+            Update::Difference { initial, .. } => !initial.is_empty(),
+        }
+    }
+
+    /// Replaces the reported versions with one that no resource has. The names still count.
+    pub fn forget_versions(&mut self) {
+        const UNKNOWN: &str = "unknown";
+        match self {
+            Update::Full { version_info, .. } => UNKNOWN.clone_into(version_info),
+            Update::Difference { initial, .. } => initial.values_mut().for_each(|version| UNKNOWN.clone_into(version)),
+        }
+    }
+}
+
 /// Why a request ends the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {

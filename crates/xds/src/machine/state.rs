@@ -17,6 +17,9 @@ use std::{
 };
 use tokio::time::Instant;
 
+/// Stands for the version of a resource that the client may have in any version, or not at all. No content has it.
+const UNKNOWN_VERSION: u64 = 0;
+
 /// A response that was sent and not answered.
 #[derive(Debug)]
 pub(super) struct Pending {
@@ -34,10 +37,13 @@ pub(super) struct Pending {
 /// What most streams do not need.
 #[derive(Debug, Default)]
 struct Rare {
-    /// What is not sent again: a version, or (`None`) a removal.
+    /// What is not sent again before `retry_at`: a version, or (`None`) a removal.
     rejected: BTreeMap<Arc<str>, Option<u64>>,
     /// State of the world: a response made of this target was rejected as a whole.
     rejected_target: Option<u64>,
+    retry_at: Option<Instant>,
+    /// State of the world: the client has resources from an earlier stream that are not in `kept`. A response that leaves one out deletes it.
+    has_unknown_state: bool,
     /// `version_info` that the client came with (state of the world), until a snapshot is there to compare.
     claimed: Option<u64>,
     /// State of the world: what the client has, since the next full response may have to repeat it.
@@ -58,6 +64,10 @@ pub(super) struct TypeState {
     last_nonce: u64,
     /// Nothing is sent before.
     pub hold_until: Option<Instant>,
+    /// Listeners and routes: since when there is something to send.
+    pub waiting_since: Option<Instant>,
+    /// What is sent now was rejected before, and nothing has changed since.
+    pub is_retrying: bool,
     /// What there is to send; `None` = to be computed.
     pub diff: Option<Diff>,
 }
@@ -73,6 +83,8 @@ impl TypeState {
             pending: None,
             last_nonce: 0,
             hold_until: None,
+            waiting_since: None,
+            is_retrying: false,
             diff: None,
         }
     }
@@ -88,6 +100,53 @@ impl TypeState {
     /// Whether the client refused something of the current target.
     pub fn has_rejected(&self) -> bool {
         self.rare.as_ref().is_some_and(|r| !r.rejected.is_empty() || r.rejected_target.is_some())
+    }
+
+    pub fn has_unknown_state(&self) -> bool {
+        self.rare.as_ref().is_some_and(|r| r.has_unknown_state)
+    }
+
+    /// Whether the client wants this version of a resource and has neither ACKed nor rejected it.
+    pub fn lacks(&self, e: &Encoded) -> bool {
+        let is_rejected = self.rare.as_ref().is_some_and(|r| r.rejected.get(e.name()) == Some(&Some(e.version())));
+        self.wants(e.name()) && !is_rejected && self.names.get(e.name()).and_then(|s| s.known()) != Some(e.version())
+    }
+
+    /// When the rejected resources are sent again.
+    pub fn retry_at(&self) -> Option<Instant> {
+        self.rare.as_ref().and_then(|r| r.retry_at).filter(|_| self.has_rejected())
+    }
+
+    /// Forgets the rejections when their retry is due. A retry is never mixed with a change, which would be rejected along with it.
+    pub fn begin_retry(&mut self, now: Instant) -> bool {
+        let is_due = self.retry_at().is_some_and(|at| at <= now) && self.pending.is_none() && self.diff.as_ref().is_some_and(|d| !d.adds());
+        if is_due {
+            let rare = self.rare();
+            rare.rejected.clear();
+            rare.rejected_target = None;
+            self.is_retrying = true;
+            self.diff = None;
+        }
+        is_due
+    }
+
+    /// Stops waiting for the answer to the pending response.
+    pub fn abandon(&mut self) -> Option<Box<Pending>> {
+        let pending = self.pending.take()?;
+        self.forget_outcome(&pending);
+        Some(pending)
+    }
+
+    /// Notes that the client may have applied any part of a response.
+    fn forget_outcome(&mut self, pending: &Pending) {
+        self.diff = None;
+        let names: Vec<_> = pending.upserts.iter().map(|e| e.name()).chain(&pending.removals).filter(|n| self.wants(n)).cloned().collect();
+        self.names.each(names, |s| s.set_known(Some(UNKNOWN_VERSION)));
+        if let Some(rare) = &mut self.rare {
+            for name in &pending.removals {
+                rare.kept.remove(name);
+            }
+        }
     }
 
     /// Whether the client wants this name.
@@ -148,6 +207,7 @@ impl TypeState {
         }
         if let Some(rare) = &mut self.rare {
             rare.rejected_target = None;
+            rare.has_unknown_state = false;
             pending.removals.iter().chain(pending.upserts.iter().map(|e| e.name())).for_each(|n| {
                 rare.rejected.remove(n);
             });
@@ -164,13 +224,14 @@ impl TypeState {
 
     /// Remembers what must not be sent again. When the message names some of the resources, only those are at fault: the others go out again without
     /// them. Otherwise the whole response is.
-    pub fn reject(&mut self, variant: Variant, pending: &Pending, message: &str) -> Vec<(Arc<str>, u64)> {
-        self.diff = None;
+    pub fn reject(&mut self, variant: Variant, pending: &Pending, message: &str, retry_at: Instant) -> Vec<(Arc<str>, u64)> {
+        self.forget_outcome(pending);
         let blamed = |e: &&Arc<Encoded>| names_it(message, e.name());
         let any = pending.upserts.iter().any(|e| blamed(&e));
         let at_fault: Vec<_> = pending.upserts.iter().filter(|e| !any || blamed(e)).map(|e| (e.name().clone(), e.version())).collect();
         let rare = self.rare();
-        if variant == Variant::StateOfTheWorld && !any {
+        rare.retry_at = Some(retry_at);
+        if variant == Variant::StateOfTheWorld && (!any || rare.has_unknown_state) {
             rare.rejected_target = Some(pending.target);
             return at_fault;
         }
@@ -194,6 +255,7 @@ impl TypeState {
         if let Some(version) = first {
             if !version.is_empty() {
                 self.rare().claimed = Some(text_version(version));
+                self.rare().has_unknown_state = wildcard;
             }
             self.due = wildcard;
         } else {

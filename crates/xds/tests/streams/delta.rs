@@ -258,6 +258,26 @@ async fn a_rejected_version_is_not_sent_again() {
 }
 
 #[tokio::test]
+async fn versions_are_not_believed_after_a_stream_with_a_rejection() {
+    let (fake, address) = serve(options()).await;
+    fake.publish(snapshot([resource(LISTENER, "old", "1")]));
+    let mut c = DeltaClient::new(address, "m.dp").await;
+    c.subscribe(LISTENER, &[]).await;
+    let first = c.next().await;
+    c.ack(&first).await;
+    fake.publish(snapshot([resource(LISTENER, "new", "1")]));
+    let second = c.next().await;
+    c.nack(&second, "new: cannot bind").await;
+    fake.heard("nack").await;
+    drop(c);
+    // Envoy has removed the old listener, and still reports its version.
+    fake.publish(snapshot([resource(LISTENER, "old", "1")]));
+    let mut c = DeltaClient::new(address, "m.dp").await;
+    c.resume(LISTENER, &[], &[("old", &versions(&first)[0].1)]).await;
+    assert_eq!(c.expect(LISTENER).await, (names(&["old"]), vec![]));
+}
+
+#[tokio::test]
 async fn a_newer_stream_takes_over() {
     let (fake, address) = serve(options()).await;
     fake.publish(snapshot(base()));

@@ -109,6 +109,9 @@ impl Session for FakeSession {
             self.note(format!("has {} {has:?}", short(type_url)));
         }
     }
+    fn rejected_before(&self) -> bool {
+        self.journal.lock().unwrap().iter().any(|entry| entry.starts_with("nack"))
+    }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         self.note(format!("missing {} {}", short(type_url), names.join(",")));
     }
@@ -175,7 +178,9 @@ pub fn marked(resources: impl IntoIterator<Item = Arc<Encoded>>) -> Snapshot {
 }
 
 pub fn options() -> Options {
-    Options { identifier: "cp-1".into(), endpoint_grace: Duration::from_millis(100), nack_backoff: Duration::from_millis(50), ..Options::default() }
+    // The timers that end a wait for warming clusters are tested with a simulated clock; here they must not fire on a busy machine.
+    let patient = Options { warming_grace: 6 * SOON, warming_limit: 6 * SOON, nack_retry: 6 * SOON, ..Options::default() };
+    Options { identifier: "cp-1".into(), endpoint_grace: Duration::from_millis(100), nack_backoff: Duration::from_millis(50), ..patient }
 }
 
 /// A server; it ends with the test's runtime.
