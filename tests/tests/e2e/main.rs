@@ -3,6 +3,7 @@
 mod cluster;
 mod cluster_settings;
 mod corpus_functions;
+mod delivery;
 mod envoy_admin;
 mod examples;
 mod health;

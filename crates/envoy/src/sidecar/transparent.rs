@@ -33,7 +33,8 @@ use ikada_model::{
     labels::{self, TAG_SERVICE},
     mesh::{MeshServicesMode, TlsMode},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
@@ -323,9 +324,9 @@ impl Transparent {
             return;
         }
         if meta.has_feature("feature-embedded-dns") {
-            let records: Vec<Value> = domains.iter().map(|(name, ips)| json!({"name": name, "ips": answers(ips, self.ipv6)})).collect();
+            let records = domains.iter().map(|(name, ips)| DnsRecord { name, ips: answers(ips, self.ipv6) }).collect();
             let dp = sidecar.context.dataplane;
-            let extra: BTreeMap<&str, &str> = [
+            let extra_labels = [
                 ("kuma_workload", dp.label(labels::WORKLOAD).unwrap_or_default()),
                 ("k8s_kuma_io_namespace", dp.namespace()),
                 ("mesh", sidecar.mesh_name),
@@ -334,7 +335,7 @@ impl Transparent {
             .into_iter()
             .filter(|(_, v)| !v.is_empty())
             .collect();
-            dynamic.add("/dns", json!({"records": records, "ttl": DNS_TTL, "extraLabels": extra}).to_string());
+            dynamic.add("/dns", serde_json::to_string(&DnsRecords { records, ttl: DNS_TTL, extra_labels }).unwrap_or_default());
             return;
         }
         let key = DnsKey { domains: domains.clone(), ipv6: self.ipv6, port: meta.dns_port, unified: sidecar.naming.unified };
@@ -343,6 +344,21 @@ impl Transparent {
             encoded(type_urls::LISTENER, &name, &dns_listener(&name, self.ipv6, meta.dns_port, domains))
         }));
     }
+}
+
+/// What the sidecar's DNS server reads. The fields are in Kuma's order, so the ETag is the same as Kuma's.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DnsRecords<'a> {
+    records: Vec<DnsRecord<'a>>,
+    ttl: i64,
+    extra_labels: BTreeMap<&'a str, &'a str>,
+}
+
+#[derive(Serialize)]
+struct DnsRecord<'a> {
+    name: &'a str,
+    ips: Vec<String>,
 }
 
 /// Everything that the DNS listener is made from.
