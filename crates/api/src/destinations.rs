@@ -10,7 +10,12 @@ use crate::{
 use ikada_model::{
     Dataplane, Key, Kind, Kri, Labels, Mesh, Mode, Resource,
     dataplane::{Networking, OutboundBackendRef},
-    hostname, labels,
+    hostname,
+    kinds::{
+        mesh_identity::{MeshIdentity, MeshIdentityStatus, READY},
+        status::Truth,
+    },
+    labels,
     mesh::MeshServicesMode,
     protocol::canonical,
 };
@@ -22,6 +27,7 @@ use ikada_policy::{
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -72,8 +78,15 @@ fn reaches(n: &Networking, named: &BTreeSet<(&Key, u32)>, destination: &Resource
 /// What its MeshIdentity calls a proxy, once that is in use.
 fn spiffe_id(state: &ApiState, world: &World, mesh: &Mesh, dataplane: &Resource) -> Option<String> {
     let zone = Some(dataplane.zone()).filter(|z| !z.is_empty()).unwrap_or(&state.options.zone);
-    let Selected::Identity(identity, terms) = selected_identity(world, mesh, dataplane, zone, true) else { return None };
-    terms.spec.spiffe_id(identity, dataplane, zone).ok()
+    if let Selected::Identity(identity, terms) = selected_identity(world, mesh, dataplane, zone, true) {
+        return terms.spec.spiffe_id(identity, dataplane, zone).ok();
+    }
+    // An identity that Kuma has marked ready has no terms in use until the controller here has looked at it.
+    let all = world.list_in(Kind::MeshIdentity, dataplane.mesh()).filter_map(|r| Some((r, r.view::<MeshIdentity>()?)));
+    let (identity, spec) = all.filter(|(_, spec)| spec.selects(&dataplane.labels)).min_by_key(|(r, spec)| (Reverse(spec.weight()), r.name()))?;
+    let status = MeshIdentityStatus::of(identity);
+    let is_ready = status.in_use.is_none() && status.conditions.iter().any(|c| c.kind == READY && c.status == Truth::True);
+    spec.spiffe_id(identity, dataplane, zone).ok().filter(|_| is_ready)
 }
 
 /// `GET …/dataplanes/{name}/_layout`: inbounds, zone listeners and reachable destinations, with the names of their Envoy resources.

@@ -25,6 +25,11 @@ fn numbers<const N: usize>(all: [(&str, u64); N]) -> Value {
     all.into_iter().filter(|(_, n)| *n > 0).map(|(name, n)| (name.to_owned(), Value::from(n))).collect::<Map<_, _>>().into()
 }
 
+/// Maps by name, without the empty ones, as Kuma writes them.
+fn maps<const N: usize>(all: [(&str, Map<String, Value>); N]) -> Map<String, Value> {
+    all.into_iter().filter(|(_, map)| !map.is_empty()).map(|(name, map)| (name.to_owned(), map.into())).collect()
+}
+
 /// Metadata of something that is counted for a mesh.
 fn meta(mesh: &Resource, kind: Kind, name: &str) -> Map<String, Value> {
     let times = rest::meta(mesh);
@@ -182,19 +187,18 @@ fn count_services(world: &World, mesh: &Resource) -> BTreeMap<String, Service> {
         let insight = world.find(Kind::DataplaneInsight, mesh.name(), r.name()).and_then(|i| i.view::<DataplaneInsight>());
         let online = insight.is_some_and(DataplaneInsight::is_online);
         let gateway = dp.networking.gateway.as_ref();
-        for service in dp.services() {
-            let mut inbounds = dp.networking.inbound.iter().filter(|i| i.service() == Some(&service));
-            let tags = inbounds.clone().map(|i| &i.tags).chain(gateway.iter().map(|g| &g.tags));
-            let zones: Vec<String> = tags.filter(|t| t.get(TAG_SERVICE) == Some(&service)).filter_map(|t| t.get(ZONE)).cloned().collect();
-            let serves = online && (gateway.is_some() || inbounds.any(|i| i.is_healthy()));
-            let s = all.entry(service).or_default();
-            *if serves { &mut s.online } else { &mut s.offline } += 1;
+        // As in Kuma, each inbound counts: a Dataplane with two ports of a service counts twice.
+        let inbounds = dp.networking.inbound.iter().map(|i| (&i.tags, i.is_healthy()));
+        for (tags, is_healthy) in inbounds.chain(gateway.map(|g| (&g.tags, true))) {
+            let Some(service) = tags.get(TAG_SERVICE).filter(|service| !service.is_empty()) else { continue };
+            let s = all.entry(service.clone()).or_default();
+            *if online && is_healthy { &mut s.online } else { &mut s.offline } += 1;
             s.kind = match gateway.map(|g| g.kind) {
                 None => INTERNAL,
                 Some(GatewayType::Delegated) => "gateway_delegated",
                 Some(GatewayType::Builtin) => "gateway_builtin",
             };
-            s.zones.extend(zones);
+            s.zones.extend(tags.get(ZONE).cloned());
             if let Some(backend) = insight.and_then(|i| i.mtls.as_ref()).map(|m| &*m.issued_backend).filter(|b| !b.is_empty()) {
                 *s.issued.entry(backend.to_owned()).or_default() += 1;
             }
@@ -254,7 +258,7 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
             Some(GatewayType::Delegated) => &[1, 3],
         };
         by_type.iter_mut().enumerate().filter(|(i, _)| types.contains(i)).for_each(|(_, t)| t.add(Some(state)));
-        let Some(said) = insight.map(|i| i.spec.parsed()) else { continue };
+        let said = insight.map(|i| i.spec.parsed()).unwrap_or_default();
         let version = |of: &str| said["subscriptions"].as_array()?.last()?.pointer(&format!("/version/{of}/version"))?.as_str().map(str::to_owned);
         for (all, of) in [(&mut sidecars, "kumaDp"), (&mut envoys, "envoy")] {
             all.entry(version(of).unwrap_or_else(|| "unknown".to_owned())).or_default().add(Some(state));
@@ -276,9 +280,9 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
     let by_type = json!({"standard": standard.shown(), "gateway": gateway.shown(), "gatewayBuiltin": builtin.shown(),
         "gatewayDelegated": delegated.shown()});
     m.insert("dataplanes".into(), proxies.shown());
-    m.insert("policies".into(), of(|k| k.descriptor().policy.is_some()).into());
-    m.insert("dpVersions".into(), json!({"kumaDp": shown(&sidecars), "envoy": shown(&envoys)}));
-    m.insert("mTLS".into(), json!({"issuedBackends": shown(&issued), "supportedBackends": shown(&supported)}));
+    m.extend(maps([("policies", of(|k| k.descriptor().policy.is_some())), ("resources", of(|_| true))]));
+    m.insert("dpVersions".into(), maps([("kumaDp", shown(&sidecars)), ("envoy", shown(&envoys))]).into());
+    m.insert("mTLS".into(), maps([("issuedBackends", shown(&issued)), ("supportedBackends", shown(&supported))]).into());
     if !is_exclusive(mesh)
         && let Some(all) = services(world, mesh).filter(|all| !all.is_empty())
     {
@@ -287,7 +291,6 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
         m.insert("services".into(), numbers([("total", total), ("internal", total - external), ("external", external)]));
     }
     m.insert("dataplanesByType".into(), by_type);
-    m.insert("resources".into(), of(|_| true).into());
     Ordered(Value::Object(m))
 }
 

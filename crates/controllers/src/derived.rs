@@ -316,6 +316,15 @@ mod tests {
     }
 
     #[test]
+    fn a_gateway_has_a_workload_too() {
+        let spec = json!({"networking": {"address": "127.0.0.1", "gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}});
+        let mut zone = Zone::new(vec![labelled(put(Kind::Dataplane, "m", "edge", spec), &[(labels::WORKLOAD, "front")])]);
+        assert_eq!(zone.status(Kind::Workload, "front"), json!({"dataplaneProxies": {"connected": 0, "healthy": 0, "total": 1}}));
+        zone.change(vec![Op::Delete { key: Key::new(Kind::Dataplane, "m", "edge"), expect: Expect::Any }]);
+        assert_eq!(zone.world.list(Kind::Workload).count(), 0);
+    }
+
+    #[test]
     fn workloads_come_and_go_with_their_dataplanes() {
         let of = |name: &str, workload: &str| labelled(dataplane(name, "web", 80), &[(labels::WORKLOAD, workload)]);
         let mut zone = Zone::new(vec![of("a", "api"), of("b", "api"), of("c", "Not a name")]);

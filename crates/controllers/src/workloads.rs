@@ -51,25 +51,24 @@ impl Workloads {
         before.into_iter().chain(workload).collect()
     }
 
-    /// What has to be written so that a Workload is there while it has sidecars, and has their numbers.
+    /// What has to be written so that a Workload is there while it has proxies, and has their numbers.
     pub fn plan(&self, world: &World, mesh: &Arc<Resource>, workload: &Arc<str>, zone: &str) -> Vec<Op> {
         let key = Key { kind: Kind::Workload, mesh: mesh.key.name.clone(), name: workload.clone() };
         let stored = world.get(&key);
         if stored.is_some_and(|r| !is_local(r, zone)) {
             return Vec::new();
         }
-        let (mut proxies, mut sidecars) = (DataplaneProxies::default(), 0u32);
+        let mut proxies = DataplaneProxies::default();
         for name in self.dataplanes.get(workload).into_iter().flatten() {
             let Some(dp) = world.find(Kind::Dataplane, mesh.name(), name).and_then(|r| r.view::<Dataplane>()) else { continue };
             proxies.total += 1;
             proxies.healthy += u32::from(dp.networking.inbound.iter().any(|i| i.is_healthy()));
             let insight = world.find(Kind::DataplaneInsight, mesh.name(), name);
             proxies.connected += u32::from(insight.is_some_and(|i| proxy_facts(i).online));
-            sidecars += u32::from(!dp.is_gateway());
         }
         let mut ops = Vec::new();
         match stored {
-            None if sidecars == 0 || !ident::dns1035_errors(workload).is_empty() => return ops,
+            None if proxies.total == 0 || !ident::dns1035_errors(workload).is_empty() => return ops,
             None => {
                 let own = [(labels::MESH, mesh.name()), (labels::MANAGED_BY, MANAGED_BY), (labels::ENV, "universal"), (labels::ZONE, zone)];
                 let own = own.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
@@ -77,7 +76,7 @@ impl Workloads {
                 ops.push(Op::Put(Put { owner: Some(mesh.key.clone()), expect: Expect::Absent, ..Put::new(key.clone(), own, spec) }));
             }
             // What somebody else wrote is his.
-            Some(r) if sidecars == 0 && r.label(labels::MANAGED_BY) == Some(MANAGED_BY) => {
+            Some(r) if proxies.total == 0 && r.label(labels::MANAGED_BY) == Some(MANAGED_BY) => {
                 return vec![Op::Delete { key, expect: Expect::Version(r.version) }];
             }
             Some(_) => {}

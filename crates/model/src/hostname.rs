@@ -58,10 +58,8 @@ pub fn label_key(arguments: &[String]) -> Result<&str, String> {
 pub fn expand(template: &str, service: &Resource, service_labels: &Labels) -> Result<String, String> {
     let template = Template::parse(template, FUNCTIONS)?;
     let name = template.render(&Service { resource: service, labels: service_labels })?;
-    // Stub values, with which it was validated, take only one way through it.
-    if template.has_logic() {
-        ident::dns1123_subdomain(&name).map_err(|e| format!("template renders to {} which is not a valid DNS name: {e}", go::quote(&name)))?;
-    }
+    // Names are lower-case, so two that DNS takes for the same are equal, and collide.
+    ident::dns1123_subdomain(&name).map_err(|e| format!("generated hostname {} is not a valid DNS name: {e}", go::quote(&name)))?;
     Ok(name)
 }
 
@@ -87,6 +85,11 @@ mod tests {
         assert!(of("{{ label \"x\" }}").unwrap_err().ends_with("error calling label: label \"x\" is not set"));
         assert!(of("{{ label }}").unwrap_err().ends_with("wrong number of args for label: want 1 got 0"));
         assert_eq!(of("{{ .Name }}.{{ or .Namespace \"default\" }}{{ if .Zone }}.{{ .Zone }}{{ end }}"), Ok("web-x.default.east".into()));
+        for name in ["WEB", "a..b", "a_b", "-a", ""] {
+            let labels: Labels = [("team".to_owned(), name.to_owned())].into();
+            let error = expand("{{ label \"team\" }}.mesh", &service, &labels).unwrap_err();
+            assert!(error.starts_with(&format!("generated hostname \"{name}.mesh\" is not a valid DNS name: a lowercase RFC 1123")), "{error}");
+        }
         for hidden in ["{{ if eq .Name \"name\" }}a{{ else }}*{{ end }}.mesh", "{{ if .Namespace }}a{{ end }}"] {
             assert!(of(hidden).unwrap_err().contains("not a valid DNS name"), "{hidden}");
         }

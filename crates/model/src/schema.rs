@@ -235,7 +235,15 @@ impl Schema {
             Type::Anything => true,
         };
         if !fits {
+            // An integer or a string is an `anyOf`, of which kube-openapi reports the first alternative.
+            let is_any_of = matches!(self.ty, Type::IntOrText);
+            if is_any_of {
+                errors.push(format!("\"{path}\" must validate at least one schema (anyOf)"));
+            }
             errors.push(format!("{path} in body must be of type {}: {}", self.type_name(), go::quote(type_of(value))));
+            if is_any_of && value.is_number() {
+                errors.push(format!("Checked value must be of type integer (default format) in {path}"));
+            }
         }
         if !self.one_of.is_empty() && !self.one_of.iter().any(|v| same(v, value)) {
             let values: Vec<String> = self.one_of.iter().map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned)).collect();
@@ -409,8 +417,7 @@ impl Schema {
             Type::Object(_) | Type::Map(_) => "object",
             Type::List { .. } => "array",
             Type::Text { .. } | Type::Duration => "string",
-            Type::Int { .. } => "integer",
-            Type::IntOrText => "integer,string",
+            Type::Int { .. } | Type::IntOrText => "integer",
             Type::Bool => "boolean",
             Type::Anything => "any",
         }
@@ -504,7 +511,8 @@ mod tests {
                 "spec.name in body should be at most 3 chars long",
                 "spec.name in body should match '^[a-z]*$'",
                 "spec.items[0].every in body must be of type string: \"number\"",
-                "spec.percent in body must be of type integer,string: \"boolean\"",
+                "\"spec.percent\" must validate at least one schema (anyOf)",
+                "spec.percent in body must be of type integer: \"boolean\"",
                 "spec.on in body must be of type boolean: \"string\"",
                 "spec.inner in body must be of type object: \"null\"",
             ]

@@ -193,6 +193,27 @@ async fn a_layout_has_the_identity_and_the_outbounds_that_the_proxy_gets() {
 }
 
 #[tokio::test]
+async fn a_proxy_that_never_connected_has_its_spiffe_id_and_counts_in_insights() {
+    let app = mesh_with_a_proxy("Exclusive").await;
+    let inbound = |port: u16| json!({"port": port, "tags": {"kuma.io/service": "cart"}});
+    let cart = json!({"networking": {"address": "10.0.0.3", "inbound": [inbound(80), inbound(81), inbound(82)]}});
+    let spec = json!({"selector": {"dataplane": {}}, "spiffeID": {"trustDomain": "t", "path": "/all"}, "provider": {"type": "Bundled"}});
+    let identity = |ready: &str| json!({"spec": spec, "status": {"conditions": [{"type": "Ready", "status": ready, "reason": "Ready"}]}});
+    app.store.preload(vec![stored("Dataplane", "cart", cart.clone())]).await;
+    for (ready, id) in [("False", json!(null)), ("True", json!("spiffe://t/all"))] {
+        app.store.preload(vec![stored("MeshIdentity", "i", identity(ready))]).await;
+        assert_eq!(app.get("/meshes/m/dataplanes/cart/_layout").await.json()["spiffeId"], id);
+    }
+
+    let app = mesh_with_a_proxy("Disabled").await;
+    app.store.preload(vec![stored("Dataplane", "cart", cart)]).await;
+    assert_eq!(app.get("/meshes/m/service-insights/cart").await.json()["dataplanes"], json!({"total": 3, "offline": 3}));
+    let insight = app.get("/mesh-insights/m").await.json();
+    let counted: u64 = insight["dpVersions"]["envoy"].as_object().unwrap().values().filter_map(|n| n["total"].as_u64()).sum();
+    assert_eq!(insight["dataplanes"]["total"], counted);
+}
+
+#[tokio::test]
 async fn gateways_are_shown_as_what_they_are() {
     let app = mesh_with_a_proxy("Exclusive").await;
     store_policies(&app).await;
@@ -237,7 +258,7 @@ async fn a_mesh_and_its_services_are_counted_when_asked() {
     app.store.preload(vec![insight("web")]).await;
     let found = app.get("/mesh-insights/m").await.json();
     assert_eq!(found["dataplanes"], json!({"total": 2, "online": 1, "offline": 1}));
-    assert_eq!(found["dpVersions"]["kumaDp"], json!({"2.14.3": {"total": 1, "online": 1}}));
+    assert_eq!(found["dpVersions"]["kumaDp"], json!({"2.14.3": {"total": 1, "online": 1}, "unknown": {"total": 1, "offline": 1}}));
     assert_eq!(found["dataplanesByType"]["gatewayBuiltin"], json!({"total": 1, "offline": 1}));
     assert_eq!((&found["services"], &found["resources"]["Dataplane"]), (&json!({"total": 2, "internal": 2}), &json!({"total": 2})));
     let web = app.get("/meshes/m/service-insights/web").await.json();

@@ -138,6 +138,7 @@ impl<'a> Lexer<'a> {
                 self.ended(Token::Variable(name))
             }
             '"' | '`' => self.quoted(first),
+            '\'' => self.character(),
             '.' if chars.next().is_some_and(is_word) => {
                 self.take(1);
                 let name = self.take_while(is_word);
@@ -189,6 +190,24 @@ impl<'a> Lexer<'a> {
                 Token::Error(format!("bad character {}", code_point(c)))
             }
             _ => token,
+        }
+    }
+
+    /// Go takes single quotes for one character, which is not supported here. Mostly a string was meant.
+    fn character(&mut self) -> Token<'a> {
+        let rest = self.rest;
+        let mut escaped = false;
+        let end = rest.char_indices().skip(1).find(|(_, c)| {
+            let ends = *c == '\n' || (!escaped && *c == '\'');
+            escaped = !escaped && *c == '\\';
+            ends
+        });
+        let Some((end, '\'')) = end else { return Token::Error("unterminated character constant".to_owned()) };
+        let whole = self.take(end + 1);
+        match whole[1..end].chars().count() {
+            0 => Token::Error("invalid syntax".to_owned()),
+            2.. if !whole[1..].starts_with('\\') => Token::Error(format!("malformed character constant: {whole}")),
+            _ => Token::Other(whole),
         }
     }
 

@@ -35,6 +35,9 @@ fn rendered() {
 #[test]
 fn refused_as_go_does() {
     for (text, error) in [
+        ("{{ f 'a b' }}", "template: :1: malformed character constant: 'a b'"),
+        ("{{ f 'a }}", "template: :1: unterminated character constant"),
+        ("{{ f 'a' }}", "template: :1: \"'a'\" is not supported by this control plane"),
         ("{{ .A[4 }}", "template: :1: bad character U+005B '['"),
         ("{{ .A|nope }}", "template: :1: function \"nope\" not defined"),
         ("{{ .A|1 }}", "template: :1: non executable command in pipeline stage 2"),

@@ -202,7 +202,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         required("path", text().or("/metrics")),
         field("tls", object(vec![required("mode", tls_mode)])),
     ]);
-    let mut open_telemetry = otel::fields();
+    let mut open_telemetry = otel::fields_with_endpoint();
     open_telemetry.push(field("refreshInterval", duration()));
     let backend = object(vec![
         required("type", choice(&[BackendType::Prometheus, BackendType::OpenTelemetry])),

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::LazyLock;
 
-/// A collector that policies send traces, logs and metrics to. The schema writes the defaults of what is there.
+/// A collector that policies send traces, logs and metrics to. Defaults are not stored; this view fills them in.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MeshOpenTelemetryBackend {
@@ -39,7 +39,7 @@ pub enum Protocol {
 }
 
 /// `spec.endpoint`
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Endpoint {
     /// IP address or DNS name; absent = the proxy's own machine.
@@ -50,6 +50,12 @@ pub struct Endpoint {
     /// Before the paths of the signals; with HTTP only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
+}
+
+impl Default for Endpoint {
+    fn default() -> Self {
+        Endpoint { address: None, port: DEFAULT_PORT, path: None }
+    }
 }
 
 /// Whether a proxy's environment has a say.
@@ -105,14 +111,14 @@ const DEFAULT_PORT: u32 = 4317;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     object(vec![
-        field("endpoint", object(vec![field("address", text()), field("port", int(Int::U32).or(DEFAULT_PORT)), field("path", text())])),
-        field("protocol", text().one_of(&["grpc", "http"]).or("grpc")),
+        field("endpoint", object(vec![field("address", text()), field("port", int(Int::U32)), field("path", text())])),
+        field("protocol", text().one_of(&["grpc", "http"])),
         field(
             "env",
             object(vec![
-                field("mode", text().one_of(&["Disabled", "Optional", "Required"]).or("Optional")),
-                field("precedence", text().one_of(&["ExplicitFirst", "EnvFirst"]).or("EnvFirst")),
-                field("allowSignalOverrides", boolean().or(true)),
+                field("mode", text().one_of(&["Disabled", "Optional", "Required"])),
+                field("precedence", text().one_of(&["ExplicitFirst", "EnvFirst"])),
+                field("allowSignalOverrides", boolean()),
             ]),
         ),
     ])
@@ -154,12 +160,15 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn defaults() {
-        assert_eq!(KIND.canonical(&json!({})).unwrap(), json!({"protocol": "grpc"}));
-        assert_eq!(
-            KIND.canonical(&json!({"endpoint": {}, "env": {}})).unwrap(),
-            json!({"endpoint": {"port": 4317}, "protocol": "grpc", "env": {"mode": "Optional", "precedence": "EnvFirst", "allowSignalOverrides": true}})
-        );
+    fn defaults_apply_but_are_not_stored() {
+        let env = json!({"mode": "Optional", "precedence": "EnvFirst", "allowSignalOverrides": true});
+        for (written, effective) in [
+            (json!({}), json!({"protocol": "grpc"})),
+            (json!({"endpoint": {}, "env": {}}), json!({"endpoint": {"port": 4317}, "protocol": "grpc", "env": env})),
+        ] {
+            assert_eq!(KIND.canonical(&written).unwrap(), written);
+            assert_eq!(json!(MeshOpenTelemetryBackend::deserialize(&written).unwrap()), effective);
+        }
     }
 
     #[test]

@@ -244,10 +244,6 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
     if !spec.to().is_empty() {
         all.push("spec.to: stored, but this control plane does not configure builtin gateways yet".to_owned());
     }
-    let by_name = |r: &common::Rule<Conf>| r.matches.as_deref().is_some_and(|all| !all.is_empty() && all.iter().all(|m| m.spiffe_id.is_none()));
-    if spec.rules().iter().any(by_name) {
-        all.push("spec.rules: matches without 'spiffeID' are for zone proxies, which this control plane does not configure yet".to_owned());
-    }
     all.extend(target_ref::top_level_warning(spec.target_ref.as_ref()));
     all
 }

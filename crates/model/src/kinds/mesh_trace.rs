@@ -145,7 +145,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         required("type", choice(&[BackendType::Zipkin, BackendType::Datadog, BackendType::OpenTelemetry])),
         field("zipkin", zipkin),
         field("datadog", object(vec![required("url", text()), field("splitService", boolean().or(false))])),
-        field("openTelemetry", object(otel::fields())),
+        field("openTelemetry", object(otel::fields_with_endpoint())),
     ]);
     let tag = object(vec![
         required("name", text()),

@@ -220,6 +220,22 @@ fn pointers(v: &Value) -> Vec<String> {
     std::iter::once(String::new()).chain(below).collect()
 }
 
+/// Removes the defaults that a typed view has filled in and that are not stored.
+fn remove_view_defaults(kind: Kind, typed: &mut Value, stored: &Value) {
+    let defaults: &[(&str, &str)] = match kind {
+        Kind::MeshIdentity => &[("/provider/bundled", "meshTrustCreation")],
+        Kind::MeshOpenTelemetryBackend => {
+            &[("", "protocol"), ("/endpoint", "port"), ("/env", "mode"), ("/env", "precedence"), ("/env", "allowSignalOverrides")]
+        }
+        _ => &[],
+    };
+    for (parent, field) in defaults.iter().filter(|(parent, field)| stored.pointer(&format!("{parent}/{field}")).is_none()) {
+        if let Some(Value::Object(fields)) = typed.pointer_mut(parent) {
+            fields.remove(*field);
+        }
+    }
+}
+
 fn kind_and_damaged() -> impl Strategy<Value = (&'static KindSpec, Value)> {
     select(with_schema()).prop_flat_map(|k| (Just(k), damaged(k)))
 }
@@ -247,7 +263,9 @@ proptest! {
         if let (true, Ok(canonical)) = (errors.is_empty(), kind.canonical(&spec)) {
             prop_assert_eq!(&kind.canonical(&canonical).unwrap(), &canonical);
             if kind.kind != Kind::MeshService {
-                prop_assert_eq!(without_empty(&through_types(kind.kind, &canonical)), without_empty(&canonical));
+                let mut typed = through_types(kind.kind, &canonical);
+                remove_view_defaults(kind.kind, &mut typed, &canonical);
+                prop_assert_eq!(without_empty(&typed), without_empty(&canonical));
             }
             let valid = decode::validate(kind.kind, "default", "x", &Labels::new(), &canonical).is_empty();
             prop_assert_eq!(valid, decoded.is_ok());

@@ -40,10 +40,18 @@ pub struct CollectorRef {
 pub const ENDPOINT_DEPRECATED: &str =
     "openTelemetry.endpoint is deprecated, use openTelemetry.backendRef with a MeshOpenTelemetryBackend resource instead";
 
-/// The fields of a collector, to which kinds add their own.
+/// The fields of a collector in MeshAccessLog, which adds its own.
 pub fn fields() -> Vec<Property> {
-    let reference = object(vec![required("kind", choice(&[CollectorKind::MeshOpenTelemetryBackend])), field("labels", text_map())]);
-    vec![field("endpoint", text()).omit_empty(), field("backendRef", reference)]
+    vec![field("endpoint", text()).omit_empty(), reference()]
+}
+
+/// The same for MeshTrace and MeshMetric, where Kuma stores an empty `endpoint` beside a `backendRef`.
+pub fn fields_with_endpoint() -> Vec<Property> {
+    vec![field("endpoint", text().or("")), reference()]
+}
+
+fn reference() -> Property {
+    field("backendRef", object(vec![required("kind", choice(&[CollectorKind::MeshOpenTelemetryBackend])), field("labels", text_map())]))
 }
 
 impl Collector {

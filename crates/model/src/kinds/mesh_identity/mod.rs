@@ -229,7 +229,7 @@ pub struct Spire {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SpireAgent {
-    /// To connect; the schema writes the default 1 s.
+    /// Timeout of connecting; 1 s when unset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<GoDuration>,
 }
@@ -299,7 +299,8 @@ pub const READY: &str = "Ready";
 pub const FAILURE: &str = "Failure";
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, ..KindSpec::spec(Kind::MeshIdentity, || &rules::SCHEMA) };
+pub static KIND: KindSpec =
+    KindSpec { validate: rules::validate, warnings: rules::warnings, ..KindSpec::spec(Kind::MeshIdentity, || &rules::SCHEMA) };
 
 impl View for MeshIdentity {
     const KIND: Kind = Kind::MeshIdentity;

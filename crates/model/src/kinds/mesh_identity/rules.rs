@@ -10,6 +10,7 @@ use crate::{
     schema::{Schema, anything, boolean, duration, field, object, required, text},
     violation::{Path, Violations},
 };
+use serde::Deserialize;
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -28,7 +29,7 @@ pub static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         ])
     };
     let bundled = object(vec![
-        field("meshTrustCreation", text().one_of(&["Enabled", "Disabled"]).or("Enabled")),
+        field("meshTrustCreation", text().one_of(&["Enabled", "Disabled"])),
         field("insecureAllowSelfSigned", boolean()),
         field("certificateParameters", object(vec![field("expiry", duration())])),
         field("autogenerate", object(vec![field("enabled", boolean())])),
@@ -42,7 +43,7 @@ pub static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
             object(vec![
                 required("type", text().one_of(&["Bundled", "Spire", "Extension"])),
                 field("bundled", bundled),
-                field("spire", object(vec![field("agent", object(vec![field("timeout", duration().or("1s"))]))])),
+                field("spire", object(vec![field("agent", object(vec![field("timeout", duration())]))])),
                 field("extension", object(vec![field("name", text()).omit_empty(), field("config", anything()).omit_empty()])),
             ]),
         ),
@@ -65,6 +66,16 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     if let Some(p) = &spec.provider {
         provider(p, &at.field("provider"), out);
     }
+}
+
+/// Kuma leaves such an identity inactive, so one that was idle there must not start to act here unnoticed.
+pub fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
+    let Ok(spec) = MeshIdentity::deserialize(spec) else { return Vec::new() };
+    let is_idle_in_kuma = spec.bundled().is_some_and(|bundled| bundled.makes_ca() && bundled.insecure_allow_self_signed != Some(true));
+    let warning = "spec.provider.bundled: this identity becomes active with a generated, self-signed CA; Kuma leaves it inactive without \
+        insecureAllowSelfSigned. Proxies that get the identity are not matched by MeshTrafficPermissions with 'from'. \
+        Set insecureAllowSelfSigned: true to confirm, or delete the identity";
+    is_idle_in_kuma.then(|| warning.to_owned()).into_iter().collect()
 }
 
 fn provider(provider: &Provider, at: &Path, out: &mut Violations) {
@@ -161,6 +172,24 @@ mod tests {
             ["bundled.certificateParameters.expiry: must not be negative when defined", "bundled.ca: must be defined"]
         );
         assert_eq!(with(json!({"ca": {}})), ["bundled.ca.certificate: must be defined", "bundled.ca.privateKey: must be defined"]);
+    }
+
+    #[test]
+    fn an_identity_that_kuma_leaves_inactive_gets_a_warning() {
+        let count = |bundled: Value| warnings(&ValidateContext::default(), &json!({"provider": {"type": "Bundled", "bundled": bundled}})).len();
+        for (allowed, expected) in [(Value::Null, 1), (false.into(), 1), (true.into(), 0)] {
+            assert_eq!(count(json!({"autogenerate": {"enabled": true}, "insecureAllowSelfSigned": allowed})), expected);
+        }
+        assert_eq!(count(json!({"ca": {}})), 0);
+    }
+
+    #[test]
+    fn defaults_are_not_stored() {
+        for provider in [json!({"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}), json!({"type": "Spire", "spire": {"agent": {}}})]
+        {
+            let spec = json!({"provider": provider});
+            assert_eq!(KIND.canonical(&spec).unwrap(), spec);
+        }
     }
 
     #[test]

@@ -166,7 +166,7 @@ fn metric() {
             "applications": [{"port": 80, "path": "/metrics"}],
             "backends": [
                 {"type": "Prometheus", "prometheus": {"port": 5670, "path": "/metrics", "tls": {"mode": "Disabled"}}},
-                {"type": "OpenTelemetry", "openTelemetry": {"backendRef": reference(), "refreshInterval": "1m0s"}},
+                {"type": "OpenTelemetry", "openTelemetry": {"endpoint": "", "backendRef": reference(), "refreshInterval": "1m0s"}},
             ],
         }})
     );
