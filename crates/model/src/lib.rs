@@ -7,6 +7,7 @@ pub mod blame;
 pub mod checks;
 pub mod decode;
 pub mod duration;
+pub mod envoy_rules;
 pub mod escape;
 pub mod hidden;
 pub mod hostname;

@@ -134,6 +134,10 @@ pub trait View: DeserializeOwned + Send + Sync + 'static {
     fn reads(kind: Kind) -> bool {
         kind == Self::KIND
     }
+    /// Reads a stored spec; `None` when it does not parse.
+    fn parse(_: Kind, text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
 }
 
 /// Spec or status text for `Debug`: that of kinds for administrators alone (secrets) and of the internal `Config` (the CA of a cluster) is
@@ -265,7 +269,7 @@ impl Resource {
             return None;
         }
         self.view
-            .get_or_init(|| serde_json::from_str::<V>(self.spec.text()).ok().map(|v| Box::new(v) as Box<dyn Any + Send + Sync>))
+            .get_or_init(|| V::parse(self.key.kind, self.spec.text()).map(|v| Box::new(v) as Box<dyn Any + Send + Sync>))
             .as_ref()?
             .downcast_ref()
     }

@@ -392,6 +392,16 @@ impl Schema {
         }
     }
 
+    /// The paths of all lists and maps in it, with `*` for their elements: `/to`, `/to/*/default/backends`.
+    pub fn collections(&self) -> Vec<String> {
+        let below = |step: &str, inner: &Schema| inner.collections().into_iter().map(|path| format!("/{step}{path}")).collect::<Vec<_>>();
+        match &self.ty {
+            Type::Object(fields) => fields.iter().flat_map(|p| below(p.name, &p.schema)).collect(),
+            Type::Map(inner) | Type::List { items: inner, .. } => [vec![String::new()], below("*", inner)].concat(),
+            _ => Vec::new(),
+        }
+    }
+
     /// A value with all fields, in canonical form.
     #[cfg(test)]
     pub(crate) fn example(&self) -> Value {

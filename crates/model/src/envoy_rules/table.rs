@@ -1,0 +1,226 @@
+//! The rules, by kind. `admission/tests/generated` finds those that are missing: it sends every accepted variation of each kind to Envoy.
+
+use super::{
+    Rule, format,
+    values::{self, MAX_HEADERS},
+};
+use crate::{checks, kind::Kind, url::RequestUri};
+use serde_json::Value;
+
+type Checked = Result<(), String>;
+
+const fn rule(path: &'static str, check: fn(&Value) -> Checked) -> Rule {
+    Rule { path, check }
+}
+
+/// The rules of a kind.
+pub(super) fn rules(kind: Kind, for_gateway: bool) -> impl Iterator<Item = &'static Rule> {
+    let rules: &[Rule] = match kind {
+        Kind::MeshHTTPRoute => HTTP_ROUTE,
+        Kind::MeshRetry => RETRY,
+        Kind::MeshLoadBalancingStrategy => LOAD_BALANCING,
+        Kind::MeshHealthCheck => HEALTH_CHECK,
+        Kind::MeshRateLimit => RATE_LIMIT,
+        Kind::MeshFaultInjection => FAULT_INJECTION,
+        Kind::MeshAccessLog => ACCESS_LOG,
+        Kind::MeshTrace => TRACE,
+        Kind::MeshMetric => METRIC,
+        Kind::MeshExternalService => EXTERNAL_SERVICE,
+        Kind::FaultInjection => LEGACY_FAULT_INJECTION,
+        Kind::RateLimit => LEGACY_RATE_LIMIT,
+        _ => &[],
+    };
+    // Kuma's gateways turn this header into a rewrite of the host.
+    rules.iter().filter(move |rule| !(for_gateway && rule.path == SET_REQUEST_HEADER))
+}
+
+const SET_REQUEST_HEADER: &str = "rules/*/default/filters/*/requestHeaderModifier/set/*!/name";
+
+const HTTP_ROUTE: &[Rule] = &[
+    rule("rules/*/matches/*!/path", regex_syntax),
+    rule("rules/*/matches/*/path", regex),
+    rule("rules/*/matches/*!/headers/*", regex_syntax),
+    rule("rules/*/matches/*/headers/*", regex),
+    rule("rules/*/matches/*!/queryParams/*", regex_syntax),
+    rule("rules/*/matches/*/queryParams/*", regex),
+    rule("rules/*/matches/*!/queryParams/*/name", |name| demand(text(name).len() <= 1024, "must have at most 1024 bytes")),
+    rule(SET_REQUEST_HEADER, header_name),
+    rule("rules/*/default/filters/*/requestHeaderModifier/set/*!/value", header_value),
+    rule("rules/*/default/filters/*/requestHeaderModifier/add/*!/name", header_name),
+    rule("rules/*/default/filters/*/requestHeaderModifier/add/*!/value", header_value),
+    rule("rules/*/default/filters/*/requestHeaderModifier/remove/*!", removable_header),
+    rule("rules/*/default/filters/*/responseHeaderModifier/set/*!/name", header_name),
+    rule("rules/*/default/filters/*/responseHeaderModifier/set/*!/value", header_value),
+    rule("rules/*/default/filters/*/responseHeaderModifier/add/*!/name", header_name),
+    rule("rules/*/default/filters/*/responseHeaderModifier/add/*!/value", header_value),
+    rule("rules/*/default/filters/*/responseHeaderModifier/remove/*!", removable_header),
+    rule("rules/*/default/filters/*/requestRedirect/path!/replaceFullPath", one_line),
+    rule("rules/*/default/filters/*/requestRedirect/path!/replacePrefixMatch", one_line),
+    rule("rules/*/default/filters/*/urlRewrite/path!/replaceFullPath", one_line),
+    rule("rules/*/default/filters/*/urlRewrite/path!/replacePrefixMatch", one_line),
+    rule("rules/*/default/filters", headers_of_route),
+    rule("rules/*/default/backendRefs", weights),
+];
+
+const RETRY: &[Rule] = &[
+    rule("http/backOff", back_off),
+    rule("grpc/backOff", back_off),
+    rule("http/retriableResponseHeaders/*!", regex_syntax),
+    rule("http/retriableResponseHeaders/*", regex),
+    rule("http/retriableRequestHeaders/*!", regex_syntax),
+    rule("http/retriableRequestHeaders/*", regex),
+];
+
+const LOAD_BALANCING: &[Rule] = &[
+    rule("hashPolicies/*!/header/name", one_line),
+    rule("hashPolicies/*/cookie/ttl!", not_negative),
+    rule("loadBalancer/ringHash/hashPolicies/*!/header/name", one_line),
+    rule("loadBalancer/ringHash/hashPolicies/*/cookie/ttl!", not_negative),
+    rule("loadBalancer/maglev/hashPolicies/*!/header/name", one_line),
+    rule("loadBalancer/maglev/hashPolicies/*/cookie/ttl!", not_negative),
+    rule("localityAwareness/crossZone/failover", |rules| {
+        demand(rules.as_array().is_none_or(|rules| rules.len() <= 128), "must have at most 128 items: Envoy has no more priorities")
+    }),
+];
+
+/// A header named `host` becomes the host of the check.
+const HEALTH_CHECK: &[Rule] =
+    &[rule("http/requestHeadersToAdd/set/*!/value", header_value), rule("http/requestHeadersToAdd/add/*!/value", header_value)];
+
+const RATE_LIMIT: &[Rule] = &[
+    rule("local/http/onRateLimit/headers/set/*!/name", header_name),
+    rule("local/http/onRateLimit/headers/set/*!/value", header_value),
+    rule("local/http/onRateLimit/headers/add/*!/name", header_name),
+    rule("local/http/onRateLimit/headers/add/*!/value", header_value),
+];
+
+const FAULT_INJECTION: &[Rule] = &[rule("http/*/abort/httpStatus", final_status), rule("http/*/responseBandwidth/limit", bandwidth)];
+
+const ACCESS_LOG: &[Rule] = &[
+    rule("backends/*/file/format", formats),
+    rule("backends/*/tcp/format", formats),
+    rule("backends/*/openTelemetry/body", formats),
+    rule("backends/*/openTelemetry/attributes", formats),
+    rule("backends/*!/openTelemetry/endpoint", endpoint),
+];
+
+const TRACE: &[Rule] = &[
+    rule("backends/*!/zipkin/url", url),
+    rule("backends/*!/datadog/url", url),
+    rule("backends/*!/openTelemetry/endpoint", endpoint),
+    rule("tags/*!/literal", not_empty),
+    rule("tags/*!/header/name", |name| not_empty(name).and_then(|()| one_line(name))),
+];
+
+const METRIC: &[Rule] = &[rule("backends/*!/openTelemetry/endpoint", endpoint), rule("backends", distinct_ports)];
+
+const EXTERNAL_SERVICE: &[Rule] = &[rule("verification/serverName", |name| demand(text(name).len() <= 255, "must have at most 255 bytes"))];
+
+const LEGACY_FAULT_INJECTION: &[Rule] = &[rule("abort/httpStatus", final_status), rule("responseBandwidth/limit", bandwidth)];
+
+const LEGACY_RATE_LIMIT: &[Rule] = &[rule("http/onRateLimit/headers/*/key", header_name), rule("http/onRateLimit/headers/*/value", header_value)];
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn demand(holds: bool, otherwise: &str) -> Checked {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
+fn not_empty(value: &Value) -> Checked {
+    demand(!text(value).is_empty(), "must not be empty")
+}
+
+fn one_line(value: &Value) -> Checked {
+    values::one_line(text(value))
+}
+
+fn header_name(name: &Value) -> Checked {
+    values::header_name(text(name))
+}
+
+fn header_value(value: &Value) -> Checked {
+    values::header_value(text(value)).and_then(|_| format::check(text(value)))
+}
+
+fn removable_header(name: &Value) -> Checked {
+    values::removable_header(text(name))
+}
+
+/// A match on a path, a header or a query parameter.
+fn regex(matcher: &Value) -> Checked {
+    if matcher["type"] == "RegularExpression" { values::regex(text(&matcher["value"])) } else { Ok(()) }
+}
+
+/// The same without the limits of size, which are stricter than Envoy's: a stored expression beyond them may well work.
+fn regex_syntax(matcher: &Value) -> Checked {
+    regex(matcher).or_else(|why| if values::is_about_size(&why) { Ok(()) } else { Err(why) })
+}
+
+fn headers_of_route(filters: &Value) -> Checked {
+    let added = |modifier: &str| items(filters).iter().map(|f| items(&f[modifier]["set"]).len() + items(&f[modifier]["add"]).len()).sum::<usize>();
+    demand(added("requestHeaderModifier").max(added("responseHeaderModifier")) <= MAX_HEADERS, "must set and add at most 1000 headers together")
+}
+
+fn weights(backends: &Value) -> Checked {
+    let sum = items(backends).iter().fold(0u64, |sum, backend| sum.saturating_add(backend["weight"].as_u64().unwrap_or(1)));
+    demand(sum <= u64::from(u32::MAX), "must have weights that add up to at most 4294967295")
+}
+
+fn back_off(conf: &Value) -> Checked {
+    let [base, max] = ["baseInterval", "maxInterval"].map(|field| conf.get(field));
+    demand(max.is_none() || checks::nanos(base) <= checks::nanos(max), "must have a maxInterval that is at least its baseInterval")
+}
+
+fn not_negative(duration: &Value) -> Checked {
+    demand(checks::nanos(Some(duration)) >= 0, "must not be negative")
+}
+
+fn final_status(status: &Value) -> Checked {
+    demand(status.as_u64().is_some_and(|status| status >= 200), "must be at least 200: Envoy cannot abort a request with an informational status")
+}
+
+fn bandwidth(limit: &Value) -> Checked {
+    demand(values::kbps(text(limit)).is_some(), "must be a number and a unit that come to at least 1 kbps, such as \"50 kbps\"")
+}
+
+/// Every string in a part of an access log backend.
+fn formats(value: &Value) -> Checked {
+    match value {
+        Value::String(text) => format::check(text),
+        Value::Array(items) => items.iter().try_for_each(formats),
+        Value::Object(fields) => fields.values().try_for_each(formats),
+        _ => Ok(()),
+    }
+}
+
+fn server(host: &str, port: &str) -> Checked {
+    let name = host.trim_start_matches('[').trim_end_matches(']');
+    demand(!name.is_empty() && !name.contains(|c: char| c.is_control() || c.is_whitespace()), "must have a host")?;
+    demand(port.is_empty() || port.parse::<u16>().is_ok_and(|port| port > 0), "must have a port in the range [1, 65535]")
+}
+
+fn url(url: &Value) -> Checked {
+    let uri = RequestUri::parse(text(url)).filter(|uri| !uri.host.is_empty()).ok_or("must be a URL with a scheme and a host")?;
+    server(uri.host, uri.port)
+}
+
+/// `host[:port]`. Several colons without brackets are those of an IPv6 address, and a port that is no number stands for the default one.
+fn endpoint(endpoint: &Value) -> Checked {
+    let endpoint = text(endpoint);
+    let (host, port) = crate::url::split_host_port(endpoint).unwrap_or((endpoint, ""));
+    if endpoint.is_empty() { Ok(()) } else { server(host, if port.parse::<u32>().is_ok() { port } else { "" }) }
+}
+
+/// Each client of Prometheus gets a listener.
+fn distinct_ports(backends: &Value) -> Checked {
+    let mut clients = std::collections::BTreeMap::new();
+    let mut scraped = items(backends).iter().filter(|backend| backend["type"] == "Prometheus").map(|backend| &backend["prometheus"]);
+    let distinct = scraped.all(|p| *clients.entry(p["port"].as_u64()).or_insert(text(&p["clientId"])) == text(&p["clientId"]));
+    demand(distinct, "must give each Prometheus clientId a port of its own")
+}
