@@ -25,6 +25,12 @@ const ENVOY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Once Envoy is ready, the names of the mesh are waited for this long.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Envoy's counts of the listener updates that it has applied and rejected.
+const LISTENER_UPDATES: &str = "/stats?filter=%5Elistener_manager%5C.lds%5C.update_(success%7Crejected)$";
+
+/// The answer of a new proxy whose listeners Envoy has rejected.
+pub const LISTENERS_REJECTED: &str = "NOT_READY: Envoy has rejected its listeners";
+
 /// Shared state of the reporter.
 #[derive(Debug)]
 pub struct Readiness {
@@ -33,13 +39,21 @@ pub struct Readiness {
     /// `None`: nobody needs them.
     records: Option<Latest<Records>>,
     envoy_ready: OnceLock<Instant>,
+    /// Envoy has applied a listener update in full.
+    has_listeners: AtomicBool,
     terminating: AtomicBool,
 }
 
 impl Readiness {
     /// Not terminating.
     pub fn new(admin: Option<AdminAddress>, records: Option<Latest<Records>>) -> Arc<Readiness> {
-        Arc::new(Readiness { admin, records, envoy_ready: OnceLock::new(), terminating: AtomicBool::new(false) })
+        Arc::new(Readiness {
+            admin,
+            records,
+            envoy_ready: OnceLock::new(),
+            has_listeners: AtomicBool::new(false),
+            terminating: AtomicBool::new(false),
+        })
     }
     /// From now on the answer is 503 `TERMINATING`.
     pub fn terminate(&self) {
@@ -49,6 +63,19 @@ impl Readiness {
         self.envoy_ready.get_or_init(Instant::now).elapsed() < RECORDS_TIMEOUT
             && self.records.as_ref().is_some_and(|records| records.borrow().is_none())
     }
+    /// Envoy calls itself ready after its first listener update, also when it has rejected that update. A proxy that has listeners already keeps
+    /// them when it rejects a later update, and stays ready.
+    async fn lacks_listeners(&self, admin: &AdminAddress) -> bool {
+        if self.has_listeners.load(Ordering::Relaxed) {
+            return false;
+        }
+        let Ok(answer) = admin::fetch(admin, http::Request::get(LISTENER_UPDATES), ENVOY_TIMEOUT).await else { return true };
+        let stats = String::from_utf8_lossy(answer.body());
+        let happened = |counter: &str| stats.lines().any(|line| line.split_once(counter).is_some_and(|(_, count)| count != "0"));
+        let applied = happened("update_success: ");
+        self.has_listeners.fetch_or(applied, Ordering::Relaxed);
+        !applied && happened("update_rejected: ")
+    }
     /// Status and text.
     pub async fn state(&self) -> (StatusCode, &'static str) {
         if self.terminating.load(Ordering::Relaxed) {
@@ -56,6 +83,7 @@ impl Readiness {
         }
         let Some(admin) = &self.admin else { return (StatusCode::OK, "READY") };
         match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
+            Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED),
             Ok(status) if status == StatusCode::OK && !self.waits_for_records() => (StatusCode::OK, "READY"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
         }

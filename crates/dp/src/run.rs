@@ -170,6 +170,10 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
                 return tracing::info!(ms = start.elapsed().as_millis() as u64, "the proxy is ready");
             }
             (_, "TERMINATING") => return,
+            (_, readiness::LISTENERS_REJECTED) if !told => {
+                told = true;
+                tracing::warn!("the proxy is not ready: Envoy has rejected its listeners; see Envoy's log, or lastError in the DataplaneInsight");
+            }
             _ if !told && start.elapsed() > SLOW_START => {
                 told = true;
                 tracing::warn!(

@@ -379,6 +379,35 @@ fn a_real_envoy_gets_ready_drains_and_starts_again() {
 }
 
 #[test]
+fn a_new_proxy_is_not_ready_until_envoy_accepts_its_listeners() {
+    let envoy = ikada_testkit::envoy();
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("listeners.json");
+    // Envoy reads the file again when another one is moved into its place. It rejects a listener without filter chains.
+    let offer = |chains: Value| {
+        let listener = json!({"@type": "type.googleapis.com/envoy.config.listener.v3.Listener", "name": "l", "bindToPort": false,
+            "address": {"socketAddress": {"address": "127.0.0.1", "portValue": 9}}, "filterChains": chains});
+        fs::write(file.with_extension("new"), json!({"resources": [listener]}).to_string()).unwrap();
+        fs::rename(file.with_extension("new"), &file).unwrap();
+    };
+    offer(json!([]));
+    let source = format!("dynamic_resources: {{lds_config: {{path_config_source: {{path: {}}}}}}}\n", file.display());
+    let with_listeners = move |request: &Value| {
+        let mut body: Value = serde_json::from_str(&ok(request).1).unwrap();
+        let yaml = [STANDARD.decode(body["bootstrap"].as_str().unwrap()).unwrap(), source.clone().into()].concat();
+        body["bootstrap"] = STANDARD.encode(yaml).into();
+        (200, body.to_string())
+    };
+    let (cp, port) = (control_plane(free(), vec![Box::new(with_listeners)]), free_port());
+    let args = ["--binary-path", envoy.to_str().unwrap(), "--readiness-port", &port.to_string(), "--concurrency", "1"];
+    let dp = Launcher::start(scratch.path(), &cp, &args);
+    dp.wait_for_line("Envoy has rejected its listeners");
+    assert!(http(port, "/ready").starts_with("HTTP/1.1 503"));
+    offer(json!([{}]));
+    dp.wait_for_line("the proxy is ready");
+}
+
+#[test]
 fn an_envoy_that_hangs_is_killed() {
     let envoy = ikada_testkit::envoy();
     let scratch = tempfile::tempdir().unwrap();
