@@ -1,8 +1,9 @@
 //! What becomes of a resource that somebody wants to write.
 
-use crate::{Refusal, Settings, dataplane::check_membership, external_services, hidden, mesh, native, revocations};
+use crate::{Refusal, Settings, dataplane::check_membership, envoy, external_services, hidden, limits::Limits, mesh, revocations, synced};
 use ikada_model::{
-    Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violations, dataplane::prepare_dataplane, decode, ident, labels, labels::Rules,
+    Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violations, dataplane::prepare_dataplane, decode, envoy_rules, ident, labels,
+    labels::Rules,
 };
 use ikada_world::{Expect, Op, Put, World};
 use serde_json::Value;
@@ -78,8 +79,11 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
     if kind.descriptor().policy.is_some_and(|p| p.from) {
         ikada_policy::check_clients(&spec).unwrap_or_else(|e| out.add("spec.from", &*e));
     }
+    if out.is_empty() {
+        envoy_rules::check(kind, &spec, &mut out);
+        synced::check_labels(Limits::WRITTEN, kind, &computed, &mut out);
+    }
     refused(out, Refusal::Invalid)?;
-    native::check(kind, &spec).await.map_err(Refusal::Invalid)?;
     revocations::check(key, &spec).map_err(|v| Refusal::Invalid(vec![v]))?;
     external_services::check(world, kind, &key.mesh, &spec).map_err(|v| Refusal::Invalid(vec![v]))?;
     if kind == Kind::Dataplane
@@ -97,6 +101,10 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
         expect: current.map_or(Expect::Absent, |r| Expect::Version(r.version)),
         ..Put::new(key.clone(), computed, if is_as_wished { wish.spec.clone() } else { Json::from_value(&spec) })
     };
+    let mut out = Violations::new();
+    Limits::WRITTEN.check_size(key, &put.labels, &put.spec, &mut out);
+    refused(out, Refusal::Invalid)?;
+    envoy::check(kind, &put.spec).await.map_err(Refusal::Invalid)?;
     match (kind, current) {
         // Boxed: every write would carry their state around.
         (Kind::Mesh, None) => Box::pin(mesh::create_mesh(settings, world, put, now)).await,

@@ -1,12 +1,11 @@
 //! The rules for a resource that another control plane sends: those of a write that do not depend on other resources, since kinds arrive in any
 //! order. The sender has computed labels and made what goes with it.
+//!
+//! Values that Envoy would reject ([`ikada_model::envoy_rules`]) are not refused here. Generation leaves them out, and the rest of the policy applies.
 
-use crate::{lines, native};
-use ikada_model::{Key, Kind, Labels, Violations, decode, ident, kinds, labels};
+use crate::{envoy, limits::Limits, lines};
+use ikada_model::{Json, Key, Kind, Labels, Violations, decode, ident, kinds, labels};
 use serde_json::{Value, json};
-
-/// Bytes of all labels of a resource.
-const MAX_LABELS: usize = 64 * 1024;
 
 /// Names are held to less than on REST: older resources, and those that control planes make, have `_` and capitals in theirs.
 fn check_meta(key: &Key, all: &Labels, out: &mut Violations) {
@@ -17,12 +16,17 @@ fn check_meta(key: &Key, all: &Labels, out: &mut Violations) {
     if key.kind.is_mesh_scoped() {
         ident::validate_mesh(&key.mesh, out);
     }
-    if all.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABELS {
-        return out.add("labels", format!("must not have more than {MAX_LABELS} bytes"));
+    check_labels(Limits::SYNCED, key.kind, all, out);
+}
+
+/// What every resource that is synced must keep to, and so every one that is written.
+pub(crate) fn check_labels(limits: Limits, kind: Kind, all: &Labels, out: &mut Violations) {
+    if !limits.check_labels(all, out) {
+        return;
     }
     for (name, value) in all {
         // Proxies bring labels that REST would not take.
-        let errors = if key.kind.descriptor().is_proxy() { Vec::new() } else { labels::qualified_name_errors(name) };
+        let errors = if kind.descriptor().is_proxy() { Vec::new() } else { labels::qualified_name_errors(name) };
         let control = [name, value].iter().any(|text| text.contains(char::is_control)).then(|| "must not have control characters".to_owned());
         for error in errors.into_iter().chain(control) {
             out.add("labels", format!("{name:?}: {error}"));
@@ -59,7 +63,7 @@ pub fn check(key: &Key, labels: &Labels, spec: Value) -> Result<Value, String> {
         ikada_policy::check_clients(&spec).unwrap_or_else(|e| out.add("spec.from", &*e));
     }
     if out.is_empty() {
-        out.extend(native::check_blocking(key.kind, &spec));
+        out.extend(envoy::check_blocking(key.kind, &Json::from_value(&spec)));
     }
     if out.is_empty() { Ok(spec) } else { Err(lines(&out.into_vec())) }
 }

@@ -243,7 +243,10 @@ impl Remarks {
         cautions.extend(ikada_admission::certificates::of_write(world, state.options.mode, key, &d.spec, now()));
         cautions.extend(ikada_admission::display_name::collision(&state.options.admission(), world, key, &d.labels));
         cautions.extend((kind.unused)(d.spec.value()));
-        Remarks { warnings: warnings(state, world, key, d), cautions }
+        cautions.extend(ikada_model::envoy_rules::warnings(key.kind, d.spec.value()));
+        let patches = ikada_admission::PatchRemarks::of(key.kind, d.spec.value());
+        cautions.extend(patches.cautions);
+        Remarks { warnings: [warnings(state, world, key, d), patches.warnings].concat(), cautions }
     }
 
     fn answer(&self, applied: &Applied) -> Response {

@@ -192,6 +192,10 @@ pub struct Config {
     pub spire_socket: String,
     /// Port of the outbounds of legacy services under transparent proxying.
     pub service_vip_port: u32,
+    /// `xdsServer.generationBudget.bytes`.
+    pub generation_bytes: usize,
+    /// `xdsServer.generationBudget.steps`.
+    pub generation_steps: usize,
     /// Who may do what.
     pub access: StaticAccess,
     /// CIDR of legacy services' VIPs; `None` = they have none.
@@ -379,6 +383,8 @@ impl Config {
             refresh_interval: v.duration("xdsServer.dataplaneConfigurationRefreshInterval")?,
             dns_domain: v.text("dnsServer.domain"),
             spire_socket: v.text("runtime.universal.spire.socketPath"),
+            generation_bytes: v.number("xdsServer.generationBudget.bytes")?,
+            generation_steps: v.number("xdsServer.generationBudget.steps")?,
             service_vip_port: u32::from(v.number::<u16>("dnsServer.serviceVipPort")?),
             access: access(&v),
             legacy_cidr: v.flag("dnsServer.serviceVipEnabled").then(|| v.text("dnsServer.CIDR")),

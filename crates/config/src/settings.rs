@@ -90,6 +90,8 @@ pub static SETTINGS: &[Setting] = &[
     s("bootstrapServer.params.corefileTemplatePath", "BOOTSTRAP_SERVER_PARAMS_COREFILE_TEMPLATE_PATH", Text, ""),
     s("xdsServer.dataplaneConfigurationRefreshInterval", "XDS_SERVER_DATAPLANE_CONFIGURATION_REFRESH_INTERVAL", Duration, "0s"),
     s("xdsServer.dataplaneStatusFlushInterval", "XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL", Duration, "10s"),
+    s("xdsServer.generationBudget.bytes", "XDS_SERVER_GENERATION_BUDGET_BYTES", Int, "268435456"),
+    s("xdsServer.generationBudget.steps", "XDS_SERVER_GENERATION_BUDGET_STEPS", Int, "67108864"),
     s("xdsServer.nackBackoff", "XDS_SERVER_NACK_BACKOFF", Duration, "5s"),
     s("xdsServer.dataplaneDeregistrationDelay", "XDS_DATAPLANE_DEREGISTRATION_DELAY", Duration, "10s"),
     s("dpServer.port", "DP_SERVER_PORT", Int, "5678"),

@@ -380,6 +380,7 @@ impl Node {
             dns_domain: c.dns_domain.clone(),
             spire_socket: c.spire_socket.clone(),
             service_vip_port: c.service_vip_port,
+            budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
         };
         if let Some(cidrs) = &c.known_internal_cidrs {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ikada_model::{ProxyKind, Resource, proxy::UnknownProxyKind};
+use ikada_policy::budget::{Limit, Limits};
 use ikada_world::World;
 use serde_json::Value;
 use std::{
@@ -63,6 +64,8 @@ pub struct Settings {
     pub service_vip_port: u32,
     /// `runtime.universal.spire.socketPath`: where the SPIRE agent listens that proxies do not say more about.
     pub spire_socket: String,
+    /// `xdsServer.generationBudget`: how much generating one proxy may take.
+    pub budget: Limits,
 }
 
 impl Settings {
@@ -83,6 +86,7 @@ impl Default for Settings {
             dns_domain: "mesh".into(),
             service_vip_port: 80,
             spire_socket: "/tmp/spire-agent/public/api.sock".into(),
+            budget: Limits::PROXY,
         }
     }
 }
@@ -275,6 +279,14 @@ pub enum GenerateError {
         /// What is wrong.
         message: String,
     },
+    /// Generating the configuration takes more than one proxy may.
+    #[error("generating the configuration needs {limit}{}", advice(.policies))]
+    OverBudget {
+        /// What ran out.
+        limit: Limit,
+        /// The policies that spent most of the budget. Empty if the proxy reaches too much of the mesh.
+        policies: Vec<String>,
+    },
     /// A secret that the configuration refers to is not there (yet).
     #[error("secret {0:?} is not available yet")]
     NoSecret(String),
@@ -288,4 +300,11 @@ pub enum GenerateError {
         /// Cause.
         message: String,
     },
+}
+
+fn advice(policies: &[String]) -> String {
+    match policies {
+        [] => "; reduce the services that the proxy reaches (reachableBackends), or raise xdsServer.generationBudget".to_owned(),
+        _ => format!(", mostly for {}; shorten the lists there, or select fewer proxies", policies.join(", ")),
+    }
 }

@@ -11,8 +11,10 @@
 //! - `memo`: caches results that proxies share, and tracks the inputs of each.
 //! - `wire`: builds and encodes Envoy's messages.
 //! - `native`: validates Envoy resources that users write.
+//! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy that is being written.
 
 pub mod bootstrap;
+mod budget;
 mod context;
 mod destination;
 pub mod dump;
@@ -22,6 +24,7 @@ mod memo;
 pub mod native;
 mod policies;
 mod sidecar;
+pub mod trial;
 mod versions;
 mod wire;
 mod zone_listeners;
@@ -30,6 +33,7 @@ mod zone_proxy;
 pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use egress::credentials::{CredentialsFlaw, credentials_flaw};
+pub use ikada_policy::budget::Limits as Budget;
 pub use memo::{
     Memo,
     reach::{Reach, Read, Reads},

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of a command, and so of one resource: below the limit of the store. What is more is applied in several.
-pub(crate) const MAX_COMMAND: usize = 1900 * 1024;
+pub(crate) const MAX_COMMAND: usize = ikada_admission::limits::MAX_SYNCED_BYTES;
 /// Bytes of all that one zone has on the global. What goes on to all other zones counts several times.
 const MAX_STORED: usize = 256 * 1024 * 1024;
 const SHARED_WEIGHT: usize = 8;

@@ -1,6 +1,8 @@
 //! A resource on its way.
 
 use crate::rules::Direction;
+pub(crate) use ikada_admission::limits::key_size;
+use ikada_admission::limits::size;
 use ikada_model::{Json, Key, Labels, Resource};
 use sha2::{Digest, Sha256};
 
@@ -30,16 +32,6 @@ fn fingerprint(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -
 /// That of the item which a stored copy came from.
 pub(crate) fn fingerprint_of(r: &Resource, direction: Direction) -> u64 {
     fingerprint(&r.key, &r.labels, &r.spec, direction.carries_status(r.kind()).then_some(&r.status))
-}
-
-/// What a key is counted as: more than it takes in a command, with its owner and the lengths around it.
-pub(crate) fn key_size(key: &Key) -> usize {
-    key.mesh.len() + key.name.len() + 200
-}
-
-fn size(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -> usize {
-    let labels: usize = labels.iter().map(|(name, value)| name.len() + value.len() + 16).sum();
-    key_size(key) + labels + spec.text().len() + status.map_or(0, |s| s.text().len())
 }
 
 pub(crate) fn size_of(r: &Resource, direction: Direction) -> usize {

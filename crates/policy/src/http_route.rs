@@ -1,11 +1,11 @@
 //! Confs of route policies: MeshHTTPRoute's merging by hostname and matches, and the hash that names a rule.
 
-use crate::{merge::merge, spec::Item};
+use crate::{budget, merge::merge, spec::Item};
 use base64::Engine;
 use ikada_model::{Kind, TargetRefKind};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 /// Tag of a rule that speaks about one rule of a MeshHTTPRoute.
 pub const RULE_MATCHES_HASH_TAG: &str = "__rule-matches-hash__";
@@ -51,13 +51,17 @@ fn list<'a>(v: &'a Value, key: &str) -> &'a [Value] {
 /// Rules with equal `matches` are merged; the rules of the strongest policy come first.
 pub fn merge_confs(confs: &[Arc<Value>]) -> Vec<Arc<Value>> {
     let mut groups: Vec<(Option<&str>, Vec<&Value>)> = Vec::new();
+    let mut group_of: HashMap<Option<&str>, usize> = HashMap::new();
     for conf in confs {
         let mut hosts: Vec<Option<&str>> = list(conf, "hostnames").iter().map(Value::as_str).collect();
         if hosts.is_empty() {
             hosts.push(None);
         }
         for host in hosts {
-            match groups.iter_mut().find(|(h, _)| *h == host) {
+            // Each hostname gets a copy of all rules.
+            conf.get("rules").into_iter().for_each(budget::copy);
+            let at = *group_of.entry(host).or_insert(groups.len());
+            match groups.get_mut(at) {
                 Some((_, members)) => members.push(conf),
                 None => groups.push((host, vec![conf])),
             }
@@ -76,16 +80,16 @@ pub fn merge_confs(confs: &[Arc<Value>]) -> Vec<Arc<Value>> {
 
 fn merge_rules(confs: &[&Value]) -> Vec<Value> {
     let nothing = Value::Array(Vec::new());
-    // (matches, confs weakest first), at the place of the last occurrence.
-    let mut rules: Vec<(&Value, Vec<Arc<Value>>)> = Vec::new();
-    for rule in confs.iter().flat_map(|c| list(c, "rules").iter().rev()) {
-        let matches = rule.get("matches").unwrap_or(&nothing);
-        let before = rules.iter().position(|(m, _)| *m == matches);
-        let mut parts = before.map(|i| rules.remove(i).1).unwrap_or_default();
+    // By matches: the place of their last occurrence, and their confs, weakest first.
+    let mut by_matches: HashMap<&Value, (usize, Vec<Arc<Value>>)> = HashMap::new();
+    for (i, rule) in confs.iter().flat_map(|c| list(c, "rules").iter().rev()).enumerate() {
+        let (last, parts) = by_matches.entry(rule.get("matches").unwrap_or(&nothing)).or_default();
+        *last = i;
         parts.push(Arc::new(rule.get("default").cloned().unwrap_or_else(|| json!({}))));
-        rules.push((matches, parts));
     }
-    rules.iter().rev().map(|(matches, parts)| json!({ "matches": matches, "default": *merge(parts) })).collect()
+    let mut rules: Vec<_> = by_matches.into_iter().collect();
+    rules.sort_unstable_by_key(|(_, (last, _))| *last);
+    rules.iter().rev().map(|(matches, (_, parts))| json!({ "matches": matches, "default": *merge(parts) })).collect()
 }
 
 /// Hashes of the `matches` of a conf's rules; empty for every kind but MeshHTTPRoute.
@@ -98,6 +102,9 @@ pub(crate) fn hashes(kind: Kind, conf: &Value) -> Vec<String> {
 
 /// Base64 of the SHA-256 of `matches` in Kuma's compact JSON: the Envoy route name of a rule.
 pub fn matches_hash(matches: &Value) -> String {
+    budget::steps(budget::weight(matches) / 32);
+    // The hash ends up in a map.
+    budget::bytes(128);
     let mut text = String::from("[");
     for (i, m) in matches.as_array().into_iter().flatten().enumerate() {
         if i > 0 {

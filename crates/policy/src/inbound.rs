@@ -1,7 +1,7 @@
 //! Rules for incoming traffic, from `rules` lists and `from` lists read as such.
 
 use crate::{
-    order,
+    budget, order,
     rules::{InboundRule, RuleOrigin},
     spec::PolicySpec,
 };
@@ -45,6 +45,8 @@ pub fn inbound_rules<'a>(policies: impl IntoIterator<Item = &'a Arc<Resource>>) 
     let entries = order::stable_sort(entries, |a, b| order::inbound_items((a.policy, &a.spec.target_ref), (b.policy, &b.spec.target_ref)));
     let mut rules = Vec::new();
     for e in entries {
+        let texts: usize = e.matches.iter().flat_map(|m| [&m.spiffe_id, &m.sni]).flatten().map(|v| v.value.len()).sum();
+        budget::bytes(size_of::<InboundRule>() * e.matches.len().max(1) + texts);
         let origin = RuleOrigin { policy: e.policy.clone(), index: e.index };
         let rule = |m: Option<&Match>| InboundRule { r#match: m.cloned(), conf: e.conf.clone(), origin: origin.clone() };
         if e.matches.is_empty() {

@@ -74,7 +74,9 @@ impl PolicyIndex {
     pub fn selections(&self, world: &World, proxy: &Proxy<'_>) -> Vec<(usize, Selection)> {
         let of_class = |class: usize| {
             let policy = &self.policies[*self.classes[class].first()?];
-            Some((class, proxy.select(world, policy, policy.view()?).ok().filter(|s| !s.is_empty())?))
+            let selection = proxy.select(world, policy, policy.view()?).ok().filter(|s| !s.is_empty())?;
+            crate::budget::bytes(64 * selection.inbounds.len());
+            Some((class, selection))
         };
         self.candidate_classes(proxy).into_iter().filter_map(of_class).collect()
     }

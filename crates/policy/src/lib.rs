@@ -4,6 +4,7 @@
 //! specs, merged; consumers read them into their own types.
 
 pub mod backend;
+pub mod budget;
 pub mod effect;
 mod groups;
 pub mod http_route;

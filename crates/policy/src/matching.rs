@@ -1,6 +1,7 @@
 //! Matching policies to a proxy and building the rules.
 
 use crate::{
+    budget::{self, Limits},
     http_route::RULE_MATCHES_HASH_TAG,
     http_route::{item_conf, matches_hash},
     inbound::inbound_rules,
@@ -67,14 +68,56 @@ pub fn match_policies(world: &World, dataplane: &Resource, options: &MatchOption
     Proxy::new(world, dataplane).map(|proxy| match_proxy(world, &proxy, options)).unwrap_or_default()
 }
 
-/// [`match_policies`] of a proxy that was read before.
+/// [`match_policies`] of a proxy that was read before. The rules are for display: a kind whose rules are too large to build or to show has its
+/// policies, a warning and no rules.
 pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> Matched {
-    let mut matched = Matched::default();
+    let (mut matched, mut spent) = (Matched::default(), Vec::new());
     for kind in Kind::all().filter(|k| k.is_target_ref_policy()) {
         let once = Once { build: Build { world, options }, from: RefCell::default(), inbound: RefCell::default() };
-        matched.insert(kind, match_with(world, proxy, world.list_in(kind, proxy.resource.mesh()), options, &once));
+        let policies = || world.list_in(kind, proxy.resource.mesh());
+        let attempt = budget::run(Limits::PROXY, || {
+            spent.iter().copied().for_each(budget::charge);
+            budget::measure(|| {
+                let rules = match_with(world, proxy, policies(), options, &once);
+                charge_display(&rules);
+                rules
+            })
+        });
+        spent.extend(attempt.as_ref().map(|(_, cost)| *cost));
+        let rules = attempt.map(|(rules, _)| rules).unwrap_or_else(|exceeded| {
+            let mut bare = TypedMatch { single: None, ..match_with(world, proxy, policies(), options, &NoRules) };
+            bare.warnings.push(format!("the {kind} rules of this proxy are not shown: they need {}", exceeded.limit));
+            bare
+        });
+        matched.insert(kind, rules);
     }
     matched
+}
+
+/// Rules share their confs, but whoever shows them writes each conf out once per rule.
+fn charge_display(rules: &TypedMatch) {
+    let by_tags = |rules: &[SubsetRule]| rules.iter().for_each(|rule| budget::copy(&rule.conf));
+    for to in [&rules.to].into_iter().chain(rules.gateway.by_listener.values()).chain(rules.gateway.by_listener_and_hostname.values()) {
+        by_tags(&to.subset);
+        to.resource.values().flat_map(|rule| &rule.conf).for_each(|conf| budget::copy(conf));
+    }
+    rules.from.values().for_each(|from| by_tags(&from.subsets));
+    rules.inbound.values().flat_map(|rules| rules.iter()).for_each(|rule| budget::copy(&rule.conf));
+}
+
+/// Builds no rules.
+struct NoRules;
+
+impl RuleSource for NoRules {
+    fn from(&self, _: &[&Arc<Resource>]) -> Built<ClientRules> {
+        Built::default()
+    }
+    fn inbound(&self, _: &[&Arc<Resource>]) -> Built<Vec<InboundRule>> {
+        Built::default()
+    }
+    fn to(&self, _: &[&Arc<Resource>], _: Outgoing) -> Built<ToRules> {
+        Built::default()
+    }
 }
 
 /// Rules of a list of policies, by the places of the policies in memory.
@@ -137,7 +180,11 @@ pub fn match_with<'a>(
         };
         match proxy.select(world, policy, spec) {
             Ok(s) if s.is_empty() => {}
-            Ok(s) => selected.push((policy, spec, s)),
+            Ok(s) => {
+                budget::bytes(64 * (1 + s.inbounds.len() + s.gateway_listeners.len()));
+                t.warnings.extend(spec.flaws.iter().map(|flaw| format!("{}: {flaw}", policy.key)));
+                selected.push((policy, spec, s));
+            }
             Err(e) => t.warnings.push(unresolved(&e)),
         }
     }
@@ -274,6 +321,7 @@ impl Build<'_> {
         for policy in policies {
             for item in policy.view::<PolicySpec>().into_iter().flat_map(|s| &s.from) {
                 if let Some(tags) = tags_of(&item.target_ref) {
+                    budget::steps(16 + 4 * tags.len());
                     items.push(TagItem { tags, conf: item.conf.clone(), policy: (*policy).clone() });
                 }
             }
@@ -322,6 +370,7 @@ impl Build<'_> {
         if rules.saturating_mul(spec.to.len()) > MAX_ITEMS_OF_ROUTE {
             return None;
         }
+        budget::bytes(1024 * rules * spec.to.len());
         let mut items = Vec::new();
         for entry in route.into_iter().flat_map(|r| &r.to) {
             let by_service = !matches!(entry.target_ref.kind, TargetRefKind::Mesh | TargetRefKind::MeshSubset);

@@ -1,5 +1,6 @@
 //! Merging of confs.
 
+use crate::budget;
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
@@ -12,8 +13,10 @@ pub fn merge(confs: &[Arc<Value>]) -> Arc<Value> {
         many => {
             let mut all = Value::Object(Map::new());
             for c in many {
+                budget::read(c);
                 patch(&mut all, c);
             }
+            budget::copy(&all);
             Arc::new(all)
         }
     }

@@ -1,6 +1,7 @@
 //! Rules by real resource, from `to` lists.
 
 use crate::{
+    budget,
     http_route::conf_list,
     http_route::{hashes, item_conf},
     order,
@@ -33,11 +34,22 @@ pub fn find_by_kri<'a>(world: &'a World, kri: &Kri) -> Option<&'a Arc<Resource>>
         let name = synced_name(&kri.mesh, &kri.name, part(&kri.zone).as_deref(), part(&kri.namespace).as_deref());
         world.find(kri.kind, &kri.mesh, &name).filter(is_it)
     };
-    direct.or_else(synced).or_else(|| world.list_in(kri.kind, &kri.mesh).find(is_it))
+    direct.or_else(synced).or_else(|| scan(world, kri.kind, &kri.mesh).find(is_it))
+}
+
+/// All resources of a kind in a mesh, for a search that is charged to the budget.
+pub fn scan<'a>(world: &'a World, kind: Kind, mesh: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+    world.list_in(kind, mesh).enumerate().map(|(i, resource)| {
+        if i % 64 == 63 {
+            budget::steps(16);
+        }
+        resource
+    })
 }
 
 /// Ports of a destination as (number, section name); empty for kinds without ports.
 pub fn ports(r: &Resource) -> Vec<(u32, String)> {
+    budget::steps(r.spec.text().len() / 32);
     match r.kind() {
         Kind::MeshService => r.view::<MeshService>().map(|ms| ms.ports.iter().map(|p| (p.port, p.section())).collect()).unwrap_or_default(),
         Kind::MeshExternalService => {
@@ -92,7 +104,7 @@ pub fn resolve_target_ref(world: &World, policy: &Resource, target: &TargetRef) 
     let resources: Vec<&Arc<Resource>> = if wanted.is_empty() {
         find_by_kri(world, &kri_of_ref(policy, kind, &target.name, &target.namespace)).into_iter().collect()
     } else {
-        world.list_in(kind, policy.mesh()).filter(|r| labels_match(&wanted, &r.labels)).collect()
+        scan(world, kind, policy.mesh()).filter(|r| labels_match(&wanted, &r.labels)).collect()
     };
     let section_of = |r: &Resource| match &port {
         PortFilter::None => Some(String::new()),
@@ -150,6 +162,7 @@ pub fn resource_rules<'a>(world: &World, policies: impl IntoIterator<Item = &'a 
     let mut by_resource: HashMap<Kri, Vec<(usize, String)>> = HashMap::new();
     for (i, e) in entries.iter().enumerate() {
         for resolved in resolve_target_ref(world, e.policy, e.target) {
+            budget::bytes(64 + resolved.section.len());
             let whole = Kri::of(&resolved.resource);
             if whole.kind == Kind::Mesh {
                 by_mesh.entry(whole.name.clone()).or_default().push(i);
@@ -169,6 +182,7 @@ pub fn resource_rules<'a>(world: &World, policies: impl IntoIterator<Item = &'a 
         let about = by_resource.get(&key.without_section()).into_iter().flatten();
         relevant.extend(about.filter(|(_, s)| !by_port || s.is_empty() || *s == key.section).map(|(i, _)| *i));
         let relevant: Vec<usize> = relevant.into_iter().collect();
+        budget::bytes(size_of::<ResourceRule>() + 2 * size_of::<Kri>() + 32 * relevant.len());
         let items: Vec<&ToEntry> = relevant.iter().filter_map(|i| entries.get(*i)).collect();
         let Some(kind) = items.first().map(|e| e.policy.kind()) else { continue };
         let conf = merged.entry(relevant).or_insert_with(|| conf_list(kind, &items.iter().map(|e| e.conf.clone()).collect::<Vec<_>>())).clone();

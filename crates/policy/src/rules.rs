@@ -1,13 +1,13 @@
 //! What matching yields: rules with merged confs.
 
-use crate::{http_route::RULE_MATCHES_HASH_TAG, spec::PolicySpec, spec::tags_of};
+use crate::{budget, http_route::RULE_MATCHES_HASH_TAG, spec::PolicySpec, spec::tags_of};
 use ikada_model::{Kind, Kri, Match, Resource, Tags};
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
     fmt,
     ops::Deref,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 /// An inbound, zone-proxy or gateway listener.
@@ -58,7 +58,17 @@ pub struct SubsetRule {
     pub origin_by_matches: BTreeMap<String, Arc<Resource>>,
 }
 
-type Deferred = LazyLock<Vec<SubsetRule>, Box<dyn FnOnce() -> Vec<SubsetRule> + Send>>;
+/// Not a `LazyLock`: that is poisoned for good when merging exceeds the budget.
+struct Deferred {
+    rules: OnceLock<Vec<SubsetRule>>,
+    make: Box<dyn Fn() -> Vec<SubsetRule> + Send + Sync>,
+}
+
+impl fmt::Debug for Deferred {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.rules.fmt(f)
+    }
+}
 
 /// A list of rules that may be merged only when somebody looks at it. Where all outbounds lead to real resources, nobody does.
 #[derive(Clone, Debug, Default)]
@@ -66,8 +76,8 @@ pub struct SubsetRules(Option<Arc<Deferred>>);
 
 impl SubsetRules {
     /// `make` gives at least one.
-    pub(crate) fn deferred(make: impl FnOnce() -> Vec<SubsetRule> + Send + 'static) -> Self {
-        SubsetRules(Some(Arc::new(Deferred::new(Box::new(make)))))
+    pub(crate) fn deferred(make: impl Fn() -> Vec<SubsetRule> + Send + Sync + 'static) -> Self {
+        SubsetRules(Some(Arc::new(Deferred { rules: OnceLock::new(), make: Box::new(make) })))
     }
     /// Merges nothing.
     pub fn is_empty(&self) -> bool {
@@ -77,14 +87,14 @@ impl SubsetRules {
 
 impl From<Vec<SubsetRule>> for SubsetRules {
     fn from(rules: Vec<SubsetRule>) -> Self {
-        if rules.is_empty() { SubsetRules::default() } else { SubsetRules::deferred(|| rules) }
+        SubsetRules((!rules.is_empty()).then(|| Arc::new(Deferred { rules: rules.into(), make: Box::new(Vec::new) })))
     }
 }
 
 impl Deref for SubsetRules {
     type Target = [SubsetRule];
     fn deref(&self) -> &[SubsetRule] {
-        self.0.as_deref().map_or(&[], |rules| rules.as_slice())
+        self.0.as_deref().map_or(&[], |deferred| deferred.rules.get_or_init(&deferred.make).as_slice())
     }
 }
 
@@ -232,7 +242,9 @@ pub fn subset_contains(subset: &[SubsetTag], element: &Tags) -> bool {
 
 /// The first rule whose subset contains the element.
 pub fn first_containing<'a>(rules: &'a [SubsetRule], element: &Tags) -> Option<&'a SubsetRule> {
-    rules.iter().find(|r| subset_contains(&r.subset, element))
+    let found = rules.iter().position(|r| subset_contains(&r.subset, element));
+    budget::steps(found.unwrap_or(rules.len()) / 8);
+    rules.get(found?)
 }
 
 /// KRI of a mesh, as rules are keyed by it.
@@ -286,6 +298,7 @@ impl ResourceRule {
 impl InboundRule {
     /// Conf of the traffic that no match speaks about: merge of the rules without match. `None` when there is none.
     pub fn all_traffic(rules: &[InboundRule]) -> Option<Arc<Value>> {
+        budget::steps(rules.len() / 8);
         let confs: Vec<_> = rules.iter().filter(|r| r.r#match.is_none()).map(|r| r.conf.clone()).collect();
         if confs.is_empty() { None } else { Some(crate::merge::merge(&confs)) }
     }

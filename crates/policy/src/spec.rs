@@ -2,7 +2,7 @@
 //! stored version, confs stay JSON and are shared.
 
 use ikada_model::{
-    Kind, Resource, Tags, TargetRefKind, View, labels,
+    Kind, Resource, Tags, TargetRefKind, View, envoy_rules, labels,
     labels::TAG_SERVICE,
     policy::{
         matches::Match,
@@ -66,12 +66,20 @@ pub struct PolicySpec {
     pub rules: Vec<RuleItem>,
     /// The conf of kinds without lists.
     pub default: Option<Arc<Value>>,
+    /// Values in the stored spec that Envoy would reject. They are left out of the confs above.
+    #[serde(skip)]
+    pub flaws: Vec<String>,
 }
 
 impl View for PolicySpec {
     const KIND: Kind = Kind::MeshHTTPRoute;
     fn reads(kind: Kind) -> bool {
         kind.is_target_ref_policy()
+    }
+    fn parse(kind: Kind, text: &str) -> Option<Self> {
+        let mut spec: Value = serde_json::from_str(text).ok()?;
+        let flaws = envoy_rules::repair(kind, &mut spec);
+        Some(PolicySpec { flaws, ..PolicySpec::deserialize(spec).ok()? })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Rules by tags: `from` lists and `to` lists for legacy outbounds.
 
 use crate::{
+    budget,
     groups::{Budget, Items, MAX_SUBSETS},
     http_route::conf_list,
     rules::{SubsetRule, SubsetRules, SubsetTag},
@@ -60,7 +61,8 @@ pub(crate) fn when_needed(items: Vec<TagItem>, disable_cliques: bool) -> Result<
     if items.is_empty() || has_several_keys(&items) {
         return without_negations(&items, disable_cliques).map(SubsetRules::from);
     }
-    Ok(SubsetRules::deferred(move || of_one_key(&items)))
+    let kind = items.first().map(|item| item.policy.kind());
+    Ok(SubsetRules::deferred(move || budget::separately(kind, || of_one_key(&items))))
 }
 
 fn has_several_keys(items: &[TagItem]) -> bool {
@@ -103,6 +105,7 @@ pub(crate) fn single(items: &[TagItem]) -> Option<SubsetRule> {
 
 fn push_rules(rules: &mut Vec<SubsetRule>, subset: Vec<SubsetTag>, relevant: &[(usize, &TagItem)]) {
     let Some(kind) = relevant.first().map(|(_, i)| i.policy.kind()) else { return };
+    budget::steps(2 * relevant.len());
     let mut seen = BTreeSet::new();
     let origins: Vec<Arc<Resource>> = relevant.iter().filter(|(_, i)| seen.insert(&i.policy.key)).map(|(_, i)| i.policy.clone()).collect();
     let mut origin_by_matches = BTreeMap::new();
@@ -112,7 +115,9 @@ fn push_rules(rules: &mut Vec<SubsetRule>, subset: Vec<SubsetTag>, relevant: &[(
         }
     }
     let confs: Vec<Arc<Value>> = relevant.iter().map(|(_, i)| i.conf.clone()).collect();
+    let tags: usize = subset.iter().map(|t| size_of::<SubsetTag>() + t.key.len() + t.value.len()).sum();
     for conf in conf_list(kind, &confs) {
+        budget::bytes(size_of::<SubsetRule>() + tags + 8 * origins.len() + 128 * origin_by_matches.len());
         rules.push(SubsetRule { subset: subset.clone(), conf, origins: origins.clone(), origin_by_matches: origin_by_matches.clone() });
     }
 }

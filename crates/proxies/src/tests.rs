@@ -1,5 +1,6 @@
 //! Streams that come, go and come back, with a real store behind them.
 
+mod budget;
 mod first_report;
 mod identities;
 mod moving;

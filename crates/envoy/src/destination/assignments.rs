@@ -14,6 +14,7 @@ use crate::{
     wire::{naming::Naming, tls::Membership},
 };
 use ikada_model::Mesh;
+use ikada_policy::budget;
 use ikada_world::World;
 use std::sync::Arc;
 
@@ -76,6 +77,11 @@ impl Assignments {
     /// now; with them the proxy has what a whole generation would give. `None`: more has changed, or it cannot be told; then this is not
     /// to be used any more.
     pub fn renew(&mut self, world: &World, settings: &Settings, mesh_name: &str, memo: &Memo) -> Option<Vec<Generated>> {
+        // Over budget, the whole generation that follows names the cause.
+        budget::run(settings.budget, || self.renew_all(world, settings, mesh_name, memo)).ok()?
+    }
+
+    fn renew_all(&mut self, world: &World, settings: &Settings, mesh_name: &str, memo: &Memo) -> Option<Vec<Generated>> {
         let tick = memo.see(world, settings);
         if !self.others.iter().all(|t| memo.is_right(t, tick)) {
             return None;
@@ -90,6 +96,7 @@ impl Assignments {
         let mut changed = Vec::new();
         renew_stale(&mut self.endpoints, &mesh_view, |made| {
             let (endpoints, trace) = outbound::endpoints(&mesh_view, &made.destination, made.spread.clone()).ok()?;
+            crate::budget::keep(&endpoints);
             changed.push(endpoints);
             // Should they ever leave traces of their own, the planner has to know the new ones.
             (trace.print == made.trace.print).then_some(trace)

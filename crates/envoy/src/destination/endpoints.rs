@@ -21,6 +21,7 @@ use ikada_model::{
     labels::{self, TAG_SERVICE},
     mesh_service::{Port, TargetPort},
 };
+use ikada_policy::budget;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -125,6 +126,7 @@ fn inbounds<'a>(mesh_view: &MeshView<'a>, service: &Resource, spec: &MeshService
     let mut found = Vec::new();
     for r in selected {
         let Some(dp) = r.view::<Dataplane>() else { continue };
+        budget::steps(1 + dp.networking.inbound.len() / 4);
         found.extend(dp.networking.inbound.iter().filter(|i| wanted(i)).map(|i| (r, dp, i)));
     }
     found
@@ -203,6 +205,7 @@ fn place(mesh_view: &MeshView<'_>, zone: &str) -> (String, u32) {
 
 /// An endpoint with its weight, and with tags and labels as metadata.
 pub(crate) fn lb_endpoint((address, port): (&str, u32), tags: &Tags, labels: &Tags, share: u32) -> LbEndpoint {
+    budget::bytes(size_of::<LbEndpoint>() + 1024 + address.len());
     let mut tags = Tags::clone(tags);
     tags.remove(TAG_SERVICE);
     let mut metadata = Metadata::default();

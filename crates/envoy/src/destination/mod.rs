@@ -26,7 +26,7 @@ use ikada_model::{
     mesh::TlsMode,
     mesh_service::Port,
 };
-use ikada_policy::{Backend, cluster_of_tags, resolve_port};
+use ikada_policy::{Backend, budget, cluster_of_tags, resolve_port};
 use std::{ops::Deref, sync::Arc};
 
 /// What an outbound or backend reference leads to.
@@ -152,18 +152,18 @@ impl<'a> MeshView<'a> {
         holds: impl FnOnce(&K::Value) -> bool,
         make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<K::Value, Refusal> {
-        let known = self.memo.get(self.tick, &key).filter(|(value, _)| holds(value));
+        let known = self.memo.get_if(self.tick, &key, holds);
         let (value, trace) = known.map_or_else(|| self.made(key, make), Ok)?;
         self.world.note_all(trace);
         Ok(value)
     }
     fn made<K: Remembered>(&self, key: K, make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();
-        let value = make(&mesh_view);
+        let (value, cost) = budget::measure(|| make(&mesh_view));
         let trace = mesh_view.world.trace(self.tick);
         // A refusal depends on what was read too.
         let value = value.inspect_err(|_| self.world.note_all(trace.clone()))?;
-        self.memo.put(key, value.clone(), trace.clone());
+        self.memo.put(key, value.clone(), trace.clone(), cost);
         Ok((value, trace))
     }
     /// Mode of the enabled mTLS backend.

@@ -2,6 +2,7 @@
 
 use crate::{
     destination::{Destination, MeshView, SidecarView, gates},
+    egress::external::MAX_PRIORITY,
     wire::proto::u32v,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -19,7 +20,7 @@ use ikada_model::{
     policy::common::IntOrString,
 };
 use ikada_pki::sha256;
-use ikada_policy::{PolicySpec, TypedMatch};
+use ikada_policy::{PolicySpec, TypedMatch, budget};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,6 +124,7 @@ impl Spread {
         for locality in std::mem::take(&mut assignment.endpoints) {
             let of_locality = locality.locality.map(|l| l.zone).unwrap_or_default();
             for mut endpoint in locality.lb_endpoints {
+                budget::steps(groups.affinity.len() + groups.failover.len());
                 let mut zone = tag(&endpoint, TAGS, labels::ZONE).unwrap_or(&of_locality).to_owned();
                 let place = if zone == self.zone || zone.is_empty() {
                     Some(groups.near(&endpoint))
@@ -167,7 +169,10 @@ impl Groups {
     }
     /// What stands for all zones behind the egress. It changes with the rules: Envoy then opens new connections, which the egress sends by them.
     fn egress_zone(&self) -> String {
-        let list = |zones: &BTreeSet<String>| zones.iter().map(String::as_str).collect::<Vec<_>>().join(",");
+        let list = |zones: &BTreeSet<String>| {
+            budget::steps(zones.iter().map(|zone| 1 + zone.len() / 32).sum());
+            zones.iter().map(String::as_str).collect::<Vec<_>>().join(",")
+        };
         let rules = self.failover.iter().map(|(priority, zones)| match zones {
             ZoneSet::Only(zones) if zones.is_empty() => String::new(),
             ZoneSet::Only(zones) => format!("{priority}:{};", list(zones)),
@@ -234,7 +239,7 @@ fn affinity(client: &Tags, wanted: &[AffinityTag]) -> Vec<(String, String, u32)>
 fn failover(zone: &str, conf: Option<&CrossZone>) -> Vec<(u32, ZoneSet)> {
     let rules = conf.and_then(|c| c.failover.as_deref()).unwrap_or_default();
     let for_us = rules.iter().zip(1..).filter(|(rule, _)| rule.from.as_ref().is_none_or(|from| from.zones.iter().any(|z| z == zone)));
-    for_us.map(|(rule, priority)| (priority, ZoneSet::of(&rule.to))).collect()
+    for_us.map(|(rule, priority)| (MAX_PRIORITY.min(priority), ZoneSet::of(&rule.to))).collect()
 }
 
 /// Whole hundreds, as upstream.

@@ -80,6 +80,7 @@ fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualServi
     // A MeshExternalService has one, the others a list.
     let vips = status.get("vips").and_then(Value::as_array).into_iter().flatten().chain(status.get("vip"));
     for ip in vips.filter_map(|vip| vip.get("ip")?.as_str()?.parse::<IpAddr>().ok()) {
+        ikada_policy::budget::bytes(128 * ports.len());
         out.ports.extend(ports.iter().map(|p| (ip, ip.to_string(), p.port, Destination::of_port(mesh_view, resource, p))));
     }
     out

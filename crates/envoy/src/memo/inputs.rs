@@ -253,6 +253,8 @@ impl<'a> Tracked<'a> {
             self.reader.destination(kind, &target.name, &target.labels);
             if !target.labels.is_empty() {
                 self.note(Input::All(kind, origin.mesh().into()));
+                // The search below looks at all of them.
+                ikada_policy::resource::scan(self.world, kind, origin.mesh()).for_each(drop);
             }
         }
         let backend = resolve_backend_ref(self.world, origin, r);

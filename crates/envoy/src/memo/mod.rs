@@ -14,6 +14,7 @@ pub(crate) mod zones;
 use crate::context::Settings;
 use clock::Clock;
 use foldhash::fast::{FixedState, RandomState};
+use ikada_policy::budget::Cost;
 use ikada_world::World;
 use inputs::Trace;
 use std::{
@@ -74,16 +75,20 @@ impl Memo {
     }
     /// What is known under a key and right at this tick.
     pub(crate) fn get<K: Remembered>(&self, tick: u64, key: &K) -> Option<(K::Value, Arc<Trace>)> {
-        self.slots::<K>().get(&self.clock, tick, key)
+        self.get_if(tick, key, |_| true)
     }
-    /// Keeps what was made from these inputs.
-    pub(crate) fn put<K: Remembered>(&self, key: K, value: K::Value, trace: Arc<Trace>) {
+    /// The same, if it also meets a condition of the caller.
+    pub(crate) fn get_if<K: Remembered>(&self, tick: u64, key: &K, holds: impl FnOnce(&K::Value) -> bool) -> Option<(K::Value, Arc<Trace>)> {
+        self.slots::<K>().get(&self.clock, tick, key, holds)
+    }
+    /// Keeps what was made from these inputs, at this cost.
+    pub(crate) fn put<K: Remembered>(&self, key: K, value: K::Value, trace: Arc<Trace>, cost: Cost) {
         let weight = K::weight(&value);
-        self.slots::<K>().put(key, value, trace, weight);
+        self.slots::<K>().put(key, value, trace, cost, weight);
     }
     /// Something that depends on its key alone; made if it is not there.
     pub(crate) fn intern<K: Remembered>(&self, key: K, make: impl FnOnce() -> K::Value) -> K::Value {
-        self.table(|| Interned::<K, K::Value>::new(K::LIMIT)).get_or(key, make)
+        self.table(|| Interned::<K, K::Value>::new(K::LIMIT)).get_or_weighed(key, make, K::weight)
     }
     fn slots<K: Remembered>(&self) -> &Slots<K, K::Value> {
         self.table(|| Slots::new(K::LIMIT))

@@ -1,6 +1,7 @@
 //! Bounded maps of things that were made once.
 
 use super::{HashMap, clock::Clock, inputs::Trace};
+use ikada_policy::budget::{self, Cost};
 use std::{
     hash::{Hash, Hasher},
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
@@ -65,7 +66,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Things that depend on their key alone.
-pub(crate) struct Interned<K, V>(Mutex<Generations<K, V>>);
+pub(crate) struct Interned<K, V>(Mutex<Generations<K, (V, Cost)>>);
 
 impl<K: Hash + Eq, V: Clone> Interned<K, V> {
     /// Keeps about this many.
@@ -74,15 +75,21 @@ impl<K: Hash + Eq, V: Clone> Interned<K, V> {
     }
     /// The one with this key, made if there is none. Two threads may both make it; one of the two stays.
     pub(crate) fn get_or(&self, key: K, make: impl FnOnce() -> V) -> V {
-        if let Some(known) = lock(&self.0).get(&key, V::clone) {
+        self.get_or_weighed(key, make, |_| 1)
+    }
+    /// The same for values that differ in weight. A hit is charged to the budget as the work was.
+    pub(crate) fn get_or_weighed(&self, key: K, make: impl FnOnce() -> V, weight: fn(&V) -> usize) -> V {
+        let known = lock(&self.0).get(&key, Clone::clone);
+        if let Some((known, cost)) = known {
+            budget::charge(cost);
             return known;
         }
-        let made = make();
+        let (made, cost) = budget::measure(make);
         let mut all = lock(&self.0);
-        if let Some(known) = all.get(&key, V::clone) {
+        if let Some((known, _)) = all.get(&key, Clone::clone) {
             return known;
         }
-        all.insert(key, made.clone(), 1);
+        all.insert(key, (made.clone(), cost), weight(&made));
         made
     }
 }
@@ -90,6 +97,7 @@ impl<K: Hash + Eq, V: Clone> Interned<K, V> {
 struct Slot<V> {
     value: V,
     trace: Arc<Trace>,
+    cost: Cost,
 }
 
 /// Things that depend on their key and on inputs from the world, and are made anew when one of those has changed.
@@ -101,17 +109,20 @@ impl<K: Hash + Eq, V: Clone> Slots<K, V> {
         Slots(Mutex::new(Generations { young: HashMap::default(), old: HashMap::default(), weight: 0, limit }))
     }
 
-    /// What is known under the key and is right at this tick, with what it was made from.
-    pub(crate) fn get(&self, clock: &RwLock<Clock>, tick: u64, key: &K) -> Option<(V, Arc<Trace>)> {
-        let (value, trace) = lock(&self.0).get(key, |slot| (slot.value.clone(), slot.trace.clone()))?;
-        trace.is_right(tick, clock).then_some((value, trace))
+    /// What is known under the key and is right at this tick, with what it was made from. A hit is charged to the budget as the work was.
+    pub(crate) fn get(&self, clock: &RwLock<Clock>, tick: u64, key: &K, holds: impl FnOnce(&V) -> bool) -> Option<(V, Arc<Trace>)> {
+        let (value, trace, cost) = lock(&self.0).get(key, |slot| (slot.value.clone(), slot.trace.clone(), slot.cost))?;
+        (trace.is_right(tick, clock) && holds(&value)).then(|| {
+            budget::charge(cost);
+            (value, trace)
+        })
     }
 
     /// Puts what was made, unless something later is there.
-    pub(crate) fn put(&self, key: K, value: V, trace: Arc<Trace>, weight: usize) {
+    pub(crate) fn put(&self, key: K, value: V, trace: Arc<Trace>, cost: Cost, weight: usize) {
         let mut all = lock(&self.0);
         if all.get(&key, |slot| slot.trace.tick()).is_none_or(|tick| tick <= trace.tick()) {
-            all.insert(key, Slot { value, trace }, weight);
+            all.insert(key, Slot { value, trace, cost }, weight);
         }
     }
 }

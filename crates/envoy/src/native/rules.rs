@@ -1,5 +1,7 @@
 //! Rules that Envoy's message types have for their values (protoc-gen-validate), read from the types themselves. Errors are worded as in Go.
 
+use super::semantics;
+use crate::wire::{json, merge};
 use ikada_model::go;
 use prost_reflect::{Cardinality, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, OneofDescriptor, ReflectMessage, Value};
 use regex::Regex;
@@ -8,6 +10,19 @@ use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, LazyLock, PoisonError, RwLock},
 };
+
+pub(super) const TOO_DEEP: &str = "it is nested more deeply than Envoy reads";
+
+/// Where required fields must be set. Elsewhere only the fields that are set are checked.
+#[derive(Clone, Copy)]
+pub(super) struct Complete {
+    /// In the message and the messages in its fields.
+    pub(super) itself: bool,
+    /// In the elements of its lists and maps.
+    pub(super) elements: bool,
+    /// In a message that is packed in it.
+    pub(super) packed: bool,
+}
 
 /// What was made of names. They are those of Envoy's types, and the patterns in these, so there is an end to them.
 type Known<T> = LazyLock<RwLock<HashMap<String, Arc<T>>>>;
@@ -71,7 +86,7 @@ fn as_json(value: &Value) -> Json {
 ///
 /// # Errors
 /// The first that is broken.
-pub fn check(message: &DynamicMessage) -> Result<(), String> {
+pub(super) fn check(message: &DynamicMessage, complete: Complete) -> Result<(), String> {
     static KNOWN: Known<TypeRules> = LazyLock::new(Default::default);
     let of = message.descriptor();
     let rules = once(&KNOWN, of.full_name(), || TypeRules::new(&of));
@@ -79,23 +94,24 @@ pub fn check(message: &DynamicMessage) -> Result<(), String> {
         return Ok(());
     }
     let say = |part: &str, reason: String| format!("invalid {}.{}{reason}", go_type(&of), go_name(part));
-    for (field, rules) in &rules.fields {
-        check_field(message, field, rules).map_err(|e| say(field.name(), e))?;
+    for (field, rules) in rules.fields.iter().filter(|(field, _)| complete.itself || message.has_field(field)) {
+        check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?;
     }
     for (choice, required, fields) in &rules.choices {
         match fields.iter().find(|(f, _)| message.has_field(f)) {
-            Some((field, rules)) => check_field(message, field, rules).map_err(|e| say(field.name(), e))?,
-            None if *required => {
+            Some((field, rules)) => check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?,
+            None if *required && complete.itself => {
                 return Err(say(choice.name(), ": value is required".to_owned()));
             }
             None => {}
         }
     }
-    Ok(())
+    semantics::check(message).map_err(|(field, why)| say(field, format!(": {why}")))
 }
 
 /// Errors go behind the name of the field.
-fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json) -> Result<(), String> {
+fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json, complete: Complete) -> Result<(), String> {
+    let element = Complete { itself: complete.elements, ..complete };
     let value = message.get_field(field);
     let plain = |reason: String| format!(": {reason}");
     match &*value {
@@ -108,7 +124,7 @@ fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json) 
             if own["unique"] == true && !is_unique(items) {
                 return Err(plain("repeated value must contain unique items".to_owned()));
             }
-            items.iter().enumerate().try_for_each(|(i, v)| check_value(&field.kind(), v, &own["items"]).map_err(|e| format!("[{i}]: {e}")))
+            items.iter().enumerate().try_for_each(|(i, v)| check_value(&field.kind(), v, &own["items"], element).map_err(|e| format!("[{i}]: {e}")))
         }
         Value::Map(entries) => {
             let own = &rules["map"];
@@ -120,15 +136,16 @@ fn check_field(message: &DynamicMessage, field: &FieldDescriptor, rules: &Json) 
             let mut sorted: Vec<_> = entries.iter().map(|(k, v)| (shown_key(k), k, v)).collect();
             sorted.sort_by(|a, b| a.0.cmp(&b.0));
             sorted.into_iter().try_for_each(|(shown, key, value)| {
-                let key = check_value(&entry.map_entry_key_field().kind(), &Value::from(key.clone()), &own["keys"]);
-                key.and_then(|()| check_value(&entry.map_entry_value_field().kind(), value, &own["values"])).map_err(|e| format!("[{shown}]: {e}"))
+                let key = check_value(&entry.map_entry_key_field().kind(), &Value::from(key.clone()), &own["keys"], element);
+                key.and_then(|()| check_value(&entry.map_entry_value_field().kind(), value, &own["values"], element))
+                    .map_err(|e| format!("[{shown}]: {e}"))
             })
         }
         _ if field.supports_presence() && !message.has_field(field) => {
             let required = ["message", "any", "duration", "timestamp"].iter().any(|of| rules[of]["required"] == true);
             if required { Err(plain("value is required".to_owned())) } else { Ok(()) }
         }
-        value => check_value(&field.kind(), value, rules).map_err(plain),
+        value => check_value(&field.kind(), value, rules, complete).map_err(plain),
     }
 }
 
@@ -150,10 +167,10 @@ fn shown_key(key: &MapKey) -> String {
 }
 
 /// One value by the rules for its type, of which there is one set.
-fn check_value(kind: &Kind, value: &Value, rules: &Json) -> Result<(), String> {
+fn check_value(kind: &Kind, value: &Value, rules: &Json, complete: Complete) -> Result<(), String> {
     let own = rules.as_object().and_then(|r| r.iter().find(|(of, _)| *of != "message")).map_or(&Json::Null, |(_, own)| own);
     match value {
-        Value::Message(m) => check_message(m, rules, own),
+        Value::Message(m) => check_message(m, rules, own, complete),
         Value::String(text) => check_text(text, own),
         Value::Bytes(bytes) => check_size(own, ["minLen", "maxLen"], bytes.len(), "bytes"),
         Value::Bool(b) => match own["const"].as_bool().filter(|wanted| wanted != b) {
@@ -178,23 +195,29 @@ fn check_value(kind: &Kind, value: &Value, rules: &Json) -> Result<(), String> {
     }
 }
 
-fn check_message(message: &DynamicMessage, rules: &Json, own: &Json) -> Result<(), String> {
+fn check_message(message: &DynamicMessage, rules: &Json, own: &Json, complete: Complete) -> Result<(), String> {
     let of = message.descriptor();
-    let part = |name: &str| message.get_field_by_name(name).map(|v| v.into_owned());
+    let embedded = |e| format!("embedded message failed validation | caused by: {e}");
     match of.full_name() {
         "google.protobuf.Duration" => {
-            let seconds = part("seconds").and_then(|v| v.as_i64()).unwrap_or_default();
-            let nanos = part("nanos").and_then(|v| v.as_i32()).unwrap_or_default();
-            check_number(seconds as f64 * 1e9 + f64::from(nanos), own)
+            let nanos = semantics::nanos(message);
+            check_number(nanos, own)?;
+            if (0.0..9.223_372_036e18).contains(&nanos) { Ok(()) } else { Err("value must not be negative or longer than 292 years".to_owned()) }
         }
-        // What is in it is for who unpacks it.
-        "google.protobuf.Any" | "google.protobuf.Timestamp" | "google.protobuf.Struct" | "google.protobuf.Value" => Ok(()),
+        "google.protobuf.Any" => match merge::packed(message) {
+            (type_url, _) if json::descriptor(&type_url).is_err() => Ok(()),
+            (type_url, content) => {
+                let inner = json::decode(&type_url, &content).map_err(|_| TOO_DEEP.to_owned())?;
+                check(&inner, Complete { itself: complete.packed, ..complete }).map_err(embedded)
+            }
+        },
+        "google.protobuf.Timestamp" | "google.protobuf.Struct" | "google.protobuf.Value" => Ok(()),
         name if name.starts_with("google.protobuf.") && name.ends_with("Value") => {
             let value = of.get_field_by_name("value");
-            value.map_or(Ok(()), |f| check_value(&f.kind(), &message.get_field(&f), rules))
+            value.map_or(Ok(()), |f| check_value(&f.kind(), &message.get_field(&f), rules, complete))
         }
         _ if rules["message"]["skip"] == true => Ok(()),
-        _ => check(message).map_err(|e| format!("embedded message failed validation | caused by: {e}")),
+        _ => check(message, complete).map_err(embedded),
     }
 }
 

@@ -20,7 +20,7 @@ use envoy_types::pb::envoy::{
     r#type::matcher::v3::{FilterStateMatcher, RegexMatcher, StringMatcher, filter_state_matcher, string_matcher::MatchPattern},
 };
 use ikada_model::{Match, MatchType, ValueMatch};
-use ikada_policy::{InboundRule, merge};
+use ikada_policy::{InboundRule, budget, merge};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
@@ -82,6 +82,8 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
             let length = if id.kind == MatchType::Prefix { id.value.len() } else { 0 };
             (id.kind, m.sni.is_none(), std::cmp::Reverse(length))
         });
+        // Each match is compared with all others.
+        budget::steps(kept.len().saturating_mul(kept.len()) / 4);
         let mut out: Vec<Effective<'_, C>> = Vec::new();
         for (id, m, _) in &kept {
             if out.iter().any(|e| e.id == *id && e.sni == m.sni.as_ref()) {
@@ -111,6 +113,7 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
         states.push(matcher(self.id_key, identity(mesh, e.id)));
         states.extend(e.sni.map(|sni| matcher(self.sni_key, exact(&sni.value))));
         (self.edit)(&mut r, &e.conf);
+        crate::budget::copy(&r);
         r
     }
 }

@@ -21,7 +21,7 @@ use ikada_model::{
     kinds::mesh_open_telemetry_backend::{MeshOpenTelemetryBackend, Protocol},
     policy::otel::Collector,
 };
-use ikada_policy::backend::oldest_with_labels;
+use ikada_policy::{backend::oldest_with_labels, budget};
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -61,7 +61,8 @@ pub(super) fn resolve(sidecar: &SidecarView<'_>, given: &Collector) -> Option<Ta
         return Some(Target { name: endpoint.to_owned(), host: host.to_owned(), port, ..Target::default() });
     }
     let wanted = given.backend_ref.as_ref()?.labels.as_ref()?;
-    let resource = oldest_with_labels(sidecar.world.list_in(Kind::MeshOpenTelemetryBackend, sidecar.mesh_name), wanted)?;
+    let resource =
+        oldest_with_labels(sidecar.world.list_in(Kind::MeshOpenTelemetryBackend, sidecar.mesh_name).inspect(|_| budget::steps(1)), wanted)?;
     let backend = resource.view::<MeshOpenTelemetryBackend>()?;
     let endpoint = backend.endpoint.clone().unwrap_or_default();
     let here = || sidecar.context.metadata.dynamic.get("HOST_IP").and_then(Value::as_str).unwrap_or("127.0.0.1").to_owned();

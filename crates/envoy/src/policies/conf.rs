@@ -9,7 +9,7 @@ use envoy_types::pb::{
     google::protobuf::{Duration, UInt32Value},
 };
 use ikada_model::{GoDuration, policy::common::IntOrString};
-use ikada_policy::InboundRule;
+use ikada_policy::{InboundRule, budget};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_path_to_error::{Path, Segment};
@@ -25,6 +25,7 @@ const MOST_ODD: usize = 64;
 /// Reads a conf. Specs are checked before they are stored; in what came from somewhere else, a part that cannot be read counts as not written, and
 /// all others hold.
 pub(crate) fn read<C: DeserializeOwned + Default>(conf: &Value) -> C {
+    budget::copy(conf);
     C::deserialize(conf).unwrap_or_else(|_| without_odd_parts(conf.clone()))
 }
 
@@ -63,6 +64,7 @@ impl<C: Send + Sync + 'static> Remembered for AllTraffic<C> {
 
 fn without_odd_parts<C: DeserializeOwned + Default>(mut conf: Value) -> C {
     for _ in 0..MOST_ODD {
+        budget::read(&conf);
         match serde_path_to_error::deserialize(&conf) {
             Ok(read) => return read,
             Err(e) if remove(&mut conf, e.path()) => {}
@@ -91,9 +93,12 @@ fn remove(conf: &mut Value, path: &Path) -> bool {
     }
 }
 
+/// Envoy rejects longer durations, and Go's longest is a second more.
+const MAX_SECONDS: i64 = 9_223_372_035;
+
 /// A duration.
 pub(crate) fn duration(d: Option<GoDuration>) -> Option<Duration> {
-    d.map(|d| Duration { seconds: d.secs(), nanos: d.subsec_nanos() })
+    d.map(|d| Duration { seconds: d.secs().min(MAX_SECONDS), nanos: d.subsec_nanos() })
 }
 
 /// A number that differs from one that is not set.

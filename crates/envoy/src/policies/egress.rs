@@ -18,11 +18,11 @@ use ikada_model::{
     kinds::{external_service::ExternalService, mesh_load_balancing_strategy::Conf},
     labels::TAG_SERVICE,
 };
-use ikada_policy::{InboundKey, MatchOptions, Matched, TypedMatch, match_egress, rules::first_containing};
+use ikada_policy::{InboundKey, MatchOptions, Matched, TypedMatch, budget, match_egress, rules::first_containing};
 use std::sync::Arc;
 
 fn matched(proxy: &SidecarView<'_>, kind: Kind, tags: &Tags) -> TypedMatch {
-    match_egress(proxy.world.unrecorded(), tags, proxy.world.list_in(kind, proxy.mesh_name), &MatchOptions::default())
+    budget::for_kind(kind, || match_egress(proxy.world.unrecorded(), tags, proxy.world.list_in(kind, proxy.mesh_name), &MatchOptions::default()))
 }
 
 /// Which of the other zones are preferred for a legacy service. The egress does not know the client, so policies for the whole mesh count.
@@ -54,7 +54,7 @@ pub(crate) fn edit_chains(proxy: &SidecarView<'_>, service: &ExternalService, pr
     for policy in POLICIES.iter().filter(|p| p.kind.on_egress() == Some(Server)) {
         let rules = matched(proxy, policy.kind, &service.tags);
         if let Some(edit) = policy.own.filter(|_| !rules.policies.is_empty()) {
-            edit(proxy, &mut set, &rules);
+            budget::for_kind(policy.kind, || edit(proxy, &mut set, &rules));
         }
     }
     set.listeners.into_values().flat_map(|item| item.chains).collect()
@@ -72,8 +72,10 @@ pub(crate) fn edit_destination(proxy: &SidecarView<'_>, destination: &Arc<Destin
     let rules = OutboundPolicies::of(proxy, &all).effective(proxy, destination);
     for (policy, outgoing) in outgoing(proxy, destination, &rules, "", None).filter(|(p, _)| p.kind.on_egress() == Some(Client)) {
         if let OnOutbounds::Edits { chain: of_chain, cluster: of_cluster, .. } = policy.outbound {
-            of_chain.into_iter().for_each(|edit| edit(chain, &outgoing));
-            of_cluster.into_iter().for_each(|edit| edit(cluster, &outgoing));
+            budget::for_kind(policy.kind, || {
+                of_chain.into_iter().for_each(|edit| edit(chain, &outgoing));
+                of_cluster.into_iter().for_each(|edit| edit(cluster, &outgoing));
+            });
         }
     }
     // The endpoints have priorities and no weights.

@@ -5,6 +5,7 @@ use super::{
     traffic_permission::matches::client_matches,
 };
 use crate::{
+    budget,
     destination::SidecarView,
     wire::{
         encode::pack,
@@ -49,6 +50,7 @@ use envoy_types::pb::{
 };
 use ikada_model::{
     Kind, Kri, Match,
+    envoy_rules::kbps,
     kinds::mesh_fault_injection::{Conf, Fault},
 };
 use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch};
@@ -79,6 +81,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
 
 pub(super) fn add(item: &mut ListenerItem, faults: &[HttpFilter]) {
     for hcm in item.chains.iter_mut().flat_map(|c| c.hcms_mut()) {
+        faults.iter().for_each(budget::copy_packed);
         let filters = &mut hcm.manager.http_filters;
         let router = filters.len().saturating_sub(1);
         filters.splice(router..router, faults.iter().cloned());
@@ -103,25 +106,12 @@ fn fault(conf: &Fault) -> Option<HttpFault> {
             fault_delay_secifier: duration(Some(d.value)).map(FaultDelaySecifier::FixedDelay),
         }),
         response_rate_limit: conf.response_bandwidth.as_ref().and_then(|b| {
-            let limit_kbps = kbps(&b.limit).filter(|n| *n > 0)?;
+            let limit_kbps = kbps(&b.limit)?;
             Some(FaultRateLimit { percentage: percentage(&b.percentage), limit_type: Some(LimitType::FixedLimit(FixedLimit { limit_kbps })) })
         }),
         ..Default::default()
     };
     (fault != HttpFault::default()).then_some(fault)
-}
-
-/// `10 kbps`, `5Mbps`.
-fn kbps(text: &str) -> Option<u64> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-    let factor = match unit.trim_start() {
-        "kbps" => 1,
-        "Mbps" => 1000,
-        "Gbps" => 1_000_000,
-        _ => return None,
-    };
-    number.checked_mul(factor)
 }
 
 /// Everything that is said about a client happens to it, not only the most specific.
@@ -176,10 +166,15 @@ fn headers(subset: &[SubsetTag]) -> Vec<HeaderMatcher> {
     positive.into_iter().chain(subset.iter().filter(|t| t.not).map(|t| header(&[t], true))).collect()
 }
 
+/// Escapes the characters that have a meaning in a regular expression, except for the dot, which Kuma leaves as it is in keys.
+fn quoted(text: &str) -> String {
+    text.chars().flat_map(|c| r"\+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c])).collect()
+}
+
 pub(super) fn regex(tags: &[&SubsetTag]) -> String {
     let tag = |t: &&SubsetTag| match t.value.as_str() {
-        "*" => format!("&{}=.*", t.key),
-        value => format!("&{}=[^&]*{}[,&].*", t.key, value.replace('.', "\\.")),
+        "*" => format!("&{}=.*", quoted(&t.key)),
+        value => format!("&{}=[^&]*{}[,&].*", quoted(&t.key), quoted(value).replace('.', "\\.")),
     };
     format!(".*{}", tags.iter().map(tag).collect::<String>())
 }
@@ -200,7 +195,7 @@ mod tests {
 
     #[test]
     fn bandwidths() {
-        assert_eq!(["10kbps", "5 Mbps", "2Gbps", "kbps", "1 mbps"].map(kbps), [Some(10), Some(5000), Some(2_000_000), None, None]);
+        assert_eq!(["10kbps", "5 Mbps", "2Gbps", "kbps", "1 mbps"].map(kbps), [Some(10), Some(5000), Some(2_000_000), None, Some(1000)]);
     }
 
     #[test]

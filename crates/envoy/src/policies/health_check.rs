@@ -8,6 +8,7 @@ use crate::{
     policies::outbound_rules::Lookup,
     wire::{
         encode::pack,
+        headers::option,
         naming::SENDER,
         proto::{seconds, u32v},
         resources::{ClusterItem, Protocol},
@@ -17,7 +18,7 @@ use envoy_types::pb::envoy::{
     config::{
         cluster::v3::cluster::common_lb_config::{LocalityConfigSpecifier, ZoneAwareLbConfig},
         core::v3::{
-            HeaderValue, HeaderValueOption, HealthCheck, TypedExtensionConfig,
+            HeaderValueOption, HealthCheck, TypedExtensionConfig,
             header_value_option::HeaderAppendAction,
             health_check::{GrpcHealthCheck, HealthChecker, HttpHealthCheck, Payload, TcpHealthCheck, payload},
         },
@@ -25,9 +26,12 @@ use envoy_types::pb::envoy::{
     extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink,
     r#type::v3::{CodecClientType, Int64Range, Percent},
 };
-use ikada_model::kinds::{
-    mesh_health_check::{Conf, Grpc, Http, Tcp},
-    mesh_http_route::HeaderModifier,
+use ikada_model::{
+    envoy_rules::MAX_HEADERS,
+    kinds::{
+        mesh_health_check::{Conf, Grpc, Http, Tcp},
+        mesh_http_route::HeaderModifier,
+    },
 };
 use serde_json::Value;
 
@@ -97,20 +101,16 @@ fn of_http(conf: &Http, protocol: Protocol, client: &str) -> HealthChecker {
 
 /// Who asks, as in requests, and what the conf adds.
 fn headers(conf: Option<&HeaderModifier>, client: &str) -> Vec<HeaderValueOption> {
-    let header = |key: &str, value: &str, append_action: HeaderAppendAction| HeaderValueOption {
-        header: Some(HeaderValue { key: key.to_owned(), value: value.to_owned(), ..Default::default() }),
-        append_action: append_action as i32,
-        ..Default::default()
-    };
     let mut all = Vec::new();
     if !client.is_empty() {
-        all.push(header(SENDER, client, HeaderAppendAction::default()));
+        all.extend(option(SENDER, client, HeaderAppendAction::default()));
     }
     let added = conf.and_then(|c| c.add.as_deref()).unwrap_or_default().iter().map(|h| (h, HeaderAppendAction::AppendIfExistsOrAdd));
     let set = conf.and_then(|c| c.set.as_deref()).unwrap_or_default().iter().map(|h| (h, HeaderAppendAction::OverwriteIfExistsOrAdd));
     for (h, action) in added.chain(set) {
-        all.extend(h.value.split(',').map(|value| header(&h.name, value, action)));
+        all.extend(h.value.split(',').filter_map(|value| option(&h.name, value, action)).take(MAX_HEADERS));
     }
+    all.truncate(MAX_HEADERS);
     all
 }
 

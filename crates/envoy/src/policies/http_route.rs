@@ -13,7 +13,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::{
-        core::v3::{HeaderValue, HeaderValueOption, RuntimeFractionalPercent, TrafficDirection, header_value_option::HeaderAppendAction},
+        core::v3::{HeaderValueOption, RuntimeFractionalPercent, TrafficDirection, header_value_option::HeaderAppendAction},
         listener::v3::Listener,
         route::v3::{
             HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch, WeightedCluster,
@@ -37,7 +37,7 @@ use ikada_model::{
     labels::TAG_SERVICE,
     policy::common::{HeaderMatch, HeaderMatchType},
 };
-use ikada_policy::{RuleOrigin, ToRules, http_route::matches_hash};
+use ikada_policy::{RuleOrigin, ToRules, budget, http_route::matches_hash};
 use serde_json::Value;
 use std::{
     cmp::Reverse,
@@ -185,6 +185,8 @@ fn table<'a>(conf: Option<&RouteConf<'a>>, destination: &Destination, unified: b
                 (Some(_), Some(o)) => Kri::of(o.policy).to_string(),
                 _ => hash,
             };
+            // Each match gets a copy of the conf and becomes up to two routes.
+            budget::bytes(rule.matches.len().saturating_mul(2 * size_of::<Route>() + 3 * written.get("default").map_or(0, budget::weight)));
             for matcher in rule.matches {
                 entries.push(Entry { name: name.clone(), matcher, conf: rule.default.clone(), origin: origin.map(|o| o.policy) });
             }
@@ -351,16 +353,13 @@ fn query_parameters(m: &Match) -> Vec<QueryParameterMatcher> {
 }
 
 fn header_options(list: Option<&Vec<model::HeaderValue>>, action: HeaderAppendAction) -> impl Iterator<Item = HeaderValueOption> {
-    list.into_iter().flatten().map(move |h| HeaderValueOption {
-        header: Some(HeaderValue { key: h.name.clone(), value: h.value.clone(), ..Default::default() }),
-        append_action: action as i32,
-        ..Default::default()
-    })
+    list.into_iter().flatten().filter_map(move |h| crate::wire::headers::option(&h.name, &h.value, action))
 }
 
 fn modify_headers(conf: &HeaderModifier, add: &mut Vec<HeaderValueOption>, remove: &mut Vec<String>) {
     add.extend(header_options(conf.set.as_ref(), HeaderAppendAction::OverwriteIfExistsOrAdd));
     add.extend(header_options(conf.add.as_ref(), HeaderAppendAction::AppendIfExistsOrAdd));
+    add.truncate(ikada_model::envoy_rules::MAX_HEADERS);
     remove.extend(conf.remove.iter().flatten().cloned());
 }
 

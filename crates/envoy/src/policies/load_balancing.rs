@@ -45,7 +45,7 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
         let of_route: Option<Conf> = outbound.conf_of_route(&r.name);
         let Some(conf) = of_route.as_ref().or(conf.as_ref()) else { continue };
         if let Some(route::Action::Route(action)) = &mut r.action {
-            action.hash_policy.extend(hash_policies(conf).iter().filter_map(hash_policy));
+            action.hash_policy.extend(hash_policies(conf).iter().filter_map(hash_policy).inspect(crate::budget::copy));
         }
     }
 }

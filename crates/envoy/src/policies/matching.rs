@@ -8,7 +8,7 @@ use crate::{
 use ikada_model::{Kind, Resource, TargetRefKind, labels};
 use ikada_policy::{
     Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing, PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules,
-    TypedMatch, match_with, spec::is_shadow,
+    TypedMatch, budget, match_with, spec::is_shadow,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ pub(crate) fn matched(mesh_view: &MeshView<'_>, dataplane: &Resource, options: &
     mesh_view.world.note(Input::All(Kind::MeshHTTPRoute, dataplane.key.mesh.clone()));
     let Some(proxy) = Proxy::new(world, dataplane) else { return matched };
     for (kind, index) in indices(mesh_view).iter() {
-        matched.insert(*kind, of_kind(mesh_view, &proxy, *kind, index, options));
+        matched.insert(*kind, budget::for_kind(*kind, || of_kind(mesh_view, &proxy, *kind, index, options)));
     }
     matched
 }

@@ -84,9 +84,12 @@ pub(super) fn add(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMa
     if given.is_empty() {
         return prometheus::generate(sidecar, to.set);
     }
-    let mut backends = Vec::new();
+    let (mut backends, mut clients) = (Vec::new(), BTreeMap::new());
     for prometheus in given.iter().filter(|b| b.backend_type == BackendType::Prometheus).filter_map(|b| b.prometheus.as_ref()) {
-        add_prometheus(sidecar, to, prometheus);
+        // One port has room for one listener.
+        if *clients.entry(prometheus.port).or_insert(&prometheus.client_id) == &prometheus.client_id {
+            add_prometheus(sidecar, to, prometheus);
+        }
         if backends.is_empty() {
             backends.push(Backend { r#type: BackendType::Prometheus, name: None, open_telemetry: None });
         }
@@ -109,6 +112,10 @@ pub(super) fn add(sidecar: &SidecarView<'_>, to: &mut Added<'_>, rules: &TypedMa
 /// A listener that Prometheus asks; the sidecar answers behind it.
 fn add_prometheus(sidecar: &SidecarView<'_>, to: &mut Added<'_>, given: &Prometheus) {
     let (meta, resource) = (sidecar.context.metadata, sidecar.context.dataplane);
+    // Envoy would reject one of the two listeners, and that might be the inbound.
+    if given.port == meta.admin_port || prometheus::is_taken(sidecar.dataplane, given.port) {
+        return;
+    }
     let name = given.client_id.as_deref().filter(|n| !n.is_empty()).unwrap_or(DEFAULT);
     let (cluster, listener) = match sidecar.naming.unified {
         true => (format!("system_meshmetric_prometheus_{}", sanitize(name)), format!("system_meshmetric_prometheus_{}", sanitize(name))),

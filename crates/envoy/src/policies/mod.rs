@@ -39,7 +39,7 @@ use crate::{
 pub(crate) use circuit_breaker::track;
 use http_route::service_of;
 use ikada_model::{Kind, Kri};
-use ikada_policy::{Matched, TypedMatch};
+use ikada_policy::{Matched, TypedMatch, budget};
 pub(crate) use reporter::Reporter;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -213,7 +213,7 @@ impl<'a> Outgoing<'a> {
 pub(crate) fn edit_own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, matched: &Matched) {
     for policy in POLICIES {
         if let Some(edit) = policy.own {
-            edit(sidecar, set, matched.of(policy.kind));
+            budget::for_kind(policy.kind, || edit(sidecar, set, matched.of(policy.kind)));
         }
     }
 }
@@ -222,7 +222,7 @@ pub(crate) fn edit_own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, matched
 pub(crate) fn add_own(sidecar: &SidecarView<'_>, to: &mut Added<'_>, matched: &Matched) {
     for policy in POLICIES {
         if let Some(add) = policy.adds {
-            add(sidecar, to, matched.of(policy.kind));
+            budget::for_kind(policy.kind, || add(sidecar, to, matched.of(policy.kind)));
         }
     }
 }
@@ -242,7 +242,7 @@ fn outgoing<'a>(
 pub(crate) fn edit_chain(mesh_view: &MeshView<'_>, chain: &mut Chain, destination: &Destination, rules: &Effective, reporter: Option<&Reporter>) {
     for (policy, outgoing) in outgoing(mesh_view, destination, rules, "", reporter) {
         if let OnOutbounds::Edits { chain: Some(edit), .. } = policy.outbound {
-            edit(chain, &outgoing);
+            budget::for_kind(policy.kind, || edit(chain, &outgoing));
         }
     }
 }
@@ -251,7 +251,7 @@ pub(crate) fn edit_chain(mesh_view: &MeshView<'_>, chain: &mut Chain, destinatio
 pub(crate) fn edit_cluster(mesh_view: &MeshView<'_>, item: &mut ClusterItem, destination: &Destination, rules: &Effective, client: &str) {
     for (policy, outgoing) in outgoing(mesh_view, destination, rules, client, None) {
         if let OnOutbounds::Edits { cluster: Some(edit), .. } = policy.outbound {
-            edit(item, &outgoing);
+            budget::for_kind(policy.kind, || edit(item, &outgoing));
         }
     }
 }

@@ -16,7 +16,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{Kind, Resource, Tags};
 use ikada_policy::{
-    InboundKey, SubsetTag,
+    InboundKey, SubsetTag, budget,
     legacy::{all_for_inbound, best_for_inbound, sources},
 };
 use serde_json::{Value, json};
@@ -37,18 +37,19 @@ pub(crate) fn edit_inbounds(sidecar: &SidecarView<'_>, set: &mut ResourceSet) {
 
 /// The same of whatever takes traffic for a server with tags: an inbound, or an ExternalService on an egress.
 pub(super) fn edit_servers<'t>(sidecar: &SidecarView<'_>, set: &mut ResourceSet, tags_of: impl Fn(&InboundKey) -> Option<&'t Tags>) {
-    let all = |kind| sidecar.world.list_in(kind, sidecar.mesh_name).map(|policy| &**policy);
+    let charge = |policy: &Resource| budget::for_kind(policy.kind(), || budget::steps(1 + policy.spec.text().len() / 128));
+    let all = |kind| sidecar.world.list_in(kind, sidecar.mesh_name).map(|policy| &**policy).inspect(|policy| charge(policy));
     for item in set.listeners.values_mut() {
         let ProxyPart::Inbound(key, _) = item.part.clone() else { continue };
         let Some(tags) = tags_of(&key) else { continue };
         // It speaks of tags, as `from` does, which lets nobody in to a proxy with a MeshIdentity.
         if let Some(policy) = best_for_inbound(all(Kind::TrafficPermission), tags).filter(|_| !sidecar.membership.has_identity()) {
-            traffic_permission::allow_only(item, sidecar.mesh_name, policy.name(), sources(policy).map(subset));
+            budget::for_kind(policy.kind(), || traffic_permission::allow_only(item, sidecar.mesh_name, policy.name(), sources(policy).map(subset)));
             set.older.insert((Kind::TrafficPermission, key.clone()));
         }
         for (kind, edit) in [(Kind::FaultInjection, add_fault as fn(&mut ListenerItem, &Resource)), (Kind::RateLimit, add_limit)] {
             for policy in all_for_inbound(all(kind), tags) {
-                edit(item, policy);
+                budget::for_kind(kind, || edit(item, policy));
                 set.older.insert((kind, key.clone()));
             }
         }
@@ -95,6 +96,7 @@ fn add_limit(item: &mut ListenerItem, policy: &Resource) {
             let Some(mut route) = host.routes.last().cloned() else { continue };
             route.r#match.get_or_insert_default().headers = sent_by(policy);
             route.typed_per_filter_config.insert(rate_limit::HTTP_FILTER.to_owned(), pack(&limit));
+            crate::budget::copy_packed(&route);
             host.routes.insert(host.routes.len() - 1, route);
         }
     }

@@ -10,7 +10,7 @@ use crate::{
     wire::tls::Limits,
 };
 use ikada_model::{Kind, Kri, Tags, kinds::mesh_load_balancing_strategy};
-use ikada_policy::{Matched, ResourceRule, ToRules};
+use ikada_policy::{Matched, ResourceRule, ToRules, budget};
 use serde_json::Value;
 use std::{
     array,
@@ -168,7 +168,8 @@ impl OutboundPolicies {
             return None;
         }
         let effective = self.effective(mesh_view, destination);
-        let conf: mesh_load_balancing_strategy::Conf = conf::read(effective.confs.get(kind)?.as_deref()?);
+        let conf = effective.confs.get(kind)?.as_deref()?;
+        let conf: mesh_load_balancing_strategy::Conf = budget::for_kind(Kind::MeshLoadBalancingStrategy, || conf::read(conf));
         Some(Spread::of(mesh_view, &self.client.whereabouts, conf.locality_awareness.as_ref()).towards(mesh_view, destination))
     }
     /// For whom the cluster of a destination is made: nobody in particular where it is the same for all.
@@ -237,7 +238,11 @@ impl OutboundRules {
         Effective {
             confs: array::from_fn(|i| {
                 let (rules, lookup) = (self.lists.at(i), POLICIES[i].lookup()?);
-                destination.section_kri.as_ref().map_or_else(|| of_service(rules), |kri| of_resource(rules, lookup, kri))
+                budget::for_kind(POLICIES[i].kind, || {
+                    let conf = destination.section_kri.as_ref().map_or_else(|| of_service(rules), |kri| of_resource(rules, lookup, kri));
+                    // It is hashed and compared.
+                    conf.inspect(|conf| budget::read(conf))
+                })
             }),
             routes: POLICIES
                 .iter()

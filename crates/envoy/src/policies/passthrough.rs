@@ -24,7 +24,7 @@ use envoy_types::pb::envoy::{
     r#type::v3::Int32Range,
 };
 use ikada_model::kinds::mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol};
-use ikada_policy::TypedMatch;
+use ikada_policy::{TypedMatch, budget};
 use prost::{Message, Name};
 use std::{
     cmp::Reverse,
@@ -100,6 +100,7 @@ impl Allowed {
         // else is said there.
         let ports: BTreeSet<u32> = places().filter_map(|(m, _)| m.port).collect();
         for (m, place) in places().filter(|(m, _)| m.port.is_none()) {
+            budget::bytes((ports.len() + 1) * (1024 + 4 * m.value.len()));
             ports.iter().chain([&EVERY]).for_each(|port| allowed.insert(*port, m.protocol, place.clone()));
         }
         for (m, place) in places() {

@@ -8,12 +8,13 @@ use crate::{
     destination::SidecarView,
     wire::{
         encode::pack,
+        headers::option,
         proto::u32v,
         resources::{Chain, NetworkFilter, ProxyPart, ResourceSet, http_filter, network_filter},
     },
 };
 use envoy_types::pb::envoy::{
-    config::core::v3::{HeaderValue, HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
+    config::core::v3::{RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
     extensions::filters::{http::local_ratelimit::v3::LocalRateLimit as HttpLimit, network::local_ratelimit::v3::LocalRateLimit as TcpLimit},
     r#type::v3::{FractionalPercent, HttpStatus, StatusCode, TokenBucket},
 };
@@ -104,15 +105,11 @@ pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
     let http = conf.local.as_ref()?.http.as_ref().filter(|http| http.disabled != Some(true))?;
     let token_bucket = bucket(http.request_rate.as_ref()?)?;
     let answer = http.on_rate_limit.clone().unwrap_or_default();
-    let option = |name: &str, value: &str, action: HeaderAppendAction| HeaderValueOption {
-        header: Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..Default::default() }),
-        append_action: action as i32,
-        ..Default::default()
-    };
     let changes = answer.headers.unwrap_or_default();
-    let mut headers: Vec<_> = changes.add.iter().flatten().map(|h| option(&h.name, &h.value, HeaderAppendAction::AppendIfExistsOrAdd)).collect();
+    let mut headers: Vec<_> =
+        changes.add.iter().flatten().filter_map(|h| option(&h.name, &h.value, HeaderAppendAction::AppendIfExistsOrAdd)).collect();
     for h in changes.set.iter().flatten() {
-        headers.extend(h.value.split(',').map(|value| option(&h.name, value, HeaderAppendAction::OverwriteIfExistsOrAdd)));
+        headers.extend(h.value.split(',').take(MAX_HEADERS).filter_map(|value| option(&h.name, value, HeaderAppendAction::OverwriteIfExistsOrAdd)));
     }
     headers.truncate(MAX_HEADERS);
     // Envoy refuses a listener with a status that it does not know; without one it answers 429.

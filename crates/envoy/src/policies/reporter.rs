@@ -9,7 +9,7 @@ use crate::{
     wire::{naming::socket_path, proto::host_port},
 };
 use ikada_model::{Kind, Kri, kinds::mesh_access_log, labels, policy::otel::Collector};
-use ikada_policy::TypedMatch;
+use ikada_policy::{PolicySpec, TypedMatch, budget};
 use std::collections::BTreeMap;
 
 /// Facts of one proxy: what is made with them is for it alone.
@@ -57,7 +57,7 @@ impl Reporter {
             service: sidecar.dataplane.identifying_service(),
             address: sidecar.world.resolve(address).unwrap_or(address).to_owned(),
             socket: socket_path(&sidecar.context.metadata.workdir, &file),
-            collectors: collectors(sidecar, logs),
+            collectors: budget::for_kind(Kind::MeshAccessLog, || budget::temporary(|| collectors(sidecar, logs))),
             tracer: Tracer::new(sidecar, traces),
         }
     }
@@ -75,11 +75,11 @@ fn collectors(sidecar: &SidecarView<'_>, logs: &TypedMatch) -> BTreeMap<String, 
     let mut all: BTreeMap<String, (String, Target)> = BTreeMap::new();
     let mut clusters: Vec<Target> = Vec::new();
     let networking = &sidecar.dataplane.networking;
-    let lists: &[&str] = if networking.inbound.is_empty() && networking.listeners.is_empty() { &["to"] } else { &["from", "rules", "to"] };
+    let has_inbounds = !networking.inbound.is_empty() || !networking.listeners.is_empty();
     for policy in &logs.policies {
-        let spec = policy.spec.value();
-        let items = lists.iter().filter_map(|list| spec.get(list)?.as_array()).flatten();
-        for conf in items.filter_map(|item| item.get("default")) {
+        let Some(spec) = policy.view::<PolicySpec>() else { continue };
+        let inbound = spec.from.iter().map(|item| &item.conf).chain(spec.rules.iter().map(|rule| &rule.default));
+        for conf in inbound.filter(|_| has_inbounds).chain(spec.to.iter().map(|item| &item.conf)) {
             let conf: mesh_access_log::Conf = super::conf::read(conf);
             for given in conf.backends.iter().flatten().filter_map(|b| Some(&b.open_telemetry.as_ref()?.collector)) {
                 let Some(mut target) = collector::resolve(sidecar, given) else { continue };
@@ -87,6 +87,7 @@ fn collectors(sidecar: &SidecarView<'_>, logs: &TypedMatch) -> BTreeMap<String, 
                 if is_inline {
                     target.name = host_port(&target.host, target.port);
                 }
+                budget::steps(clusters.len() / 2);
                 let n = clusters.iter().position(|known| *known == target).unwrap_or_else(|| {
                     clusters.push(target.clone());
                     clusters.len() - 1

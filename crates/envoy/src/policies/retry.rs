@@ -13,25 +13,20 @@ use crate::{
         resources::{Chain, Protocol},
     },
 };
-use envoy_types::pb::{
-    envoy::{
-        config::{
-            core::v3::Metadata,
-            route::v3::{
-                HeaderMatcher, RetryPolicy, Route,
-                header_matcher::HeaderMatchSpecifier,
-                retry_policy::{
-                    self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority,
-                },
-                route,
-            },
-        },
-        extensions::retry::{
-            host::{omit_host_metadata::v3::OmitHostMetadataConfig, previous_hosts::v3::PreviousHostsPredicate},
-            priority::previous_priorities::v3::PreviousPrioritiesConfig,
+use envoy_types::pb::envoy::{
+    config::{
+        core::v3::Metadata,
+        route::v3::{
+            HeaderMatcher, RetryPolicy, Route,
+            header_matcher::HeaderMatchSpecifier,
+            retry_policy::{self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority},
+            route,
         },
     },
-    google::protobuf::Duration,
+    extensions::retry::{
+        host::{omit_host_metadata::v3::OmitHostMetadataConfig, previous_hosts::v3::PreviousHostsPredicate},
+        priority::previous_priorities::v3::PreviousPrioritiesConfig,
+    },
 };
 use ikada_model::{
     GoDuration,
@@ -67,6 +62,7 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
 
 fn set_policy(r: &mut Route, policy: Option<RetryPolicy>) {
     if let (Some(route::Action::Route(action)), Some(policy)) = (&mut r.action, policy) {
+        crate::budget::copy(&policy);
         action.retry_policy = Some(policy);
     }
 }
@@ -80,18 +76,24 @@ fn policy(protocol: Protocol, conf: &Conf) -> Option<RetryPolicy> {
     }
 }
 
-/// What both protocols say in the same words. `base`: the first interval where only others are given.
+/// Envoy needs a base interval, and one that is not above the maximum. The two may come from different policies: then the base counts.
+fn retry_back_off(conf: &BackOff) -> RetryBackOff {
+    let usual = GoDuration::from_millis(25);
+    let base = conf.base_interval.unwrap_or_else(|| conf.max_interval.map_or(usual, |max| max.min(usual)));
+    RetryBackOff { base_interval: duration(Some(base)), max_interval: duration(conf.max_interval.map(|max| max.max(base))) }
+}
+
+/// What both protocols say in the same words.
 fn common(
     num_retries: Option<u32>,
     per_try_timeout: Option<GoDuration>,
     back_off: Option<&BackOff>,
     limited: Option<&RateLimitedBackOff>,
-    base: Option<Duration>,
 ) -> RetryPolicy {
     RetryPolicy {
         num_retries: wrapped(num_retries),
         per_try_timeout: duration(per_try_timeout),
-        retry_back_off: back_off.map(|b| RetryBackOff { base_interval: duration(b.base_interval).or(base), max_interval: duration(b.max_interval) }),
+        retry_back_off: back_off.map(retry_back_off),
         rate_limited_retry_back_off: limited.map(|l| RateLimitedRetryBackOff {
             reset_headers: l.reset_headers.iter().flatten().map(reset_header).collect(),
             max_interval: duration(l.max_interval),
@@ -109,8 +111,7 @@ fn reset_header(h: &ResetHeader) -> retry_policy::ResetHeader {
 }
 
 fn grpc_policy(conf: &Grpc) -> RetryPolicy {
-    let base = Some(Duration { seconds: 0, nanos: 25_000_000 });
-    let mut out = common(conf.num_retries, conf.per_try_timeout, conf.back_off.as_ref(), conf.rate_limited_back_off.as_ref(), base);
+    let mut out = common(conf.num_retries, conf.per_try_timeout, conf.back_off.as_ref(), conf.rate_limited_back_off.as_ref());
     let words: Vec<&str> = conf
         .retry_on
         .iter()
@@ -133,7 +134,7 @@ fn grpc_policy(conf: &Grpc) -> RetryPolicy {
 }
 
 fn http_policy(conf: &Http) -> RetryPolicy {
-    let mut out = common(conf.num_retries, conf.per_try_timeout, conf.back_off.as_ref(), conf.rate_limited_back_off.as_ref(), None);
+    let mut out = common(conf.num_retries, conf.per_try_timeout, conf.back_off.as_ref(), conf.rate_limited_back_off.as_ref());
     let mut words: Vec<&str> = Vec::new();
     for w in conf.retry_on.iter().flatten() {
         match w.as_str() {

@@ -6,7 +6,7 @@ use crate::{
     policies::{POLICIES, http_route::service_of},
 };
 use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
-use ikada_policy::{SubsetRule, SubsetTag, ToRules, rules::mesh_kri};
+use ikada_policy::{SubsetRule, SubsetTag, ToRules, budget, rules::mesh_kri};
 use serde_json::Value;
 use std::{
     array,
@@ -44,6 +44,7 @@ impl RouteRules {
             if !POLICIES[i].shapes_chains() {
                 return ToRules::default();
             }
+            budget::for_kind(POLICIES[i].kind, || charge(&all[i], &about, service.is_some(), |rule| service.is_some_and(|s| may_hold(rule, s))));
             let resource = about.iter().filter_map(|kri| all[i].resource.get(kri).map(|rule| (kri.clone(), rule.clone()))).collect();
             ToRules { subset: service.map(|service| of_service(&all[i], service)).unwrap_or_default(), resource }
         });
@@ -57,6 +58,21 @@ impl RouteRules {
     /// Of a kind; `None` for those without a row.
     pub(crate) fn of_kind(&self, kind: Kind) -> Option<&ToRules> {
         POLICIES.iter().zip(&self.rules).find(|(policy, _)| policy.kind == kind).map(|(_, rules)| rules)
+    }
+}
+
+/// Charges the rules that are copied and hashed for one destination.
+fn charge(rules: &ToRules, about: &[Kri], is_legacy: bool, may_hold: impl Fn(&SubsetRule) -> bool) {
+    for rule in about.iter().filter_map(|kri| rules.resource.get(kri)) {
+        budget::bytes(32 * rule.origins.len() + 128 * rule.origin_by_matches.len());
+        rule.conf.iter().for_each(|conf| budget::read(conf));
+    }
+    if is_legacy {
+        budget::steps(rules.subset.len() / 8);
+        for rule in rules.subset.iter().filter(|rule| may_hold(rule)) {
+            budget::bytes(size_of::<SubsetRule>() + 16 * rule.origins.len() + 128 * rule.origin_by_matches.len());
+            budget::read(&rule.conf);
+        }
     }
 }
 

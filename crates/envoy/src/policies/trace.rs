@@ -12,7 +12,7 @@ use crate::{
     wire::{
         encode::pack,
         proto::boolv,
-        resources::{Chain, ProxyPart, ResourceSet},
+        resources::{Chain, Hcm, ProxyPart, ResourceSet},
     },
 };
 use envoy_types::pb::{
@@ -32,9 +32,12 @@ use ikada_model::{
     policy::common::IntOrString,
     url::RequestUri,
 };
-use ikada_policy::TypedMatch;
+use ikada_policy::{TypedMatch, budget};
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: None };
+
+/// Where Zipkin takes spans. Envoy needs a path, so this stands in when the URL has none.
+const ZIPKIN_PATH: &str = "/api/v2/spans";
 
 /// What a MeshTrace says of a proxy, with the cluster of its collector.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -94,7 +97,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
     let reporter = Reporter::new(sidecar, &TypedMatch::default(), rules);
     let Some(tracing) = tracing_of(&reporter, |service| format!("{service}_INBOUND")) else { return };
     for chain in set.listeners.values_mut().filter(|l| matches!(l.part, ProxyPart::Inbound(..))).flat_map(|l| &mut l.chains) {
-        chain.hcms_mut().for_each(|hcm| hcm.manager.tracing = Some(tracing.clone()));
+        chain.hcms_mut().for_each(|hcm| trace(hcm, &tracing));
     }
 }
 
@@ -104,8 +107,13 @@ pub(super) fn zone_listener(proxy: &SidecarView<'_>, chains: &mut [Chain], rules
     if proxy.dataplane.networking.inbound.is_empty() {
         reporter.service = resource.label(WORKLOAD).unwrap_or(resource.name()).to_owned();
     }
-    let tracing = tracing_of(&reporter, str::to_owned);
-    chains.iter_mut().flat_map(Chain::hcms_mut).for_each(|hcm| hcm.manager.tracing.clone_from(&tracing));
+    let Some(tracing) = tracing_of(&reporter, str::to_owned) else { return };
+    chains.iter_mut().flat_map(Chain::hcms_mut).for_each(|hcm| trace(hcm, &tracing));
+}
+
+fn trace(hcm: &mut Hcm, tracing: &Tracing) {
+    crate::budget::copy(tracing);
+    hcm.manager.tracing = Some(tracing.clone());
 }
 
 /// The cluster of the collector.
@@ -127,12 +135,13 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
         destination::Target::Legacy { .. } => outbound.destination.label().to_owned(),
     };
     let Some(tracing) = tracing_of(reporter, |service| format!("{service}_OUTBOUND_{destination}")) else { return };
-    chain.hcms_mut().for_each(|hcm| hcm.manager.tracing = Some(tracing.clone()));
+    chain.hcms_mut().for_each(|hcm| trace(hcm, &tracing));
 }
 
 /// `split`: name of a service for one direction.
 fn tracing_of(reporter: &Reporter, split: impl Fn(&str) -> String) -> Option<Tracing> {
     let tracer = reporter.tracer.as_ref()?;
+    budget::bytes(8 * tracer.conf.len());
     let conf: Conf = serde_json::from_str(&tracer.conf).ok()?;
     let backend = conf.backends.as_ref()?.first()?;
     let percent = |value: Option<&IntOrString>| decimal(value).map(|value| Percent { value });
@@ -186,7 +195,7 @@ fn provider(backend: &Backend, cluster: &str, target: &Target, service: &str, sp
                 .map(|uri| if uri.port.is_empty() { uri.host.to_owned() } else { format!("{}:{}", uri.host, uri.port) });
             let config = ZipkinConfig {
                 collector_cluster: cluster.to_owned(),
-                collector_endpoint: target.path.clone(),
+                collector_endpoint: if target.path.is_empty() { ZIPKIN_PATH } else { &target.path }.to_owned(),
                 trace_id_128bit: zipkin.trace_id_128bit.unwrap_or(false),
                 shared_span_context: boolv(zipkin.shared_span_context.unwrap_or(true)),
                 collector_endpoint_version: version as i32,

@@ -6,13 +6,13 @@ use crate::{
     wire::resources::{Chain, ListenerItem, Protocol, ProxyPart, ResourceSet},
 };
 use ikada_model::Kind;
-use ikada_policy::{InboundKey, InboundRule, Matched, TypedMatch};
+use ikada_policy::{InboundKey, InboundRule, Matched, TypedMatch, budget};
 use std::sync::Arc;
 
 /// Edits a listener, which rules know by this key.
 pub(crate) fn edit(proxy: &SidecarView<'_>, item: &mut ListenerItem, key: &InboundKey, matched: &Matched) {
-    access_log::zone_listener(proxy, &mut item.chains, key, matched.of(Kind::MeshAccessLog));
-    trace::zone_listener(proxy, &mut item.chains, matched.of(Kind::MeshTrace));
+    budget::for_kind(Kind::MeshAccessLog, || access_log::zone_listener(proxy, &mut item.chains, key, matched.of(Kind::MeshAccessLog)));
+    budget::for_kind(Kind::MeshTrace, || trace::zone_listener(proxy, &mut item.chains, matched.of(Kind::MeshTrace)));
     for mut chain in std::mem::take(&mut item.chains) {
         let [limits, timeouts] = [Kind::MeshRateLimit, Kind::MeshTimeout].map(|kind| of_chain(matched.of(kind), key, &chain));
         let protocol = if chain.hcms_mut().next().is_some() { Protocol::Http } else { Protocol::Tcp };
@@ -20,12 +20,12 @@ pub(crate) fn edit(proxy: &SidecarView<'_>, item: &mut ListenerItem, key: &Inbou
         set.add_listener(ListenerItem { listener: item.listener.clone(), chains: vec![chain], part: ProxyPart::Inbound(key.clone(), protocol) });
         if is_read {
             let by_match = TypedMatch { inbound: matched.of(Kind::MeshFaultInjection).inbound.clone(), ..TypedMatch::default() };
-            fault_injection::own(proxy, &mut set, &by_match);
+            budget::for_kind(Kind::MeshFaultInjection, || fault_injection::own(proxy, &mut set, &by_match));
         }
-        limits.iter().for_each(|rules| rate_limit::own(proxy, &mut set, rules));
-        timeouts.iter().for_each(|rules| timeout::own(proxy, &mut set, rules));
+        limits.iter().for_each(|rules| budget::for_kind(Kind::MeshRateLimit, || rate_limit::own(proxy, &mut set, rules)));
+        timeouts.iter().for_each(|rules| budget::for_kind(Kind::MeshTimeout, || timeout::own(proxy, &mut set, rules)));
         if is_read {
-            traffic_permission::own(proxy, &mut set, matched.of(Kind::MeshTrafficPermission));
+            budget::for_kind(Kind::MeshTrafficPermission, || traffic_permission::own(proxy, &mut set, matched.of(Kind::MeshTrafficPermission)));
         }
         item.chains.extend(set.listeners.into_values().flat_map(|inbound| inbound.chains));
     }
@@ -34,6 +34,7 @@ pub(crate) fn edit(proxy: &SidecarView<'_>, item: &mut ListenerItem, key: &Inbou
 /// The rules as they are for one chain: those that name its SNI and no client are about all its traffic, and stronger than those that name nothing.
 fn of_chain(matched: &TypedMatch, key: &InboundKey, chain: &Chain) -> Option<TypedMatch> {
     let (all, names) = (matched.inbound.get(key)?, &chain.filter_chain_match.as_ref()?.server_names);
+    budget::steps(2 * all.len());
     let mut rules: Vec<InboundRule> =
         all.iter().filter(|r| r.r#match.as_ref().is_none_or(|m| m.spiffe_id.is_some() && chain.is_tls())).cloned().collect();
     let names_chain =

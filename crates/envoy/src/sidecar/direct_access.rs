@@ -13,6 +13,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
 use ikada_model::{Dataplane, Kind, Resource};
+use ikada_policy::budget;
 use std::{collections::BTreeSet, sync::Arc};
 
 const CLUSTER: &str = "direct_access";
@@ -37,11 +38,12 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, outboun
     let candidates: Vec<&Arc<Resource>> = if every {
         world.list_in(Kind::Dataplane, sidecar.mesh_name).collect()
     } else {
-        services.iter().flat_map(|s| world.dataplanes_of_service(sidecar.mesh_name, s)).collect()
+        services.iter().flat_map(|s| world.dataplanes_of_service(sidecar.mesh_name, s)).inspect(|_| budget::bytes(8)).collect()
     };
     let mut any = false;
     for r in candidates {
         let Some(dp) = r.view::<Dataplane>().filter(|_| r.key != sidecar.context.dataplane.key) else { continue };
+        budget::steps(dp.networking.inbound.len() * (1 + services.len() / 8));
         let inbounds = dp.networking.inbound.iter().filter(|i| wanted(i.service())).map(|i| (dp.networking.inbound_address(i), i.port));
         let scraped = metrics.as_ref().and_then(|of_mesh| Some((dp.networking.address.as_str(), of_mesh.of(r).port()?)));
         for (address, port) in inbounds.chain(scraped) {

@@ -1,6 +1,7 @@
 //! The order in which a sidecar's resources are made.
 
 use crate::{
+    budget,
     context::{GenerateError, Generated, ProxyContext},
     destination::{
         MeshView, SidecarView,
@@ -44,7 +45,7 @@ pub fn generate_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Vec<Ge
 pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, GenerateError> {
     let own_mesh = MeshOfProxy::of(context)?;
     let options = MatchOptions { include_shadow: context.include_shadow, ..Default::default() };
-    Ok(matching::matched(&sidecar(context, memo, &own_mesh)?.mesh_view, context.dataplane, &options))
+    budget::within(context, || Ok(matching::matched(&sidecar(context, memo, &own_mesh)?.mesh_view, context.dataplane, &options)))
 }
 
 /// What came out of a generation, and what the next one of the same proxy can make use of.
@@ -61,7 +62,8 @@ pub struct Generation {
 pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
         // What concerns a zone proxy follows from its type.
-        return Generation { resources: zone_proxy::generate::generate(context, memo, role), reach: Reach::default(), assignments: None };
+        let resources = budget::within(context, || zone_proxy::generate::generate(context, memo, role).inspect(|all| budget::deliver(all)));
+        return Generation { resources, reach: Reach::default(), assignments: None };
     }
     let failed = |e| Generation { resources: Err(e), reach: Reach { unknown: true, ..Reach::default() }, assignments: None };
     let own_mesh = match MeshOfProxy::of(context) {
@@ -73,7 +75,7 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
         Err(e) => return failed(e),
     };
     let (mut protocols, mut assigned) = (None, None);
-    let resources = generate_in(&sidecar, &mut protocols, &mut assigned);
+    let resources = budget::within(context, || generate_in(&sidecar, &mut protocols, &mut assigned).inspect(|all| budget::deliver(all)));
     let others = sidecar.world.on_dataplanes().filter(|_| resources.is_ok());
     protocols.iter().chain(&assigned).for_each(|made| sidecar.world.note_all(made.trace.clone()));
     let reach = sidecar.world.reach(resources.is_err());

@@ -9,7 +9,7 @@ use crate::{
     wire::{resources::ResourceSet, tls::Membership},
 };
 use ikada_model::{Key, Resource};
-use ikada_policy::{ClientRules, InboundKey, InboundRule, Matched};
+use ikada_policy::{ClientRules, InboundKey, InboundRule, Matched, budget};
 use std::{
     hash::{BuildHasher, Hash, Hasher, RandomState},
     sync::{Arc, LazyLock},
@@ -89,7 +89,7 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transpa
 pub(crate) fn add(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transparent: bool, matched: &Matched) -> Result<(), GenerateError> {
     let own = sidecar.remembered(key(sidecar, transparent, matched), |mesh_view| {
         let again = SidecarView { mesh_view: sidecar.mesh_view.again(), ..*sidecar };
-        let own = make(&again, transparent, matched).map_err(Refusal::Other)?;
+        let own = budget::temporary(|| make(&again, transparent, matched)).map_err(Refusal::Other)?;
         mesh_view.world.note_all(again.world.trace(mesh_view.tick));
         Ok(Arc::new(own))
     });

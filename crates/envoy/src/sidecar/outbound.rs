@@ -11,6 +11,7 @@ use crate::{
     },
     wire::{
         encode::{encode, joined},
+        headers,
         naming::SENDER,
         proto::ads,
         resources::{ClusterItem, HttpVersion, ProxyPart, ResourceSet, encoded, of_bytes},
@@ -19,10 +20,10 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::{
     cluster::v3::cluster::{DiscoveryType, EdsClusterConfig},
-    core::v3::{HeaderValue, HeaderValueOption},
     listener::v3::Listener,
 };
-use ikada_model::dataplane::Tags;
+use ikada_model::{Kind, dataplane::Tags};
+use ikada_policy::budget;
 use std::{
     collections::BTreeSet,
     hash::{Hash, Hasher},
@@ -178,7 +179,7 @@ pub(super) fn add(
         let spread = said.spread(mesh_view, &c.destination).map(Arc::new);
         let (endpoints, trace) = endpoints(mesh_view, &c.destination, spread.clone())?;
         assigned.push(Made { destination: c.destination.clone(), spread, trace });
-        set.endpoints.insert(c.cluster.name.clone(), endpoints);
+        set.add_endpoints(endpoints);
     }
     if let Some(listener) = &ready.listener {
         set.add_ready_listener(listener.clone());
@@ -203,13 +204,17 @@ fn ready(mesh_view: &MeshView<'_>, said: &OutboundPolicies, outbound: &Outbound)
         return Ok(known);
     }
     // The same destination has another port on most proxies. The rest of a listener reads nothing of the world.
-    let (way, trace) = mesh_view.traced(key.way.clone(), |mesh_view| make_way(mesh_view, said, &effective, outbound))?;
-    let listener = way.chains.as_ref().map(|chains| {
-        let listener = http_route::listener(mesh_view, outbound);
-        of_bytes(type_urls::LISTENER, &listener.name, joined(&encode(&listener), chains))
+    let make = |mesh_view: &MeshView<'_>| budget::temporary(|| make_way(mesh_view, said, &effective, outbound));
+    let (made, cost) = budget::measure(|| {
+        let (way, trace) = mesh_view.traced(key.way.clone(), make)?;
+        let listener = way.chains.as_ref().map(|chains| {
+            let listener = http_route::listener(mesh_view, outbound);
+            of_bytes(type_urls::LISTENER, &listener.name, joined(&encode(&listener), chains))
+        });
+        Ok((Arc::new(EncodedOutbound { listener, leads_to: way.leads_to.clone() }), trace))
     });
-    let made = Arc::new(EncodedOutbound { listener, leads_to: way.leads_to.clone() });
-    mesh_view.memo.put(key, made.clone(), trace.clone());
+    let (made, trace) = made?;
+    mesh_view.memo.put(key, made.clone(), trace.clone(), cost);
     mesh_view.world.note_all(trace);
     Ok(made)
 }
@@ -217,19 +222,20 @@ fn ready(mesh_view: &MeshView<'_>, said: &OutboundPolicies, outbound: &Outbound)
 fn make_way(mesh_view: &MeshView<'_>, said: &OutboundPolicies, effective: &Effective, outbound: &Outbound) -> Result<Arc<TrafficPath>, Refusal> {
     let destination = &outbound.destination;
     let mut needed = Vec::new();
-    let mut chain = http_route::make(mesh_view, effective, destination, &mut needed)?;
-    if let Some(tcp) = tcp_route::make(mesh_view, effective, destination, &mut needed)? {
+    let mut chain = budget::for_kind(Kind::MeshHTTPRoute, || http_route::make(mesh_view, effective, destination, &mut needed))?;
+    if let Some(tcp) = budget::for_kind(Kind::MeshTCPRoute, || tcp_route::make(mesh_view, effective, destination, &mut needed))? {
         chain = Some(tcp);
     }
     let chains = chain.map(|mut chain| {
         policies::edit_chain(mesh_view, &mut chain, destination, effective, said.reporter(effective).as_deref());
         if !said.client.sender.is_empty() {
-            let header = HeaderValue { key: SENDER.to_owned(), value: said.client.sender.to_string(), ..Default::default() };
-            let header = HeaderValueOption { header: Some(header), ..Default::default() };
-            chain.hcms_mut().for_each(|hcm| hcm.routes.request_headers_to_add.push(header.clone()));
+            let header = headers::option(SENDER, &said.client.sender, Default::default());
+            chain.hcms_mut().for_each(|hcm| hcm.routes.request_headers_to_add.extend(header.clone()));
         }
         encode(&Listener { filter_chains: vec![chain.finish()], ..Default::default() })
     });
+    let mut seen = BTreeSet::new();
+    needed.retain(|destination| seen.insert(Arc::as_ptr(destination)));
     Ok(Arc::new(TrafficPath { chains, leads_to: needed.into() }))
 }
 
@@ -244,7 +250,7 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
         unified: mesh_view.naming.unified,
         membership: mesh_view.membership.clone(),
     };
-    mesh_view.remembered(key, |mesh_view| {
+    let make = |mesh_view: &MeshView<'_>| {
         let mut item = ClusterItem::new(&destination.cluster, DiscoveryType::Eds, ProxyPart::System);
         item.cluster.eds_cluster_config = Some(EdsClusterConfig { eds_config: Some(ads()), ..Default::default() });
         if destination.is_external(mesh_view) {
@@ -275,7 +281,8 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
         }
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
         Ok(EncodedCluster { destination: destination.clone(), cluster, uses_mesh_secrets })
-    })
+    };
+    mesh_view.remembered(key, |mesh_view| budget::temporary(|| make(mesh_view)))
 }
 
 pub(crate) fn endpoints(
@@ -284,12 +291,13 @@ pub(crate) fn endpoints(
     spread: Option<Arc<Spread>>,
 ) -> Result<(Generated, Arc<Trace>), Refusal> {
     let key = EndpointsKey(ByPtr(destination.clone()), spread.clone());
-    mesh_view.traced(key, |mesh_view| {
+    let make = |mesh_view: &MeshView<'_>| {
         let all = destination.endpoints(mesh_view);
         let arranged = match &spread {
-            Some(spread) => spread.arrange(all),
+            Some(spread) => budget::for_kind(Kind::MeshLoadBalancingStrategy, || spread.arrange(all)),
             None => all,
         };
         Ok(encoded(type_urls::ENDPOINT, &destination.cluster, &arranged))
-    })
+    };
+    mesh_view.traced(key, |mesh_view| budget::temporary(|| make(mesh_view)))
 }

@@ -36,6 +36,8 @@ pub(crate) fn generate(sidecar: &SidecarView<'_>, set: &mut ResourceSet, transpa
     if inbounds.iter().any(|i| i.inbound.port == probes.port && i.address == ip) {
         return Err(sidecar.invalid(format!("probes.port {} is the port of an inbound", probes.port)));
     }
+    ikada_policy::budget::steps(probes.endpoints.len() * inbounds.len() / 8);
+    ikada_policy::budget::bytes(probes.endpoints.len() * size_of::<Route>());
     let routes = probes.endpoints.iter().map(|endpoint| route(endpoint, &inbounds)).collect();
     let hcm = manager(LISTENER, &known_internal(sidecar), "probe:route_configuration", "probe", routes);
     let listener = Listener {

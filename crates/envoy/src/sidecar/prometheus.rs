@@ -78,7 +78,7 @@ fn conf(backend: &Value) -> Option<Value> {
 }
 
 /// Whether the proxy or its application has the port on the proxy's address.
-fn is_taken(dataplane: &Dataplane, port: u32) -> bool {
+pub(crate) fn is_taken(dataplane: &Dataplane, port: u32) -> bool {
     let networking = &dataplane.networking;
     let inbounds =
         networking.inbound.iter().flat_map(|i| [(networking.inbound_address(i), i.port), (networking.workload_address(i), i.workload_port())]);

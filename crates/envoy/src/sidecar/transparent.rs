@@ -33,6 +33,7 @@ use ikada_model::{
     labels::{self, TAG_SERVICE},
     mesh::{MeshServicesMode, TlsMode},
 };
+use ikada_policy::budget;
 use serde::Serialize;
 use serde_json::Value;
 use std::{
@@ -186,6 +187,8 @@ pub(crate) fn virtual_outbounds(sidecar: &SidecarView<'_>) -> (Vec<Outbound>, Do
         if port == 0 || port > 65535 || own.contains(&(ip, port)) {
             return;
         }
+        budget::bytes(size_of::<Outbound>() + address.len());
+        budget::steps(names.iter().map(|name| 2 + name.len() / 32).sum());
         for name in names {
             domains.entry(name.clone()).or_default().insert(ip);
         }
@@ -194,6 +197,7 @@ pub(crate) fn virtual_outbounds(sidecar: &SidecarView<'_>) -> (Vec<Outbound>, Do
     let no_tags = Arc::<Tags>::default();
     for service in virtual_services::of_mesh(sidecar).named(reach) {
         for (ip, address, port, destination) in &service.ports {
+            budget::steps(reach.reachable_backends.as_ref().map_or(0, |backends| backends.refs.len() / 8));
             if !reach.reaches(sidecar.mesh.mesh_services.mode, &service.resource, *port) {
                 continue;
             }

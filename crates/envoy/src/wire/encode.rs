@@ -10,6 +10,7 @@
 use crate::wire::json;
 use envoy_types::pb::google::protobuf::Any;
 use ikada_pki::sha256;
+use ikada_policy::budget;
 use prost::{Message, Name};
 use prost_reflect::Kind;
 use std::sync::OnceLock;
@@ -148,6 +149,7 @@ fn order(bytes: &mut [u8], count: usize) -> Option<()> {
 
 /// The canonical form of an encoded message of the type with this full name. What cannot be read of it stays as it is.
 pub fn canonical(full_name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
+    budget::bytes(bytes.len());
     let all = shapes();
     if let Some(shape) = all.by_name.get(full_name).and_then(|i| all.shapes.get(*i)) {
         walk(&all.shapes, shape, &mut bytes, 0);

@@ -4,7 +4,7 @@ use crate::{
     destination::MeshView,
     wire::{
         proto::{boolv, cidr, sanitize},
-        resources::{ClusterItem, Hcm, NetworkFilter, ProxyPart, router},
+        resources::{Chain, ClusterItem, Hcm, NetworkFilter, ProxyPart, router},
     },
 };
 use envoy_types::pb::envoy::{
@@ -19,6 +19,7 @@ use envoy_types::pb::envoy::{
         tcp_proxy::v3::{TcpProxy, tcp_proxy},
     },
 };
+use ikada_policy::budget;
 
 /// `ipam.knownInternalCIDRs`, without the IPv6 ones when the proxy has no IPv6.
 pub(crate) fn known_internal(mesh_view: &MeshView<'_>) -> Vec<String> {
@@ -33,6 +34,7 @@ pub(crate) fn loopback(mesh_view: &MeshView<'_>) -> Vec<String> {
 
 /// A connection manager with the router, one virtual host for every domain, and these routes.
 pub(crate) fn manager(stat_prefix: &str, internal: &[String], route_config: &str, virtual_host: &str, routes: Vec<Route>) -> Hcm {
+    budget::bytes(size_of::<Hcm>() + size_of::<VirtualHost>() + 64 * internal.len() + stat_prefix.len() + route_config.len() + virtual_host.len());
     Hcm {
         manager: HttpConnectionManager {
             stat_prefix: sanitize(stat_prefix),
@@ -51,6 +53,7 @@ pub(crate) fn manager(stat_prefix: &str, internal: &[String], route_config: &str
 
 /// `prefix` → cluster.
 pub(crate) fn prefix_route(prefix: &str, action: RouteAction) -> Route {
+    budget::bytes(size_of::<Route>() + prefix.len());
     Route {
         r#match: Some(RouteMatch { path_specifier: Some(route_match::PathSpecifier::Prefix(prefix.to_owned())), ..Default::default() }),
         action: Some(route::Action::Route(action)),
@@ -65,6 +68,7 @@ pub(crate) fn to_cluster(cluster: &str) -> RouteAction {
 
 /// A TCP proxy to one cluster.
 pub(crate) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
+    budget::bytes(size_of::<Chain>() + size_of::<TcpProxy>() + stat_prefix.len() + cluster.len());
     TcpProxy {
         stat_prefix: sanitize(stat_prefix),
         cluster_specifier: Some(tcp_proxy::ClusterSpecifier::Cluster(cluster.to_owned())),

@@ -45,7 +45,7 @@ pub(crate) fn merge(into: &mut DynamicMessage, mut patch: DynamicMessage) -> Res
 }
 
 /// Type and content of an `Any`.
-fn packed(any: &DynamicMessage) -> (String, Vec<u8>) {
+pub(crate) fn packed(any: &DynamicMessage) -> (String, Vec<u8>) {
     let type_url = any.get_field_by_number(TYPE_URL).and_then(|v| Some(v.as_str()?.to_owned())).unwrap_or_default();
     let content = any.get_field_by_number(CONTENT).and_then(|v| Some(v.as_bytes()?.to_vec())).unwrap_or_default();
     (type_url, content)

@@ -3,7 +3,9 @@
 pub(crate) mod contrib;
 pub mod encode;
 pub(crate) mod hcm;
+pub(crate) mod headers;
 pub mod json;
+pub(crate) mod lenient;
 pub(crate) mod merge;
 pub(crate) mod naming;
 pub(crate) mod proto;

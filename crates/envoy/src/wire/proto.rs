@@ -11,6 +11,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{self, BoolValue, Duration, Struct, UInt32Value},
 };
+use ikada_policy::budget;
 use prost::{Message, Name};
 use std::collections::BTreeMap;
 
@@ -80,6 +81,7 @@ pub(crate) fn prefix(value: &str) -> StringMatcher {
 }
 /// Flat struct of strings.
 pub(crate) fn string_struct(tags: &BTreeMap<String, String>) -> Struct {
+    budget::bytes(tags.iter().map(|(key, value)| 128 + key.len() + value.len()).sum());
     let value = |v: &String| protobuf::Value { kind: Some(protobuf::value::Kind::StringValue(v.clone())) };
     Struct { fields: tags.iter().map(|(k, v)| (k.clone(), value(v))).collect() }
 }

@@ -2,6 +2,7 @@
 //! comes from. Encoded once, at the end.
 
 use crate::{
+    budget::keep,
     context::{GenerateError, Generated, type_urls},
     wire::{
         encode::{TYPE_PREFIX, canonical, pack, version},
@@ -31,7 +32,7 @@ use envoy_types::pb::envoy::{
     },
 };
 use ikada_model::Kind;
-use ikada_policy::InboundKey;
+use ikada_policy::{InboundKey, budget};
 use prost::{Message, Name};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -131,6 +132,7 @@ pub(crate) struct ClusterItem {
 impl ClusterItem {
     /// A cluster of this type with the default connect timeout (5 s).
     pub(crate) fn new(name: &str, kind: cluster::DiscoveryType, part: ProxyPart) -> Self {
+        budget::bytes(size_of::<ClusterItem>() + 3 * name.len());
         let alt = sanitize(name);
         let cluster = Cluster {
             name: name.to_owned(),
@@ -293,7 +295,7 @@ impl ListenerItem {
 pub(crate) struct ResourceSet {
     /// Boxed, as listeners are: a node of the map has room for eleven, of kilobytes each.
     pub(crate) clusters: BTreeMap<String, Box<ClusterItem>>,
-    pub(crate) endpoints: BTreeMap<Arc<str>, Generated>,
+    endpoints: BTreeMap<Arc<str>, Generated>,
     pub(crate) listeners: BTreeMap<String, Box<ListenerItem>>,
     pub(crate) secrets: BTreeMap<String, Generated>,
     /// Inbounds that an older policy of a kind has edited.
@@ -363,24 +365,35 @@ impl ResourceSet {
     }
     /// Adds or replaces a listener.
     pub(crate) fn add_listener(&mut self, item: ListenerItem) {
+        budget::bytes(size_of::<ListenerItem>());
         self.ready_listeners.remove(item.listener.name.as_str());
         self.listeners.insert(item.listener.name.clone(), Box::new(item));
     }
     /// Adds or replaces a listener that is ready.
     pub(crate) fn add_ready_listener(&mut self, listener: Generated) {
+        keep(&listener);
         self.listeners.remove(&*listener.name);
         self.ready_listeners.insert(listener.name.clone(), listener);
     }
     /// Adds or replaces a cluster that is ready.
     pub(crate) fn put_ready_cluster(&mut self, cluster: Generated) {
+        keep(&cluster);
         self.clusters.remove(&*cluster.name);
         self.ready_clusters.insert(cluster.name.clone(), cluster);
+    }
+    /// Adds or replaces the endpoints of a cluster.
+    pub(crate) fn add_endpoints(&mut self, endpoints: Generated) {
+        keep(&endpoints);
+        self.endpoints.insert(endpoints.name.clone(), endpoints);
     }
     /// Adds a cluster that is ready, unless one of the name is there.
     pub(crate) fn add_ready_cluster(&mut self, cluster: &Generated) -> bool {
         let before = self.ready_clusters.len();
         if !self.clusters.contains_key(&*cluster.name) {
-            self.ready_clusters.entry(cluster.name.clone()).or_insert_with(|| cluster.clone());
+            self.ready_clusters.entry(cluster.name.clone()).or_insert_with(|| {
+                keep(cluster);
+                cluster.clone()
+            });
         }
         self.ready_clusters.len() > before
     }

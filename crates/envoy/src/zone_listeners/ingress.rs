@@ -11,6 +11,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use ikada_model::{Kind, Tags};
+use ikada_policy::budget;
 
 /// The instances in this zone of a destination, under the name of a cluster.
 #[derive(PartialEq, Eq, Hash)]
@@ -40,9 +41,9 @@ pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet) -> Vec<Chai
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
     let chain = |way: ServedPort<'_>| {
         let key = InstancesKey(ByPtr(way.destination.clone()), way.cluster.clone());
-        let [cluster, endpoints] = proxy.remembered(key, |mesh_view| Ok(instances(mesh_view, &way))).ok()?;
+        let [cluster, endpoints] = proxy.remembered(key, |mesh_view| Ok(budget::temporary(|| instances(mesh_view, &way)))).ok()?;
         set.put_ready_cluster(cluster);
-        set.endpoints.insert(endpoints.name.clone(), endpoints);
+        set.add_endpoints(endpoints);
         Some(pass(way.sni, &way.cluster, &Tags::new()))
     };
     all.into_iter().filter_map(chain).collect()

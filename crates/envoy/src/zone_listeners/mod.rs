@@ -5,6 +5,7 @@ mod egress;
 mod ingress;
 
 use crate::{
+    budget,
     context::GenerateError,
     destination::{
         Destination, SidecarView,
@@ -44,7 +45,7 @@ pub(crate) fn add(proxy: &SidecarView<'_>, set: &mut ResourceSet, matched: &Matc
         let mut chains = None;
         for listener in listeners.iter().filter(|l| l.kind == kind.name()) {
             let make = || if kind == Kind::ZoneIngress { ingress::chains(proxy, set) } else { egress::chains(proxy, set, said) };
-            let chains = chains.get_or_insert_with(make).clone();
+            let chains: Vec<Chain> = chains.get_or_insert_with(make).iter().inspect(|chain| budget::copy_chain(chain)).cloned().collect();
             // Envoy takes no listener without any.
             if !chains.is_empty() {
                 set.add_listener(listen(proxy, listener, chains, matched)?);

@@ -76,7 +76,7 @@ fn add_mesh(proxy: &SidecarView<'_>, set: &mut ResourceSet, passages: &[Arc<Pass
     let mut chains = Vec::new();
     for passage in passages {
         if set.add_ready_cluster(&passage.cluster) {
-            set.endpoints.extend(passage.endpoints.iter().map(|endpoints| (endpoints.name.clone(), endpoints.clone())));
+            passage.endpoints.iter().for_each(|endpoints| set.add_endpoints(endpoints.clone()));
             chains.extend(passage.chains.iter().filter(|chain| chain.transport_socket.is_none() || secrets.is_some()).cloned());
         }
     }

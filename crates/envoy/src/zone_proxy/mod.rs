@@ -21,6 +21,7 @@ use envoy_types::pb::envoy::config::{
     listener::v3::{FilterChain, FilterChainMatch},
 };
 use ikada_model::{Kind, Tags};
+use ikada_policy::budget;
 use prost::Message;
 use std::sync::Arc;
 
@@ -95,8 +96,12 @@ pub(crate) fn passage(proxy: &SidecarView<'_>, goal: Goal, make: impl FnOnce(&Si
         return known;
     }
     let again = SidecarView { mesh_view: proxy.mesh_view.again(), ..*proxy };
-    let made = Arc::new(make(&again));
-    proxy.memo.put(key, made.clone(), again.world.trace(proxy.tick));
+    let (made, cost) = budget::measure(|| {
+        let made = budget::temporary(|| Arc::new(make(&again)));
+        budget::bytes(PassageKey::weight(&made));
+        made
+    });
+    proxy.memo.put(key, made.clone(), again.world.trace(proxy.tick), cost);
     made
 }
 

@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::config::{
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
 };
 use ikada_model::{Kind, Tags, labels::TAG_SERVICE};
+use ikada_policy::budget;
 use serde::Deserialize;
 use serde_json::Value;
 use std::{
@@ -70,6 +71,10 @@ pub(crate) fn divide(mesh_view: &MeshView<'_>, service: &str, cluster: &mut Clus
     let asked: BTreeSet<&Tags> = [service, "*"].into_iter().filter_map(|s| all.get(s)).flatten().chain([&whole]).collect();
     let endpoints: Vec<&LbEndpoint> = endpoints.endpoints.iter().flat_map(|l| &l.lb_endpoints).collect();
     let subset = |tags: &Tags| {
+        budget::for_kind(Kind::MeshHTTPRoute, || {
+            budget::bytes(1024 + tags.iter().map(|(key, value)| 2 * (key.len() + value.len())).sum::<usize>());
+            budget::steps(tags.len() * endpoints.len());
+        });
         let (mut named, mut choosing) = (tags.clone(), tags.clone());
         named.insert(TAG_SERVICE.to_owned(), service.to_owned());
         choosing.retain(|key, value| !is_at_every_address(&endpoints, key, value));

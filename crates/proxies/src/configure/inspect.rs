@@ -9,13 +9,20 @@ use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
 
+/// JSON takes many times the memory of an encoded configuration, so only one within this fraction of the generation budget is shown.
+const SHOWN_SHARE: usize = 16;
+
 impl Proxies {
     fn dry_run(&self, world: &World, dataplane: &Resource, metadata: &ProxyMetadata, shadow: bool) -> Result<Vec<Generated>, InspectError> {
         let proxy = self.connected(&ProxyId::dataplane(dataplane.mesh(), dataplane.name()));
         let secrets = ProxySecrets { unbound: proxy.is_some_and(|p| !p.is_bound), redacted: true, ..ProxySecrets::dummy() };
         let settings = self.configure.settings.load();
         let context = ProxyContext { world, dataplane, metadata, settings: &settings, secrets: &secrets, include_shadow: shadow };
-        generate(&context).map_err(|e| InspectError::Failed(e.to_string()))
+        let resources = generate(&context).map_err(|e| InspectError::Failed(e.to_string()))?;
+        match (resources.iter().map(|resource| resource.bytes.len()).sum::<usize>(), settings.budget.bytes / SHOWN_SHARE) {
+            (bytes, most) if bytes > most => Err(InspectError::Failed(format!("the configuration has {bytes} bytes; at most {most} are shown"))),
+            _ => Ok(resources),
+        }
     }
     /// What a proxy said about itself: to this node, else as its insight tells. `None` when it never connected.
     fn metadata(&self, world: &World, mesh: &str, name: &str) -> Option<ProxyMetadata> {

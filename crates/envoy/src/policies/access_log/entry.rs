@@ -18,7 +18,11 @@ use envoy_types::pb::{
     google::protobuf::{Any, Struct, Value as ProtoValue, value},
     opentelemetry::proto::common::v1::{AnyValue, ArrayValue, KeyValue, KeyValueList, any_value},
 };
-use ikada_model::kinds::mesh_access_log::{Backend, BackendType, Format, FormatType, OpenTelemetry};
+use ikada_model::{
+    envoy_rules::format,
+    kinds::mesh_access_log::{Backend, BackendType, Format, FormatType, OpenTelemetry},
+};
+use ikada_policy::budget;
 use serde_json::Value;
 
 const NETWORK: &str = "[%START_TIME%] %RESPONSE_FLAGS% %KUMA_MESH% %KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%KUMA_SOURCE_SERVICE%)->\
@@ -54,7 +58,12 @@ impl Traffic<'_> {
             ("%KUMA_TRAFFIC_DIRECTION%", self.direction),
         ];
         // A value is no place for further placeholders.
-        values.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name, &value.replace('%', "%%")))
+        let filled = values.iter().fold(text.to_owned(), |text, (name, value)| {
+            budget::bytes(text.matches(name).count().saturating_mul(value.len()));
+            text.replace(name, &value.replace('%', "%%"))
+        });
+        budget::bytes(2 * filled.len());
+        format::escape(&filled).into_owned()
     }
 
     fn default_text(&self) -> &'static str {
@@ -108,7 +117,7 @@ pub(super) fn entry(backend: &Backend, traffic: &Traffic<'_>) -> Option<AccessLo
         BackendType::Tcp => {
             let given = backend.tcp.as_ref()?;
             let format = given.format.as_ref();
-            let addressed = [("address".to_owned(), string(given.address.clone())), ("message".to_owned(), traffic.message(format))];
+            let addressed = [("address".to_owned(), string(given.address.replace('%', "%%"))), ("message".to_owned(), traffic.message(format))];
             Some(file(&traffic.reporter.socket, object(addressed), format))
         }
         BackendType::OpenTelemetry => open_telemetry(backend.open_telemetry.as_ref()?, traffic),

@@ -112,6 +112,7 @@ fn entries(conf: &Conf, traffic: &Traffic<'_>, filter: impl Fn() -> Option<Acces
 }
 
 fn add(chain: &mut Chain, entries: &[AccessLog]) {
+    entries.iter().for_each(crate::budget::copy_packed);
     for filter in &mut chain.filters {
         match filter {
             NetworkFilter::Hcm(hcm) => hcm.manager.access_log.extend_from_slice(entries),

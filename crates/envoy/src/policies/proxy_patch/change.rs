@@ -3,12 +3,13 @@
 use super::{Item, json_patch};
 use crate::{
     context::type_urls,
-    wire::{json, merge, naming::Naming, resources::HCM},
+    wire::{json, lenient, merge, naming::Naming, resources::HCM},
 };
 use ikada_model::{
     kinds::mesh_proxy_patch::{Change, FilterMatch, FilterOperation, Modification, Operation, VirtualHostMatch},
     yaml,
 };
+use ikada_policy::budget;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -115,7 +116,7 @@ fn list<'v>(value: &'v mut Value, field: &str) -> impl Iterator<Item = &'v mut V
 
 /// HTTP connection managers of a listener.
 fn managers(listener: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let filters = list(listener, "filterChains").flat_map(|chain| list(chain, "filters"));
+    let filters = list(listener, "filterChains").flat_map(|chain| list(chain, "filters")).inspect(|_| budget::steps(2));
     filters.filter(|f| named(f, HCM)).filter_map(|f| f.get_mut("typedConfig"))
 }
 
@@ -128,6 +129,7 @@ fn elements<'v>(holder: &'v mut Value, field: &str) -> Result<&'v mut Vec<Value>
 fn change_filters(holder: &mut Value, field: &str, change: &Change<FilterOperation, FilterMatch>, type_url: &str) -> Result<(), String> {
     let wanted = change.matching.as_ref().and_then(|m| m.name.as_deref());
     let filters = elements(holder, field)?;
+    budget::steps(4 + filters.len());
     let fits = |f: &Value| wanted.is_none_or(|name| named(f, name));
     let new = || written(type_url, change.value.as_deref());
     match change.operation {
@@ -164,6 +166,7 @@ fn patch_filter(filter: &mut Value, change: &Change<FilterOperation, FilterMatch
 
 fn change_virtual_hosts(routes: &mut Value, change: &Change<Operation, VirtualHostMatch>, wanted: Option<&str>) -> Result<(), String> {
     let hosts = elements(routes, "virtualHosts")?;
+    budget::steps(4 + hosts.len());
     let fits = |host: &Value| wanted.is_none_or(|name| named(host, name));
     match change.operation {
         Operation::Add => hosts.push(written(VIRTUAL_HOST, change.value.as_deref())?),
@@ -175,16 +178,23 @@ fn change_virtual_hosts(routes: &mut Value, change: &Change<Operation, VirtualHo
 
 /// What a policy wrote as text.
 fn parsed(text: Option<&str>) -> Result<Value, String> {
+    budget::steps(2 * text.map_or(0, str::len));
     yaml::parse_snippet(text.unwrap_or_default()).map_err(|e| e.to_string())
 }
 
 /// The same with the names of fields as Envoy's JSON has them.
 pub(super) fn written(type_url: &str, text: Option<&str>) -> Result<Value, String> {
-    normal(type_url, &parsed(text)?)
+    normal(type_url, &parsed(text)?).inspect(budget::copy)
 }
 
 fn normal(type_url: &str, value: &Value) -> Result<Value, String> {
-    json::read(type_url, value).and_then(|message| json::json_of(type_url, &message)).map_err(|e| e.to_string())
+    charge_conversion(value);
+    lenient::read(type_url, value).and_then(|message| json::json_of(type_url, &message)).map_err(|e| e.to_string())
+}
+
+/// Charges the way from JSON to a message and back.
+fn charge_conversion(value: &Value) {
+    budget::steps(budget::weight(value) / 16);
 }
 
 /// Merges the value of a change, or applies its operations.
@@ -195,9 +205,11 @@ fn patch_value<O, M>(target: &mut Value, type_url: &str, change: &Change<O, M>) 
         return Ok(());
     }
     let patch = parsed(change.value.as_deref())?;
+    budget::copy(&patch);
+    charge_conversion(target);
     let merged = || {
         let mut message = json::read(type_url, target)?;
-        merge::merge(&mut message, json::read(type_url, &patch)?)?;
+        merge::merge(&mut message, lenient::read(type_url, &patch)?)?;
         json::json_of(type_url, &message)
     };
     *target = merged().map_err(|e| e.to_string())?;

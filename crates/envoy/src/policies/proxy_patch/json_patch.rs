@@ -2,6 +2,7 @@
 //! into comes into being.
 
 use ikada_model::kinds::mesh_proxy_patch::{JsonPatch, PatchOperation};
+use ikada_policy::budget;
 use serde_json::{Map, Value};
 
 /// Applies operations one after another; the text says which one cannot be done.
@@ -13,29 +14,41 @@ fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
     let path = tokens(&patch.path)?;
     let from = || tokens(patch.from.as_deref().unwrap_or_default());
     let nothing = |path: &str| format!("there is nothing at {path:?}");
+    // Each step of the path may become an object.
+    budget::depth(path.len(), &Value::Null);
+    budget::bytes(512 * path.len() + patch.path.len());
+    let placed = |value: &Value| {
+        budget::depth(path.len(), value);
+        budget::copy(value);
+        value.clone()
+    };
     match patch.op {
-        PatchOperation::Add => add(document, &path, patch.value.clone().unwrap_or_default()),
+        PatchOperation::Add => add(document, &path, patch.value.as_ref().map(placed).unwrap_or_default()),
         PatchOperation::Remove => {
             take(document, &path);
             Ok(())
         }
         PatchOperation::Replace => {
-            *find(document, &path).ok_or_else(|| nothing(&patch.path))? = patch.value.clone().unwrap_or_default();
+            *find(document, &path).ok_or_else(|| nothing(&patch.path))? = patch.value.as_ref().map(placed).unwrap_or_default();
             Ok(())
         }
         PatchOperation::Copy => {
             let from = from()?;
-            let value = find(document, &from).cloned().ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
+            let value = find(document, &from).map(|value| placed(value)).ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
             add(document, &path, value)
         }
         PatchOperation::Move => {
             let value = take(document, &from()?).ok_or_else(|| nothing(patch.from.as_deref().unwrap_or_default()))?;
+            budget::depth(path.len(), &value);
+            budget::read(&value);
             add(document, &path, value)
         }
     }
 }
 
-fn tokens(path: &str) -> Result<Vec<String>, String> {
+/// The steps of a JSON pointer.
+pub(crate) fn tokens(path: &str) -> Result<Vec<String>, String> {
+    budget::steps(path.len());
     let Some(rest) = path.strip_prefix('/') else {
         return if path.is_empty() { Ok(Vec::new()) } else { Err(format!("path {path:?} does not begin with a slash")) };
     };

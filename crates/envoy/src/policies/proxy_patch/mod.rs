@@ -4,8 +4,9 @@
 //! is about are read, and what comes out is remembered: proxies have many resources in common.
 
 mod change;
-mod json_patch;
+pub(crate) mod json_patch;
 mod origin;
+mod settle;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -21,13 +22,16 @@ use crate::{
 };
 use bytes::Bytes;
 use ikada_model::{
-    Resource,
+    Kind, Resource,
     kinds::mesh_proxy_patch::{Conf, Modification, Operation},
 };
-use ikada_policy::TypedMatch;
+use ikada_policy::{TypedMatch, budget};
 use origin::Origins;
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
+
+/// The JSON form of a message takes about this many bytes of memory for each encoded byte.
+const JSON_BYTES: usize = 24;
 
 /// What was generated for nothing but a policy.
 const ORIGIN_OF_CLUSTER: &str = "proxy-template-modifications";
@@ -41,15 +45,24 @@ pub(crate) fn patch(
     resources: Vec<Generated>,
 ) -> Result<Vec<Generated>, GenerateError> {
     let Some(rule) = &rules.single else { return Ok(resources) };
-    let conf: Conf = conf::read(&rule.conf);
+    budget::for_kind(Kind::MeshProxyPatch, || patch_with(sidecar, rules, conf::read(&rule.conf), outbounds, resources))
+}
+
+fn patch_with(
+    sidecar: &SidecarView<'_>,
+    rules: &TypedMatch,
+    conf: Conf,
+    outbounds: &[Outbound],
+    resources: Vec<Generated>,
+) -> Result<Vec<Generated>, GenerateError> {
     let origins = Origins::of(sidecar, outbounds, &resources)?;
     let with_origins = resources.into_iter().map(|r| (origins.get(&r).to_owned(), r)).collect();
     let policies: Arc<[ByPtr<Resource>]> = rules.policies.iter().cloned().map(ByPtr).collect();
     let apply = |item: Item, modifications: &[Prepared<'_>]| {
-        let Some(generated) = &item.generated else { return item.modify(modifications) };
+        let Some(generated) = &item.generated else { return item.modify(modifications, settle::settle) };
         let (origin, name, bytes) = (item.origin.clone(), item.name.clone(), generated.bytes.clone());
         let key = PatchedKey { policies: policies.clone(), type_url: item.type_url, origin, name, bytes };
-        sidecar.memo.intern(key, || item.modify(modifications))
+        sidecar.memo.intern(key, || item.modify(modifications, settle::settle))
     };
     apply_with(with_origins, &conf.append_modifications.unwrap_or_default(), apply).map_err(|message| {
         // Modifications of several policies add up, and cannot be told apart any more.
@@ -70,8 +83,11 @@ struct PatchedKey {
 
 impl Remembered for PatchedKey {
     type Value = Patched;
-    /// Each has some kilobytes.
-    const LIMIT: usize = 8192;
+    const LIMIT: usize = 64 << 20;
+    /// The key holds the resource as it was, which has about the same size.
+    fn weight(patched: &Patched) -> usize {
+        4096 + 2 * patched.iter().flatten().map(|resource| resource.bytes.len()).sum::<usize>()
+    }
 }
 
 /// What becomes of a resource: nothing when it is removed. The error names the modification that cannot be done.
@@ -79,7 +95,7 @@ type Patched = Result<Option<Generated>, String>;
 
 /// Changes clusters and listeners, each given with what it was generated for. The result is ordered by type and name.
 pub fn apply_modifications(resources: Vec<(String, Generated)>, modifications: &[Modification]) -> Result<Vec<Generated>, String> {
-    apply_with(resources, modifications, Item::modify)
+    apply_with(resources, modifications, |item, modifications| item.modify(modifications, |_| {}))
 }
 
 fn apply_with(
@@ -120,6 +136,8 @@ struct Prepared<'m> {
     index: usize,
     modification: &'m Modification,
     added: Option<(&'static str, Value)>,
+    /// The steps that it takes to compare it with one resource.
+    steps: usize,
 }
 
 impl<'m> Prepared<'m> {
@@ -127,7 +145,8 @@ impl<'m> Prepared<'m> {
         let cluster = modification.cluster.as_ref().filter(|c| c.operation == Operation::Add).map(|c| (type_urls::CLUSTER, &c.value));
         let listener = modification.listener.as_ref().filter(|c| c.operation == Operation::Add).map(|c| (type_urls::LISTENER, &c.value));
         let added = cluster.or(listener).map(|(type_url, text)| change::written(type_url, text.as_deref()).map(|value| (type_url, value)));
-        Ok(Prepared { index, modification, added: added.transpose().map_err(|why| at(index, &why))? })
+        let steps = 8 + serde_json::to_vec(modification).map_or(0, |text| text.len() / 256);
+        Ok(Prepared { index, modification, steps, added: added.transpose().map_err(|why| at(index, &why))? })
     }
 }
 
@@ -148,21 +167,32 @@ struct Item {
 }
 
 impl Item {
-    /// Takes it through modifications, in their order.
-    fn modify(mut self, modifications: &[Prepared<'_>]) -> Patched {
+    /// Takes it through modifications, in their order, and through `last` if they have changed it.
+    fn modify(self, modifications: &[Prepared<'_>], last: fn(&mut Value)) -> Patched {
+        let before = self.generated.as_ref().map(|generated| generated.version);
+        let patched = budget::temporary(|| self.modify_all(modifications, last))?;
+        patched.iter().filter(|resource| Some(resource.version) != before).for_each(crate::budget::keep);
+        Ok(patched)
+    }
+    fn modify_all(mut self, modifications: &[Prepared<'_>], last: fn(&mut Value)) -> Patched {
         for m in modifications {
+            budget::steps(m.steps);
             // Something else takes its place.
             let replaced = m.added.as_ref().is_some_and(|(type_url, value)| *type_url == self.type_url && name_of(value) == self.name);
             if replaced || !change::modify(&mut self, m.modification).map_err(|why| at(m.index, &why))? {
                 return Ok(None);
             }
         }
+        self.value.iter_mut().for_each(last);
         self.finish().map(Some).map_err(|e| e.to_string())
     }
     fn value(&mut self) -> Result<&mut Value, String> {
         let read = match (self.value.take(), &self.generated) {
             (Some(value), _) => value,
-            (None, Some(generated)) => json::to_value(self.type_url, &generated.bytes).map_err(|e| e.to_string())?,
+            (None, Some(generated)) => {
+                budget::bytes(JSON_BYTES * generated.bytes.len());
+                json::to_value(self.type_url, &generated.bytes).map_err(|e| e.to_string())?
+            }
             (None, None) => Value::Null,
         };
         Ok(self.value.insert(read))

@@ -4,7 +4,7 @@ use super::POLICY;
 use crate::wire::proto::{exact, prefix};
 use envoy_types::pb::envoy::config::rbac::v3::{Permission, Policy, Principal, Rbac as Rules, permission, principal, rbac::Action};
 use ikada_model::labels::TAG_SERVICE;
-use ikada_policy::{ClientRules, SubsetTag, permission::denies};
+use ikada_policy::{ClientRules, SubsetTag, budget, permission::denies};
 use serde_json::Value;
 
 /// Most principals that the permissions of one proxy may take, for all its inbounds together. Each has some 80 bytes.
@@ -140,6 +140,7 @@ fn of_runs(runs: &[Run], room: &mut usize) -> Result<Option<Principal>, TooMany>
             let (early, late) = runs.split_at(runs.len() / 2);
             let others = || late.iter().filter(|r| !r.wanted).flat_map(|r| &r.clients);
             take(others().map(size).sum())?;
+            others().for_each(|client| budget::bytes(size(client) * size_of::<Principal>() + prost::Message::encoded_len(client)));
             let (before, after) = (of_runs(early, room)?, of_runs(late, room)?);
             let others: Vec<Principal> = others().cloned().collect();
             let before = before.map(|b| if others.is_empty() { b } else { but_not(b, any_of(others)) });
@@ -182,6 +183,7 @@ fn but_not(clients: Principal, others: Principal) -> Principal {
 }
 
 fn client(mesh: &str, subset: &[SubsetTag]) -> Principal {
+    budget::bytes(subset.iter().map(|t| 2 * size_of::<Principal>() + t.key.len() + t.value.len()).sum());
     let mut ids: Vec<Principal> = subset
         .iter()
         .map(|t| {

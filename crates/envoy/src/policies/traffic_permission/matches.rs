@@ -25,7 +25,7 @@ use envoy_types::pb::{
     },
 };
 use ikada_model::{Kri, Match, ValueMatch};
-use ikada_policy::InboundRule;
+use ikada_policy::{InboundRule, budget};
 use serde_json::Value;
 
 /// A conf or a part of it, as it is stored. Not the type of the kind: of a list with one match that nobody can read the others still count, and
@@ -94,6 +94,7 @@ fn on_match(name: &str, action: Action) -> OnMatch {
 
 fn single(input: TypedExtensionConfig, pattern: MatchPattern) -> Predicate {
     let value = StringMatcher { match_pattern: Some(pattern), ..Default::default() };
+    budget::bytes(size_of::<Predicate>() + 128 + prost::Message::encoded_len(&value));
     let single = SinglePredicate { input: Some(input), matcher: Some(single_predicate::Matcher::ValueMatch(value)) };
     Predicate { match_type: Some(MatchType::SinglePredicate(single)) }
 }

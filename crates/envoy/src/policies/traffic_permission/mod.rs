@@ -18,7 +18,7 @@ use envoy_types::pb::{
     xds::r#type::matcher::v3::Matcher,
 };
 use ikada_model::Kind;
-use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch};
+use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch, budget};
 
 const POLICY: &str = "MeshTrafficPermission";
 
@@ -38,7 +38,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
         if set.older.iter().any(|(kind, _)| *kind == Kind::TrafficPermission) && by_match.is_empty() && from.items().next().is_none() {
             continue;
         }
-        let access = access(sidecar, by_match, from, room);
+        let access = budget::temporary(|| access(sidecar, by_match, from, room));
         control(item, &access);
         if access.needs_sni {
             item.inspect_tls();

@@ -1,0 +1,53 @@
+//! Whether proxies can use a spec: the Envoy resources in it are valid, and a configuration can be generated from it within the budget.
+//!
+//! These checks load Envoy's message types and may generate a whole proxy, so only few run at a time.
+
+use crate::native;
+use ikada_envoy::trial;
+use ikada_model::{Json, Kind, Violation};
+use serde_json::Value;
+use std::sync::{Mutex, PoisonError};
+use tokio::sync::Semaphore;
+
+/// Checks for clients.
+static WRITES: Semaphore = Semaphore::const_new(2);
+/// Checks for other control planes.
+static SYNCS: Mutex<()> = Mutex::new(());
+
+fn is_needed(kind: Kind, spec: &Json) -> bool {
+    kind == Kind::ProxyTemplate || trial::is_needed(kind, spec.text().len())
+}
+
+fn violations(kind: Kind, spec: &Value) -> Vec<Violation> {
+    let invalid = native::check(kind, spec);
+    if !invalid.is_empty() || kind == Kind::ProxyTemplate {
+        return invalid;
+    }
+    let too_large = |limit| format!("generating the configuration of one proxy from this policy needs {limit}; shorten its lists or paths");
+    trial::check(kind, spec).err().map(|limit| Violation::new("spec", too_large(limit))).into_iter().collect()
+}
+
+/// What [`check`] finds, on this thread.
+pub(crate) fn check_blocking(kind: Kind, spec: &Json) -> Vec<Violation> {
+    if !is_needed(kind, spec) {
+        return Vec::new();
+    }
+    let _turn = SYNCS.lock().unwrap_or_else(PoisonError::into_inner);
+    violations(kind, spec.value())
+}
+
+/// Checks a canonical spec, away from the threads that serve requests.
+pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), Vec<Violation>> {
+    if !is_needed(kind, spec) {
+        return Ok(());
+    }
+    let (turn, spec) = (WRITES.acquire().await, spec.clone());
+    let work = move || {
+        // The turn lasts as long as the work, also when the client has gone.
+        let _turn = turn;
+        violations(kind, spec.value())
+    };
+    let failed = |e: tokio::task::JoinError| vec![Violation::new("", format!("the resource could not be checked: {e}"))];
+    let found = tokio::task::spawn_blocking(work).await.map_err(failed)?;
+    if found.is_empty() { Ok(()) } else { Err(found) }
+}

@@ -1,0 +1,51 @@
+//! The limits of one resource. Whatever a client may write fits through KDS: its limits are those of KDS, less room for what sync adds (labels
+//! that tell the origin, a longer name, a status).
+
+use ikada_model::{Json, Key, Labels, Violations};
+
+/// The most bytes of a resource that another control plane sends, by [`size`]. It is below the limit of one command of the store.
+pub const MAX_SYNCED_BYTES: usize = 1900 * 1024;
+/// The most bytes of its labels.
+const MAX_SYNCED_LABEL_BYTES: usize = 64 * 1024;
+
+/// The limits at one entrance.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    bytes: usize,
+    label_bytes: usize,
+}
+
+impl Limits {
+    /// For what another control plane sends.
+    pub(crate) const SYNCED: Limits = Limits { bytes: MAX_SYNCED_BYTES, label_bytes: MAX_SYNCED_LABEL_BYTES };
+    /// For what a client or a proxy writes.
+    pub(crate) const WRITTEN: Limits = Limits { bytes: MAX_SYNCED_BYTES - 20 * 1024, label_bytes: MAX_SYNCED_LABEL_BYTES - 2 * 1024 };
+
+    /// Checks the size of the labels, and tells whether they fit.
+    pub(crate) fn check_labels(self, labels: &Labels, out: &mut Violations) -> bool {
+        let fit = labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= self.label_bytes;
+        if !fit {
+            out.add("labels", format!("must not have more than {} bytes", self.label_bytes));
+        }
+        fit
+    }
+
+    /// Checks the size of a whole resource.
+    pub(crate) fn check_size(self, key: &Key, labels: &Labels, spec: &Json, out: &mut Violations) {
+        let size = size(key, labels, spec, None);
+        if size > self.bytes {
+            out.add("", format!("the resource has {size} bytes, the limit is {}: split it into several", self.bytes));
+        }
+    }
+}
+
+/// What a key is counted as: more than it takes in a command, with its owner and the lengths around it.
+pub fn key_size(key: &Key) -> usize {
+    key.mesh.len() + key.name.len() + 200
+}
+
+/// What a resource is counted as.
+pub fn size(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -> usize {
+    let labels: usize = labels.iter().map(|(name, value)| name.len() + value.len() + 16).sum();
+    key_size(key) + labels + spec.text().len() + status.map_or(0, |s| s.text().len())
+}

@@ -1,0 +1,8 @@
+//! Resources that are generated from one set of examples: whatever is accepted fits the budget, is accepted by Envoy, and is accepted by KDS.
+
+mod allocator;
+mod budget;
+mod envoy;
+mod limits;
+mod mesh;
+mod patches;

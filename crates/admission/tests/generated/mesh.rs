@@ -1,0 +1,118 @@
+//! The examples, and a mesh in which they all have an effect.
+
+use ikada_admission::{Author, Wish};
+use ikada_envoy::{Budget, GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared};
+use ikada_model::{Json, Key, Kind, Timestamp, decode, rest, yaml};
+use ikada_world::{Command, EntryMeta, Op, Put, World};
+use serde_json::{Value, json};
+
+/// A body in REST form, in the mesh `default`. Its name is `example` unless it has one.
+pub fn body(mut body: Value) -> Value {
+    body["mesh"] = "default".into();
+    body.as_object_mut().unwrap().entry("name").or_insert("example".into());
+    body
+}
+
+/// The examples, with their placeholders.
+pub fn examples() -> Vec<Value> {
+    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/generated/examples.yaml")).unwrap();
+    yaml::parse_documents(&text).unwrap().into_iter().map(body).collect()
+}
+
+pub fn kind(body: &Value) -> Kind {
+    Kind::by_name(body["type"].as_str().unwrap()).unwrap()
+}
+
+/// A copy with `{n}` replaced by `text`, and `#n` by a port.
+pub fn filled(value: &Value, text: &str, index: usize) -> Value {
+    match value {
+        Value::String(port) if port == "#n" => json!(1000 + index),
+        Value::String(other) => other.replace("{n}", text).into(),
+        Value::Array(items) => items.iter().map(|item| filled(item, text, index)).collect(),
+        Value::Object(fields) => fields.iter().map(|(name, field)| (name.replace("{n}", text), filled(field, text, index))).collect(),
+        _ => value.clone(),
+    }
+}
+
+/// Every part of a body but its metadata, with its JSON pointer. A part comes before the parts in it.
+pub fn parts(body: &Value) -> Vec<(String, &Value)> {
+    fn add<'v>(pointer: String, value: &'v Value, out: &mut Vec<(String, &'v Value)>) {
+        out.push((pointer.clone(), value));
+        match value {
+            Value::Array(items) => items.iter().enumerate().for_each(|(i, item)| add(format!("{pointer}/{i}"), item, out)),
+            Value::Object(fields) => fields.iter().for_each(|(name, field)| add(format!("{pointer}/{}", name.replace('/', "~1")), field, out)),
+            _ => {}
+        }
+    }
+    let mut out = Vec::new();
+    add(String::new(), body, &mut out);
+    out.retain(|(pointer, _)| !["", "/type", "/mesh", "/name"].contains(&pointer.as_str()));
+    out
+}
+
+/// The world with a body stored in it as it is, past all checks.
+pub fn with(world: &World, body: &Value) -> World {
+    let r = rest::from_value_verbatim(body).unwrap();
+    let status = Some(r.status.clone()).filter(|status| !status.is_empty());
+    apply(world, Op::Put(Put { status, ..Put::new(r.key.clone(), r.labels.clone(), r.spec.clone()) }))
+}
+
+/// The world with a canonical spec stored under the name `example`.
+pub fn with_spec(world: &World, kind: Kind, spec: Json) -> World {
+    apply(world, Op::Put(Put::new(Key::new(kind, "default", "example"), Default::default(), spec)))
+}
+
+fn apply(world: &World, op: Op) -> World {
+    let index = world.index() + 1;
+    let command = Command { id: u128::from(index).to_be_bytes(), ops: vec![op] };
+    let (world, _, outcome) = world.apply(EntryMeta { index, time: Timestamp::from_millis(index) }, &command);
+    outcome.unwrap();
+    world
+}
+
+/// What a client's write stores, or why it is rejected.
+pub fn write(world: &World, body: &Value) -> Result<Put, String> {
+    let decoded = decode::decode(kind(body), body).map_err(|e| e.to_string())?;
+    let key = Key::new(kind(body), "default", &decoded.name);
+    let wish = Wish { key: &key, labels: &decoded.labels, spec: &decoded.spec, author: Author::Client };
+    let (settings, runtime) = (ikada_admission::Settings::default(), tokio::runtime::Builder::new_current_thread().build().unwrap());
+    match runtime.block_on(ikada_admission::put(&settings, world, wish, None, Timestamp::ZERO)).map_err(|e| e.to_string())?.remove(0) {
+        Op::Put(put) => Ok(put),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// A mesh with mTLS and the transparent proxy `proxy`. That has `size` HTTP inbounds and one for TCP, and reaches `size` HTTP ports of the
+/// MeshService `web`, and the legacy services `web`, `rpc` and `db`.
+pub fn mesh(size: usize) -> World {
+    let tags = |service: &str, protocol: &str| json!({"kuma.io/service": service, "kuma.io/protocol": protocol, "version": "v1", "k0": "v"});
+    let inbound = |port: usize, service: &str, protocol: &str| json!({"port": port, "tags": tags(service, protocol)});
+    let inbounds: Vec<Value> = (0..size).map(|i| inbound(8000 + i, "web", "http")).chain([inbound(5432, "db", "tcp")]).collect();
+    let ports: Vec<Value> = (0..size).map(|i| json!({"port": 80 + i, "targetPort": 8000 + i, "appProtocol": "http"})).collect();
+    let vips = json!({"0:web": {"address": "240.0.0.1"}, "0:rpc": {"address": "240.0.0.2"}, "0:db": {"address": "240.0.0.3"}});
+    let world = apply(
+        &World::default(),
+        Op::Put(Put::new(Key::new(Kind::Config, "", "kuma-default-dns-vips"), Default::default(), json!({"config": vips.to_string()}).into())),
+    );
+    let mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Everywhere"},
+        "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
+    [
+        json!({"type": "Dataplane", "name": "proxy", "networking": {"address": "192.0.2.1", "inbound": inbounds,
+            "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"}}}),
+        json!({"type": "Dataplane", "name": "other", "networking": {"address": "192.0.2.2",
+            "inbound": [inbound(9000, "rpc", "grpc"), inbound(5432, "db", "tcp")]}}),
+        json!({"type": "MeshService", "name": "web", "labels": {"k0": "v"},
+            "spec": {"selector": {"dataplaneTags": {"kuma.io/service": "web"}}, "ports": ports}, "status": {"vips": [{"ip": "241.0.0.1"}]}}),
+        json!({"type": "MeshOpenTelemetryBackend", "name": "otel", "labels": {"k0": "v"}, "spec": {"endpoint": {"address": "127.0.0.1", "port": 9}}}),
+    ]
+    .into_iter()
+    .fold(with(&world, &mesh), |world, resource| with(&world, &body(resource)))
+}
+
+/// The configuration of `proxy`.
+pub fn generate(world: &World, budget: Budget, memo: &Memo) -> Result<Vec<Generated>, GenerateError> {
+    let dataplane = world.find(Kind::Dataplane, "default", "proxy").unwrap();
+    let metadata = ProxyMetadata::from_json(&json!({"workdir": "/tmp", "dataplane.dns.port": "15054"}));
+    let (settings, secrets) = (Settings { budget, ..Settings::default() }, ProxySecrets::dummy());
+    generate_shared(&ProxyContext { world, dataplane, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false }, memo)
+}

@@ -1,0 +1,81 @@
+//! Runs a generation within its budget (see [`ikada_policy::budget`]), prices Envoy's messages, and names the policies that are too expensive.
+//!
+//! The functions that every generator builds with charge the budget themselves: reading a conf, packing and encoding a message, and creating
+//! a cluster, listener, route, filter or endpoint. A generator charges explicitly only where it copies a message or loops over two lists.
+
+use crate::{
+    context::{GenerateError, Generated, ProxyContext},
+    wire::resources::{Chain, NetworkFilter},
+};
+use ikada_model::{Kind, Resource};
+use ikada_policy::{
+    budget::{self, Exceeded},
+    selection,
+    spec::is_shadow,
+};
+use prost::Message;
+use std::cmp::Reverse;
+
+/// A message takes about this many times its encoded size while it is typed.
+const TYPED: usize = 8;
+/// A finished configuration is copied again on its way to the proxy, and is kept while the proxy is connected.
+const COPIES: usize = 3;
+/// How many policies of one kind an error names.
+const NAMED: usize = 3;
+
+/// Charges a copy of a message.
+pub(crate) fn copy<M: Message>(message: &M) {
+    budget::bytes(size_of::<M>() + TYPED * message.encoded_len());
+}
+
+/// Charges a copy of a message that consists mostly of packed bytes.
+pub(crate) fn copy_packed<M: Message>(message: &M) {
+    budget::bytes(size_of::<M>() + message.encoded_len());
+}
+
+/// Charges a copy of a filter chain.
+pub(crate) fn copy_chain(chain: &Chain) {
+    budget::bytes(size_of::<Chain>() + chain.transport_socket.as_ref().map_or(0, Message::encoded_len));
+    for filter in &chain.filters {
+        match filter {
+            NetworkFilter::Hcm(hcm) => {
+                copy(&hcm.manager);
+                copy(&hcm.routes);
+            }
+            NetworkFilter::TcpProxy(proxy) => copy(&**proxy),
+            NetworkFilter::Other(other) => copy_packed(&**other),
+        }
+    }
+}
+
+/// Charges an encoded resource that becomes part of the configuration.
+pub(crate) fn keep(resource: &Generated) {
+    budget::bytes(size_of::<Generated>() + resource.bytes.len());
+}
+
+/// Charges the delivery of a finished configuration.
+pub(crate) fn deliver(resources: &[Generated]) {
+    budget::bytes(COPIES * resources.iter().map(|r| r.bytes.len()).sum::<usize>());
+}
+
+/// Does part or all of a generation within the budget of the proxy.
+pub(crate) fn within<T>(context: &ProxyContext<'_>, work: impl FnOnce() -> Result<T, GenerateError>) -> Result<T, GenerateError> {
+    budget::run(context.settings.budget, work).unwrap_or_else(|Exceeded { limit, kinds }| {
+        Err(GenerateError::OverBudget { limit, policies: kinds.into_iter().flat_map(|kind| largest(context, kind)).collect() })
+    })
+}
+
+/// The largest policies of a kind that apply to the proxy. Merged confs do not tell which policy a part came from, so size decides.
+fn largest(context: &ProxyContext<'_>, kind: Kind) -> Vec<String> {
+    let (world, proxy) = (context.world, context.dataplane);
+    let mut all: Vec<&Resource> = if proxy.kind() == Kind::Dataplane {
+        let applies = |policy: &&Resource| !kind.is_target_ref_policy() || !selection(world, proxy, policy).is_empty();
+        world.list_in(kind, proxy.mesh()).map(|policy| &**policy).filter(applies).collect()
+    } else {
+        world.list(kind).map(|policy| &**policy).collect()
+    };
+    all.retain(|policy| context.include_shadow || !is_shadow(policy));
+    all.sort_by_key(|policy| Reverse(policy.spec.text().len()));
+    let more = all.len().checked_sub(NAMED).filter(|more| *more > 0).map(|more| format!("{more} more of kind {kind}"));
+    all.iter().take(NAMED).map(|policy| policy.key.to_string()).chain(more).collect()
+}
