@@ -10,7 +10,7 @@ use crate::{
     rules::{ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, ToRules, TypedMatch},
     select::{Proxy, Selection, route_by_display_name, tags_match},
     spec::tags_of,
-    spec::{Item, PolicySpec, is_shadow},
+    spec::{Item, PolicySpec, is_shadow, producer_zone},
     subset::{self, TagItem},
 };
 use ikada_model::{Kind, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE};
@@ -334,7 +334,8 @@ impl Build<'_> {
         let mut items = Vec::new();
         for policy in policies {
             let Some(spec) = policy.view::<PolicySpec>() else { continue };
-            if spec.to.iter().any(|i| i.target_ref.kind == TargetRefKind::MeshHTTPRoute) {
+            // A `kuma.io/service` tag stands for the service in all zones, so the policy of another zone gets no rule by tags.
+            if producer_zone(policy).is_some() || spec.to.iter().any(|i| i.target_ref.kind == TargetRefKind::MeshHTTPRoute) {
                 continue;
             }
             if spec.target_ref.kind == TargetRefKind::MeshHTTPRoute {
@@ -410,6 +411,7 @@ pub fn match_egress<'a>(
     let by_top_level = info.from;
     let selected: Vec<&(&Arc<Resource>, &PolicySpec)> =
         all.iter()
+            .filter(|(p, _)| producer_zone(p).is_none())
             .filter(|(_, s)| {
                 if by_top_level { selects_tags(&s.target_ref, service_tags) } else { s.to.iter().any(|i| selects_tags(&i.target_ref, service_tags)) }
             })

@@ -7,7 +7,7 @@ use crate::{
     order,
     rules::{ResourceRule, RuleOrigin},
     select::{kri_of_ref, labels_match},
-    spec::PolicySpec,
+    spec::{PolicySpec, producer_zone},
 };
 use ikada_model::{
     Kind, Kri, MeshService, Resource, Tags, TargetRef, TargetRefKind,
@@ -86,6 +86,14 @@ enum PortFilter {
 
 /// Resources that a `to` reference means.
 pub fn resolve_target_ref(world: &World, policy: &Resource, target: &TargetRef) -> Vec<ResolvedRef> {
+    let mut resolved = resolve_in_any_zone(world, policy, target);
+    if let Some(zone) = producer_zone(policy) {
+        resolved.retain(|r| r.resource.kind() != Kind::Mesh && r.resource.zone() == zone);
+    }
+    resolved
+}
+
+fn resolve_in_any_zone(world: &World, policy: &Resource, target: &TargetRef) -> Vec<ResolvedRef> {
     let Some(kind) = target.kind.resource() else { return Vec::new() };
     if kind == Kind::Mesh {
         return world.mesh(policy.mesh()).map(|m| ResolvedRef { resource: m.clone(), section: String::new() }).into_iter().collect();

@@ -2,7 +2,7 @@
 
 use crate::{
     rules::{InboundKey, ListenerKey},
-    spec::{PolicySpec, Role, role},
+    spec::{PolicySpec, Role, producer_zone, role},
 };
 use ikada_model::{
     Dataplane, Kind, Kri, Resource, Tags, TargetRef, TargetRefKind,
@@ -172,6 +172,10 @@ impl<'a> Proxy<'a> {
 
     /// What a policy selects of this proxy. Errors are texts for a warning.
     pub fn select(&self, world: &World, policy: &Resource, spec: &PolicySpec) -> Result<Selection, String> {
+        let configures_the_proxy = !spec.from.is_empty() || !spec.rules.is_empty() || spec.default.is_some();
+        if configures_the_proxy && producer_zone(policy).is_some() {
+            return Ok(Selection::default());
+        }
         self.select_ref(world, policy, &spec.target_ref, MAX_ROUTE_CHAIN)
     }
 

@@ -106,6 +106,13 @@ pub fn role(policy: &Resource) -> Role {
     }
 }
 
+/// The zone that wrote a producer policy which the global has passed on to this zone. Such a policy applies only to calls to the services
+/// of that zone: anybody who writes policies there can give one the labels of a producer.
+pub(crate) fn producer_zone(policy: &Resource) -> Option<&str> {
+    let is_synced = role(policy) == Role::Producer && policy.label(labels::ORIGIN) == Some("global");
+    Some(policy.zone()).filter(|zone| is_synced && !zone.is_empty())
+}
+
 /// Label `kuma.io/effect: shadow`.
 pub fn is_shadow(policy: &Resource) -> bool {
     policy.label(labels::EFFECT) == Some("shadow")

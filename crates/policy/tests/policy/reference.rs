@@ -112,6 +112,29 @@ fn inbound_rules_are_ordered_by_how_specific_they_are() {
 }
 
 #[test]
+fn a_producer_policy_of_another_zone_applies_only_to_services_of_that_zone() {
+    let of =
+        |zone, name| [GLOBAL, (labels::ZONE, zone), (labels::NAMESPACE, "shop"), (labels::DISPLAY_NAME, name), (labels::POLICY_ROLE, "producer")];
+    let service = |zone| resource(Kind::MeshService, &format!("web-{zone}"), &of(zone, "web"), json!({"ports": [{"port": 80}]}));
+    let policy = |spec: Value| resource(Kind::MeshTimeout, "p", &of("east", "p"), spec);
+    let here = dataplane(&[ZONE, (labels::ZONE, "west")]);
+    for (target, expected) in [
+        (json!({"kind": "MeshService", "name": "web"}), vec!["web-east"]),
+        (json!({"kind": "MeshService", "name": "web_shop_svc_80"}), vec!["web-east"]),
+        (json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "web"}}), vec!["web-east"]),
+        (json!({"kind": "Mesh"}), vec![]),
+    ] {
+        let w = world(&[service("east"), service("west"), policy(json!({"to": [{"targetRef": target, "default": {"idleTimeout": "1s"}}]}))]);
+        let matched = match_policies(&w, &here, &MatchOptions::default());
+        let to = &matched.of(Kind::MeshTimeout).to;
+        assert_eq!(to.resource.values().map(|rule| rule.resource.name()).collect::<Vec<_>>(), expected, "{target}");
+        assert_eq!(to.subset.iter().count(), 0, "{target}");
+    }
+    let inbound = policy(json!({"rules": [{"default": {"idleTimeout": "1s"}}]}));
+    assert!(selection(&world(&[]), &here, &inbound).is_empty());
+}
+
+#[test]
 fn policies_of_other_zones_and_namespaces_do_not_act_here() {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {}}]});
     let policy = |l: &[(&str, &str)]| resource(Kind::MeshTimeout, "p", l, spec.clone());
