@@ -80,6 +80,12 @@ impl LogHandles {
     }
 }
 
+/// Records how much of the log is durable, so that the next start refuses a shorter one. A failure only leaves the earlier note in place.
+pub(crate) async fn note_length(log: Arc<dyn LogStore>, blocking: bool) {
+    let note = move || log.note_length().unwrap_or_else(|e| tracing::warn!("the length of the Raft log was not recorded: {e}"));
+    if blocking { tokio::task::spawn_blocking(note).await.unwrap_or_default() } else { note() }
+}
+
 /// openraft's door to the log, and its reader.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
@@ -162,6 +168,11 @@ impl RaftLog {
     /// Makes everything durable.
     pub(crate) async fn sync(&self) -> Result<(), StoreError> {
         self.ask(Job::Sync).await
+    }
+
+    /// Records how much of the log is durable, see [`note_length`].
+    pub(crate) async fn note_length(&self) {
+        note_length(self.shared.log.clone(), self.blocking).await;
     }
 
     /// Whether the entry was written, or purged since. After [`RaftLog::sync`] it is durable.

@@ -246,6 +246,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             last: *last,
             membership: membership.clone(),
             snapshots: self.snapshots.clone(),
+            log: self.log.clone(),
             snapshot_turn: self.snapshot_turn.clone(),
             written: self.snapshot_written.clone(),
             blocking: self.blocking,
@@ -326,6 +327,7 @@ pub(crate) struct Builder {
     last: Option<LogId>,
     membership: Membership,
     snapshots: Arc<SnapshotStore>,
+    log: Arc<dyn LogStore>,
     snapshot_turn: Arc<tokio::sync::Mutex<()>>,
     written: watch::Sender<Option<LogId>>,
     blocking: bool,
@@ -367,6 +369,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             match done {
                 Ok(stored) => {
                     tracing::info!("snapshot of {} resources at {}", self.world.len(), mark(&last));
+                    crate::log::note_length(self.log.clone(), self.blocking).await;
                     let meta = SnapshotMeta { last_log_id: Some(last), last_membership: self.membership.clone() };
                     self.written.send_replace(Some(last));
                     return Ok(Snapshot { meta, snapshot: SnapshotFile::stored(stored) });

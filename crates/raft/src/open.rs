@@ -44,7 +44,7 @@ pub(crate) fn open_dir(options: &Options, settings: &Settings) -> Result<Opened,
     refuse_lost_log(options, &dir)?;
     let sizes = FileLogOptions { segment_bytes: settings.segment_bytes };
     let keyring = dir.keyring();
-    let log = FileLog::open(options.disk.clone(), &dir.log(), dir.identity(), sizes, keyring.cloned())?;
+    let log = FileLog::open_in(&dir, sizes)?;
     match log.note_in(dir.identity_file()) {
         // A log that was there before is no worse for it.
         Err(e @ StoreError::Full { .. }) if !dir.created() => tracing::warn!("{e}"),
@@ -59,6 +59,7 @@ pub(crate) fn open_dir(options: &Options, settings: &Settings) -> Result<Opened,
     if !options.simulated && !dir.created() {
         cache = match open_cache(&dir.state(), dir.identity(), keyring) {
             Some((store, found)) => {
+                found.as_ref().map_or(Ok(()), |position| refuse_short_log(&dir, &log, position, "the state cache"))?;
                 cached = found.filter(|position| fits(&log, &snapshots, named, position));
                 Cache::On(Some(store))
             }
@@ -70,6 +71,7 @@ pub(crate) fn open_dir(options: &Options, settings: &Settings) -> Result<Opened,
         Some(position) => position,
         None => read_newest(&snapshots, &log, &dir.snapshots())?,
     };
+    refuse_short_log(&dir, &log, &position, "the newest snapshot")?;
     if let Some(at) = position.last.as_ref().map(mark)
         && contradicts(&log, at, &dir.log())?
     {
@@ -169,6 +171,17 @@ fn refuse_lost_log(options: &Options, dir: &DataDir) -> Result<(), StoreError> {
     Err(StoreError::damaged(&dir.log(), 0, what))
 }
 
+/// The only voter of a cluster applies an entry only after its own log has it durably, so a state that is ahead of the log proves a loss.
+/// This covers what `IDENTITY` has not noted: the writes before a crash, and directories of earlier versions. With other voters the state may
+/// rightly be ahead, because they can commit an entry without this node.
+fn refuse_short_log(dir: &DataDir, log: &FileLog, position: &Position, source: &str) -> Result<(), StoreError> {
+    let (Some(applied), end) = (position.last.as_ref().map(mark), log.state().last) else { return Ok(()) };
+    if !position.membership.voter_ids().eq([dir.identity().node]) || end.is_some_and(|end| end.index >= applied.index) {
+        return Ok(());
+    }
+    Err(StoreError::damaged(&dir.log(), 0, format!("the log ends before entry {applied}, which {source} has, so its end is gone")))
+}
+
 /// Whether there is something that a node makes after its log. For directories of programs that did not note in `IDENTITY` that they had one.
 fn left_behind(options: &Options, dir: &DataDir) -> Result<bool, StoreError> {
     let names = |path: &Path| match options.disk.list(path) {
@@ -266,7 +279,11 @@ mod tests {
     fn forget_segment(dir: &Path) {
         let path = dir.join("IDENTITY");
         let text = std::fs::read_to_string(&path).unwrap();
-        let body: String = text.lines().filter(|l| !l.starts_with("segment ") && !l.starts_with("crc32c ")).map(|l| format!("{l}\n")).collect();
+        let body: String = text
+            .lines()
+            .filter(|l| !l.starts_with("segment ") && !l.starts_with("records ") && !l.starts_with("crc32c "))
+            .map(|l| format!("{l}\n"))
+            .collect();
         assert!(text.contains("\nsegment "), "{text}");
         std::fs::write(path, format!("{body}crc32c {:08x}\n", crc32c::crc32c(body.as_bytes()))).unwrap();
     }
@@ -339,28 +356,55 @@ mod tests {
         drop(store);
         assert_eq!(found(&options), (true, truth.clone()));
 
-        // The cache of another cluster; and one of this node which is ahead of the log, as if the log were an older backup.
+        // The cache of another cluster.
         let (a, b) = (tmp.path().join("a"), tmp.path().join("b"));
         fill(&Options::new(&b), 0, 60).await;
-        for foreign in [true, false] {
-            if !foreign {
-                let copied = std::process::Command::new("cp").arg("-r").arg(a.join("log")).arg(tmp.path().join("log.old")).status();
-                assert!(copied.unwrap().success());
-                fill(&options, 0, 30).await;
-                std::fs::remove_dir_all(a.join("log")).unwrap();
-                std::fs::rename(tmp.path().join("log.old"), a.join("log")).unwrap();
+        std::fs::remove_dir_all(a.join("state")).unwrap();
+        std::fs::rename(b.join("state"), a.join("state")).unwrap();
+        assert!(!found(&options).0);
+        let store = RaftStore::open(options.clone()).await.unwrap();
+        let world = store.world();
+        let now = format!("{:?} {:?}", world.resource_records().collect::<Vec<_>>(), world.outcome_records().collect::<Vec<_>>());
+        assert!(now == truth, "{now}");
+        store.shutdown().await.unwrap();
+        drop(store);
+        assert!(found(&options) == (true, truth), "it was rebuilt");
+    }
+
+    #[tokio::test]
+    async fn a_log_that_lost_its_end_is_refused_and_left_as_it_is() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (whole, dir, segment) = (tmp.path().join("whole"), tmp.path().join("dir"), "log/0000000000000000.log");
+        let options = |path: &Path| {
+            let sizes = Settings { segment_bytes: 64 << 10, ..Settings::lan() };
+            Options { profile: crate::Profile::Custom(sizes), ..Options::new(path) }
+        };
+        fill(&options(&whole), 0, 10).await;
+        let older_copy = std::fs::read(whole.join(segment)).unwrap();
+        fill(&options(&whole), 10, 30).await;
+        let good = std::fs::read(whole.join(segment)).unwrap();
+        let end = good.iter().rposition(|byte| *byte != 0).unwrap();
+        let zeroed = [&good[..end / 2], &vec![0; good.len() - end / 2][..]].concat();
+        let mut last_record_changed = good.clone();
+        last_record_changed[end] ^= 1;
+        // The log, and whether the directory is of a version that did not note its length. Then the state cache is the evidence.
+        let cases =
+            [(&zeroed[..], false), (&good[..end / 2], false), (&last_record_changed[..], false), (&older_copy[..], false), (&older_copy[..], true)];
+        for (case, (log, is_older_version)) in cases.into_iter().enumerate() {
+            copy(&whole, &dir);
+            std::fs::write(dir.join(segment), log).unwrap();
+            if is_older_version {
+                forget_segment(&dir);
             } else {
-                std::fs::remove_dir_all(a.join("state")).unwrap();
-                std::fs::rename(b.join("state"), a.join("state")).unwrap();
+                std::fs::remove_dir_all(dir.join("state")).unwrap();
             }
-            assert!(!found(&options).0);
-            let store = RaftStore::open(options.clone()).await.unwrap();
-            let world = store.world();
-            let now = format!("{:?} {:?}", world.resource_records().collect::<Vec<_>>(), world.outcome_records().collect::<Vec<_>>());
-            assert!(now == truth, "foreign {foreign}: {now}");
-            store.shutdown().await.unwrap();
-            drop(store);
-            assert!(found(&options) == (true, truth.clone()), "foreign {foreign}: it was rebuilt");
+            for _ in 0..2 {
+                let e = RaftStore::open(options(&dir)).await.map(|_| ()).unwrap_err().to_string();
+                assert!(e.contains("the store is damaged") && e.contains("its end is gone"), "case {case}: {e}");
+            }
+            assert!(std::fs::read(dir.join(segment)).unwrap() == log, "case {case}");
+            assert!(archive::recover(&options(&dir)).unwrap().resources > 0, "case {case}: an operator can accept the loss");
+            RaftStore::open(options(&dir)).await.unwrap().shutdown().await.unwrap();
         }
     }
 

@@ -449,6 +449,9 @@ impl RaftStore {
                 Ok(done) => done.map_err(|e| Fatal(e.to_string())),
                 Err(_) => Err(Fatal("the log could not be made durable in time".to_owned())),
             };
+            if synced.is_ok() && tokio::time::timeout(SYNC_DEADLINE, log.note_length()).await.is_err() {
+                tracing::warn!("the length of the Raft log could not be recorded in time");
+            }
         }
         let cache = self.cache.lock().take();
         if let Some(writer) = cache

@@ -1,7 +1,7 @@
 //! The data directory: who owns it, in which format it is, and that only one process has it open.
 //!
 //! ```text
-//! IDENTITY     format, cluster, node, version of the program, key of a directory that is all encrypted, a segment that the log has had,
+//! IDENTITY     format, cluster, node, version of the program, key of a directory that is all encrypted, how far the log went,
 //!              checksum (text); written first, so a directory without it holds no data
 //! LOCK         locked while a process has the directory open; holds its pid
 //! log/         crate::log
@@ -170,6 +170,10 @@ impl DataDir {
     /// Number of a segment that the log has had: it, or a later one, must be there. `None`: the directory may never have had a log.
     pub fn segment(&self) -> Option<u64> {
         self.file.contents().segment
+    }
+    /// How many records the log is known to have had. It is 0 in a directory of a version that did not note it.
+    pub fn durable_records(&self) -> u64 {
+        self.file.contents().records
     }
     /// The directory was made by this open.
     pub fn created(&self) -> bool {

@@ -71,6 +71,8 @@ pub trait LogStore: Send + Sync + 'static {
     fn before_newest(&self, bytes: u64) -> Option<Mark>;
     /// Makes everything so far durable. One sync serves all changes before it.
     fn sync(&self) -> Result<()>;
+    /// Records outside the log how much of it is durable, so that a log that loses its end later is refused. This takes two syncs of its own.
+    fn note_length(&self) -> Result<()>;
     /// How long to wait before a sync, see [`crate::disk::Disk::sync_delay`].
     fn sync_delay(&self) -> Duration {
         Duration::ZERO

@@ -24,6 +24,8 @@ pub(super) struct Contents {
     pub sealed: Option<String>,
     /// Number of a segment of the log that was durable: it, or a later one, is there for good.
     pub segment: Option<u64>,
+    /// How many records of the log, counted from its creation, were durable when this was written. The number never decreases.
+    pub records: u64,
 }
 
 /// What was read.
@@ -62,20 +64,24 @@ impl IdentityFile {
         Ok(())
     }
 
-    /// Notes that a segment of the log is durable. From then on a directory that has neither it nor a later one has lost its log.
-    pub(crate) fn has_segment(&self, number: u64) -> Result<()> {
-        self.change(|contents| contents.segment = contents.segment.max(Some(number)))
+    /// Notes that the log is durable up to this segment and this many records. A shorter log is refused from then on.
+    pub(crate) fn note_log(&self, segment: u64, records: u64) -> Result<()> {
+        self.change(|contents| (contents.segment, contents.records) = (contents.segment.max(Some(segment)), contents.records.max(records)))
     }
 }
 
 pub(super) fn write_identity(disk: &dyn Disk, path: &Path, found: &Found) -> Result<()> {
-    let Found { identity: Identity { cluster, node }, format, contents: Contents { sealed, segment } } = found;
+    let Found { identity: Identity { cluster, node }, format, contents: Contents { sealed, segment, records } } = found;
     let mut body = format!("{TITLE}\nformat {format}\ncluster {cluster}\nnode {node}\nprogram {}\n", env!("CARGO_PKG_VERSION"));
     if let Some(id) = sealed {
         body += &format!("encryption {id}\n");
     }
     if let Some(number) = segment {
         body += &format!("segment {number}\n");
+    }
+    // Versions that do not know this line skip it.
+    if *records > 0 {
+        body += &format!("records {records}\n");
     }
     let text = format!("{body}crc32c {:08x}\n", crc32c::crc32c(body.as_bytes()));
     replace_file(disk, path, IDENTITY, text.as_bytes()).map_err(|e| StoreError::io("write to", &path.join(IDENTITY), e))
@@ -111,5 +117,6 @@ pub(super) fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Found> {
         node: field("node")?.parse().map_err(|_| damaged("the node is not a number"))?,
     };
     let segment = optional("segment").map(str::parse).transpose().map_err(|_| damaged("the segment is not a number"))?;
-    Ok(Found { identity, format: found, contents: Contents { sealed: optional("encryption").map(str::to_owned), segment } })
+    let records = optional("records").map_or(Ok(0), str::parse).map_err(|_| damaged("the count of records is not a number"))?;
+    Ok(Found { identity, format: found, contents: Contents { sealed: optional("encryption").map(str::to_owned), segment, records } })
 }

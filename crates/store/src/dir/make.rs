@@ -128,7 +128,7 @@ impl NewDir {
             self.sync(&sub)?;
         }
         check_keys(&*self.disk, &self.path, self.keyring.as_deref(), None)?;
-        let contents = Contents { sealed: None, segment: FileLog::newest_segment(&*self.disk, &self.log())? };
+        let contents = Contents { sealed: None, segment: FileLog::newest_segment(&*self.disk, &self.log())?, records: 0 };
         write_identity(&*self.disk, &self.path, &Found { identity: self.identity, format: FORMAT_VERSION, contents })?;
         // A mark beside an identity has no meaning.
         if let Err(e) = self.disk.remove_file(&self.path.join(MAKING)) {

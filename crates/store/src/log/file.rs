@@ -6,7 +6,7 @@ use super::{
     spare::{SPARE, Spare},
 };
 use crate::{
-    dir::IdentityFile,
+    dir::{DataDir, IdentityFile},
     disk::{Disk, DiskFile},
     error::{Result, StoreError},
     seal::{Keyring, Nonces, Seal},
@@ -47,7 +47,7 @@ pub struct FileLog {
     pub(super) inner: Mutex<Inner>,
     /// Their oldest needs the entries after it.
     snapshots: OnceLock<Arc<SnapshotStore>>,
-    /// Says which segments there have been.
+    /// Records how far the log went.
     pub(super) noted: OnceLock<Arc<IdentityFile>>,
 }
 
@@ -141,13 +141,21 @@ impl FileLog {
     /// error, as is a segment whose key `keyring` does not have ([`StoreError::Locked`]), and then no file was changed. With a keyring
     /// everything that is written is sealed; older segments stay as they are until [`FileLog::reseal`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, identity: Identity, options: FileLogOptions, keyring: Option<Arc<Keyring>>) -> Result<FileLog> {
-        let log = FileLog::closed(disk, dir, identity, options, keyring);
-        let mut inner = log.recover()?;
+        FileLog::closed(disk, dir, identity, options, keyring).recovered(0)
+    }
+
+    /// Opens the log of a data directory as [`FileLog::open`] does, and refuses one that is shorter than the directory has noted.
+    pub fn open_in(dir: &DataDir, options: FileLogOptions) -> Result<FileLog> {
+        FileLog::closed(dir.disk().clone(), &dir.log(), dir.identity(), options, dir.keyring().cloned()).recovered(dir.durable_records())
+    }
+
+    fn recovered(self, durable_records: u64) -> Result<FileLog> {
+        let mut inner = self.recover(durable_records)?;
         if inner.segments.is_empty() {
-            log.roll(&mut inner, 0)?;
+            self.roll(&mut inner, 0)?;
         }
-        *log.inner.lock() = inner;
-        Ok(log)
+        *self.inner.lock() = inner;
+        Ok(self)
     }
 
     /// Opens the log as [`FileLog::open`] does, for reading alone: no file is changed, and what would change one is refused.
@@ -237,7 +245,7 @@ impl FileLog {
         (inner.tail, inner.capacity) = (head.len() as u64, capacity);
         (inner.seq, inner.synced) = (seq, seq);
         // Without it the segment is not missed when it is gone; that is no reason to refuse a write.
-        if let Some(Err(e)) = self.noted.get().map(|file| file.has_segment(number)) {
+        if let Some(Err(e)) = self.noted.get().map(|file| file.note_log(number, seq)) {
             tracing::warn!("{e}");
         }
         Ok(())
@@ -456,6 +464,14 @@ impl LogStore for FileLog {
             return Err(poison(&mut inner, e));
         }
         Ok(())
+    }
+
+    fn note_length(&self) -> Result<()> {
+        let end = {
+            let inner = self.inner.lock();
+            inner.segments.back().map(|segment| (segment.number, inner.synced))
+        };
+        self.noted.get().zip(end).map_or(Ok(()), |(file, (segment, records))| file.note_log(segment, records))
     }
 
     fn prepare(&self, bytes: u64) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Opening a [`FileLog`]: everything is read and checked before anything is changed.
 
 use super::{
-    FileLog,
+    FileLog, LogStore,
     file::{Inner, Segment, Slot, segment_name},
     format::{HEADER_BYTES, Kind, Parsed, check_segment_header, open_payload, parse_record},
 };
@@ -49,15 +49,18 @@ impl FileLog {
         Ok(names.iter().filter_map(|name| segment_number(name)).max())
     }
 
-    /// From now on this file knows the newest segment, so that its loss is noticed.
+    /// From now on this file records how far the log went, so that a loss of its end is noticed.
     pub fn note_in(&self, file: &Arc<IdentityFile>) -> Result<()> {
-        let newest = self.inner.lock().segments.back().map(|s| s.number);
         self.noted.set(file.clone()).ok();
-        newest.map_or(Ok(()), |number| file.has_segment(number))
+        self.note_length()
     }
 
-    pub(super) fn recover(&self) -> Result<Inner> {
+    pub(super) fn recover(&self, durable_records: u64) -> Result<Inner> {
         let Scan { mut inner, last: Tail { cut, unproven, unproven_at }, leftovers } = self.scan()?;
+        if inner.seq < durable_records {
+            let what = format!("the log ends after {} records, but {durable_records} had been written, so its end is gone", inner.seq);
+            return Err(StoreError::damaged(inner.segments.back().map_or(&self.dir, |s| &s.path), inner.tail, what));
+        }
         // From here on nothing that was durable is touched.
         if let (Some(at), Some(segment)) = (cut, inner.segments.back()) {
             tracing::warn!("{}: cutting an incomplete record at byte {at}, it was never acknowledged", segment.path.display());
