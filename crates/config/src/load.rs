@@ -88,6 +88,15 @@ fn nearest(key: &str) -> &'static str {
     all.min_by_key(|k| distance(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
 }
 
+/// An unknown key for a message. A missing blank or colon makes a value part of the key, and the value may be a token.
+fn shown_key(key: &str) -> String {
+    let name = key.split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c)).next().unwrap_or_default();
+    let parts: Vec<&str> =
+        name.split('.').take_while(|part| part.len() <= 48 && !part.starts_with("eyJ") && !part.starts_with("ikada-join")).collect();
+    let shown = parts.join(".");
+    if shown == key { shown } else { format!("{shown}…") }
+}
+
 /// Variables that former versions had for a setting which Kuma calls otherwise.
 const FORMER: &[(&str, &str)] = &[("API_SERVER_HTTPS_CLIENT_CERTS_CA_FILE", "apiServer.https.tlsCaFile")];
 
@@ -108,10 +117,11 @@ fn document(text: &str) -> Result<(Value, Lines)> {
         [one] => "\n".repeat(one.line - 1) + &one.text.replace("\n\u{feff}", "\n"),
         _ => text.to_owned(),
     };
-    match (serde_saphyr::from_str(&text), found.get(1)) {
+    // A snippet would print the lines around a mistake, and those may have a token.
+    match (serde_saphyr::from_str_with_options(&text, serde_saphyr::options! { with_snippet: false }), found.get(1)) {
         (Ok(value), _) => Ok((value, Lines::read(&text, 1))),
         (Err(_), Some(second)) => bail!("the configuration must be one document: a second begins in line {}", second.first_line()),
-        (Err(e), None) => bail!("{e}"),
+        (Err(e), None) => bail!("{}", e.to_string().replace('\n', " ")),
     }
 }
 
@@ -187,10 +197,10 @@ impl Values {
             if let Some(rest) = key.strip_prefix("store.postgres") {
                 if let Value::Object(m) = value {
                     for k in m.keys() {
-                        self.warnings.push(postgres_warning(&format!("{key}.{k} in {origin}"), k));
+                        self.warnings.push(postgres_warning(&format!("{} in {origin}", shown_key(&format!("{key}.{k}"))), k));
                     }
                 } else {
-                    self.warnings.push(postgres_warning(&format!("{key} in {origin}"), rest.trim_start_matches('.')));
+                    self.warnings.push(postgres_warning(&format!("{} in {origin}", shown_key(&key)), rest.trim_start_matches('.')));
                 }
                 continue;
             }
@@ -218,7 +228,7 @@ impl Values {
                     _ => bail!("{key} in {origin}: must be a mapping"),
                 }
             } else {
-                bail!("unknown setting {key:?} in {origin}; did you mean {:?}?", nearest(&key));
+                bail!("unknown setting {:?} in {origin}; did you mean {:?}?", shown_key(&key), nearest(&shown_key(&key)));
             }
         }
         Ok(())
@@ -369,7 +379,13 @@ fn check(setting: &Setting, value: &Value) -> Result<()> {
         ValueKind::Text => "text",
         ValueKind::List => "a list",
     };
-    bail!("must be {wanted}, not {value}")
+    // A list, a mapping or a text of several words may have swallowed the next line, and a token with it.
+    match value {
+        Value::Array(_) => bail!("must be {wanted}, not a list"),
+        Value::Object(_) => bail!("must be {wanted}, not a mapping"),
+        Value::String(text) if text.len() > 32 || text.contains(char::is_whitespace) => bail!("must be {wanted}"),
+        _ => bail!("must be {wanted}, not {value}"),
+    }
 }
 
 /// `None`: the variable is empty, which counts as one that is not set: a unit may hand through a variable that nobody filled.
@@ -487,6 +503,28 @@ mod tests {
         }
         let v = Values::load(Some(file("dpServer:\n  # far\n  port: 70000\n").path()), []).unwrap();
         assert!(v.number::<u16>("dpServer.port").unwrap_err().to_string().ends_with(", line 3): 70000 is out of range"));
+    }
+
+    #[test]
+    fn a_mistake_is_one_line_without_the_values_near_it() {
+        for auth in [
+            "auth:\n        tokenInline: hunter2\n\t x: 1",
+            "auth:\n        tokenInline: \"hunter2\n",
+            "auth:\n        tokenInline: hunter2\n        tokenInline: hunter2",
+            "auth:\n        tokenInline: hunter2: x",
+            "auth: {tokenInline:hunter2}",
+            "auth: {tokenInline hunter2}",
+            "auth: {tokenInline: [hunter2]}",
+            "auth: {tokenInline: {hunter2}}",
+            "auth: {tokenInline: *hunter2}",
+            "auth: {tokenInline: !!int hunter2}",
+            "auth: {eyJhunter2.hunter2.hunter2}",
+            "tlsSkipVerify: true\n        tokenInline hunter2",
+        ] {
+            let text = format!("multizone:\n  zone:\n    kds:\n      {auth}\n");
+            let error = format!("{:#}", Values::load(Some(file(&text).path()), []).expect_err(auth));
+            assert!(!error.contains("hunter2") && !error.contains('\n') && error.contains("line "), "{auth}: {error}");
+        }
     }
 
     #[test]
