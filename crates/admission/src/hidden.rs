@@ -1,5 +1,5 @@
-//! Keys in resources are not shown to anybody. In their place stands a text that says so, and which stands for the stored key when it comes back
-//! with a PUT: what was read can be changed and written.
+//! Only callers who may read Secrets see the keys that are written into other resources. Everybody else gets a stand-in, and a PUT with that
+//! stand-in keeps the stored key, so that they can still read, change and write the resource.
 
 use ikada_model::{
     Kind, Violation,
@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 /// What stands for a key. Its digest tells the keys of a resource apart, wherever they are moved, and tells nothing about them: they have too many
 /// bits to be guessed.
-fn stand_in(key: &str) -> String {
+pub fn stand_in(key: &str) -> String {
     let digest = Sha256::digest(key);
     digest.iter().take(8).fold(MARK.to_owned(), |text, byte| format!("{text}{byte:02x}"))
 }

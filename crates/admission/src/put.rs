@@ -1,6 +1,8 @@
 //! What becomes of a resource that somebody wants to write.
 
-use crate::{Refusal, Settings, dataplane::check_membership, envoy, external_services, hidden, limits::Limits, mesh, revocations, synced};
+use crate::{
+    Refusal, Settings, dataplane::check_membership, envoy, external_services, hidden, limits::Limits, mesh, registration, revocations, synced,
+};
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violations, dataplane::prepare_dataplane, decode, envoy_rules, ident, labels,
     labels::Rules,
@@ -14,7 +16,7 @@ use std::borrow::Cow;
 pub enum Author {
     /// A client of the API.
     Client,
-    /// The proxy whose Dataplane it is. As in Kuma its labels are taken as they are: a proxy that could connect has to be able to come back.
+    /// The proxy whose Dataplane it is. The control plane replaces the labels that say where the proxy is and what it is called.
     Proxy,
 }
 
@@ -56,6 +58,7 @@ fn refused(out: Violations, refusal: fn(Vec<ikada_model::Violation>) -> Refusal)
 pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Option<&Resource>, now: Timestamp) -> Result<Vec<Op>, Refusal> {
     let Wish { key, labels, spec, author } = wish;
     let kind = key.kind;
+    let labels = &*if author == Author::Proxy { Cow::Owned(registration::labels(settings, key, labels, current)?) } else { Cow::Borrowed(labels) };
     let computed = computed_labels(settings, key, labels, spec.value());
     if kind == Kind::Dataplane && current.is_none() && author == Author::Client {
         labels::check_workload(settings.mode, labels).map_err(Refusal::Workload)?;

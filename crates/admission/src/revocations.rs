@@ -1,23 +1,76 @@
-//! Secrets that are lists of revoked tokens.
+//! Checks the Secrets that list revoked tokens. A write either revokes what it names, is rejected, or is answered with a warning.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Key, Kind, Violation};
-use ikada_pki::token::{KeyScope, Revocations};
+use ikada_pki::token::{KeyScope, RevocationEntry, Revocations};
+use ikada_world::World;
 use serde_json::Value;
 
-/// Refuses a list of revoked tokens that would not do what it looks like.
+const DATAPLANE_LIST: &str = "dataplane-token-revocations";
+/// The most warnings about the entries of one list.
+const MAX_WARNINGS: usize = 5;
+
+/// The tokens that a secret revokes, or `None` if it is no revocation list.
 ///
 /// # Errors
-/// The secret is such a list, and not all in it is an id.
-pub fn check(key: &Key, spec: &Value) -> Result<(), Violation> {
-    let of_dataplanes = || KeyScope::Dataplane { mesh: key.mesh.to_string() }.revocations_name();
-    let listed = match key.kind {
-        Kind::GlobalSecret => {
-            [KeyScope::User, KeyScope::Zone].iter().any(|s| *key.name == *s.revocations_name()) || key.name.starts_with(&of_dataplanes())
+/// It is named like a list, but nothing would read it.
+fn scope_of(key: &Key) -> Result<Option<KeyScope>, String> {
+    if !matches!(key.kind, Kind::Secret | Kind::GlobalSecret) {
+        return Ok(None);
+    }
+    if let Some(scope) = [KeyScope::User, KeyScope::Zone].into_iter().find(|scope| *key.name == *scope.revocations_name()) {
+        let wrong_kind = || format!("{} must be a GlobalSecret: a Secret of that name revokes nothing", key.name);
+        return if key.kind == Kind::GlobalSecret { Ok(Some(scope)) } else { Err(wrong_kind()) };
+    }
+    let Some(suffix) = key.name.strip_prefix(DATAPLANE_LIST) else { return Ok(None) };
+    match suffix.strip_prefix('-') {
+        Some(mesh) if key.kind == Kind::GlobalSecret || *mesh == *key.mesh => Ok(Some(KeyScope::Dataplane { mesh: mesh.to_owned() })),
+        _ => {
+            let mesh = if key.mesh.is_empty() { "<mesh>" } else { &key.mesh };
+            Err(format!("a list of this name revokes nothing: the revoked dataplane tokens of a mesh are in {DATAPLANE_LIST}-{mesh}"))
         }
-        Kind::Secret => *key.name == *of_dataplanes(),
-        _ => false,
+    }
+}
+
+fn data(spec: &Value) -> Vec<u8> {
+    spec["data"].as_str().and_then(|data| STANDARD.decode(data).ok()).unwrap_or_default()
+}
+
+/// Rejects a list of revoked tokens that would not do what it looks like.
+///
+/// # Errors
+/// The list has the wrong name or kind, an entry that can revoke nothing, or a token that belongs into another list.
+pub(crate) fn check(key: &Key, spec: &Value) -> Result<(), Violation> {
+    let Some(scope) = scope_of(key).map_err(|reason| Violation::new("name", reason))? else { return Ok(()) };
+    let data = data(spec);
+    Revocations::check(&data).map_err(|reason| Violation::new("data", reason))?;
+    for (entry, number) in Revocations::entries(&String::from_utf8_lossy(&data)).zip(1..) {
+        let RevocationEntry::Token { claims, .. } = entry else { continue };
+        // A dataplane token without a mesh is valid in every mesh.
+        let fits_any_mesh = |own: &KeyScope| matches!((own, &scope), (KeyScope::Dataplane { mesh }, KeyScope::Dataplane { .. }) if mesh.is_empty());
+        if let Some(own) = KeyScope::of_claims(&claims).filter(|own| *own != scope && !fits_any_mesh(own)) {
+            return Err(Violation::new("data", format!("entry {number} is a token that only the list {:?} can revoke", own.revocations_name())));
+        }
+    }
+    Ok(())
+}
+
+/// The warnings for the writer of a list that passed [`check`].
+pub fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
+    let Ok(Some(scope)) = scope_of(key) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    if let KeyScope::Dataplane { mesh } = &scope
+        && world.mesh(mesh).is_none()
+    {
+        warnings.push(format!("{} revokes nothing, because there is no mesh {mesh:?}", key.name));
+    }
+    let of_entry = |(entry, number): (RevocationEntry, usize)| match entry {
+        RevocationEntry::Id => None,
+        RevocationEntry::Reformatted { id } | RevocationEntry::Token { id: Some(id), .. } => {
+            Some(format!("data: entry {number} revokes the token with the id {id:.64}, but Kuma and earlier versions of Ikada need exactly that id"))
+        }
+        _ => Some(format!("data: entry {number} is not a UUID, so it revokes no token that Ikada or Kuma has issued; write the token's `jti` claim")),
     };
-    let data = spec.get("data").and_then(Value::as_str).filter(|_| listed).and_then(|d| STANDARD.decode(d).ok());
-    data.map_or(Ok(()), |data| Revocations::check(&data).map_err(|reason| Violation::new("data", reason)))
+    warnings.extend(Revocations::entries(&String::from_utf8_lossy(&data(spec))).zip(1..).filter_map(of_entry).take(MAX_WARNINGS));
+    warnings
 }

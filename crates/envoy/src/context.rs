@@ -66,6 +66,8 @@ pub struct Settings {
     pub spire_socket: String,
     /// `xdsServer.generationBudget`: how much generating one proxy may take.
     pub budget: Limits,
+    /// Ports on which a control plane trusts local callers. A sidecar that forwards to one of them never uses a local source address.
+    pub control_plane_ports: Vec<u32>,
 }
 
 impl Settings {
@@ -85,6 +87,7 @@ impl Default for Settings {
             hosts: Arc::default(),
             dns_domain: "mesh".into(),
             service_vip_port: 80,
+            control_plane_ports: Vec::new(),
             spire_socket: "/tmp/spire-agent/public/api.sock".into(),
             budget: Limits::PROXY,
         }

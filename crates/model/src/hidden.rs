@@ -12,11 +12,17 @@ pub enum Form {
     Base64,
 }
 
-/// Fields that hold data themselves, and how. With another name above them they are a certificate or a template.
-const SOURCES: [(&str, Form); 4] =
-    [("inline", Form::Base64), ("inlineString", Form::Text), ("inlineBytes", Form::Base64), ("insecureInline", Form::Text)];
+/// Fields that hold data themselves, and its form. The data is secret when the field above them has a secret name.
+const SOURCES: [(&str, Form); 6] = [
+    ("inline", Form::Base64),
+    ("inlineString", Form::Text),
+    ("inline_string", Form::Text),
+    ("inlineBytes", Form::Base64),
+    ("inline_bytes", Form::Base64),
+    ("insecureInline", Form::Text),
+];
 /// What the names of fields with secrets have in them.
-const SECRET: [&str; 5] = ["key", "token", "password", "secret", "credential"];
+const SECRET: [&str; 6] = ["key", "token", "password", "secret", "credential", "pkcs12"];
 /// The label of a private key in PEM, and how base64 writes it at each of its three offsets.
 const PEM: &str = "PRIVATE KEY";
 const PEM_BASE64: [&str; 3] = ["UFJJVkFURSBLRV", "BSSVZBVEUgS0VZ", "QUklWQVRFIEtFW"];
@@ -38,48 +44,80 @@ fn key_in(text: &str) -> Option<Form> {
     PEM_BASE64.iter().any(|p| text.contains(p)).then_some(Form::Base64)
 }
 
+fn names_a_source(text: &str) -> bool {
+    text.contains("inline") || text.contains("insecureInline")
+}
+
 /// Whether JSON text might hold a secret: a quick look that spares the long one.
 pub fn may_hold(json: &str) -> bool {
-    SOURCES.iter().any(|(name, _)| json.contains(name)) || key_in(json).is_some()
+    names_a_source(json) || key_in(json).is_some()
+}
+
+/// What the position of a value in a document says about it. The default is the top of a document.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Position {
+    /// The value is in a field with a secret name.
+    has_secret_name: bool,
+    /// A string here is a secret in this form.
+    form: Option<Form>,
+    /// The document is itself a string of another one, and its strings are not searched for further documents.
+    is_embedded: bool,
+}
+
+impl Position {
+    /// The position of a field of the object at this position. The items of a list have the position of the list.
+    #[must_use]
+    pub fn field(self, name: &str) -> Position {
+        let source = SOURCES.iter().find(|(source, _)| self.has_secret_name && *source == name).map(|(_, form)| *form);
+        Position { has_secret_name: is_secret_name(name), form: source.or(self.form.filter(|_| name == "value")), ..self }
+    }
+
+    /// The position of the field `value` in a JSON Patch operation with this `path`.
+    #[must_use]
+    pub fn patched(self, path: &str) -> Position {
+        let names = path.split('/').filter(|part| !part.bytes().all(|b| b.is_ascii_digit() || b == b'-'));
+        names.fold(self, Position::field)
+    }
+
+    /// The form of this string if it is a secret or contains one. A MeshProxyPatch has Envoy's resources as strings of YAML or JSON.
+    pub fn secret_form(self, text: &str) -> Option<Form> {
+        self.form.or_else(|| key_in(text)).or_else(|| {
+            let mut document = (!self.is_embedded && names_a_source(text)).then(|| crate::yaml::parse_snippet(text).ok())??;
+            let mut form = None;
+            walk(&mut document, &mut String::new(), Position { is_embedded: true, ..self }, &mut |_, _, _| form = Some(Form::Text));
+            form
+        })
+    }
 }
 
 /// Calls `f` with the path, the text and the form of every secret in a tree. Texts may be changed.
 pub fn visit(value: &mut Value, f: &mut dyn FnMut(&str, &mut String, Form)) {
-    walk(value, &mut String::new(), false, f);
+    walk(value, &mut String::new(), Position::default(), f);
 }
 
-fn walk(value: &mut Value, path: &mut String, secret: bool, f: &mut dyn FnMut(&str, &mut String, Form)) {
+fn walk(value: &mut Value, path: &mut String, at: Position, f: &mut dyn FnMut(&str, &mut String, Form)) {
     let len = path.len();
     match value {
         Value::String(text) => {
-            if let Some(form) = key_in(text) {
+            if let Some(form) = at.secret_form(text) {
                 f(path, text, form);
             }
         }
         Value::Array(items) => {
             for (i, item) in items.iter_mut().enumerate() {
                 path.push_str(&format!("[{i}]"));
-                walk(item, path, secret, f);
+                walk(item, path, at, f);
                 path.truncate(len);
             }
         }
         Value::Object(map) => {
+            let patched = map.get("path").and_then(Value::as_str).map(|pointer| at.patched(pointer));
             for (name, item) in map {
                 if !path.is_empty() {
                     path.push('.');
                 }
                 path.push_str(name);
-                let source = SOURCES.iter().find(|(source, _)| secret && source == name);
-                match (source, item) {
-                    (Some((_, form)), Value::String(text)) => f(path, text, *form),
-                    (Some((_, form)), Value::Object(inner)) if inner.get("value").is_some_and(Value::is_string) => {
-                        if let Some(Value::String(text)) = inner.get_mut("value") {
-                            path.push_str(".value");
-                            f(path, text, *form);
-                        }
-                    }
-                    (_, item) => walk(item, path, is_secret_name(name), f),
-                }
+                walk(item, path, patched.filter(|_| name == "value").unwrap_or_else(|| at.field(name)), f);
                 path.truncate(len);
             }
         }
@@ -141,5 +179,17 @@ mod tests {
             assert!(may_hold(&json!([STANDARD.encode(&text)]).to_string()) && may_hold(&json!([text]).to_string()));
         }
         assert!(!may_hold(r#"{"networking":{"address":"10.0.0.1"}}"#));
+    }
+
+    #[test]
+    fn secrets_without_pem_are_found_in_patches() {
+        let patch = |value: &str| found(json!({"cluster": {"value": value}}));
+        assert_eq!(patch("tls_certificates:\n- private_key: {inline_bytes: MHcC}\n"), ["cluster.value"]);
+        assert_eq!(patch(r#"{"genericSecret": {"secret": {"inlineString": "hunter2"}}}"#), ["cluster.value"]);
+        assert!(patch("defaultSourceCode: {inlineString: 'function f() end'}").is_empty());
+        let operation = |path: &str, value: Value| found(json!([{"op": "add", "path": path, "value": value}]));
+        assert_eq!(operation("/tlsCertificates/0/password/inlineString", json!("hunter2")), ["[0].value"]);
+        assert_eq!(operation("/sessionTicketKeys/keys/-", json!({"inlineBytes": "MHcC"})), ["[0].value.inlineBytes"]);
+        assert!(operation("/tlsCertificates/0/certificateChain/inlineString", json!("c")).is_empty());
     }
 }

@@ -9,6 +9,7 @@ pub mod decode;
 pub mod duration;
 pub mod envoy_rules;
 pub mod escape;
+pub mod forwarding;
 pub mod hidden;
 pub mod hostname;
 pub mod ident;

@@ -171,7 +171,8 @@ impl BootstrapRequest {
         // A YAML reader reads JSON too, but Go's escapes are JSON's: try that first.
         let value: Value = match serde_json::from_str(&self.dataplane_resource) {
             Ok(v) => v,
-            Err(_) => serde_saphyr::from_str(&self.dataplane_resource).map_err(|e| invalid(format!("is neither JSON nor YAML: {e}")))?,
+            // The caller is not authenticated, so aliases are not expanded.
+            Err(_) => ikada_model::yaml::parse_snippet(&self.dataplane_resource).map_err(|e| invalid(format!("is neither JSON nor YAML: {e}")))?,
         };
         let wanted = self.proxy_type.resource().name();
         match value.get("type").and_then(Value::as_str) {

@@ -29,6 +29,7 @@ use envoy_types::pb::envoy::{
         },
     },
 };
+use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
 use ikada_model::{dataplane::Inbound, mesh::TlsMode};
 use ikada_policy::InboundKey;
 use std::{net::IpAddr, sync::Arc};
@@ -120,8 +121,12 @@ fn add_cluster(sidecar: &SidecarView<'_>, set: &mut ResourceSet, i: &Inb<'_>, tr
         item.speak(if i.protocol == Protocol::Http { HttpVersion::One } else { HttpVersion::Two });
     }
     let ip: Option<IpAddr> = address.parse().ok();
-    if transparent && !ip.is_some_and(|ip| ip.is_loopback()) {
-        let source = if address.contains(':') { "::6" } else { "127.0.0.6" };
+    let is_loopback = ip.is_some_and(|ip| ip.is_loopback());
+    // A control plane would take the clients of a TCP inbound for its local administrator. An HTTP inbound adds a forwarding header.
+    let reaches_control_plane = !i.protocol.is_http() && sidecar.context.settings.control_plane_ports.contains(&i.inbound.workload_port());
+    let binds_source = if is_loopback { reaches_control_plane } else { transparent };
+    if binds_source {
+        let source = &if address.contains(':') { SOURCE_V6.to_string() } else { SOURCE_V4.to_string() };
         item.cluster.upstream_bind_config = Some(BindConfig { source_address: Some(socket_address(source, 0)), ..Default::default() });
     }
     set.add_cluster(item);

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod cases;
 mod common;
+mod forwarding;
 mod live;
 mod live_zones;
 mod naming;

@@ -28,6 +28,14 @@ pub enum KeyScope {
 }
 
 impl KeyScope {
+    /// The keys that sign a token with these claims. Only zone tokens have a scope, and only user tokens have groups.
+    pub fn of_claims(claims: &serde_json::Value) -> Option<KeyScope> {
+        match (claims.get("Scope"), claims.get("Groups"), claims.get("Mesh")) {
+            (Some(_), ..) => Some(KeyScope::Zone),
+            (_, Some(_), _) => Some(KeyScope::User),
+            (.., mesh) => Some(KeyScope::Dataplane { mesh: mesh?.as_str()?.to_owned() }),
+        }
+    }
     /// Name without serial: the key with serial 0.
     pub fn prefix(&self) -> String {
         match self {

@@ -3,9 +3,11 @@
 mod check;
 mod claims;
 mod keys;
+mod revocations;
 mod validate;
 
 pub use check::{DataplaneFacts, ZoneProxy, check_dataplane, check_zone};
 pub use claims::{Claims, DataplaneClaims, UserClaims, ZoneClaims};
 pub use keys::{KeyScope, SigningKey, VerificationKeys, generate_signing_key, public_key_pem};
-pub use validate::{CLOCK_SKEW, MAX_TOKEN_BYTES, Revocations, TokenError, Validated, issue, key_id, validate};
+pub use revocations::{RevocationEntry, Revocations};
+pub use validate::{CLOCK_SKEW, MAX_TOKEN_BYTES, TokenError, Validated, issue, key_id, unverified_claims, validate};

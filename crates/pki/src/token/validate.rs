@@ -1,13 +1,11 @@
 //! Issuing and validating.
 
-use super::{Claims, KeyScope, SigningKey, VerificationKeys};
+use super::{Claims, KeyScope, Revocations, SigningKey, VerificationKeys};
 use crate::{Error, Result};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, Header, Validation, errors::ErrorKind};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{
-    collections::BTreeSet,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 /// `iat` and `nbf` lie this far before the moment of issuing, against skewed clocks.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -40,47 +38,6 @@ impl TokenError {
     /// The error for a missing key, e.g. when none exists to issue with (`kid` `1`).
     pub fn signing_key_not_found(scope: &KeyScope, kid: &str) -> TokenError {
         TokenError::SigningKeyNotFound { kid: kid.to_owned(), resource: scope.describe(kid) }
-    }
-}
-
-/// The ids of a list.
-fn ids(text: &str) -> impl Iterator<Item = &str> {
-    let between = |c: char| c == ',' || c.is_whitespace() || matches!(c, '\u{feff}' | char::REPLACEMENT_CHARACTER);
-    text.split(between).filter(|id| !id.is_empty())
-}
-
-/// Ids of revoked tokens.
-#[derive(Debug, Clone, Default)]
-pub struct Revocations(BTreeSet<String>);
-
-impl Revocations {
-    /// Reads a revocation secret's data: `jti`s with commas or white space between them. May be called for several secrets. Whatever an editor
-    /// adds at the start of a file or at the end of lines does not bring a token back to life.
-    pub fn add(&mut self, data: impl AsRef<[u8]>) {
-        let text: String = String::from_utf8_lossy(data.as_ref()).chars().filter(|c| *c != '\0').collect();
-        self.0.extend(ids(&text).map(str::to_owned));
-        // An id of a foreign issuer may have a blank in it: between commas it counts as a whole, too.
-        self.0.extend(text.split(',').map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned));
-    }
-    /// Whether data that is to be stored says what it revokes.
-    ///
-    /// # Errors
-    /// For people: what is no id, and how to write the list.
-    pub fn check(data: &[u8]) -> std::result::Result<(), String> {
-        const HOW: &str = "write the ids (`jti`) of the tokens with commas, blanks or new lines between them";
-        let text = std::str::from_utf8(data).map_err(|_| format!("is no text in UTF-8: {HOW}"))?;
-        let known = |c: char| c.is_ascii_alphanumeric() || "-_.:/+=@~".contains(c);
-        match ids(text).find(|id| id.contains(|c| !known(c))) {
-            None => Ok(()),
-            Some(id) => {
-                let shown: String = id.chars().take(64).flat_map(char::escape_debug).collect();
-                Err(format!("\"{shown}\" is no id of a token: {HOW}"))
-            }
-        }
-    }
-    /// Whether this token id is revoked.
-    pub fn contains(&self, id: &str) -> bool {
-        self.0.contains(id)
     }
 }
 
@@ -139,6 +96,12 @@ pub fn key_id(token: &str) -> Option<String> {
         return None;
     }
     jsonwebtoken::decode_header(token).ok()?.kid
+}
+
+/// The payload of a token, without a check of its signature. It may select the keys to verify the token with, and nothing else.
+pub fn unverified_claims(token: &str) -> Option<serde_json::Value> {
+    let payload = token.split('.').nth(1).filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?).ok().filter(serde_json::Value::is_object)
 }
 
 fn reason(error: &jsonwebtoken::errors::Error) -> String {

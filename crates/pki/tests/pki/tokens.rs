@@ -118,6 +118,34 @@ fn revoked_ids_are_refused() {
 }
 
 #[test]
+fn an_id_revokes_its_token_in_every_form() {
+    let token = issue(&UserClaims::default(), &key(), DAY, now()).unwrap();
+    let id = payload(&token)["jti"].as_str().unwrap().to_owned();
+    let forms = [
+        token.clone(),
+        format!("Bearer {token}"),
+        id.to_uppercase(),
+        id.replace('-', ""),
+        format!("jti={id}"),
+        format!("jti: {id}"),
+        format!("urn:uuid:{id}"),
+    ];
+    // These are rejected at a write, but an earlier version may have stored them.
+    let stored = [format!("\"{id}\""), format!("[\"{id}\"]"), format!("{{{id}}}")];
+    for form in forms.iter().chain(&stored) {
+        let mut revoked = Revocations::default();
+        revoked.add(format!("other,{form}\n"));
+        assert_eq!(validate::<UserClaims>(&token, &keys(KeyScope::User), &revoked, now()), Err(TokenError::Revoked), "{form}");
+        assert_eq!(Revocations::check(form.as_bytes()).is_ok(), forms.contains(form), "{form}");
+    }
+    assert!(Revocations::check(&id.as_bytes()[1..]).unwrap_err().contains("not a complete id"));
+    for damaged in [&token[..100], &format!("\"{token}\"")] {
+        let why = Revocations::check(damaged.as_bytes()).unwrap_err();
+        assert!(why.starts_with("entry 1 ") && !why.contains("eyJ"), "{why}");
+    }
+}
+
+#[test]
 fn lists_of_revoked_ids_are_read_as_people_write_them() {
     for list in
         ["a,b,c", "a, b, c", "a\nb\nc\n", "a\r\nb\r\nc\r\n", "a b\tc", ",a,,\n b ;x\n\nc", "\u{feff}a\r\nb\u{a0}c\n\n", "a\0\r\0\n\0b\0\n\0c\0"]
