@@ -1,4 +1,4 @@
-# A standalone zone on one node: what `ikada-cp run` does without any configuration, written out.
+# A standalone zone on one node: the defaults of `ikada-cp run` written out, except that the API is closed.
 # Keys are Kuma's; `raft:` takes the place of `store.postgres:`. Every key can also be set as IKADA_… or KUMA_… variable.
 mode: zone
 raft:
@@ -14,6 +14,10 @@ multizone:
 apiServer:
   http: {enabled: true, interface: 0.0.0.0, port: 5681}
   https: {enabled: true, interface: 0.0.0.0, port: 5682}
+  authn:
+    # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
+    # The default is "write", as in Kuma: everybody who reaches the port can change meshes and policies.
+    anonymousAccess: none
 dpServer:
   port: 5678
 diagnostics:

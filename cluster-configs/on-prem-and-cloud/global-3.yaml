@@ -15,3 +15,7 @@ multizone:
       auth:
         # Zones get the keys of every mesh: none comes in without a token.
         type: zoneToken
+apiServer:
+  authn:
+    # Callers on other machines need a user token: `ikadactl generate user-token`. "read" lets everybody look.
+    anonymousAccess: none

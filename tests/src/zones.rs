@@ -149,7 +149,10 @@ impl Zone {
     pub async fn sidecar(&self, envoy: &Path, dataplane: &Value) -> Result<Dataplane> {
         let (mesh, name) = dataplane["mesh"].as_str().zip(dataplane["name"].as_str()).context("a Dataplane has a mesh and a name")?;
         shows(&self.cp, &format!("/meshes/{mesh}/secrets/dataplane-token-signing-key-{mesh}-1"), |_| true).await?;
-        Dataplane::start(&self.cp, envoy, &self.dir, mesh, name, &dataplane.to_string()).await
+        let role = if dataplane["networking"]["listeners"].is_array() { "egress" } else { "dataplane" };
+        let token = self.cp.api.request("POST", "/tokens/dataplane", Some(&json!({"mesh": mesh, "name": name, "type": role}))).await?;
+        anyhow::ensure!(token.status == 200, "POST /tokens/dataplane: {}", token.text);
+        Dataplane::start_with_token(&self.cp, envoy, &self.dir, name, &dataplane.to_string(), &token.text).await
     }
 
     /// Starts a zone ingress on a free port.

@@ -33,6 +33,49 @@ impl User {
     }
 }
 
+/// The most that a caller may do who has no token and is not the local administrator. `access.static` applies within it.
+/// The order is from the strictest to the most open.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AnonymousAccess {
+    /// Nothing.
+    None,
+    /// Only requests that change nothing.
+    Read,
+    /// Everything, as in Kuma.
+    #[default]
+    Write,
+}
+
+impl AnonymousAccess {
+    /// Parses the value of the setting.
+    pub fn parse(text: &str) -> Option<AnonymousAccess> {
+        [AnonymousAccess::None, AnonymousAccess::Read, AnonymousAccess::Write].into_iter().find(|access| access.as_str() == text)
+    }
+
+    /// The value of the setting.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AnonymousAccess::None => "none",
+            AnonymousAccess::Read => "read",
+            AnonymousAccess::Write => "write",
+        }
+    }
+
+    /// Whether this user may send a request with this method. The error is for the user.
+    pub(crate) fn check(self, user: &User, method: &http::Method) -> Result<(), String> {
+        let (needed, verb) = if method.is_safe() { (AnonymousAccess::Read, "read") } else { (AnonymousAccess::Write, "write") };
+        if self >= needed || user.groups.iter().any(|group| group == AUTHENTICATED) {
+            return Ok(());
+        }
+        Err(format!(
+            "{} cannot {verb}, because apiServer.authn.anonymousAccess is {:?}: send a user token, which `ikadactl generate user-token` creates on \
+             the control plane's machine",
+            who(user),
+            self.as_str()
+        ))
+    }
+}
+
 /// Users and groups that may do something.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Allowed {

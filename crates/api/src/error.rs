@@ -1,8 +1,9 @@
 //! Error bodies.
 
-use crate::{body, load::Busy};
+use crate::body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
+use ikada_intake::Busy;
 use ikada_world::{ProposeError, Reason};
 use serde::Serialize;
 use std::fmt;

@@ -129,7 +129,7 @@ fn digest(world: &World) -> String {
     all.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// With the keys that are written into resources, which no other path shows: they have to move to the global.
+/// `withoutKeys` has the resources with inline keys as a global of an earlier version shows them, which is with stand-ins even to administrators.
 fn export(world: &World) -> Value {
     let items: Vec<Value> = concerned(world).map(|r| rest::to_value(r, &Value::Null)).collect();
     let hide = |(r, item): (&Arc<Resource>, &Value)| {

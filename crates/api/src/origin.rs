@@ -105,7 +105,7 @@ pub fn is_local(parts: &Parts) -> bool {
     }
     let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|c| c.0);
     // nginx speaks HTTP/1.0 to what is behind it unless it is told otherwise, and adds no header. Programs have not for twenty years.
-    if !peer.is_some_and(|p| p.ip().to_canonical().is_loopback()) || parts.version < Version::HTTP_11 {
+    if !peer.is_some_and(|p| ikada_model::forwarding::is_local_peer(p.ip())) || parts.version < Version::HTTP_11 {
         return false;
     }
     let Some(authority) = host(&parts.uri, headers) else { return false };
@@ -238,7 +238,9 @@ mod tests {
                 assert!(!check(local, &[("host", "localhost:5681"), (name, value)]), "{name}: {value:?}");
             }
         }
-        assert!(!check("10.0.0.1:4", &[("host", "localhost")]));
+        for peer in ["10.0.0.1:4", "127.0.0.6:4", "[::6]:4", "[::ffff:127.0.0.6]:4"] {
+            assert!(!check(peer, &[("host", "localhost")]), "{peer}");
+        }
         assert!(!is_local(&parts("GET", &[("host", "localhost")])));
         let mut old = from(local, &[("host", "127.0.0.1:5681")]);
         old.version = Version::HTTP_10;

@@ -8,16 +8,13 @@ use crate::{
     route::Route,
     state::ApiState,
 };
-use ikada_admission::hidden;
 use ikada_model::{Kind, Kri, Mode, Resource, kri::synced_name, rest};
 use ikada_world::World;
 use serde_json::Value;
 
 /// The resource as this API shows it.
 pub fn render(world: &World, r: &Resource) -> Ordered {
-    let mut value = rest::to_value(r, &world.status_of(r));
-    hidden::hide(r.kind(), r.spec.text(), &mut value);
-    Ordered(value)
+    Ordered(rest::to_value(r, &world.status_of(r)))
 }
 
 /// Insight kind, `type`, key of the base and key of the insight of an overview.
@@ -36,9 +33,7 @@ fn render_overview(world: &World, r: &Resource) -> Ordered {
     let Some((insight, type_name, base_key, insight_key)) = overview_of(r.kind()) else { return render(world, r) };
     let mut m = rest::meta(r);
     m.insert("type".into(), type_name.into());
-    let mut spec = r.spec.parsed();
-    hidden::hide(r.kind(), r.spec.text(), &mut spec);
-    m.insert(base_key.into(), spec);
+    m.insert(base_key.into(), r.spec.parsed());
     if let Some(i) = world.find(insight, r.mesh(), r.name()) {
         m.insert(insight_key.into(), i.spec.parsed());
     }

@@ -5,7 +5,9 @@ use crate::{
     auth::{Action, User},
     body, cluster,
     consistency::Reading,
-    counted, destinations, envoy_admin,
+    counted,
+    credential::Credential,
+    destinations, envoy_admin,
     error::{ApiError, title},
     global_insight,
     guard::Guarded,
@@ -18,6 +20,7 @@ use crate::{
     origin::{self, OverSocket},
     read::{self, ListRequest},
     receive::read_body,
+    redact,
     route::{self, Route},
     rules,
     state::{ApiState, InspectError},
@@ -70,16 +73,23 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
 
 async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let path = parts.uri.path();
-    let Some(route) = route::parse(path, &state.options.base_path, state.options.user_tokens) else {
+    let Some(route) = route::parse(parts.uri.path(), &state.options.base_path, state.options.user_tokens) else {
         return body::plain(StatusCode::NOT_FOUND, "404: Page Not Found");
     };
-    let (user, proven) = match identify(&state, &parts, &route) {
+    let (user, credential) = match identify(&state, &parts, &route) {
         Ok(who) => who,
         Err(e) => return e.into_response(),
     };
-    if !proven && let Err(e) = origin::check_page(&parts, &route, &state.options.names) {
+    if credential.is_none()
+        && let Err(e) = origin::check_page(&parts, &route, &state.options.names)
+    {
         return e.into_response();
+    }
+    // Clients and load balancers call these two to find out whether there is a control plane, and whether they need a token.
+    if !matches!(route, Route::Index | Route::WhoAmI)
+        && let Err(why) = state.options.anonymous_access.check(&user, &parts.method)
+    {
+        return ApiError::denied(why).into_response();
     }
     if !route.methods().contains(&parts.method) {
         let mut r = body::plain(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
@@ -92,12 +102,18 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     if matches!(parts.method, Method::PUT | Method::POST) && !is_json(&parts) {
         return body::plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, "415: Unsupported Media Type");
     }
+    let sees_keys = state.check(&user, Action::list(Kind::Secret, None)).is_ok();
     let answered = match route {
         Route::One { kind, mesh, name } if parts.method != Method::GET => change(&state, &parts, body, user, Key::new(kind, &mesh, &name)).await,
         // Boxed: its state takes kilobytes, which every write would carry around.
         route => Box::pin(dispatch(&state, &parts, body, &user, route)).await,
     };
-    answered.unwrap_or_else(IntoResponse::into_response)
+    // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
+    let mut response = answered.unwrap_or_else(IntoResponse::into_response);
+    if let Some(credential) = credential.filter(|_| parts.method.is_safe()) {
+        response = credential.guard(state, response);
+    }
+    if sees_keys { response } else { Box::pin(redact::response(response)).await }
 }
 
 fn is_json(parts: &Parts) -> bool {
@@ -108,20 +124,20 @@ fn is_json(parts: &Parts) -> bool {
     })
 }
 
-/// Who asks, and whether a token proved it. What is sent decides, also when it is wrong: a proxy or a script that passes a bad token on must not
+/// Who asks, and the token that proved it. What is sent decides, also when it is wrong: a proxy or a script that passes a bad token on must not
 /// get more than with a good one. Errors when a token is given and is not valid; `GET /` takes anybody.
-fn identify(state: &ApiState, parts: &Parts, route: &Route) -> Result<(User, bool), ApiError> {
+fn identify(state: &ApiState, parts: &Parts, route: &Route) -> Result<(User, Option<Credential>), ApiError> {
     if parts.headers.contains_key(header::AUTHORIZATION) {
         return match origin::bearer(&parts.headers) {
             Some(token) if state.options.user_tokens && *route != Route::Index => {
-                Ok((tokens::authenticate(state, &state.replicator.world(), token)?, true))
+                Credential::verify(state, token).map(|(user, credential)| (user, Some(credential)))
             }
-            _ => Ok((User::anonymous(), false)),
+            _ => Ok((User::anonymous(), None)),
         };
     }
     // Root and our own user can read the data directory as well: the socket gives them nothing that they do not have.
     let lends = state.options.localhost_is_admin || parts.extensions.get::<OverSocket>().is_some();
-    Ok((if lends && origin::is_local(parts) { User::admin() } else { User::anonymous() }, false))
+    Ok((if lends && origin::is_local(parts) { User::admin() } else { User::anonymous() }, None))
 }
 
 /// Largest body of requests that are no resource, in bytes.

@@ -1,15 +1,15 @@
 //! What the API needs from its process.
 
 use crate::{
-    auth::{Access, Action, StaticAccess, User},
+    auth::{Access, Action, AnonymousAccess, StaticAccess, User},
     cluster::ClusterAdmin,
     error::ApiError,
     feed::Feed,
-    load::Load,
     probe::GlobalProber,
     route::EnvoyPage,
 };
 use async_trait::async_trait;
+use ikada_intake::Load;
 use ikada_model::{Key, Mode, Resource, Timestamp};
 use ikada_world::Replicator;
 use serde_json::Value;
@@ -34,6 +34,8 @@ pub struct ApiOptions {
     pub base_path: String,
     /// `apiServer.authn.localhostIsAdmin`.
     pub localhost_is_admin: bool,
+    /// `apiServer.authn.anonymousAccess`.
+    pub anonymous_access: AnonymousAccess,
     /// Names of this server beside `localhost` and IP addresses: those of its certificate. Pages in browsers may write under them.
     pub names: Vec<String>,
     /// `apiServer.authn.type` is `tokens`: user tokens are checked and issued.
@@ -115,6 +117,7 @@ impl Default for ApiOptions {
             read_only: false,
             base_path: "/".into(),
             localhost_is_admin: true,
+            anonymous_access: AnonymousAccess::default(),
             names: Vec::new(),
             user_tokens: true,
             user_token_issuer: true,

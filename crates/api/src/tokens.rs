@@ -33,8 +33,8 @@ fn keys(world: &World, scope: &KeyScope) -> Vec<(String, Vec<u8>)> {
     named.filter_map(|r| Some((r.name().to_owned(), secrets::data(r)?))).collect()
 }
 
-/// The user of a bearer token. Errors with 401; why is only logged.
-pub fn authenticate(state: &ApiState, world: &World, token: &str) -> Result<User, ApiError> {
+/// The user of a bearer token, and when the token expires. Errors with 401; why is only logged.
+pub fn authenticate(state: &ApiState, world: &World, token: &str) -> Result<(User, Option<u64>), ApiError> {
     let refused = |why: &dyn std::fmt::Display| {
         tracing::info!(reason = %why, "a user token was refused");
         ApiError::new(StatusCode::UNAUTHORIZED, "Invalid authentication data", "Unauthenticated")
@@ -51,7 +51,7 @@ pub fn authenticate(state: &ApiState, world: &World, token: &str) -> Result<User
         revoked.add(&data);
     }
     let valid = validate::<UserClaims>(token, &verification, &revoked, system_time(now())).map_err(|e| refused(&e))?;
-    Ok(User::authenticated(valid.claims.name, valid.claims.groups))
+    Ok((User::authenticated(valid.claims.name, valid.claims.groups), valid.expires))
 }
 
 /// Go's JSON takes `null` for any absent value.

@@ -194,6 +194,7 @@ fn warnings(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Vec<Stri
     let spec = decode::default_spec(key.kind, d.spec.value());
     let mut all = decode::warnings(key.kind, &key.mesh, &key.name, &labels, &spec);
     all.extend(d.unheeded.iter().cloned());
+    all.extend(ikada_admission::revocations::warnings(world, key, &spec));
     if key.kind == Kind::MeshTrafficPermission {
         let policy = Resource::new(key.clone(), Json::from_value(&spec)).with_labels(labels);
         all.extend(ikada_policy::permission::with_other_form(world, &policy));

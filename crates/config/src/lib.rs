@@ -4,6 +4,7 @@
 //! [`Config::load`] returns the typed result and the warnings to log.
 
 mod encryption;
+mod exposure;
 mod load;
 mod multizone;
 mod networks;

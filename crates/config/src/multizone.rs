@@ -79,12 +79,6 @@ fn server(v: &mut Values) -> Result<Option<KdsServer>> {
         "zoneToken" | "cpToken" => true,
         other => bail!("{AUTH}{}: {other:?} is not supported, use \"zoneToken\" or \"none\"", v.origin(AUTH)),
     };
-    if !requires_token {
-        v.warnings.push(format!(
-            "mode{}: zones need no token, so whoever reaches port {port} gets the keys of all meshes; set {AUTH} to \"zoneToken\"",
-            v.origin("mode")
-        ));
-    }
     Ok(Some(KdsServer {
         address: crate::everywhere(port),
         tls_rules: v.flag("multizone.global.kds.tlsEnabled").then(|| TlsRules::read(v, "multizone.global.kds")).transpose()?,

@@ -55,13 +55,19 @@ impl DebugEndpoints {
     }
     /// Whether who asks from there is answered.
     pub fn allows(&self, ip: IpAddr) -> bool {
-        ip.to_canonical().is_loopback() || self.peers.iter().any(|n| n.contains(ip))
+        ikada_model::forwarding::is_local_peer(ip) || self.peers.iter().any(|n| n.contains(ip))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn traffic_that_a_sidecar_forwards_is_not_local() {
+        let allows = |ip: &str| DebugEndpoints { heap: false, peers: Vec::new() }.allows(ip.parse().unwrap());
+        assert!(allows("127.0.0.1") && allows("::1") && !allows("127.0.0.6") && !allows("::ffff:127.0.0.6") && !allows("::6"));
+    }
 
     #[test]
     fn networks_contain_addresses() {

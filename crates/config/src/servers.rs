@@ -2,7 +2,7 @@
 
 use super::{TlsFiles, load::Values, tls::TlsRules, tokens::TokenKeys};
 use anyhow::{Result, bail};
-use ikada_api::Gui;
+use ikada_api::{Gui, auth::AnonymousAccess};
 use ikada_model::Mode;
 use std::{
     net::{IpAddr, SocketAddr},
@@ -35,6 +35,8 @@ pub struct ApiServer {
     pub connections_per_address: Option<usize>,
     /// Requests from loopback are admin.
     pub localhost_is_admin: bool,
+    /// What callers without a token may do.
+    pub anonymous_access: AnonymousAccess,
     /// Create the admin's token at start.
     pub bootstrap_admin_token: bool,
     /// Serve `POST /tokens/user`.
@@ -119,6 +121,15 @@ pub(super) fn tls_names(v: &Values) -> Result<Vec<String>> {
     Ok(names)
 }
 
+fn anonymous_access(v: &Values) -> Result<AnonymousAccess> {
+    const KEY: &str = "apiServer.authn.anonymousAccess";
+    let text = v.text(KEY);
+    let Some(access) = AnonymousAccess::parse(&text) else {
+        bail!("{KEY}{}: {text:?} is not supported, use \"write\", \"read\" or \"none\"", v.origin(KEY))
+    };
+    Ok(access)
+}
+
 fn per_address(v: &Values, key: &str) -> Result<Option<usize>> {
     match v.optional_number(key)? {
         Some(0) => bail!("{key}{}: must be at least 1, or left out", v.origin(key)),
@@ -155,6 +166,7 @@ impl ApiServer {
             read_header_timeout: v.duration("apiServer.readHeaderTimeout")?,
             connections_per_address: per_address(v, "apiServer.connectionsPerAddress")?,
             localhost_is_admin: v.flag("apiServer.authn.localhostIsAdmin"),
+            anonymous_access: anonymous_access(v)?,
             bootstrap_admin_token: v.flag("apiServer.authn.tokens.bootstrapAdminToken"),
             user_token_issuer: v.flag("apiServer.authn.tokens.enableIssuer"),
             gui: Gui { enabled: v.flag("apiServer.gui.enabled") && !mode.is_federated(), base_path: gui_path(v)? },

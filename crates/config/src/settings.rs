@@ -209,6 +209,7 @@ pub static SETTINGS: &[Setting] = &[
     s("apiServer.https.requireClientCert", "API_SERVER_HTTPS_REQUIRE_CLIENT_CERT", Bool, "false"),
     s("apiServer.auth.clientCertsDir", "API_SERVER_AUTH_CLIENT_CERTS_DIR", Text, ""),
     s("apiServer.authn.type", "API_SERVER_AUTHN_TYPE", Text, "tokens"),
+    s("apiServer.authn.anonymousAccess", "API_SERVER_AUTHN_ANONYMOUS_ACCESS", Text, "write"),
     s("apiServer.authn.localhostIsAdmin", "API_SERVER_AUTHN_LOCALHOST_IS_ADMIN", Bool, "true"),
     s("apiServer.authn.tokens.bootstrapAdminToken", "API_SERVER_AUTHN_TOKENS_BOOTSTRAP_ADMIN_TOKEN", Bool, "true"),
     s("apiServer.authn.tokens.enableIssuer", "API_SERVER_AUTHN_TOKENS_ENABLE_ISSUER", Bool, "true"),

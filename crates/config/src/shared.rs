@@ -5,6 +5,7 @@
 
 use super::{Config, ProxyAuth, access_rows, load::insert, settings::SETTINGS};
 use ikada_admission::ADMIN;
+use ikada_api::auth::AnonymousAccess;
 use ikada_kds::Exemption;
 use ikada_model::Mode;
 use serde_json::Value;
@@ -68,6 +69,7 @@ fn kds(config: &mut Config, apply: impl FnOnce(&mut super::KdsServer)) {
 /// `access.static.*` is handled apart, by [`Merge::Members`].
 #[rustfmt::skip]
 const STRICTEST: &[(&str, Merge, Apply)] = &[
+    ("apiServer.authn.anonymousAccess", Merge::FirstOf(&["none", "read"]), |c, v| c.api.anonymous_access = if v == "read" { AnonymousAccess::Read } else { AnonymousAccess::None }),
     ("apiServer.authn.tokens.bootstrapAdminToken", Merge::Off, |c, v| c.api.bootstrap_admin_token = v == true),
     ("apiServer.authn.tokens.enableIssuer", Merge::Off, |c, v| c.api.user_token_issuer = v == true),
     ("apiServer.authn.tokens.validator.useSecrets", Merge::Off, |c, v| c.api.token_keys.secrets = v == true),

@@ -24,7 +24,6 @@ fn what_this_version_does_not_do_is_said() {
     assert!(warnings(&[("KUMA_STORE_TYPE", "memory")]).is_empty());
     for (name, value, said) in [
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", "global:5685", "must be like grpcs://"),
-        ("KUMA_MODE", "global", "zones need no token"),
         ("KUMA_STORE_TYPE", "postgres", "the state is kept in raft.dataDir"),
     ] {
         let found = warnings(&[(name, value)]);
@@ -103,6 +102,8 @@ fn every_file_in_cluster_configs_loads() {
             } else if path.extension().is_some_and(|e| e == "yaml") {
                 let (config, warnings) = Config::load(Some(&path), [], &Flags::default()).unwrap_or_else(|e| panic!("{}: {e:#}", path.display()));
                 assert!(warnings.is_empty(), "{}: {warnings:?}", path.display());
+                assert_eq!(config.open_ports_warning(), None, "{}", path.display());
+                assert_eq!(config.api.anonymous_access, ikada_api::auth::AnonymousAccess::None, "{}", path.display());
                 let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
                 found.push((name, config.raft.profile.clone(), config.raft.join.is_some(), config.raft.learner));
             }

@@ -136,6 +136,11 @@ impl TlsRules {
         Ok(self)
     }
 
+    /// Whether clients have to show a certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        self.clients.is_some()
+    }
+
     /// Settings of a server that shows these certificates, whose key is of this kind.
     pub fn server(&self, certificates: Arc<dyn ResolvesServerCert>, key: SignatureAlgorithm) -> Result<ServerConfig> {
         let only_12 = self.versions.iter().all(|v| v.version == ProtocolVersion::TLSv1_2);

@@ -44,7 +44,8 @@ pub struct Diagnostics {
 
 fn json(value: &impl serde::Serialize) -> Reply {
     match serde_json::to_vec(value) {
-        Ok(body) => reply(StatusCode::OK, "application/json", body),
+        // Errors of proxies may quote a patch, and this port has no authentication.
+        Ok(body) => reply(StatusCode::OK, "application/json", ikada_api::redact_json(body.into())),
         Err(e) => reply(StatusCode::INTERNAL_SERVER_ERROR, "text/plain; charset=utf-8", e.to_string()),
     }
 }

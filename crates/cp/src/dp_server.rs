@@ -4,13 +4,17 @@ use crate::{
     listen::{Peer, Reply, reply},
     tls::Identity,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use envoy_types::pb::envoy::service::health::v3::health_discovery_service_server::HealthDiscoveryServiceServer;
 use http::{HeaderMap, Request, StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_api::load::Load;
 use ikada_envoy::bootstrap::{self, BootstrapError, BootstrapParams, BootstrapRequest, ServerCertificate, Subject};
+use ikada_intake::{
+    BodyError, Load,
+    grpc::{Intake, Rejection, has_grpc_content_type},
+    read_body,
+};
 use ikada_model::{
     Dataplane, Key, Kind, Resource,
     decode::{self, DecodeError},
@@ -29,18 +33,12 @@ use tower::ServiceExt;
 
 /// Largest bootstrap request, bytes.
 const MAX_BODY: usize = 4 << 20;
-/// A larger request counts as large, bytes. Those of our launcher are a few thousand.
-const SMALL_BODY: usize = 64 << 10;
-/// Large requests at a time.
-const LARGE_BODIES: usize = 32;
 /// Lookups of names at a time.
 const LOOKUPS: usize = 8;
 /// How long a body may take.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the name of the xDS host may take to resolve.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Of a refused body this much is read before the connection ends, bytes.
-const MAX_DRAINED: usize = 16 << 20;
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The server.
@@ -51,7 +49,7 @@ pub struct DpServer {
     zone: String,
     identity: Identity,
     load: Load,
-    large_bodies: Semaphore,
+    proxies: Arc<Proxies>,
     lookups: Arc<Semaphore>,
     ads: ikada_xds::Ads<ProxySource>,
     /// `None` = `dpServer.hds.enabled` is false.
@@ -76,7 +74,7 @@ impl DpServer {
             zone,
             identity,
             load: proxies.load(),
-            large_bodies: Semaphore::new(LARGE_BODIES),
+            proxies: proxies.clone(),
             lookups: Arc::new(Semaphore::new(LOOKUPS)),
             ads: ikada_xds::service(Arc::new(ProxySource(proxies)), xds),
             hds,
@@ -85,13 +83,16 @@ impl DpServer {
 
     /// Answers a request: gRPC to health discovery and ADS, the rest to the one HTTP path.
     pub async fn handle(self: Arc<Self>, mut request: Request<Incoming>) -> Reply {
-        let grpc = request.headers().get(header::CONTENT_TYPE).is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"));
-        if grpc && request.version() == Version::HTTP_2 {
+        let is_grpc = has_grpc_content_type(request.headers());
+        if !is_grpc && [ikada_xds::PATH, health::PATH].iter().any(|service| request.uri().path().starts_with(service)) {
+            return rejected(Rejection::of_content_type());
+        }
+        if is_grpc && request.version() == Version::HTTP_2 {
             if let Some(peer) = request.extensions().get::<Peer>().copied() {
                 request.extensions_mut().insert(PeerAddr(peer.address));
             }
             return match &self.hds {
-                Some(hds) if request.uri().path().starts_with(health::PATH) => infallible(hds.clone().oneshot(request).await),
+                Some(hds) if request.uri().path().starts_with(health::PATH) => self.health_discovery(hds.clone(), request).await,
                 _ => infallible(self.ads.clone().oneshot(request).await),
             };
         }
@@ -99,11 +100,12 @@ impl DpServer {
             return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
         }
         let (parts, body) = request.into_parts();
-        let body = match tokio::time::timeout(BODY_TIMEOUT, read_body(body, &self.large_bodies)).await {
-            Ok(Ok(body)) => body,
-            Ok(Err((status, text))) => return reply(status, TEXT, text),
-            Err(_) => return reply(StatusCode::REQUEST_TIMEOUT, TEXT, format!("the request did not arrive within {} s\n", BODY_TIMEOUT.as_secs())),
+        let received = match read_body(&self.load, &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
+            Ok(received) => received,
+            Err(e @ BodyError::TooLarge(_)) => return reply(e.status(), TEXT, format!("the request is larger than {MAX_BODY} bytes\n")),
+            Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
         };
+        let body = received.bytes.clone();
         let authority = parts.uri.authority().map(|a| a.as_str().to_owned());
         let (me, of) = (self.clone(), body.clone());
         match self.load.work(&body, async move { me.bootstrap(&parts.headers, authority, &of).await }).await {
@@ -114,6 +116,14 @@ impl DpServer {
                 let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
                 reply(status, TEXT, error.body())
             }
+        }
+    }
+
+    async fn health_discovery(&self, service: HealthDiscoveryServiceServer<Hds>, request: Request<Incoming>) -> Reply {
+        let credential = self.proxies.check_credential(request.headers().get(header::AUTHORIZATION).and_then(|token| token.to_str().ok()));
+        match Intake::new(self.load.clone(), health::MAX_REQUEST).accept(request) {
+            Ok(request) => infallible(service.oneshot(request.map(|messages| messages.into_body_with(credential))).await),
+            Err(rejection) => rejected(rejection),
         }
     }
 
@@ -181,6 +191,10 @@ fn sans(info: &CertInfo) -> Vec<String> {
     info.ip_addresses.iter().map(ToString::to_string).chain(info.dns_names.iter().cloned()).collect()
 }
 
+fn rejected(rejection: Rejection) -> Reply {
+    infallible(Ok(rejection.into_http::<tonic::body::Body>()))
+}
+
 fn infallible<B>(response: Result<http::Response<B>, std::convert::Infallible>) -> Reply
 where
     B: hyper::body::Body<Data = Bytes> + Send + 'static,
@@ -190,38 +204,6 @@ where
         Ok(r) => r.map(|b| b.map_err(Into::into).boxed_unsync()),
         Err(never) => match never {},
     }
-}
-
-/// The whole body; who sends too much, or a large one while many others do, is told so. The rest of a refused body is read and thrown away
-/// up to a bound: a client that is still sending when the connection ends does not get to see the answer.
-async fn read_body<B>(mut body: B, large: &Semaphore) -> Result<Bytes, (StatusCode, String)>
-where
-    B: hyper::body::Body<Data = Bytes> + Unpin,
-{
-    let mut out = BytesMut::new();
-    let (mut permit, mut refused, mut total) = (None, None, 0usize);
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| (StatusCode::BAD_REQUEST, "the request could not be read to its end\n".to_owned()))?;
-        let Ok(data) = frame.into_data() else { continue };
-        total = total.saturating_add(data.len());
-        if refused.is_none() && total > MAX_BODY {
-            permit = None;
-            refused = Some((StatusCode::PAYLOAD_TOO_LARGE, format!("the request is larger than {MAX_BODY} bytes\n")));
-        } else if refused.is_none() && total > SMALL_BODY && permit.is_none() {
-            match large.try_acquire() {
-                Ok(p) => permit = Some(p),
-                Err(_) => refused = Some((StatusCode::SERVICE_UNAVAILABLE, "too many large requests at the moment, try again\n".to_owned())),
-            }
-        }
-        if refused.is_none() {
-            out.extend_from_slice(&data);
-        } else if total > MAX_DRAINED {
-            break;
-        } else {
-            out = BytesMut::new();
-        }
-    }
-    refused.map_or_else(|| Ok(out.freeze()), Err)
 }
 
 /// Whether a host is a name (other than `localhost`) whose addresses are all IPv4. A name that does not resolve in time is not.

@@ -23,9 +23,10 @@ use axum::extract::ConnectInfo;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_api::{ApiOptions, ApiState, Index, OverTls, load::Load};
+use ikada_api::{ApiOptions, ApiState, Index, OverTls};
 use ikada_cluster::ClusterNode;
 use ikada_config::{Config, ProxyAuth};
+use ikada_intake::Load;
 use ikada_model::Mode;
 use ikada_proxies::{Inspector, Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
@@ -85,6 +86,9 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
     if args.api_only {
         config.multizone.server = None;
     }
+    if let Some(warning) = config.open_ports_warning() {
+        tracing::warn!("{warning}");
+    }
     if config.core_dumps {
         debug::dumps::allow(true);
     }
@@ -138,6 +142,7 @@ async fn with_store(
         tracker: TaskTracker::new(),
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
+        load: Load::default(),
     };
     let result = node.serve(args, listeners, outside, diagnostics, signals).await;
     node.stop.cancel();
@@ -161,6 +166,8 @@ struct Node {
     stop: CancellationToken,
     /// A task that the node cannot do without has ended.
     lost: CancellationToken,
+    /// The memory budget that the requests of REST, xDS, HDS and KDS share.
+    load: Load,
 }
 
 impl Node {
@@ -290,7 +297,12 @@ impl Node {
         let open = Arc::new(AtomicBool::new(false));
         if let (Some(l), Some(dp)) = (listeners.dp, &c.dp) {
             let identity = outside.certificates.of(dp.tls.as_ref())?;
-            let xds = ikada_xds::Options { identifier: instance_id.clone(), nack_backoff: dp.nack_backoff, ..ikada_xds::Options::default() };
+            let xds = ikada_xds::Options {
+                identifier: instance_id.clone(),
+                nack_backoff: dp.nack_backoff,
+                load: self.load.clone(),
+                ..ikada_xds::Options::default()
+            };
             let server = Arc::new(DpServer::new(self.store.clone(), proxies.clone(), c.bootstrap.clone(), c.zone.clone(), xds, identity.clone()));
             let open = open.clone();
             let handler = move |request: Request<Incoming>| {
@@ -379,6 +391,7 @@ impl Node {
             readiness_port: c.readiness_port,
             dns_domain: c.dns_domain.clone(),
             spire_socket: c.spire_socket.clone(),
+            control_plane_ports: c.locally_trusting_ports(),
             service_vip_port: c.service_vip_port,
             budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
@@ -397,7 +410,7 @@ impl Node {
             zone_proxies: c.zone_proxies.clone(),
             insights: c.insights.clone(),
             health: c.health.clone(),
-            load: Load::default(),
+            load: self.load.clone(),
         }
     }
 
@@ -409,6 +422,7 @@ impl Node {
             read_only: c.api.read_only,
             base_path: c.api.base_path.clone(),
             localhost_is_admin: c.api.localhost_is_admin,
+            anonymous_access: c.api.anonymous_access,
             user_token_issuer: c.api.user_token_issuer,
             user_token_secrets: c.api.token_keys.secrets,
             user_token_public_keys: c.api.token_keys.fixed.iter().map(|k| (k.kid.clone(), k.pem.clone())).collect(),

@@ -239,6 +239,7 @@ pub enum What {
     #[command(after_help = "Examples:
   ikadactl generate dataplane-token --name web-1 --mesh default --valid-for 24h > web-1.token
   ikadactl generate dataplane-token --tag kuma.io/service=web,web-admin --valid-for 720h
+  ikadactl generate dataplane-token --name egress-1 --proxy-type egress --valid-for 720h
   ikadactl generate dataplane-token --name web-1 --valid-for 24h --signing-key-path key.pem --kid 1   # without the control plane")]
     DataplaneToken {
         /// Name of the Dataplane; without it the token fits every name
@@ -247,7 +248,7 @@ pub enum What {
         /// Mesh of the Dataplane
         #[arg(short, long, default_value = "default")]
         mesh: String,
-        /// Kind of proxy: dataplane, ingress or egress
+        /// Role of the proxy: dataplane, ingress (allows ZoneIngress listeners) or egress (allows ZoneEgress and ZoneIngress listeners)
         #[arg(long, default_value = "", hide_default_value = true)]
         proxy_type: String,
         /// Allowed values of tags (repeatable): a=x,y allows two values of one tag, a=x,b=y one value of each of two

@@ -73,7 +73,7 @@ pub(crate) struct Intake {
     is_claimed: bool,
     /// `None`: to be deleted.
     queue: BTreeMap<(Stage, Key), Option<Item>>,
-    queued_bytes: usize,
+    queued_bytes: crate::backlog::Backlog,
     stored_bytes: Option<usize>,
     proposed: Proposed,
     /// In a zone: the world of the last plan.
@@ -103,7 +103,7 @@ impl Intake {
             end,
             is_claimed: false,
             queue: BTreeMap::new(),
-            queued_bytes: 0,
+            queued_bytes: Default::default(),
             stored_bytes: None,
             proposed: Proposed::default(),
             planned: None,
@@ -180,11 +180,8 @@ impl Intake {
     }
 
     fn enqueue(&mut self, place: (Stage, Key), item: Option<Item>) -> Result<(), LinkError> {
-        self.queued_bytes += item.as_ref().map_or_else(|| key_size(&place.1), Item::size);
         let limit = if self.sender().is_some() { MAX_STORED } else { MAX_FROM_GLOBAL };
-        if self.queued_bytes > limit {
-            return Err(LinkError(format!("the other side sends more than {limit} bytes at once")));
-        }
+        self.queued_bytes.add(item.as_ref().map_or_else(|| key_size(&place.1), Item::size), limit)?;
         self.queue.insert(place, item);
         Ok(())
     }
@@ -483,7 +480,7 @@ impl Intake {
         for _ in 0..std::mem::take(&mut self.proposed.queued) {
             self.queue.pop_first();
         }
-        (self.stored_bytes, self.queued_bytes) = (Some(self.proposed.stored), 0);
+        (self.stored_bytes, self.queued_bytes) = (Some(self.proposed.stored), Default::default());
         self.room = self.proposed.room;
         (self.position, self.source) = (None, None);
     }

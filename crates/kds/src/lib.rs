@@ -4,6 +4,7 @@
 //! On the other a [`Receiver`] turns messages into commands. Both speak Kuma's protocol (`kuma`) or Ikada's own (`batches`). They use no clock,
 //! socket or store: `net` supplies those, and a simulation replaces it in the tests.
 
+mod backlog;
 mod batches;
 mod catalog;
 mod export;

@@ -19,8 +19,8 @@ pub use connect::open::ProxySource;
 #[cfg(test)]
 use ikada_admission::now;
 use ikada_admission::timestamp;
-use ikada_api::load::Load;
 use ikada_envoy::{Assignments, Settings};
+use ikada_intake::Load;
 use ikada_metrics::Metrics;
 use ikada_model::{DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight};
 use ikada_world::Replicator;
@@ -92,6 +92,8 @@ pub struct Proxy {
     registered: bool,
     /// Its token says which workload it is, or none is asked for: its label `kuma.io/workload` is true.
     is_bound: bool,
+    /// What its token allows. The stream ends when that is withdrawn.
+    grant: connect::grant::Grant,
     state: Mutex<State>,
     sync: Mutex<progress::sync::State>,
 }

@@ -2,6 +2,7 @@
 
 mod budget;
 mod first_report;
+mod grants;
 mod identities;
 mod moving;
 mod namesakes;

@@ -9,10 +9,11 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
+use ikada_intake::{Load, grpc::Intake};
 use std::{io, time::Duration};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
-use tonic::{body::Body, service::Routes};
+use tonic::service::Routes;
 use tower::ServiceExt;
 
 /// A connected byte stream.
@@ -52,6 +53,12 @@ impl Net for NoNet {
 
 /// Calls that one peer may have open on one connection.
 const MAX_STREAMS: u32 = 256;
+/// Calls that a caller without a member's certificate may have open on one connection. A joining node makes one at a time.
+const MAX_ANONYMOUS_STREAMS: u32 = 4;
+/// The largest message of such a caller, in bytes.
+const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
+/// Lists are at most this deep in the messages between nodes. Entries and records below that are opaque bytes.
+const MESSAGE_DEPTH: usize = 2;
 /// Bytes of one stream, and of one connection, that a sender may be ahead of the receiver.
 pub(crate) const STREAM_WINDOW: u32 = 2 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 4 << 20;
@@ -68,15 +75,24 @@ const STOP_GRACE: Duration = Duration::from_millis(500);
 /// Serves one accepted connection until it ends or `stop` is cancelled. It is authenticated already: `peer` is the node that proved its
 /// identity, if it did.
 pub async fn serve_connection(io: Io, peer: Option<PeerIdentity>, routes: Routes, stop: CancellationToken) {
-    let service = routes.prepare().map_request(move |mut request: http::Request<hyper::body::Incoming>| {
+    // The budget is the connection's own, so that clients of the other services can never stall replication.
+    let max_message = if peer.is_some() { crate::peer::MAX_MESSAGE } else { MAX_ANONYMOUS_MESSAGE };
+    let (intake, routes) = (Intake::new(Load::default(), max_message).with_max_depth(MESSAGE_DEPTH), routes.prepare());
+    let service = tower::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
         }
-        request.map(Body::new)
+        let (accepted, routes) = (intake.accept(request), routes.clone());
+        async move {
+            match accepted {
+                Ok(request) => routes.oneshot(request.map(|messages| messages.into_body())).await,
+                Err(rejection) => Ok(rejection.into_http()),
+            }
+        }
     });
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        .max_concurrent_streams(MAX_STREAMS)
+        .max_concurrent_streams(if peer.is_some() { MAX_STREAMS } else { MAX_ANONYMOUS_STREAMS })
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME)

@@ -1,7 +1,6 @@
 //! Whatever a client sends: the reader and the machine answer or refuse, with a status that says why, and hold no more than they may.
 
 use crate::{
-    grpc::Requests,
     machine::{Limits, Machine, Variant},
     resource::{Interner, Resource},
     snapshot::SnapshotBuilder,
@@ -162,7 +161,7 @@ fn machine(variant: Variant) -> Machine {
 /// Reads a stream to its end as the task of a stream does. Gives the requests that were taken, or why it was refused.
 async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> {
     let pieces: Vec<_> = bytes.chunks(piece).map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c)))).collect();
-    let mut requests = Requests::new(StreamBody::new(tokio_stream::iter(pieces)), LIMIT);
+    let mut requests = ikada_intake::grpc::Intake::new(Default::default(), LIMIT).messages(StreamBody::new(tokio_stream::iter(pieces)));
     let mut machine = machine(P::VARIANT);
     let mut now = Instant::now();
     let mut taken = 0;
@@ -179,7 +178,7 @@ async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> 
 fn check<P: Protocol>(bytes: &[u8], piece: usize) -> Result<(), TestCaseError> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     if let Err(status) = runtime.block_on(read::<P>(bytes, piece)) {
-        let expected = matches!(status.code(), Code::InvalidArgument | Code::OutOfRange | Code::Unimplemented);
+        let expected = matches!(status.code(), Code::InvalidArgument | Code::ResourceExhausted | Code::Unimplemented);
         prop_assert!(expected && !status.message().is_empty(), "{status:?}");
     }
     Ok(())
@@ -219,8 +218,8 @@ fn limits_are_named() {
         let status = runtime.block_on(read::<Delta>(bytes, 7)).unwrap_err();
         (status.code(), status.message().to_owned())
     };
-    assert_eq!(said(&[0, 0, 1, 0, 0]), (Code::OutOfRange, format!("a request of 65536 bytes, at most {LIMIT} are accepted")));
+    assert_eq!(said(&[0, 0, 1, 0, 0]), (Code::ResourceExhausted, format!("the message has 65536 bytes, the limit is {LIMIT}")));
     assert_eq!(said(&[1, 0, 0, 0, 0]).0, Code::Unimplemented);
-    assert_eq!(said(&[0, 0, 0, 0, 9, 1]), (Code::InvalidArgument, "the stream ended within a request".into()));
+    assert_eq!(said(&[0, 0, 0, 0, 9, 1]), (Code::InvalidArgument, "the stream ended within a message".into()));
     assert_eq!(said(&frame(&[0xff])).0, Code::InvalidArgument);
 }

@@ -1,10 +1,10 @@
-//! gRPC on a stream of HTTP/2, as far as a discovery service needs it: messages of the client one by one, responses in pieces, a status at the end.
+//! The response side of a gRPC stream: responses in pieces, and a status at the end. `ikada_intake` reads the requests.
 //!
 //! tonic would keep two buffers of 8 KiB and more per stream, and the bytes of the last response as long as the stream is idle. Here an idle
 //! stream keeps no bytes at all.
 
 use crate::response::Response;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame};
 use std::{
@@ -14,68 +14,6 @@ use std::{
 };
 use tokio::time::Instant;
 use tonic::Status;
-
-const PREFIX: usize = 5;
-
-/// Messages from the body of a request.
-pub(crate) struct Requests<B> {
-    body: B,
-    /// What arrived and is not a whole message.
-    buffer: BytesMut,
-    limit: usize,
-}
-
-impl<B> Requests<B>
-where
-    B: Body<Data = Bytes> + Unpin,
-    B::Error: std::fmt::Display,
-{
-    pub fn new(body: B, limit: usize) -> Self {
-        Requests { body, buffer: BytesMut::new(), limit }
-    }
-
-    /// Length of the message whose prefix is there.
-    fn announced(&self) -> Result<Option<usize>, Status> {
-        let Some((prefix, _)) = self.buffer.split_first_chunk::<PREFIX>() else { return Ok(None) };
-        let [compressed, a, b, c, d] = *prefix;
-        if compressed != 0 {
-            return Err(Status::unimplemented("compressed requests are not supported"));
-        }
-        let len = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-        if len > self.limit {
-            return Err(Status::out_of_range(format!("a request of {len} bytes, at most {} are accepted", self.limit)));
-        }
-        Ok(Some(len))
-    }
-
-    /// The next message; `None` when the client closed its side. May be dropped and called again.
-    pub async fn message(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some(len) = self.announced()?
-                && self.buffer.len() >= PREFIX + len
-            {
-                self.buffer.advance(PREFIX);
-                let message = self.buffer.split_to(len).freeze();
-                if self.buffer.is_empty() {
-                    // Its memory goes with the message.
-                    self.buffer = BytesMut::new();
-                }
-                return Ok(Some(message));
-            }
-            let frame = std::future::poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
-            match frame {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.buffer.extend_from_slice(&data);
-                    }
-                }
-                Some(Err(e)) => return Err(Status::cancelled(e.to_string())),
-                None if self.buffer.is_empty() => return Ok(None),
-                None => return Err(Status::invalid_argument("the stream ended within a request")),
-            }
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 struct Outbox {

@@ -1,5 +1,6 @@
 //! What can be set.
 
+use ikada_intake::Load;
 use std::time::Duration;
 
 /// Settings of the service.
@@ -9,6 +10,8 @@ pub struct Options {
     pub identifier: String,
     /// Largest request, bytes.
     pub max_request_bytes: usize,
+    /// The memory budget that requests share with the other services of the process.
+    pub load: Load,
     /// Most names (subscribed or claimed) of one type on one stream.
     pub max_names: usize,
     /// How long the first request may take.
@@ -37,6 +40,7 @@ impl Default for Options {
         Options {
             identifier: String::new(),
             max_request_bytes: 4 << 20,
+            load: Load::default(),
             max_names: 50_000,
             first_request_timeout: Duration::from_secs(30),
             write_timeout: Duration::from_secs(30),

@@ -1,7 +1,7 @@
 //! The gRPC service.
 
 use crate::{
-    grpc::{Requests, ResponseBody, pipe},
+    grpc::{ResponseBody, pipe},
     options::Options,
     source::Source,
     stream::{Delta, Full, Incoming, Protocol, run},
@@ -9,6 +9,7 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Body;
+use ikada_intake::grpc::{Intake, Messages};
 use std::{
     convert::Infallible,
     future::{Ready, ready},
@@ -37,6 +38,7 @@ pub const PATH: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService";
 struct Inner<S> {
     source: Arc<S>,
     options: Arc<Options>,
+    intake: Intake,
     streams: AtomicU64,
 }
 
@@ -48,7 +50,8 @@ impl<S> Clone for Ads<S> {
 
 /// The service over a source.
 pub fn service<S: Source>(source: Arc<S>, options: Options) -> Ads<S> {
-    Ads(Arc::new(Inner { source, options: Arc::new(options), streams: AtomicU64::new(0) }))
+    let intake = Intake::new(options.load.clone(), options.max_request_bytes);
+    Ads(Arc::new(Inner { source, options: Arc::new(options), intake, streams: AtomicU64::new(0) }))
 }
 
 impl<S> NamedService for Ads<S> {
@@ -56,15 +59,15 @@ impl<S> NamedService for Ads<S> {
 }
 
 impl<S: Source> Ads<S> {
-    fn start<P: Protocol, B>(&self, request: Request<B>) -> ResponseBody
+    fn start<P: Protocol, B>(&self, request: Request<Messages<B>>) -> ResponseBody
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
-        B::Error: std::fmt::Display,
+        B::Error: Into<tonic::codegen::StdError>,
     {
         let id = self.0.streams.fetch_add(1, Ordering::Relaxed) + 1;
-        let (parts, body) = request.into_parts();
+        let (parts, requests) = request.into_parts();
         let peer = parts.extensions.get::<PeerAddr>().map(|p| p.0);
-        let incoming = Incoming { id, requests: Requests::new(body, self.0.options.max_request_bytes), credential: credential(&parts.headers), peer };
+        let incoming = Incoming { id, requests, credential: credential(&parts.headers), peer };
         let (responses, body) = pipe();
         tokio::spawn(run::<P, S, B>(self.0.source.clone(), self.0.options.clone(), incoming, responses));
         body
@@ -87,18 +90,10 @@ fn credential(headers: &HeaderMap) -> Result<Option<String>, Status> {
     }
 }
 
-/// Only what is not compressed is read.
-fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
-    match headers.get("grpc-encoding") {
-        Some(e) if e != "identity" => Err(Status::unimplemented("compressed requests are not supported")),
-        _ => Ok(()),
-    }
-}
-
 impl<S: Source, B> Service<Request<B>> for Ads<S>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
-    B::Error: std::fmt::Display,
+    B::Error: Into<tonic::codegen::StdError>,
 {
     type Response = Response<ResponseBody>;
     type Error = Infallible;
@@ -109,14 +104,18 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let method = request.uri().path().strip_prefix(PATH).unwrap_or_default();
-        let body = match (method, check_encoding(request.headers())) {
-            (_, Err(status)) => ResponseBody::ended(status),
-            ("/DeltaAggregatedResources", Ok(())) => self.start::<Delta, B>(request),
-            ("/StreamAggregatedResources", Ok(())) => self.start::<Full, B>(request),
-            (_, Ok(())) => ResponseBody::ended(Status::unimplemented("no such method")),
+        let mut response = match self.0.intake.accept(request) {
+            Ok(request) => Response::new(match request.uri().path().strip_prefix(PATH).unwrap_or_default() {
+                "/DeltaAggregatedResources" => self.start::<Delta, B>(request),
+                "/StreamAggregatedResources" => self.start::<Full, B>(request),
+                _ => ResponseBody::ended(Status::unimplemented("no such method")),
+            }),
+            Err(rejection) => {
+                let mut response = Response::new(ResponseBody::ended(rejection.status));
+                *response.status_mut() = rejection.http_status;
+                response
+            }
         };
-        let mut response = Response::new(body);
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         ready(Ok(response))
     }

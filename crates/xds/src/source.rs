@@ -72,6 +72,16 @@ pub trait Source: Send + Sync + 'static {
     /// Per-stream part.
     type Session: Session;
 
+    /// Checks the credential alone, before any request is read. A stream that fails this may still send one small request, so that
+    /// [`Source::open`] can name the proxy in its error.
+    ///
+    /// # Errors
+    /// The credential is not valid for any proxy.
+    fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
+        let _ = credential;
+        Ok(())
+    }
+
     /// First request of a stream: authenticate the proxy, register it. `Err` ends the stream with this status.
     /// Cancelled (dropped) when the client goes away meanwhile.
     async fn open(&self, open: StreamOpen) -> Result<Self::Session, Status>;

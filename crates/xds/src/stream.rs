@@ -2,7 +2,7 @@
 //! ended from outside, or when the session's snapshots end.
 
 use crate::{
-    grpc::{Requests, Responses, Transport},
+    grpc::{Responses, Transport},
     machine::{Limits, Machine, Request, Update, Variant, Verdict},
     options::Options,
     response::{Response, decode},
@@ -18,19 +18,13 @@ use envoy_types::pb::{
     google::rpc,
 };
 use http_body::Body;
+use ikada_intake::grpc::{Messages, is_transport_error};
 use std::{net::SocketAddr, sync::Arc};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep_until, timeout},
-};
-use tonic::{Code, Status};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Status;
 
 /// Most bytes of an `error_detail` message that are looked at and passed on.
 const MAX_ERROR_BYTES: usize = 8192;
-/// A first request of more than this is large, bytes: those of sidecars have a few thousand.
-const LARGE: usize = 64 << 10;
-/// Streams with a large first request are opened so many at a time.
-static LARGE_TURNS: Semaphore = Semaphore::const_new(4);
 
 /// A variant of the protocol: its requests in our form.
 pub(crate) trait Protocol: Send + 'static {
@@ -70,6 +64,10 @@ fn error(detail: Option<rpc::Status>) -> Option<String> {
             let cut = (0..=MAX_ERROR_BYTES).rev().find(|i| message.is_char_boundary(*i)).unwrap_or(0);
             message.truncate(cut);
         }
+        // Envoy quotes the resource that it rejects, and the message goes into logs and insights.
+        if let Some(at) = message.find("PRIVATE KEY") {
+            message.replace_range(at.., "[a key and the rest of the message are left out]");
+        }
         message
     })
 }
@@ -77,7 +75,7 @@ fn error(detail: Option<rpc::Status>) -> Option<String> {
 /// What the transport knows of a stream.
 pub(crate) struct Incoming<B> {
     pub id: u64,
-    pub requests: Requests<B>,
+    pub requests: Messages<B>,
     pub credential: Result<Option<String>, Status>,
     pub peer: Option<SocketAddr>,
 }
@@ -86,7 +84,7 @@ pub(crate) struct Incoming<B> {
 pub(crate) async fn run<P: Protocol, S: Source, B>(source: Arc<S>, options: Arc<Options>, incoming: Incoming<B>, responses: Responses)
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
-    B::Error: std::fmt::Display,
+    B::Error: Into<tonic::codegen::StdError>,
 {
     let end = match open::<P, S, B>(&source, &options, incoming, &responses).await {
         // By reference: what is handed to an async function by value has two places in its state.
@@ -111,7 +109,7 @@ impl<S: Session> Drop for Closing<S> {
 /// A stream whose client is known.
 struct Opened<S: Session, B> {
     closing: Closing<S>,
-    requests: Requests<B>,
+    requests: Messages<B>,
     /// Until it is served.
     first: Option<Box<Request>>,
     node_id: Box<str>,
@@ -129,18 +127,19 @@ async fn open<P: Protocol, S: Source, B>(
 ) -> Result<Box<Opened<S::Session, B>>, Option<Status>>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
-    B::Error: std::fmt::Display,
+    B::Error: Into<tonic::codegen::StdError>,
 {
     let opening = async move {
         let Incoming { id, mut requests, credential, peer } = incoming;
-        let first = match timeout(options.first_request_timeout, requests.message()).await {
+        let checked = credential.clone().and_then(|credential| source.check_credential(credential.as_deref()));
+        let first = match timeout(options.first_request_timeout, requests.first_message(checked)).await {
             Ok(Ok(Some(first))) => first,
             Ok(Ok(None)) => return Err(None),
             Ok(Err(status)) => return Err(Some(status)),
             Err(_) => return Err(Some(Status::deadline_exceeded(format!("no request within {:?}", options.first_request_timeout)))),
         };
-        // Held until the node is admitted: what it brought along is read and kept several times until then.
-        let _turn = if first.len() > LARGE { LARGE_TURNS.acquire().await.ok() } else { None };
+        // The message holds its share of the budget until the node is admitted, because its decoded form is kept until then.
+        let _reserved = first.clone();
         let (node, first) = P::read(first).map_err(Some)?;
         let Some(node) = node.filter(|n| !n.id.is_empty()) else {
             return Err(Some(Status::invalid_argument("the first request of a stream must carry the node and its id")));
@@ -169,7 +168,7 @@ where
 impl<S: Session, B> Opened<S, B>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
-    B::Error: std::fmt::Display,
+    B::Error: Into<tonic::codegen::StdError>,
 {
     async fn serve<P: Protocol>(&mut self, options: &Options, responses: &Responses) -> Option<Status> {
         let first = self.first.take()?;
@@ -195,10 +194,10 @@ struct Stream<'a, S: Session> {
 }
 
 impl<S: Session> Stream<'_, S> {
-    async fn serve<P: Protocol, B>(&mut self, requests: &mut Requests<B>, first: Box<Request>, handle: &StreamHandle) -> End
+    async fn serve<P: Protocol, B>(&mut self, requests: &mut Messages<B>, first: Box<Request>, handle: &StreamHandle) -> End
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
-        B::Error: std::fmt::Display,
+        B::Error: Into<tonic::codegen::StdError>,
     {
         let mut snapshots = self.session.snapshots();
         if let Some(s) = snapshots.borrow_and_update().clone() {
@@ -219,10 +218,10 @@ impl<S: Session> Stream<'_, S> {
                     let message = match message {
                         Ok(Some(message)) => message,
                         Ok(None) => return (CloseReason::Client(String::new()), None),
-                        Err(status) if status.code() == Code::Cancelled => return (CloseReason::Client(format!(": {}", status.message())), None),
+                        Err(status) if is_transport_error(&status) => return (CloseReason::Client(format!(": {}", status.message())), None),
                         Err(status) => return (CloseReason::Refused(status.message().to_owned()), Some(status)),
                     };
-                    let request = P::read(message).map_err(|s| (CloseReason::Refused(s.message().to_owned()), Some(s)));
+                    let request = P::read(message.clone()).map_err(|s| (CloseReason::Refused(s.message().to_owned()), Some(s)));
                     if let Err(end) = request.and_then(|(node, request)| self.check_node(node).and_then(|()| self.on_request(request))) {
                         return end;
                     }
@@ -412,8 +411,7 @@ mod tests {
         .encode_to_vec();
         let message = [&[0][..], &u32::try_from(first.len()).unwrap().to_be_bytes(), &first].concat();
         let requests = tokio_stream::once(Ok::<_, Infallible>(Frame::data(Bytes::from(message)))).chain(tokio_stream::pending());
-        let incoming =
-            Incoming { id: 1, requests: Requests::new(http_body_util::StreamBody::new(requests), 1 << 20), credential: Ok(None), peer: None };
+        let incoming = Incoming { id: 1, requests: intake().messages(http_body_util::StreamBody::new(requests)), credential: Ok(None), peer: None };
         let (responses, mut body) = pipe();
         let options = Arc::new(Options { write_timeout: Duration::from_secs(30), ..Options::default() });
         let task = tokio::spawn(run::<Delta, Large, _>(source, options, incoming, responses));
@@ -427,10 +425,21 @@ mod tests {
         assert!(!task.is_finished());
     }
 
+    fn intake() -> ikada_intake::grpc::Intake {
+        ikada_intake::grpc::Intake::new(Default::default(), 1 << 20)
+    }
+
+    #[test]
+    fn a_key_that_envoy_quotes_in_a_nack_is_not_passed_on() {
+        let message = "invalid cluster: inline_string: \"-----BEGIN EC PRIVATE KEY-----\\nMHcC\"".to_owned();
+        let kept = error(Some(rpc::Status { message, ..rpc::Status::default() })).unwrap();
+        assert!(kept.starts_with("invalid cluster") && !kept.contains("MHcC"), "{kept}");
+    }
+
     /// Ten thousand idle streams have ten thousand of these.
     #[test]
     fn a_stream_is_small() {
-        let requests = Requests::new(http_body_util::Empty::<Bytes>::new(), 1);
+        let requests = intake().messages(http_body_util::Empty::<Bytes>::new());
         let incoming = Incoming { id: 1, requests, credential: Ok(None), peer: None };
         let task = run::<Delta, Nowhere, _>(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);
         let size = std::mem::size_of_val(&task);

@@ -65,10 +65,10 @@ async fn outage(global: &mut Global, port: u16) -> Result<()> {
 async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     step("1. A global and the zones east and west, each on its own embedded store");
     let start = Instant::now();
-    let mut global = Global::start(dir, &[]).await?;
+    let mut global = Global::start(dir, demo::CLOSED_API).await?;
     global.cp.api.apply(&zones::mesh()).await?;
     global.cp.api.apply(&permission("Allow")).await?;
-    let (east, west) = tokio::try_join!(global.zone(dir, "east", &[]), global.zone(dir, "west", &[]))?;
+    let (east, west) = tokio::try_join!(global.zone(dir, "east", demo::CLOSED_API), global.zone(dir, "west", demo::CLOSED_API))?;
     fact(&format!("after {} ms both zones have dialled the global (TLS, a token each) and have its mesh and CA", start.elapsed().as_millis()));
 
     step("2. A client in east calls a server in west");

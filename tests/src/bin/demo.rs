@@ -93,7 +93,7 @@ fn permission(action: &str) -> Value {
 async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     step("1. A control plane on its embedded store, from nothing");
     let start = Instant::now();
-    let mut cp = ControlPlane::start(dir, &[], &[]).await?;
+    let mut cp = ControlPlane::start(dir, demo::CLOSED_API, &[]).await?;
     fact(&format!(
         "serving after {} ms: REST on port {}, proxies on {}, data in {}/data",
         start.elapsed().as_millis(),

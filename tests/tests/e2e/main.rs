@@ -9,6 +9,7 @@ mod examples;
 mod health;
 mod hostile;
 mod identities;
+mod intake;
 mod lifecycle;
 mod membership;
 mod mesh;

@@ -262,8 +262,9 @@ async fn tokens() {
 }
 
 #[tokio::test]
-async fn inline_keys_are_stored_and_never_shown() {
+async fn inline_keys_are_stored_and_shown_only_to_administrators() {
     let app = App::started(ApiOptions::default()).await;
+    let anonymous_get = async |path: &str| app.request("GET", path, &[], vec![], REMOTE).await;
     let pair = |name: &str| ikada_pki::builtin_ca(name, 0, std::time::Duration::from_secs(3600), std::time::SystemTime::now()).unwrap();
     let (a, b) = (pair("a"), pair("b"));
     for (mesh, pair, source) in [("m", &a, json!({"inline": STANDARD.encode(&a.key_pem)})), ("n", &b, json!({"inlineString": b.key_pem}))] {
@@ -276,18 +277,19 @@ async fn inline_keys_are_stored_and_never_shown() {
         assert_eq!(first.value()["mtls"]["backends"][0]["conf"]["key"], source);
         let secrets = [STANDARD.encode(&pair.key_pem), pair.key_pem.lines().nth(1).unwrap().to_owned()];
         for path in [path.clone(), "/meshes".to_owned(), format!("/_kri/kri_m____{mesh}_"), format!("/meshes?name={mesh}")] {
-            let shown = app.get(&path).await;
+            let shown = anonymous_get(&path).await;
             assert_eq!(shown.status, 200, "{path}");
             assert!(secrets.iter().all(|s| !shown.text.contains(s)) && shown.text.contains("BEGIN CERTIFICATE"), "{path}: {}", shown.text);
         }
-        let mut read = app.get(&path).await.json();
+        assert_eq!(app.get(&path).await.json()["mtls"]["backends"][0]["conf"]["key"], source, "an export is whole");
+        let mut read = anonymous_get(&path).await.json();
         assert_eq!(app.put(&path, &read).await.status, 200);
         assert_eq!(stored(), first, "a PUT of what was read changes nothing");
         read["mtls"]["backends"][0]["dpCert"] = json!({"rotation": {"expiration": "1h"}});
         app.store(&path, &read).await;
         assert_eq!(stored().value()["mtls"]["backends"][0]["conf"]["key"], source, "the key stays when what is around it changes");
     }
-    let read = app.get("/meshes/m").await.json();
+    let read = anonymous_get("/meshes/m").await.json();
     let elsewhere = app.put("/meshes/o", &json!({"type": "Mesh", "name": "o", "mtls": read["mtls"]})).await;
     assert_eq!((elsewhere.status, &elsewhere.json()["invalid_parameters"][0]["field"]), (400, &json!("mtls.backends[0].conf.key.inline")));
 }

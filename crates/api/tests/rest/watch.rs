@@ -27,12 +27,12 @@ fn app() -> App {
 }
 
 #[tokio::test]
-async fn keys_in_resources_are_not_in_events() {
+async fn keys_in_resources_are_not_in_the_events_of_anonymous_callers() {
     let app = app();
     let spec = json!({"mtls": {"backends": [{"name": "b", "conf": {"key": {"inline": "a2V5"}}}]}});
     let mesh = |name: &str| Op::Put(Put::new(Key::new(Kind::Mesh, "", name), Labels::new(), Json::from_value(&spec)));
     app.store.apply(vec![mesh("m")]);
-    let mut s = Stream::open(&app, "/_watch?kinds=Mesh", None).await;
+    let (_, mut s) = Stream::try_open(&app, "/_watch?kinds=Mesh", None, REMOTE).await;
     app.store.apply(vec![mesh("late")]);
     let mut seen = 0;
     while seen < 2 {

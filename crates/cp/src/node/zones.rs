@@ -59,6 +59,7 @@ impl Node {
             introduction: self.introduction(self.agreement.instance()),
             max_message: c.multizone.max_message,
             max_stored: Arc::new(move || agreement.current().multizone.max_stored),
+            load: self.load.clone(),
             patience: c.multizone.patience,
             skip_prefixes: c.multizone.skip_prefixes.clone(),
             flush_interval: c.multizone.flush_interval,

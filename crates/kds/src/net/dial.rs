@@ -3,7 +3,7 @@
 use super::{
     activity::{Activity, Metered},
     diagnosis,
-    stream::{BATCHES, CLUSTER, HEALTH_CHECK, OUTGOING, Raw},
+    stream::{BATCHES, CLUSTER, HEALTH_CHECK, Messages, OUTGOING, Raw},
     tokens,
 };
 use crate::{
@@ -12,10 +12,11 @@ use crate::{
     protocol::Protocol,
 };
 use bytes::Bytes;
-use futures::{FutureExt, future::BoxFuture};
+use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use ikada_admission::zones::{self, GlobalAccess, Membership};
+use ikada_intake::grpc::Intake;
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_world::World;
 use std::{
@@ -29,9 +30,9 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 use tonic::{
-    Code, Request, Response, Status, Streaming,
+    Code, Request, Response, Status,
     client::Grpc,
-    codec::CompressionEncoding,
+    codec::{CompressionEncoding, EncodeBody},
     metadata::MetadataMap,
     transport::{Channel, Endpoint},
 };
@@ -160,6 +161,7 @@ fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
 
 #[derive(Clone)]
 pub(super) struct Connection {
+    channel: Channel,
     grpc: Grpc<Channel>,
     metadata: MetadataMap,
     address: Arc<str>,
@@ -192,8 +194,8 @@ impl Connection {
             Err(error) => return Err(closed_early(address, &error.to_string()).await),
         };
         let gzip = CompressionEncoding::Gzip;
-        let grpc = Grpc::new(channel).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
-        Ok(Connection { grpc, metadata: metadata(end, &access.token)?, address: address.into(), activity })
+        let grpc = Grpc::new(channel.clone()).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
+        Ok(Connection { channel, grpc, metadata: metadata(end, &access.token)?, address: address.into(), activity })
     }
 
     /// Adds what the address itself suggests about a failure.
@@ -238,11 +240,19 @@ impl Connection {
     }
 
     /// Where to put messages, and the call that sends them.
-    pub fn stream(&self, path: &'static str) -> (mpsc::Sender<Bytes>, BoxFuture<'static, Result<Streaming<Bytes>, Status>>) {
-        let ((tx, messages), mut connection) = (mpsc::channel(OUTGOING), self.clone());
+    pub fn stream(&self, path: &'static str, intake: Intake) -> (mpsc::Sender<Bytes>, BoxFuture<'static, Result<Messages, Status>>) {
+        let ((tx, messages), channel) = (mpsc::channel(OUTGOING), self.channel.clone());
+        let body = EncodeBody::new_client(Raw, ReceiverStream::new(messages).map(Ok), Some(CompressionEncoding::Gzip), None);
+        // The call is made without tonic's client, which would decompress and buffer the responses outside the memory budget.
+        let mut request = http::Request::new(tonic::body::Body::new(body));
+        (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (http::Method::POST, Uri::from_static(path), http::Version::HTTP_2);
+        *request.headers_mut() = self.metadata.clone().into_headers();
+        for (name, value) in [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-encoding", "gzip"), ("grpc-accept-encoding", "gzip")] {
+            request.headers_mut().insert(name, http::HeaderValue::from_static(value));
+        }
         let opened = async move {
-            let request = connection.request(ReceiverStream::new(messages)).await?;
-            Ok(connection.grpc.streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner())
+            let response = tower::ServiceExt::oneshot(channel, request).await.map_err(|e| Status::from_error(e.into()))?;
+            Ok(intake.response(response)?.into_body())
         };
         (tx, opened.boxed())
     }

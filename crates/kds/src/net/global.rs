@@ -6,7 +6,7 @@ use super::{
     receiving::receive,
     rejections::Rejections,
     sending::{Caller, Sending},
-    stream::{AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, NOT_A_METHOD, OUTGOING, PROBE, Pipe, Raw, Wire},
+    stream::{AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, Messages, NOT_A_METHOD, OUTGOING, PROBE, Pipe, Raw, Wire},
     tokens::{self, ZoneTokens},
 };
 use crate::{
@@ -33,7 +33,7 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{Request, Response, Status, Streaming, body::Body, codec::CompressionEncoding, metadata::MetadataValue, server::Grpc};
+use tonic::{Request, Response, Status, body::Body, codec::CompressionEncoding, metadata::MetadataValue, server::Grpc};
 
 /// Zones that may appear by connecting.
 const MAX_ZONES: usize = 1000;
@@ -247,6 +247,9 @@ impl Global {
         if method.is_none() && !is_probe && head.uri.path() != HEALTH_CHECK {
             return Status::unimplemented(NOT_A_METHOD).into_http();
         }
+        if !ikada_intake::grpc::has_grpc_content_type(&head.headers) {
+            return ikada_intake::grpc::Rejection::of_content_type().into_http();
+        }
         let entered = async {
             let call = self.let_in(&head.headers, address)?;
             if !is_probe {
@@ -271,6 +274,10 @@ impl Global {
             frame
         }));
         let (gzip, request) = (CompressionEncoding::Gzip, http::Request::from_parts(head, body));
+        let request = match self.node.options.intake().accept(request) {
+            Ok(request) => request,
+            Err(rejection) => return rejection.into_http(),
+        };
         let mut grpc = Grpc::new(Raw).accept_compressed(gzip).send_compressed(gzip).max_decoding_message_size(self.node.options.max_message);
         let Some(method) = method else {
             let healthy = |_: Request<Bytes>| {
@@ -281,16 +288,23 @@ impl Global {
                 }
                 ready(Ok(response))
             };
-            return grpc.unary(tower::service_fn(healthy), request).await;
+            return grpc.unary(tower::service_fn(healthy), request.map(Messages::into_body)).await;
         };
-        let open = move |request: Request<Streaming<Bytes>>| ready(Ok(Response::new(self.open(call.clone(), method, request.into_inner()))));
-        grpc.streaming(tower::service_fn(open), request).await
+        // tonic only writes the responses, so it gets an empty body.
+        let (head, messages) = request.into_parts();
+        let mut responses = Some(self.open(call, method, messages));
+        let respond = move |_| ready(responses.take().map(Response::new).ok_or_else(|| Status::internal("the stream was answered already")));
+        grpc.streaming(tower::service_fn(respond), http::Request::from_parts(head, Body::empty())).await
     }
 
     /// Serves a stream in a task of its own. Gives its messages, and last why it has ended.
-    fn open(self: &Arc<Self>, call: Arc<Call>, method: Method, rx: Streaming<Bytes>) -> BoxStream<'static, Result<Bytes, Status>> {
+    fn open(self: &Arc<Self>, call: Arc<Call>, method: Method, mut rx: Messages) -> BoxStream<'static, Result<Bytes, Status>> {
         let ((tx, messages), (ended, why), global) = (mpsc::channel(OUTGOING), oneshot::channel(), self.clone());
-        self.tasks.spawn(async move { ended.send(global.serve(&call, method, Pipe { tx, rx }).await).ok() });
+        let mut rejection = rx.rejection();
+        self.tasks.spawn(async move {
+            let status = global.serve(&call, method, Pipe { tx, rx }).await;
+            ended.send(rejection.try_recv().unwrap_or(status)).ok()
+        });
         let last = async { Err(why.await.unwrap_or_else(|_| Status::internal("stream failed"))) };
         futures::stream::select(ReceiverStream::new(messages).map(Ok), futures::stream::once(last)).boxed()
     }

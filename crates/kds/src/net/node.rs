@@ -41,6 +41,8 @@ pub struct Options {
     pub max_message: usize,
     /// On a global: the bytes that all zones together may store.
     pub max_stored: Arc<dyn Fn() -> usize + Send + Sync>,
+    /// The memory budget that messages share with the other services of the process.
+    pub load: ikada_intake::Load,
     /// A link whose message has no answer for so long is ended.
     pub patience: Duration,
     /// Labels that are not sent.
@@ -53,6 +55,13 @@ pub struct Options {
     pub observer: Observer,
     /// Envoy's admin.
     pub admin: Option<Arc<dyn AdminStreams>>,
+}
+
+impl Options {
+    /// The rules for incoming messages, on both sides and in both protocols.
+    pub(super) fn intake(&self) -> ikada_intake::grpc::Intake {
+        ikada_intake::grpc::Intake::new(self.load.clone(), self.max_message).with_gzip()
+    }
 }
 
 pub(super) struct Node {

@@ -29,7 +29,9 @@ async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire,
         let room = node.room().await?;
         receiver.lock().set_room(room);
         let (world, received) = (node.options.store.world(), incoming.take());
-        let step = blocking(receiver, move |r| received.map_or(Ok(()), |message| r.receive(message, &world)).and_then(|()| r.step(&world)));
+        // The message holds its share of the memory budget until the step is done.
+        let step =
+            blocking(receiver, move |r| received.as_ref().map_or(Ok(()), |message| r.receive(message.clone(), &world)).and_then(|()| r.step(&world)));
         match step.await?? {
             Step::Propose(ops) => {
                 let began = Instant::now();

@@ -127,15 +127,18 @@ impl<'a> Sending<'a> {
         let first = tokio::time::timeout(options.patience, wire.message()).await.map_err(|_| node.stalled(zone, "a new stream"))??;
         let mut snapshots = node.snapshots().await?;
         let (sender, world) = (Arc::new(Mutex::new(self.protocol.sender(self.end.clone()))), options.store.world());
-        let peer = blocking(&sender, move |s| s.receive(first, &world).map(|()| s.peer().cloned().unwrap_or_default())).await??;
+        let peer = blocking(&sender, move |s| s.receive(first.clone(), &world).map(|()| s.peer().cloned().unwrap_or_default())).await??;
         node.edit_insight(zone, false, |insight| self.subscribe(insight, &peer)).await?.map_err(LinkError)?;
         let exchange = async {
-            let (mut incoming, mut pause) = (None, RETRY[0]);
+            let (mut incoming, mut pause) = (None::<bytes::Bytes>, RETRY[0]);
             let mut retry_at = tokio::time::Instant::now() + pause;
             loop {
                 let (snapshot, world, received) = (snapshots.borrow_and_update().clone(), options.store.world(), incoming.take());
                 let (message, progress, events) = blocking(&sender, move |s| {
-                    received.map_or(Ok(()), |message| s.receive(message, &world)).map(|()| (s.poll(&snapshot), s.progress(), s.events()))
+                    received
+                        .as_ref()
+                        .map_or(Ok(()), |message| s.receive(message.clone(), &world))
+                        .map(|()| (s.poll(&snapshot), s.progress(), s.events()))
                 })
                 .await??;
                 self.record(progress, events, message.as_ref().map_or(0, |message| message.len()));

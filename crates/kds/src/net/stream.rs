@@ -17,7 +17,7 @@ use std::{
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{
-    Code, Status, Streaming,
+    Code, Status,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
@@ -74,12 +74,15 @@ impl AdminRpc {
     }
 }
 
+/// The incoming messages of a stream. Each holds its share of the process's memory budget until it is dropped.
+pub type Messages = ikada_intake::grpc::Messages<tonic::body::Body>;
+
 /// One end of an open stream, in encoded messages.
 pub struct Pipe {
     /// To the other side.
     pub tx: mpsc::Sender<Bytes>,
     /// From it.
-    pub rx: Streaming<Bytes>,
+    pub rx: Messages,
 }
 
 /// Serves the streams for Envoy's admin. The futures are dropped when the link ends. One that ends does not disturb sync: the zone opens it anew.
@@ -154,7 +157,7 @@ pub(super) struct Wire {
 }
 
 async fn read(
-    opened: impl Future<Output = Result<Streaming<Bytes>, Status>>,
+    opened: impl Future<Output = Result<Messages, Status>>,
     silence: Duration,
     activity: &Activity,
     to: &mpsc::Sender<Incoming>,
@@ -182,7 +185,7 @@ impl Wire {
         protocol: Protocol,
         activity: Activity,
         tx: mpsc::Sender<Bytes>,
-        opened: impl Future<Output = Result<Streaming<Bytes>, Status>> + Send + 'static,
+        opened: impl Future<Output = Result<Messages, Status>> + Send + 'static,
     ) -> Wire {
         let ((to, rx), beats, has_heartbeats) = (mpsc::channel(INCOMING), tx.clone(), protocol == Protocol::Ikada);
         let watched = activity.clone();

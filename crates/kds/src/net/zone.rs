@@ -214,7 +214,7 @@ impl Zone<'_> {
     async fn link(&self, address: &str, access: &GlobalAccess, connection: &Connection, (protocol, health): (Protocol, Bytes)) -> LinkError {
         let (node, known) = (&self.node, Notify::new());
         let wire = |direction| {
-            let (tx, opened) = connection.stream(protocol.path(direction));
+            let (tx, opened) = connection.stream(protocol.path(direction), node.options.intake());
             Wire::new(protocol, connection.activity.clone(), tx, opened)
         };
         let caller = Caller { cluster: node.options.cluster.clone(), address: String::new(), has_token: !access.token.is_empty() };
@@ -247,7 +247,7 @@ impl Zone<'_> {
 
     async fn serve_admin(&self, connection: &Connection, rpc: AdminRpc) -> Infallible {
         while let Some(admin) = &self.node.options.admin {
-            let (tx, opened) = connection.stream(rpc.path());
+            let (tx, opened) = connection.stream(rpc.path(), self.node.options.intake());
             match opened.await {
                 Ok(rx) => admin.on_zone(rpc, Pipe { tx, rx }).await,
                 Err(status) if status.code() == Code::Unimplemented => break,

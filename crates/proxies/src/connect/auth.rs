@@ -1,10 +1,13 @@
 //! Whether a stream may speak for a dataplane.
 
-use crate::ProxyId;
+use crate::{
+    ProxyId,
+    connect::grant::{Grant, check_kubernetes_labels},
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_config::TokenKeys;
 use ikada_model::{Dataplane, Kind, Mesh, Resource, labels};
-use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, VerificationKeys, check_dataplane, validate};
+use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, Validated, VerificationKeys, check_dataplane, key_id, validate};
 use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -20,14 +23,17 @@ use std::{
 /// Names and versions of secrets.
 type Print = Vec<(Arc<str>, u64)>;
 type Keys = HashMap<Arc<str>, (Print, Arc<VerificationKeys>)>;
+type RevocationLists = HashMap<String, (Vec<u64>, Arc<Revocations>)>;
 
-/// Parsed verification keys per mesh, kept while the secrets they come from stay the same.
+/// Parsed verification keys and revocation lists, kept while the secrets they come from stay the same.
 #[derive(Default)]
 pub struct KeyCache {
     configured: TokenKeys,
     /// Another node of the cluster has `useSecrets: false`.
     ignores_secrets: AtomicBool,
     parsed: Mutex<Keys>,
+    /// By the name of the list, with the versions of its secrets.
+    revoked: Mutex<RevocationLists>,
 }
 
 /// Decoded `data` of a secret.
@@ -84,27 +90,48 @@ impl KeyCache {
         keys
     }
 
-    /// Checks a credential against dataplanes, each of which it has to fit. Gives whether it says which workload the proxy is, or the number of the
-    /// dataplane that it does not fit. Errors are Kuma's texts. `zone`: of this control plane.
+    /// The revoked tokens of a scope.
+    pub fn revocations(&self, world: &World, scope: &KeyScope) -> Arc<Revocations> {
+        let name = scope.revocations_name();
+        // Kuma looks among GlobalSecrets, its documentation says Secret: both count.
+        let of_mesh = if let KeyScope::Dataplane { mesh } = scope { world.find(Kind::Secret, mesh, &name) } else { None };
+        let lists: Vec<_> = world.find(Kind::GlobalSecret, "", &name).into_iter().chain(of_mesh).collect();
+        let versions: Vec<u64> = lists.iter().map(|list| list.version).collect();
+        let mut cache = self.revoked.lock();
+        if lists.is_empty() {
+            cache.remove(&name);
+            return Arc::default();
+        }
+        let (known, revoked) = cache.entry(name).or_default();
+        if *known != versions {
+            let mut all = Revocations::default();
+            lists.iter().filter_map(|list| secret_data(list)).for_each(|data| all.add(data));
+            (*known, *revoked) = (versions, Arc::new(all));
+        }
+        revoked.clone()
+    }
+
+    /// Checks that a token is valid in a mesh, whichever proxy it is for.
+    pub fn verify(&self, world: &World, mesh: &Arc<str>, token: &str) -> Result<Validated<DataplaneClaims>, String> {
+        validate(token, &self.keys(world, mesh), &self.revocations(world, &scope(mesh)), SystemTime::now()).map_err(|e| e.to_string())
+    }
+
+    /// Checks a credential against dataplanes, each of which it has to fit. The error has the number of the dataplane that it does not fit, and
+    /// Kuma's text. `zone`: of this control plane.
     pub fn authenticate(
         &self,
         (world, zone): (&World, &str),
         id: &ProxyId,
         dataplanes: &[&Resource],
         credential: Option<&str>,
-    ) -> Result<bool, (usize, String)> {
-        let keys = self.keys(world, &id.mesh);
-        let name = scope(&id.mesh).revocations_name();
-        let mut revoked = Revocations::default();
-        // Kuma looks among GlobalSecrets, its documentation says Secret: both count.
-        for r in [world.find(Kind::GlobalSecret, "", &name), world.find(Kind::Secret, &id.mesh, &name)].into_iter().flatten() {
-            if let Some(data) = secret_data(r) {
-                revoked.add(&data);
-            }
-        }
+    ) -> Result<Grant, (usize, String)> {
+        let credential = credential.unwrap_or("");
         // The signature is verified once, however many dataplanes there are: that is what costs when thousands connect.
-        let token = validate::<DataplaneClaims>(credential.unwrap_or(""), &keys, &revoked, SystemTime::now()).map_err(|e| (0, e.to_string()))?;
-        let is_bound = !token.claims.workload.is_empty();
+        let token = self.verify(world, &id.mesh, credential).map_err(|e| (0, e))?;
+        let key_name = scope(&id.mesh).secret_name(key_id(credential).as_deref().unwrap_or("0"));
+        let signing_key = world.find(Kind::Secret, &id.mesh, &key_name).filter(|_| self.configured.secrets).cloned();
+        let grant = Grant::of_dataplane(&token.id, signing_key, &token.claims);
+        let (is_bound, stored) = (grant.is_bound, world.get(&id.key()).map(|stored| &**stored));
         let mesh = world.mesh(&id.mesh).and_then(|m| m.view::<Mesh>());
         for (i, dataplane) in dataplanes.iter().enumerate() {
             let tags = dataplane.view::<Dataplane>().map(Dataplane::tag_set).unwrap_or_default();
@@ -116,7 +143,8 @@ impl KeyCache {
             let workload = dataplane.label(labels::WORKLOAD);
             let facts = DataplaneFacts { name: &id.name, mesh: &id.mesh, tags: &tags, workload, workload_identity: identity };
             check_dataplane(&token.claims, &facts).map_err(|e| (i, e.to_string()))?;
+            grant.check_role(dataplane, stored).and_then(|()| check_kubernetes_labels(&token.claims, dataplane, stored)).map_err(|e| (i, e))?;
         }
-        Ok(is_bound)
+        Ok(grant)
     }
 }

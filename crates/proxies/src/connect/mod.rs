@@ -3,11 +3,13 @@
 pub(crate) mod admission;
 pub(crate) mod auth;
 pub(crate) mod departure;
+pub(crate) mod grant;
 pub(crate) mod metadata;
 pub(crate) mod namesake;
 pub(crate) mod open;
 pub(crate) mod registration;
 pub(crate) mod required;
+mod revocation;
 pub(crate) mod session;
 mod zone_proxy;
 

@@ -4,19 +4,20 @@ use crate::structs::struct_to_json;
 use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     configure::identity::CLAIM_WAIT,
-    connect::{departure::deregistered, session::ProxySession, zone_proxy::keep_services},
+    connect::{departure::deregistered, grant::Grant, session::ProxySession, zone_proxy::keep_services},
     health,
     progress::{insight::Subscription, sync},
     stopping,
 };
 use async_trait::async_trait;
 use ikada_admission::{Author, Wish};
-use ikada_api::{load, now};
+use ikada_api::now;
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{
-    Json, ProxyKind, Resource,
+    Json, Kind, ProxyKind, Resource,
     decode::{self, DecodeError},
 };
+use ikada_pki::token::{KeyScope, unverified_claims};
 use ikada_world::{Op, ProposeError, Put, Reason, World};
 use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
@@ -30,6 +31,10 @@ use tonic::Status;
 
 /// Largest dataplane that is read from metadata, in bytes.
 const MAX_RESOURCE: usize = 1024 * 1024;
+
+/// A token that names no mesh is tried with the keys of this many meshes before the first request is read. In further meshes it works too, but
+/// only with a small first request.
+const MESHES_TRIED: usize = 16;
 
 pub(crate) fn refused(text: impl std::fmt::Display) -> Status {
     Status::unauthenticated(format!("authentication failed: {text}"))
@@ -57,6 +62,10 @@ pub struct ProxySource(pub Arc<Proxies>);
 impl Source for ProxySource {
     type Session = ProxySession;
 
+    fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
+        self.0.check_credential(credential)
+    }
+
     async fn open(&self, open: StreamOpen) -> Result<ProxySession, Status> {
         let node_metadata = open.node.metadata.as_ref().map(struct_to_json).unwrap_or(Value::Null);
         let metadata = ProxyMetadata::from_json(&node_metadata);
@@ -65,7 +74,7 @@ impl Source for ProxySource {
         let brought = match metadata.dataplane_resource.clone() {
             Some(text) => {
                 // What is large is read when the token is good for anything at all.
-                if text.len() > load::SMALL {
+                if text.len() > ikada_intake::SMALL {
                     self.0.authenticate_alone(&id, open.credential.as_deref()).inspect_err(refused)?;
                 }
                 let (of, text) = (id.clone(), Arc::<str>::from(text));
@@ -74,14 +83,14 @@ impl Source for ProxySource {
             }
             None => None,
         };
-        let is_bound = self.0.authenticate(&id, brought.as_ref(), open.credential.as_deref()).inspect_err(refused)?;
+        let grant = self.0.authenticate(&id, brought.as_ref(), open.credential.as_deref()).inspect_err(refused)?;
         if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
             self.0.check_name(&id, text, open.peer).inspect_err(refused)?;
         }
         if let Some(resource) = &brought {
             self.0.register(&id, resource).await.inspect_err(refused)?;
         }
-        let session = self.0.admit(id.clone(), open, node_metadata, (brought.is_some(), is_bound));
+        let session = self.0.admit(id.clone(), open, node_metadata, (brought.is_some(), grant));
         if brought.is_some()
             && self.0.store.world().get(&id.key()).is_none()
             && let Some(proxy) = self.0.connected(&id)
@@ -130,8 +139,8 @@ pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status
 
 impl Proxies {
     /// Checks the credential against what the proxy says it is and, stricter than Kuma, against what is stored under its name: a token must
-    /// not be able to take over somebody else's dataplane. Gives whether it may say itself which workload it is.
-    pub(crate) fn authenticate(&self, id: &ProxyId, brought: Option<&Resource>, credential: Option<&str>) -> Result<bool, Status> {
+    /// not be able to take over somebody else's dataplane.
+    pub(crate) fn authenticate(&self, id: &ProxyId, brought: Option<&Resource>, credential: Option<&str>) -> Result<Grant, Status> {
         let world = self.store.world();
         let stored = world.get(&id.key());
         if brought.is_none() && stored.is_none() {
@@ -143,10 +152,10 @@ impl Proxies {
         }
         let dataplanes: Vec<&Resource> = brought.into_iter().chain(stored.map(|r| &**r)).collect();
         if id.kind != ProxyKind::Dataplane {
-            return self.authenticate_zone_proxy(&world, id, &dataplanes, credential).map(|()| false);
+            return self.authenticate_zone_proxy(&world, id, &dataplanes, credential);
         }
         if !self.required().dataplane_token {
-            return Ok(true);
+            return Ok(Grant::unrestricted());
         }
         let checked = self.connect.keys.authenticate((&world, &self.options.zone), id, &dataplanes, credential);
         checked.map_err(|(which, e)| match (brought, which) {
@@ -155,10 +164,30 @@ impl Proxies {
         })
     }
 
-    /// Checks the credential without a look at what it is for.
-    fn authenticate_alone(&self, id: &ProxyId, credential: Option<&str>) -> Result<(), Status> {
+    /// Checks that a credential is valid for some proxy. It needs no more than the headers of a request.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`.
+    pub fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
+        // Anybody can claim to be of a type that needs no token.
+        if !self.required().dataplane_token || !self.required().zone_token {
+            return Ok(());
+        }
+        let (world, token) = (self.store.world(), credential.unwrap_or(""));
+        let in_mesh = |mesh: &Arc<str>| self.connect.keys.verify(&world, mesh, token).map(drop);
+        let checked = match unverified_claims(token).as_ref().and_then(KeyScope::of_claims) {
+            Some(KeyScope::Zone) => self.zone_claims(&world, token).map(drop),
+            Some(KeyScope::Dataplane { mesh }) if !mesh.is_empty() => in_mesh(&mesh.into()),
+            _ if world.list(Kind::Mesh).take(MESHES_TRIED).any(|mesh| in_mesh(&mesh.key.name).is_ok()) => Ok(()),
+            _ => in_mesh(&"default".into()),
+        };
+        checked.map_err(refused)
+    }
+
+    /// Checks the credential for the proxy's mesh and type, without a look at its Dataplane.
+    pub(crate) fn authenticate_alone(&self, id: &ProxyId, credential: Option<&str>) -> Result<(), Status> {
         if id.kind != ProxyKind::Dataplane {
-            return self.authenticate_zone_proxy(&self.store.world(), id, &[], credential);
+            return self.authenticate_zone_proxy(&self.store.world(), id, &[], credential).map(drop);
         }
         if !self.required().dataplane_token {
             return Ok(());
@@ -210,7 +239,7 @@ impl Proxies {
     }
 
     /// Puts the stream into the table; an older stream of the same proxy ends.
-    fn admit(self: &Arc<Self>, id: ProxyId, open: StreamOpen, node_metadata: Value, (registered, is_bound): (bool, bool)) -> ProxySession {
+    fn admit(self: &Arc<Self>, id: ProxyId, open: StreamOpen, node_metadata: Value, (registered, grant): (bool, Grant)) -> ProxySession {
         let subscription = Subscription::new(&self.options.instance_id, &node_metadata);
         let node_metadata = self.connect.metadata.keep(node_metadata);
         let said = node_metadata.shared().clone();
@@ -245,7 +274,8 @@ impl Proxies {
             peer: open.peer.map(|p| p.ip().to_canonical()),
             snapshot: watch::channel(None).0,
             registered,
-            is_bound,
+            is_bound: grant.is_bound,
+            grant,
             state: Mutex::new(state),
             sync: Mutex::new(sync::State::default()),
         });
@@ -279,6 +309,8 @@ impl Proxies {
         if self.stopping.load(Ordering::Relaxed) {
             proxy.handle.end(stopping());
         }
+        // A revocation since the authentication did not find the proxy in the table.
+        self.enforce_grant(&proxy);
         if let Some(old) = old {
             old.handle.end(Status::aborted("another stream of this proxy took over"));
         }

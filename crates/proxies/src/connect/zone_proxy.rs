@@ -2,10 +2,10 @@
 
 use crate::{
     Proxies, ProxyId,
-    connect::{auth::secret_data, open::refused},
+    connect::{auth::secret_data, grant::Grant, open::refused},
 };
 use ikada_model::{Kind, Mode, ProxyKind, Resource, labels};
-use ikada_pki::token::{KeyScope, Revocations, VerificationKeys, ZoneClaims, ZoneProxy, check_zone, validate};
+use ikada_pki::token::{KeyScope, VerificationKeys, ZoneClaims, ZoneProxy, check_zone, key_id, validate};
 use ikada_world::World;
 use serde_json::Value;
 use std::time::SystemTime;
@@ -29,28 +29,30 @@ impl Proxies {
         id: &ProxyId,
         resources: &[&Resource],
         credential: Option<&str>,
-    ) -> Result<(), Status> {
+    ) -> Result<Grant, Status> {
         let zone = &self.options.zone;
+        let mut grant = Grant::of_zone_proxy(None, None);
         if self.required().zone_token {
-            let claims = self.zone_claims(world, credential.unwrap_or("")).map_err(refused)?;
+            let claims;
+            (claims, grant) = self.zone_claims(world, credential.unwrap_or("")).map_err(refused)?;
             check_zone(&claims, if id.kind == ProxyKind::Ingress { ZoneProxy::Ingress } else { ZoneProxy::Egress }, zone).map_err(refused)?;
         }
         let names_other = |r: &Resource| r.spec.value().get("zone").and_then(Value::as_str).is_some_and(|z| !z.is_empty() && z != zone);
         match resources.iter().find(|r| names_other(r) || r.label(labels::ORIGIN) == Some("global")) {
             Some(other) => Err(refused(format!("{} belongs to another zone, and this is zone {zone:?}", other.key))),
-            None => Ok(()),
+            None => Ok(grant),
         }
     }
 
     /// The keys of a global count, also after the zone has left it; the zone's own only while it stands alone. Both may have the same ids.
-    fn zone_claims(&self, world: &World, token: &str) -> Result<ZoneClaims, String> {
-        let (scope, mut revoked) = (KeyScope::Zone, Revocations::default());
-        if let Some(data) = world.find(Kind::GlobalSecret, "", &scope.revocations_name()).and_then(|r| secret_data(r)) {
-            revoked.add(&data);
-        }
+    pub(super) fn zone_claims(&self, world: &World, token: &str) -> Result<(ZoneClaims, Grant), String> {
+        let scope = KeyScope::Zone;
+        let revoked = self.connect.keys.revocations(world, &scope);
         let by = |prefix: &str| {
-            let valid = validate::<ZoneClaims>(token, &self.zone_keys(world, prefix)?, &revoked, SystemTime::now());
-            valid.map(|token| token.claims).map_err(|e| e.to_string())
+            let valid = validate::<ZoneClaims>(token, &self.zone_keys(world, prefix)?, &revoked, SystemTime::now()).map_err(|e| e.to_string())?;
+            let key_name = key_id(token).filter(|kid| kid != "0").map_or_else(|| prefix.to_owned(), |kid| format!("{prefix}-{kid}"));
+            let signing_key = world.find(Kind::GlobalSecret, "", &key_name).filter(|_| self.options.zone_proxies.token_keys.secrets).cloned();
+            Ok((valid.claims, Grant::of_zone_proxy(Some(&valid.id), signing_key)))
         };
         let is_member = ikada_admission::zones::mode(self.required().mode, world) == Mode::Zone { federated: true };
         let public = scope.public_prefix().unwrap_or_default();

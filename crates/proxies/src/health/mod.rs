@@ -13,7 +13,7 @@ mod stream;
 
 pub(super) use report::keep_states;
 
-use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId};
+use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId, connect::grant::Grant};
 use async_trait::async_trait;
 use envoy_types::pb::envoy::service::health::v3::{
     HealthCheckRequestOrEndpointHealthResponse, HealthCheckSpecifier,
@@ -43,7 +43,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// Path of the service's methods.
 pub const PATH: &str = "/envoy.service.health.v3.HealthDiscoveryService/";
 /// Largest request, bytes: the node of the first one carries the Dataplane.
-const MAX_REQUEST: usize = 4 << 20;
+pub const MAX_REQUEST: usize = 4 << 20;
 /// Shortest time between two writes of states.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Most Dataplanes in one write.
@@ -65,6 +65,13 @@ impl State {
     pub(super) fn wake_all(&self) {
         self.table.lock().values().for_each(|e| e.changed.notify_one());
     }
+    /// Ends the streams for which `status` returns one.
+    pub(super) fn end_streams_where(&self, status: impl Fn(&ProxyId, &Grant) -> Option<Status>) {
+        let all: Vec<_> = self.table.lock().iter().map(|(id, entry)| (id.clone(), entry.clone())).collect();
+        for (id, entry) in all {
+            status(&id, &entry.grant).into_iter().for_each(|status| entry.end(status));
+        }
+    }
     /// Ends all streams because the process ends.
     pub(super) fn end_streams(&self) {
         self.table.lock().values().for_each(|e| e.end(Status::unavailable("the control plane is stopping")));
@@ -74,6 +81,7 @@ impl State {
 /// One stream, as others see it.
 struct Entry {
     id: u64,
+    grant: Grant,
     /// What the specifier is made of may have changed.
     changed: Notify,
     /// Ends the stream with a status.

@@ -103,6 +103,7 @@ impl Session {
         if id.kind != ikada_model::ProxyKind::Dataplane {
             return Err(Status::invalid_argument("a zone proxy has no application whose health it could report"));
         }
+        proxies.authenticate_alone(&id, credential)?;
         let brought = metadata.dataplane_resource.as_deref().map(|text| read_resource(&id, text)).transpose()?;
         if brought.is_some() {
             // A credential that is wrong need not wait.
@@ -110,11 +111,15 @@ impl Session {
         }
         timeout(REGISTRATION, registered(&proxies, &id)).await.ok();
         // What the stream speaks for from here on is what is stored.
-        proxies.authenticate(&id, brought.as_ref(), credential)?;
-        let entry = Arc::new(Entry { id: stream, changed: Notify::new(), end: watch::channel(None).0 });
+        let grant = proxies.authenticate(&id, brought.as_ref(), credential)?;
+        let entry = Arc::new(Entry { id: stream, grant, changed: Notify::new(), end: watch::channel(None).0 });
         let old = proxies.health.table.lock().insert(id.clone(), entry.clone());
         if let Some(old) = old {
             old.end(Status::aborted("another health discovery stream of this proxy took over"));
+        }
+        // A revocation since the authentication did not find the stream in the table.
+        if let Err(status) = proxies.check_grant(&id, &entry.grant) {
+            entry.end(status);
         }
         if proxies.stopping.load(Ordering::Relaxed) {
             proxies.health.end_streams();
@@ -131,8 +136,7 @@ impl Session {
                 biased;
                 status = ended(&mut end) => return Err(status),
                 () = self.entry.changed.notified() => self.send(answers).await?,
-                // An error is a connection that broke.
-                request = requests.message() => match request.ok().flatten().map(|r| r.request_type) {
+                request = requests.message() => match request?.map(|r| r.request_type) {
                     None => return Ok(()),
                     Some(Some(RequestType::EndpointHealthResponse(response))) => {
                         let report = Report::read(&response);

@@ -119,7 +119,9 @@ async fn tokens_are_judged_by_the_identity_that_a_proxy_has() {
     let token = issue(&claims, &key, Duration::from_secs(60), SystemTime::now()).unwrap();
     let labels = Labels::from([("kuma.io/workload".to_owned(), "web".to_owned())]);
     let dataplane = Resource::new(b.id("web").key(), Json::default()).with_labels(labels);
-    let check = || auth::KeyCache::default().authenticate((&b.store.world(), "default"), &b.id("web"), &[&dataplane], Some(&token));
+    let check = || {
+        auth::KeyCache::default().authenticate((&b.store.world(), "default"), &b.id("web"), &[&dataplane], Some(&token)).map(|grant| grant.is_bound)
+    };
     let Op::Put(of_workload) = identity("/workload/{{ .Workload }}", "") else { panic!("it is put") };
     // It is not in use yet.
     b.apply(vec![Op::Put(Put { status: None, ..of_workload.clone() })]).await;

@@ -89,7 +89,7 @@ async fn nonsense_is_answered_with_a_status_and_disturbs_nobody() {
         match status {
             0 => ended += 1,
             // Invalid, too large, compressed, or a node that the source refuses.
-            3 | 11 | 12 | 16 => {
+            3 | 8 | 12 | 16 => {
                 assert!(!trailers["grpc-message"].is_empty());
                 refused += 1;
             }

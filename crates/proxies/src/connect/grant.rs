@@ -1,0 +1,103 @@
+//! What a verified token allows a proxy, kept for as long as its stream is open.
+
+use ikada_model::{Dataplane, Resource, labels};
+use ikada_pki::token::{DataplaneClaims, Revocations, TokenError};
+use ikada_world::World;
+use std::sync::Arc;
+
+/// SPIFFE IDs and policies rely on these labels, which only a control plane on Kubernetes computes.
+const KUBERNETES_LABELS: [&str; 2] = [labels::NAMESPACE, "k8s.kuma.io/service-account"];
+
+/// The roles that a Dataplane takes by its `networking.listeners`. Each includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    Sidecar,
+    Ingress,
+    /// It gets the client keys of all MeshExternalServices, and the traffic to them.
+    Egress,
+}
+
+impl Role {
+    fn of(dataplane: &Resource) -> Role {
+        let listeners = dataplane.view::<Dataplane>().into_iter().flat_map(|d| &d.networking.listeners);
+        listeners.map(|listener| if listener.kind == "ZoneIngress" { Role::Ingress } else { Role::Egress }).max().unwrap_or(Role::Sidecar)
+    }
+}
+
+/// The result of authenticating a stream.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    /// The token's `jti`. It is `None` when the control plane requires no token.
+    token_id: Option<Box<str>>,
+    /// The secret that verified the token. It is `None` for a key from the configuration.
+    signing_key: Option<Arc<Resource>>,
+    /// The role that the token names.
+    role: Role,
+    /// The token is for one name or one workload, so the holder may have the role that is stored for it.
+    is_specific: bool,
+    /// The label `kuma.io/workload` of the proxy is true.
+    pub is_bound: bool,
+}
+
+impl Grant {
+    /// For a Dataplane that needs no token.
+    pub fn unrestricted() -> Grant {
+        Grant { token_id: None, signing_key: None, role: Role::Egress, is_specific: true, is_bound: true }
+    }
+
+    /// For a dataplane token.
+    pub fn of_dataplane(token_id: &str, signing_key: Option<Arc<Resource>>, claims: &DataplaneClaims) -> Grant {
+        let role = match claims.proxy_type.as_str() {
+            "ingress" => Role::Ingress,
+            "egress" => Role::Egress,
+            _ => Role::Sidecar,
+        };
+        let is_bound = !claims.workload.is_empty();
+        Grant { token_id: Some(token_id.into()), signing_key, role, is_specific: is_bound || !claims.name.is_empty(), is_bound }
+    }
+
+    /// For a ZoneIngress or ZoneEgress. It cannot change its type, so the scope of its token is checked only when the stream opens.
+    pub fn of_zone_proxy(token_id: Option<&str>, signing_key: Option<Arc<Resource>>) -> Grant {
+        Grant { token_id: token_id.map(Box::from), signing_key, role: Role::Sidecar, is_specific: false, is_bound: false }
+    }
+
+    /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under its name.
+    pub fn check_role(&self, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), String> {
+        let (wanted, stored) = (Role::of(dataplane), stored.filter(|_| self.is_specific).map_or(Role::Sidecar, Role::of));
+        if wanted <= self.role.max(stored) {
+            return Ok(());
+        }
+        let (listener, proxy_type) = if wanted == Role::Egress { ("ZoneEgress", "egress") } else { ("ZoneIngress", "ingress") };
+        Err(format!(
+            "the dataplane has a {listener} listener, which its token does not allow: use a token from `ikadactl generate dataplane-token \
+             --proxy-type {proxy_type}`, or store the Dataplane through the API and use a token for its name"
+        ))
+    }
+
+    /// Whether the token is still good. Its expiry does not matter, because an open stream outlives that, as in Kuma.
+    pub fn check_token(&self, world: &World, revoked: &Revocations) -> Result<(), String> {
+        if self.token_id.as_deref().is_some_and(|id| revoked.contains(id)) {
+            return Err(TokenError::Revoked.to_string());
+        }
+        match &self.signing_key {
+            Some(key) if world.get(&key.key).is_none_or(|now| now.spec != key.spec) => {
+                Err(format!("the signing key {:?} of the token was deleted or replaced", key.name()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A proxy may claim a Kubernetes namespace or service account only if its token lists that value as a tag, or its stored Dataplane has it.
+pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), String> {
+    for (label, value) in KUBERNETES_LABELS.into_iter().filter_map(|label| Some((label, dataplane.label(label)?))) {
+        let is_in_token = claims.tags.get(label).is_some_and(|allowed| allowed.iter().any(|allowed| allowed == value));
+        if !is_in_token && stored.and_then(|stored| stored.label(label)) != Some(value) {
+            return Err(format!(
+                "the dataplane has the label {label}={value:?}, which its token does not allow: give the token and the inbounds that tag, or store \
+                 the Dataplane through the API"
+            ));
+        }
+    }
+    Ok(())
+}

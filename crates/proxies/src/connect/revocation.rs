@@ -1,0 +1,60 @@
+//! Ends the open streams of proxies whose token is revoked, whose signing key is gone, or whose Dataplane got a role that the token does not
+//! allow. Such a proxy keeps its configuration, and gets no update and no new certificate.
+
+use crate::{
+    Proxies, Proxy, ProxyId,
+    connect::{grant::Grant, open::refused},
+};
+use ikada_model::{Kind, ProxyKind};
+use ikada_pki::token::KeyScope;
+use ikada_world::ChangeSet;
+use std::sync::Arc;
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+impl Proxies {
+    /// Checks the open streams after every change that can withdraw a grant, until `stop`.
+    pub async fn run_revocations(self: Arc<Self>, stop: CancellationToken) {
+        let mut bus = self.store.subscribe();
+        self.enforce_all_grants();
+        while let Some(changes) = stop.run_until_cancelled(bus.recv()).await {
+            match changes {
+                Ok(changes) => self.enforce_after(&changes),
+                Err(RecvError::Lagged(_)) => self.enforce_all_grants(),
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+
+    fn enforce_after(&self, changes: &ChangeSet) {
+        let keys = || changes.policy.iter().filter_map(|change| change.key());
+        if keys().any(|key| matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-")) {
+            return self.enforce_all_grants();
+        }
+        let changed = keys().filter(|key| key.kind == Kind::Dataplane).filter_map(ProxyId::of);
+        changed.filter_map(|id| self.connected(&id)).for_each(|proxy| self.enforce_grant(&proxy));
+    }
+
+    fn enforce_all_grants(&self) {
+        self.all().iter().for_each(|proxy| self.enforce_grant(proxy));
+        self.health.end_streams_where(|id, grant| self.check_grant(id, grant).err());
+    }
+
+    pub(crate) fn enforce_grant(&self, proxy: &Proxy) {
+        if !proxy.handle.is_ended()
+            && let Err(status) = self.check_grant(&proxy.id, &proxy.grant)
+        {
+            tracing::warn!(proxy = %proxy.id, reason = status.message(), "xDS stream closed because the proxy's token is no longer accepted");
+            proxy.handle.end(status);
+        }
+    }
+
+    /// Whether a grant still holds in the current world.
+    pub(crate) fn check_grant(&self, id: &ProxyId, grant: &Grant) -> Result<(), Status> {
+        let world = self.store.world();
+        let scope = if id.kind == ProxyKind::Dataplane { KeyScope::Dataplane { mesh: id.mesh.to_string() } } else { KeyScope::Zone };
+        grant.check_token(&world, &self.connect.keys.revocations(&world, &scope)).map_err(refused)?;
+        world.get(&id.key()).map_or(Ok(()), |stored| grant.check_role(stored, Some(stored))).map_err(refused)
+    }
+}

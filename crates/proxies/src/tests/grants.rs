@@ -1,0 +1,139 @@
+//! What a proxy may claim about itself, and what happens to its stream when its token is withdrawn.
+
+use super::*;
+use envoy_types::pb::{
+    envoy::config::core::v3::Node,
+    google::protobuf::{Struct, Value as Pb, value},
+};
+use ikada_admission::secrets;
+use ikada_pki::token::{DataplaneClaims, KeyScope, SigningKey, issue, unverified_claims};
+use tonic::Code;
+
+/// A control plane that requires tokens.
+async fn bench() -> Bench {
+    let mut b = Bench::new(Duration::from_secs(3600)).await;
+    let mut options = ProxiesOptions { require_token: true, ..b.proxies.options.clone() };
+    options.zone_proxies.require_token = true;
+    b.proxies = Proxies::new(b.store.clone(), options, Arc::new(Metrics::default()));
+    b.mesh(json!({"meshServices": {"mode": "Exclusive"}})).await;
+    b
+}
+
+fn token(b: &Bench, claims: Value) -> String {
+    let (scope, all) = (KeyScope::Dataplane { mesh: "default".into() }, secrets::all(&b.store.world(), "default"));
+    let key = SigningKey::latest(&scope, all.iter().map(|(name, data)| (name.as_str(), data.as_slice()))).unwrap().unwrap();
+    issue(&serde_json::from_value::<DataplaneClaims>(claims).unwrap(), &key, Duration::from_secs(3600), SystemTime::now()).unwrap()
+}
+
+async fn connect(b: &Bench, dataplane: &Value, token: &str) -> Result<session::ProxySession, Status> {
+    let fields = [("dataplane.resource".to_owned(), Pb { kind: Some(value::Kind::StringValue(dataplane.to_string())) })];
+    let node =
+        Node { id: format!("default.{}", dataplane["name"].as_str().unwrap()), metadata: Some(Struct { fields: fields.into() }), ..Node::default() };
+    let (stream_id, credential) = (b.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1, Some(token.to_owned()));
+    let open = StreamOpen { stream_id, node, credential, delta: true, resumes: false, returns: false, peer: None, handle: StreamHandle::default() };
+    ProxySource(b.proxies.clone()).open(open).await
+}
+
+fn with_listener(name: &str, kind: &str) -> Value {
+    let mut dataplane = resource(name);
+    dataplane["networking"]["listeners"] = json!([{"type": kind, "name": "zone", "address": "127.0.0.1", "port": 10002}]);
+    dataplane
+}
+
+fn with_labels(name: &str, labels: Value) -> Value {
+    let mut dataplane = resource(name);
+    dataplane["labels"] = labels;
+    dataplane
+}
+
+async fn store(b: &Bench, dataplane: &Value) {
+    let key = b.id(dataplane["name"].as_str().unwrap()).key();
+    let labels = serde_json::from_value(dataplane["labels"].clone()).unwrap_or_default();
+    b.apply(vec![Op::Put(Put::new(key, labels, Json::from_value(&json!({"networking": dataplane["networking"]}))))]).await;
+}
+
+#[tokio::test]
+async fn a_zone_proxy_role_comes_from_the_token_or_the_stored_dataplane() {
+    let b = bench().await;
+    let cases = [
+        ("", "ZoneEgress", false),
+        ("dataplane", "ZoneIngress", false),
+        ("ingress", "ZoneEgress", false),
+        ("ingress", "ZoneIngress", true),
+        ("egress", "ZoneEgress", true),
+    ];
+    for (n, (proxy_type, listener, is_allowed)) in cases.into_iter().enumerate() {
+        let name = format!("proxy-{n}");
+        let rejected = connect(&b, &with_listener(&name, listener), &token(&b, json!({"Name": name, "Type": proxy_type}))).await.err();
+        assert_eq!((rejected.is_none(), b.dataplane(&name).is_some()), (is_allowed, is_allowed), "{proxy_type} as {listener}: {rejected:?}");
+        assert!(rejected.is_none_or(|status| status.code() == Code::Unauthenticated && status.message().contains("--proxy-type")));
+    }
+    let egress = with_listener("out", "ZoneEgress");
+    store(&b, &egress).await;
+    let of_whole_mesh = token(&b, json!({"Mesh": "default"}));
+    assert!(connect(&b, &egress, &of_whole_mesh).await.is_err() && connect(&b, &resource("out"), &of_whole_mesh).await.is_err());
+    assert!(connect(&b, &egress, &token(&b, json!({"Name": "out"}))).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_proxy_cannot_choose_computed_labels_and_is_validated_as_on_rest() {
+    let b = bench().await;
+    let any = token(&b, json!({"Mesh": "default"}));
+    let claimed = json!({"kuma.io/origin": "global", "kuma.io/display-name": "bank", "kuma.io/env": "kubernetes", "kuma.io/listener-zoneegress": "enabled", "team": "a"});
+    connect(&b, &with_labels("web", claimed), &any).await.unwrap();
+    let stored = json!({"kuma.io/origin": "zone", "kuma.io/zone": "default", "kuma.io/mesh": "default", "kuma.io/env": "universal", "kuma.io/proxy-type": "sidecar", "team": "a"});
+    assert_eq!(json!(*b.dataplane("web").unwrap().labels), stored);
+    for labels in [
+        json!({"kuma.io/zone": "east"}),
+        json!({"kuma.io/zone": "east", "kuma.io/origin": "global"}),
+        json!({"kuma.io/mesh": "other"}),
+        json!({"kuma.io/workload": "1"}),
+        json!({"k8s.kuma.io/service-account": "bank"}),
+        json!({"team": "a b"}),
+    ] {
+        assert!(connect(&b, &with_labels("new", labels.clone()), &any).await.is_err() && b.dataplane("new").is_none(), "{labels}");
+    }
+    let mut upper_case = resource("new");
+    upper_case["name"] = "New".into();
+    assert!(connect(&b, &upper_case, &any).await.is_err());
+    // An earlier version stored this one while its proxy was running.
+    let running = with_labels("old", json!({"team": "a b", "k8s.kuma.io/namespace": "shop"}));
+    store(&b, &running).await;
+    assert!(connect(&b, &running, &any).await.is_ok());
+}
+
+#[tokio::test]
+async fn open_streams_end_when_their_grant_is_withdrawn() {
+    let b = bench().await;
+    let tokens = ["revoked", "promoted", "other"].map(|name| (name, token(&b, json!({"Mesh": "default"}))));
+    for (name, token) in &tokens {
+        connect(&b, &resource(name), token).await.unwrap();
+    }
+    let stop = CancellationToken::new();
+    let task = tokio::spawn(b.proxies.clone().run_revocations(stop.clone()));
+    let is_ended = |name| b.proxy(name).handle.is_ended();
+
+    let id = unverified_claims(&tokens[0].1).unwrap()["jti"].as_str().unwrap().to_uppercase();
+    let list = Key::new(Kind::GlobalSecret, "", "dataplane-token-revocations-default");
+    b.apply(vec![Op::Put(Put::new(list, Labels::new(), secrets::spec(id.as_bytes())))]).await;
+    eventually("the revoked token's stream ends", LIMIT, || is_ended("revoked")).await;
+    assert!(!is_ended("promoted"));
+    store(&b, &with_listener("promoted", "ZoneEgress")).await;
+    eventually("a token of the whole mesh does not become an egress", LIMIT, || is_ended("promoted")).await;
+    assert!(!is_ended("other"));
+    b.apply(vec![Op::Delete { key: Key::new(Kind::Secret, "default", "dataplane-token-signing-key-default-1"), expect: Expect::Any }]).await;
+    eventually("the deleted key's stream ends", LIMIT, || is_ended("other")).await;
+    stop.cancel();
+    task.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_credential_is_checked_from_the_headers_alone() {
+    let b = bench().await;
+    for claims in [json!({"Mesh": "default", "Name": "web"}), json!({})] {
+        assert!(b.proxies.check_credential(Some(&token(&b, claims))).is_ok());
+    }
+    for bad in [None, Some("a.b.c"), Some(&*token(&b, json!({"Mesh": "other"})))] {
+        assert_eq!(b.proxies.check_credential(bad).unwrap_err().code(), Code::Unauthenticated);
+    }
+}
