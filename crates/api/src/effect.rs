@@ -1,18 +1,33 @@
 //! `GET /meshes/{mesh}/{policies}/{name}/_effect`: whether a policy does nothing, and why. Not in Kuma.
+//!
+//! The answer also names each part that has no effect. It does so for Dataplanes and services too.
 
 use crate::{auth::User, error::ApiError, inspect::find, state::ApiState};
-use ikada_model::Kind;
-use ikada_policy::effect::{Idle, idle};
+use ikada_model::{Kind, Resource};
+use ikada_policy::{
+    effect::{Idle, idle},
+    no_effect,
+};
 use ikada_world::World;
 use serde_json::{Value, json};
 
 /// Stronger policies that a message names.
 const NAMED: usize = 5;
 
-/// `{"idle": false}`, or `{"idle": true}` with a `reason` for programs and a `message` for people.
+/// The verdict on the whole resource, with `warnings` about its parts if there are any.
 pub fn of_policy(state: &ApiState, world: &World, user: &User, key: (Kind, &str, &str)) -> Result<Value, ApiError> {
-    let (reason, message) = match idle(world, find(state, world, user, key)?) {
-        None => return Ok(json!({"idle": false})),
+    let resource = find(state, world, user, key)?;
+    let (mut answer, warnings) = (verdict(world, resource), no_effect::warnings(world, state.options.mode, resource));
+    if !warnings.is_empty() {
+        answer["warnings"] = warnings.into();
+    }
+    Ok(answer)
+}
+
+/// `{"idle": false}`, or `{"idle": true}` with a `reason` for programs and a `message` for people.
+fn verdict(world: &World, resource: &Resource) -> Value {
+    let (reason, message) = match idle(world, resource) {
+        None => return json!({"idle": false}),
         Some(Idle::SelectsNobody) => ("SelectsNobody", "its targetRef selects no proxy that this control plane knows".to_owned()),
         Some(Idle::NoDestination) => ("NoDestination", "its `to` items name no service, port or route that this control plane knows".to_owned()),
         Some(Idle::NoMtls) => ("NoMTLS", "its mesh has neither mtls nor a MeshIdentity".to_owned()),
@@ -22,5 +37,5 @@ pub fn of_policy(state: &ApiState, world: &World, user: &User, key: (Kind, &str,
             ("Overridden", format!("each of its fields is overridden by {names} (the narrower target wins, then the name that sorts first)"))
         }
     };
-    Ok(json!({"idle": true, "reason": reason, "message": message}))
+    json!({"idle": true, "reason": reason, "message": message})
 }

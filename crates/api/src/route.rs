@@ -380,7 +380,7 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
             Some(Route::Rules { kind: Kind::by_path(plural)?, mesh: own(mesh), name: own(name) })
         }
         ["meshes", mesh, plural, name, "_effect"] => {
-            Some(Route::Effect(Kind::by_path(plural).filter(|k| k.is_target_ref_policy())?, own(mesh), own(name)))
+            Some(Route::Effect(Kind::by_path(plural).filter(|k| ikada_policy::no_effect::is_checked(*k))?, own(mesh), own(name)))
         }
         ["meshes", mesh, "dataplanes", name, "_layout"] => Some(Route::Layout { mesh: own(mesh), name: own(name) }),
         ["meshes", mesh, segment, name, "_hostnames"] => Some(Route::Hostnames { segment: own(segment), mesh: own(mesh), name: own(name) }),

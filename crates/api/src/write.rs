@@ -4,7 +4,7 @@ use crate::{
     auth::{Action, User},
     body,
     error::{ApiError, Parameter, title},
-    headers::{REVISION, WARNING},
+    headers::{REVISION, WARNING, warning_value},
     read::require_mesh,
     state::{ApiState, now},
 };
@@ -12,9 +12,11 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ikada_admission::{Author, Refusal, Wish};
 use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Resource, Violation, Violations, access, decode, ident, kinds, labels};
+use ikada_policy::no_effect;
 use ikada_world::{Applied, Command, CommandId, Expect, Op, OpResult, ProposeError, Reason, World};
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use std::borrow::Cow;
 
 /// How often a write is built anew after somebody else changed the resource in between. PUT is last-writer-wins on the wire.
 const ATTEMPTS: u32 = 5;
@@ -202,6 +204,16 @@ fn warnings(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Vec<Stri
     all
 }
 
+/// The resource with the labels and defaults that the control plane adds.
+fn as_stored(state: &ApiState, key: &Key, d: &Decoded) -> Resource {
+    let labels = ikada_admission::computed_labels(&state.options.admission(), key, &d.labels, d.spec.value());
+    let spec = match decode::default_spec(key.kind, d.spec.value()) {
+        Cow::Borrowed(_) => d.spec.clone(),
+        Cow::Owned(spec) => Json::from_value(&spec),
+    };
+    Resource::new(key.clone(), spec).with_labels(labels)
+}
+
 /// Operations of a PUT against one world, the resource itself first.
 async fn build(state: &ApiState, world: &World, key: &Key, d: &Decoded, current: Option<&Resource>) -> Result<Vec<Op>, ApiError> {
     let title = if current.is_some() { title::UPDATE } else { title::CREATE };
@@ -247,6 +259,11 @@ impl Remarks {
         cautions.extend(ikada_model::envoy_rules::warnings(key.kind, d.spec.value()));
         let patches = ikada_admission::PatchRemarks::of(key.kind, d.spec.value());
         cautions.extend(patches.cautions);
+        // These come last and have a prefix, so that a client can tell that a later write may resolve them.
+        if no_effect::is_checked(key.kind) {
+            let current = no_effect::warnings(world, state.options.mode, &as_stored(state, key, d));
+            cautions.extend(current.iter().map(|warning| format!("currently {warning}")));
+        }
         Remarks { warnings: [warnings(state, world, key, d), patches.warnings].concat(), cautions }
     }
 
@@ -254,9 +271,7 @@ impl Remarks {
         let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
         let mut response = written(status, applied, &self.warnings);
         response.headers_mut().insert(header::ETAG, etag(applied.index));
-        if !self.cautions.is_empty()
-            && let Ok(what) = HeaderValue::from_str(&self.cautions.join("; "))
-        {
+        if let Some(what) = warning_value(&self.cautions) {
             response.headers_mut().insert(WARNING, what);
         }
         response

@@ -5,7 +5,7 @@ mod sources;
 use crate::{
     cli::{Apply, Root},
     client::{Client, item},
-    effect::warn_if_idle,
+    effect::{split_warnings, warn_if_idle, warn_of_parts},
     output::{self, warn},
 };
 use anyhow::{anyhow, bail};
@@ -163,33 +163,41 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
         return output::write(parts.join("---\n").as_bytes());
     }
     let client = Client::new(root)?;
-    for (sent, resource) in ready.iter().enumerate() {
-        if let Err(e) = send(&client, resource).await {
-            let (before, _) = ready.split_at(sent);
-            if ready.len() > 1 {
-                warn(&progress(before, ready.len()));
+    let mut deferred: Vec<Vec<String>> = Vec::new();
+    for resource in &ready {
+        match send(&client, resource).await {
+            Ok(warnings) => deferred.push(warnings),
+            Err(e) => {
+                ready.iter().zip(&deferred).for_each(|(r, warnings)| warn_of_parts(r.kind, &r.name, warnings.iter().map(String::as_str)));
+                let (before, _) = ready.split_at(deferred.len());
+                if ready.len() > 1 {
+                    warn(&progress(before, ready.len()));
+                }
+                return Err(e);
             }
-            return Err(e);
         }
     }
-    // Only now: what a policy is about may come after it.
-    for Ready { kind, mesh, name, .. } in &ready {
-        warn_if_idle(&client, *kind, name, &item(*kind, mesh, name)).await;
+    // Only now: what a resource refers to may come after it.
+    for (Ready { kind, mesh, name, .. }, warnings) in ready.iter().zip(&deferred) {
+        warn_if_idle(&client, *kind, name, &item(*kind, mesh, name), warnings).await;
     }
     Ok(())
 }
 
-async fn send(client: &Client, resource: &Ready) -> anyhow::Result<()> {
+/// Writes one resource. Returns the warnings that a later write may resolve, and prints the others.
+async fn send(client: &Client, resource: &Ready) -> anyhow::Result<Vec<String>> {
     let Ready { kind, mesh, name, body, .. } = resource;
     let what = format!("resource type={:?} mesh={mesh:?} name={name:?}", kind.name());
     let answer = client.call(Method::PUT, &item(*kind, mesh, name), Some(body)).await?;
     let created = answer.status == StatusCode::CREATED;
     let answer = answer.ok().map_err(|e| anyhow!("{what}: failed server side: {e:#}"))?;
     let warnings = answer.json().ok().and_then(|v| v["warnings"].as_array().cloned()).unwrap_or_default();
-    for warning in warnings.iter().filter_map(Value::as_str).chain(answer.warning.as_deref()) {
+    let (lasting, deferred) = split_warnings(answer.warning.as_deref().unwrap_or_default());
+    for warning in warnings.iter().filter_map(Value::as_str).chain(lasting) {
         warn(warning);
     }
-    output::line(&format!("{what} {}", if created { "Created" } else { "Updated" }))
+    output::line(&format!("{what} {}", if created { "Created" } else { "Updated" }))?;
+    Ok(deferred)
 }
 
 /// What has become of resources when one fails.

@@ -14,12 +14,30 @@ async fn effect(client: &Client, path: &str) -> anyhow::Result<Value> {
     client.get(&format!("{path}/_effect")).await?.ok()?.json()
 }
 
-/// Warns when the resource at a path is a policy that does nothing. It is only advice: a control plane that cannot tell is no error.
-pub async fn warn_if_idle(client: &Client, kind: Kind, name: &str, path: &str) {
-    if kind.is_target_ref_policy()
-        && let Ok(answer) = effect(client, path).await
-        && let Some(why) = answer["message"].as_str()
-    {
+/// Marks the warnings of a write that depend on other resources.
+const CURRENTLY: &str = "currently ";
+
+/// Splits the header `Ikada-Warning` into the warnings that hold for good and those that a later write may resolve.
+pub fn split_warnings(header: &str) -> (Vec<&str>, Vec<String>) {
+    let mut lasting: Vec<&str> = header.split("; ").filter(|warning| !warning.is_empty()).collect();
+    let current = lasting.split_off(lasting.iter().position(|warning| warning.starts_with(CURRENTLY)).unwrap_or(lasting.len()));
+    (lasting, current.into_iter().map(|warning| warning.strip_prefix(CURRENTLY).unwrap_or(warning).to_owned()).collect())
+}
+
+/// Prints warnings about the parts of a resource.
+pub fn warn_of_parts<'a>(kind: Kind, name: &str, warnings: impl Iterator<Item = &'a str>) {
+    warnings.for_each(|warning| warn(&format!("{kind} {name:?}: {warning}")));
+}
+
+/// Warns of the parts of the resource at a path that have no effect now, and of a policy that does nothing at all. It is only advice: if the
+/// control plane cannot tell, the warnings from the time of the write are printed.
+pub async fn warn_if_idle(client: &Client, kind: Kind, name: &str, path: &str, at_write: &[String]) {
+    if !kind.is_target_ref_policy() && at_write.is_empty() {
+        return;
+    }
+    let Ok(answer) = effect(client, path).await else { return warn_of_parts(kind, name, at_write.iter().map(String::as_str)) };
+    warn_of_parts(kind, name, answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str));
+    if let Some(why) = answer["message"].as_str() {
         warn(&format!("{kind} {name:?} has no effect now: {why}"));
     }
 }

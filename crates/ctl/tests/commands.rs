@@ -314,6 +314,8 @@ async fn a_policy_that_does_nothing_says_so() {
     let applied = run("apply -f all.json").await;
     assert!(applied.contains(lost) && applied.contains("\"typo\" has no effect now: its targetRef selects no proxy"), "{applied}");
     assert_eq!(applied.matches("has no effect").count(), 2, "{applied}");
+    assert!(applied.contains("MeshTimeout \"typo\": spec.targetRef: Dataplane \"wbe\" does not exist"), "{applied}");
+    assert_eq!(applied.matches("does not exist").count(), 1, "the Dataplane web comes later in the same file: {applied}");
     assert!(run("inspect meshtimeout second").await.contains(lost));
     let listed = run("inspect idle-policies").await;
     assert!(listed.contains("second") && listed.contains("typo"), "{listed}");
@@ -339,7 +341,7 @@ async fn a_rate_limit_that_is_shown_on_an_outbound_says_where_it_acts() {
         "conf": {"http": {"requests": 1, "interval": "1s"}}});
     let all = json!([limit, dataplane("web", json!([{"port": 81, "tags": service("db")}])), dataplane("db", json!([]))]);
     fs::write(dir.path().join("all.json"), all.to_string()).unwrap();
-    run("apply -f all.json").await;
+    assert_eq!(run("apply -f all.json").await.1.matches("no proxy has").count(), 0, "db comes later in the same file");
     for (name, is_warned) in [("web", true), ("db", false)] {
         let (shown, warnings) = run(&format!("inspect dataplane {name}")).await;
         assert!(shown.contains("slow"), "{name}: {shown}");

@@ -1,7 +1,10 @@
 //! References to destinations in confs.
 
 use crate::select::{kri_of_ref, labels_match};
-use ikada_model::{BackendRef, Kri, Resource, Tags, TargetRefKind, labels::TAG_SERVICE};
+use ikada_model::{
+    BackendRef, Kind, Kri, Resource, Tags, TargetRefKind,
+    labels::{ORIGIN, TAG_SERVICE},
+};
 use ikada_world::World;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -50,6 +53,12 @@ pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> 
 /// What a reference by labels means: the oldest that has them all, then the first name. Without labels, nothing.
 pub fn oldest_with_labels<'w>(all: impl Iterator<Item = &'w Arc<Resource>>, wanted: &Tags) -> Option<&'w Arc<Resource>> {
     all.filter(|r| !wanted.is_empty() && labels_match(wanted, &r.labels)).min_by_key(|r| (r.creation_time, &r.key.name))
+}
+
+/// The MeshExternalService or MeshMultiZoneService of the global that has this name there. A zone stores it under a hashed name, and a
+/// `backendRef` means it if the zone has none of its own. MeshServices of other zones do not count: several zones may use one name.
+pub fn of_global<'w>(mut all: impl Iterator<Item = &'w Arc<Resource>>, name: &str) -> Option<&'w Arc<Resource>> {
+    all.find(|r| r.kind() != Kind::MeshService && r.display_name() == name && r.label(ORIGIN) == Some("global"))
 }
 
 /// Name of the cluster of a destination that is known by tags: the service, and a hash when other tags narrow it down.

@@ -14,6 +14,7 @@ pub mod index;
 pub mod legacy;
 pub mod matching;
 pub mod merge;
+pub mod no_effect;
 pub mod order;
 pub mod permission;
 pub mod resource;

@@ -641,3 +641,24 @@ async fn an_answer_to_head_has_the_length_and_no_body() {
     assert!(get.status == head.status && !text.is_empty() && nothing.is_empty());
     assert_eq!(head.headers["content-length"], text.len().to_string());
 }
+
+#[tokio::test]
+async fn references_without_effect_are_named_in_a_bounded_header() {
+    let app = App::started(ApiOptions::default()).await;
+    let route = |backends: Vec<serde_json::Value>| {
+        let rule = json!({"default": {"backendRefs": backends}});
+        json!({"type": "MeshTCPRoute", "mesh": "default", "name": "r", "spec": {"to": [{"targetRef": {"kind": "MeshService", "name": "db"}, "rules": [rule]}]}})
+    };
+    let backend = json!({"kind": "MeshService", "labels": {"app": "caf\u{e9}\n; x"}, "port": 80});
+    let a = app.put("/meshes/default/meshtcproutes/r", &route(vec![backend.clone()])).await;
+    let warnings: Vec<String> = a.header("ikada-warning").split("; ").map(str::to_owned).collect();
+    assert_eq!((a.status, warnings.len()), (201, 2), "{warnings:?}");
+    assert!(
+        warnings[0].starts_with(r"currently spec.to[0].rules[0].default.backendRefs[0]: no MeshService has the labels app=caf\u{e9}\n, x."),
+        "{warnings:?}"
+    );
+    assert_eq!(warnings[1], "currently spec.to[0].targetRef: MeshService \"db\" does not exist");
+    let a = app.put("/meshes/default/meshtcproutes/r", &route(vec![backend; 60])).await;
+    let header = a.header("ikada-warning");
+    assert!(header.len() < 3100 && header.ends_with("more warnings are not shown"), "{header}");
+}

@@ -87,7 +87,7 @@ fn whole_proxies(items: &[Value]) -> Value {
 pub async fn run(client: &Client, Holders { kind, holder }: &Holders) -> anyhow::Result<()> {
     let Holder { name, mesh, new_api, output } = holder;
     let resource = locate(client, *kind, mesh, name).await?;
-    warn_if_idle(client, *kind, name, &resource).await;
+    warn_if_idle(client, *kind, name, &resource, &[]).await;
     if spec_of(*kind).inert.is_some() && client.get(&resource).await?.status != StatusCode::NOT_FOUND {
         warn_if_inert(*kind);
     }

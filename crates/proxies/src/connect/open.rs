@@ -228,7 +228,10 @@ impl Proxies {
                 abandoned.0 = None;
             }
             match done {
-                Ok(_) => return Ok(()),
+                Ok(_) => {
+                    super::registration::log_no_effect(&self.store.world(), self.options.mode, &brought.key);
+                    return Ok(());
+                }
                 Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) && attempt + 1 < CONFLICT_RETRIES => {
                     tokio::time::sleep(CONFLICT_PAUSE).await;
                 }

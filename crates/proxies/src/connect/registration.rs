@@ -1,7 +1,7 @@
 //! Dataplanes that proxies bring along, written many at a time: when a node restarts, all its proxies register at once.
 
-use ikada_model::{Key, Kind};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator};
+use ikada_model::{Key, Kind, Mode};
+use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator, World};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::oneshot;
@@ -32,6 +32,17 @@ fn command(store: &dyn Replicator, puts: &[Put]) -> Command {
     let exists = |mesh: &&Arc<str>| Op::Require { key: Key::new(Kind::Mesh, "", mesh), expect: Expect::Exists };
     let ops = meshes.iter().map(exists).chain(puts.iter().cloned().map(Op::Put)).collect();
     Command { id: store.new_id(), ops }
+}
+
+/// A proxy that registers its own Dataplane gets no answer with warnings, so they go to the log, in one line.
+pub fn log_no_effect(world: &World, mode: Mode, key: &Key) {
+    /// The most warnings that the line quotes.
+    const SHOWN: usize = 3;
+    let warnings = world.get(key).map(|dataplane| ikada_policy::no_effect::warnings(world, mode, dataplane)).unwrap_or_default();
+    if !warnings.is_empty() {
+        let first = warnings.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join("; ");
+        tracing::warn!(mesh = &*key.mesh, name = &*key.name, count = warnings.len(), first, "parts of a registered Dataplane have no effect now");
+    }
 }
 
 impl Registrations {

@@ -1,0 +1,126 @@
+//! Checks the proxies that a policy selects, the clients that it names, and the settings for incoming traffic.
+
+use super::{
+    Check,
+    destinations::{HTTP, field},
+    pairs,
+};
+use crate::{
+    PolicySpec, Proxy, legacy,
+    select::{labels_match, route_by_display_name, tags_match},
+    spec::tags_of,
+};
+use ikada_model::{Kind, Resource, TargetRef, TargetRefKind, kind::EgressRole, kinds::external_service::ExternalService};
+use std::sync::Arc;
+
+/// Parts of a `rules` or `from` item that apply only to HTTP inbounds.
+const HTTP_ONLY: &[(Kind, &str)] =
+    &[(Kind::MeshFaultInjection, "default.http"), (Kind::MeshRateLimit, "default.local.http"), (Kind::MeshTimeout, "default.http")];
+
+pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
+    let kind = check.resource.kind();
+    if matches!(kind, Kind::MeshTLS | Kind::MeshTrafficPermission) && !check.has_mtls() {
+        check.warn("spec", &format!("the mesh has neither mtls nor a MeshIdentity, so a {kind} is not enforced"));
+    }
+    // A zone does not know the proxies of other zones, which may be the clients.
+    if !check.mode.is_federated() {
+        for (i, item) in spec.from.iter().enumerate() {
+            if let Some(tags) = tags_of(&item.target_ref).filter(|tags| !tags.is_empty()) {
+                check.require_tags(&format!("spec.from[{i}].targetRef"), &tags);
+            }
+        }
+    }
+    if selects_external_service(check, spec) {
+        return;
+    }
+    if selected(check, spec, |_, _| true) {
+        inbound_items(check, spec);
+    } else if spec.target_ref.kind != TargetRefKind::Mesh {
+        check.warn("spec.targetRef", &why_none_is_selected(check, spec));
+    }
+}
+
+/// A ZoneEgress applies some kinds by the tags of the ExternalService that is called.
+fn selects_external_service(check: &Check<'_>, spec: &PolicySpec) -> bool {
+    let Some(wanted) = tags_of(&spec.target_ref).filter(|_| check.resource.kind().on_egress() == Some(EgressRole::Server)) else { return false };
+    check.all(Kind::ExternalService).filter_map(|r| r.view::<ExternalService>()).any(|service| tags_match(&wanted, &service.tags))
+}
+
+/// Whether the policy selects a proxy that is `wanted`, given the ports that it selects there.
+fn selected(check: &Check<'_>, spec: &PolicySpec, wanted: impl Fn(&Proxy<'_>, &[u32]) -> bool) -> bool {
+    candidates(check, &spec.target_ref).filter_map(|r| Proxy::new(check.world, r)).any(|proxy| {
+        let selection = proxy.select(check.world, check.resource, spec).unwrap_or_default();
+        !selection.is_empty() && wanted(&proxy, &selection.inbounds.iter().map(|key| key.port).collect::<Vec<_>>())
+    })
+}
+
+/// The Dataplanes that a reference may select, found without the full matching.
+fn candidates<'a>(check: &Check<'a>, target: &TargetRef) -> impl Iterator<Item = &'a Arc<Resource>> {
+    check.all(Kind::Dataplane).filter(|r| match target.kind {
+        TargetRefKind::Dataplane if !target.labels.is_empty() => labels_match(&target.labels, &r.labels),
+        TargetRefKind::Dataplane => target.name.is_empty() || r.display_name() == target.name,
+        _ => true,
+    })
+}
+
+fn why_none_is_selected(check: &Check<'_>, spec: &PolicySpec) -> String {
+    let target = &spec.target_ref;
+    match target.kind {
+        TargetRefKind::Dataplane => {
+            let whole = PolicySpec { target_ref: TargetRef { section_name: String::new(), ..target.clone() }, ..PolicySpec::default() };
+            let has_no_ports = |r: &Arc<Resource>| field(r.spec.value(), "networking.inbound").is_none();
+            if selected(check, &whole, |_, _| true) {
+                format!("no selected Dataplane has an inbound named {:?}", target.section_name)
+            } else if candidates(check, target).any(has_no_ports) {
+                "policies do not apply to a Dataplane without inbounds".to_owned()
+            } else if target.name.is_empty() && target.labels.is_empty() {
+                "the mesh has no Dataplane".to_owned()
+            } else {
+                check.why_not_found(Kind::Dataplane, target)
+            }
+        }
+        TargetRefKind::MeshGateway => "builtin gateways are not supported, so it selects no proxy".to_owned(),
+        TargetRefKind::MeshHTTPRoute if route_by_display_name(check.world, check.resource.mesh(), &target.name).is_none() => {
+            check.why_not_found(Kind::MeshHTTPRoute, target)
+        }
+        _ => tags_of(target).map_or_else(|| "it selects no proxy".to_owned(), |tags| format!("it selects no proxy by the tags {}", pairs(&tags))),
+    }
+}
+
+fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
+    let (kind, written) = (check.resource.kind(), check.resource.spec.value());
+    let is_zone_proxy = |proxy: &Proxy<'_>| !proxy.dataplane.networking.listeners.is_empty();
+    let has_http = std::cell::LazyCell::new(|| {
+        selected(check, spec, |proxy, ports| {
+            let mut inbounds = proxy.dataplane.networking.inbound.iter().filter(|inbound| ports.contains(&inbound.port));
+            is_zone_proxy(proxy) || inbounds.any(|inbound| inbound.protocol().is_some_and(|protocol| HTTP.contains(&protocol)))
+        })
+    });
+    for list in ["from", "rules"] {
+        for (i, item) in written[list].as_array().into_iter().flatten().enumerate() {
+            for (_, path) in HTTP_ONLY.iter().filter(|(of, path)| *of == kind && field(item, path).is_some() && !*has_http) {
+                check.warn(&format!("spec.{list}[{i}].{path}"), "no selected inbound has the protocol http, http2 or grpc, so this has no effect");
+            }
+        }
+    }
+    let has_zone_proxy = std::cell::LazyCell::new(|| selected(check, spec, |proxy, _| is_zone_proxy(proxy)));
+    for (i, rule) in spec.rules.iter().enumerate() {
+        for (j, matcher) in rule.matches.iter().enumerate() {
+            let path = format!("spec.rules[{i}].matches[{j}]");
+            if matcher.spiffe_id.is_some() && !check.has_mtls() {
+                check.warn(&path, "the mesh has neither mtls nor a MeshIdentity, so no client has a SPIFFE ID");
+            } else if matcher.spiffe_id.is_none() && matches!(kind, Kind::MeshTimeout | Kind::MeshRateLimit) && !*has_zone_proxy {
+                check.warn(&path, "a match without spiffeID applies only to zone proxies, and the policy selects none");
+            }
+        }
+    }
+}
+
+/// Checks the selectors of a TrafficPermission, FaultInjection or RateLimit.
+pub(super) fn legacy_policy(check: &Check<'_>) {
+    let sources = legacy::sources(check.resource).filter(|_| !check.mode.is_federated()).enumerate().map(|(i, tags)| ("sources", i, tags));
+    let destinations = legacy::destinations(check.resource).enumerate().map(|(i, tags)| ("destinations", i, tags));
+    for (list, i, tags) in sources.chain(destinations).filter(|(.., tags)| tags.values().any(|value| value != "*")) {
+        check.require_tags(&format!("{list}[{i}].match"), tags);
+    }
+}

@@ -1,0 +1,114 @@
+//! Checks the rules of MeshHTTPRoutes and MeshTCPRoutes: their backends, and filters and matches that cancel each other.
+
+use super::{
+    Check,
+    destinations::{HTTP, port_protocols},
+    no_port, pairs,
+};
+use crate::{
+    Backend,
+    backend::{is_real, of_global},
+    find_by_kri, resolve_backend_ref, resolve_port,
+};
+use ikada_model::{
+    BackendRef, Kind,
+    kinds::{
+        mesh_http_route::{FilterType, MeshHTTPRoute, Rule},
+        mesh_tcp_route::MeshTCPRoute,
+    },
+};
+use serde::Deserialize;
+use std::collections::BTreeSet;
+
+pub(super) fn check(check: &Check<'_>) {
+    let spec = check.resource.spec.value();
+    match check.resource.kind() {
+        Kind::MeshHTTPRoute => {
+            for (i, to) in MeshHTTPRoute::deserialize(spec).unwrap_or_default().to().iter().enumerate() {
+                to.rules.iter().enumerate().for_each(|(j, rule)| http_rule(check, &format!("spec.to[{i}].rules[{j}]"), rule));
+            }
+        }
+        Kind::MeshTCPRoute => {
+            for (i, to) in MeshTCPRoute::deserialize(spec).into_iter().flat_map(|route| route.to).flatten().enumerate() {
+                let refs = to.rules.first().and_then(|rule| rule.default.backend_refs.as_deref()).unwrap_or_default();
+                backends(check, &format!("spec.to[{i}].rules[0].default.backendRefs"), refs, false);
+            }
+        }
+        _ => {}
+    }
+}
+
+fn http_rule(check: &Check<'_>, path: &str, rule: &Rule) {
+    for (i, matcher) in rule.matches.iter().enumerate() {
+        let mut seen = BTreeSet::new();
+        for (j, header) in matcher.headers.iter().flatten().enumerate().filter(|(_, header)| !seen.insert(&header.name)) {
+            check.warn(&format!("{path}.matches[{i}].headers[{j}]"), &format!("only the first condition on the header {:?} counts", header.name));
+        }
+    }
+    let (filters, refs) = (rule.default.filters.as_deref().unwrap_or_default(), rule.default.backend_refs.as_deref().unwrap_or_default());
+    let redirect = filters.iter().rposition(|filter| filter.filter_type == FilterType::RequestRedirect);
+    let answered = "the rule answers with a redirect, so this has no effect";
+    match redirect {
+        Some(_) if !refs.is_empty() => check.warn(&format!("{path}.default.backendRefs"), answered),
+        _ => backends(check, &format!("{path}.default.backendRefs"), refs, true),
+    }
+    for (i, filter) in filters.iter().enumerate() {
+        let path = format!("{path}.default.filters[{i}]");
+        if redirect.is_some_and(|last| last != i) && filter.filter_type != FilterType::ResponseHeaderModifier {
+            check.warn(&path, answered);
+        } else if let (FilterType::RequestMirror, Some(mirror)) = (filter.filter_type, &filter.request_mirror)
+            && let Err(why) = resolve(check, &mirror.backend_ref, false)
+        {
+            check.warn(&format!("{path}.requestMirror.backendRef"), &format!("{why}, so no request is mirrored"));
+        }
+    }
+}
+
+fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool) {
+    if !refs.is_empty() && refs.iter().all(|r| r.weight() == 0) {
+        check.warn(path, "every weight is 0, so all traffic of this rule fails");
+    }
+    for (i, r) in refs.iter().enumerate() {
+        if let Err(why) = resolve(check, r, needs_http) {
+            let effect = if r.weight() > 0 { ". Its share of the traffic fails" } else { "" };
+            check.warn(&format!("{path}[{i}]"), &format!("{why}{effect}"));
+        }
+    }
+}
+
+/// The error says why the reference leads nowhere.
+fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), String> {
+    let (world, policy, target) = (check.world, check.resource, &r.target_ref);
+    let kind = target.kind.resource().unwrap_or(Kind::MeshService);
+    if is_real(r) && !check.pay_for_lookup(kind, target) {
+        return Ok(());
+    }
+    let protocols: Vec<&str> = match resolve_backend_ref(world, policy, r) {
+        None => return Err(check.why_not_found(kind, target)),
+        Some(Backend::Real(kri)) => {
+            let found = find_by_kri(world, &kri).or_else(|| of_global(check.all(kind), &kri.name));
+            // The global stores its own services without the label by which zones recognize them.
+            let found = found.or_else(|| world.find(kind, policy.mesh(), &kri.name).filter(|_| kind != Kind::MeshService));
+            let service = found.ok_or_else(|| check.why_not_found(kind, target))?;
+            match resolve_port(service, &kri.section) {
+                Some((_, section)) => port_protocols(service, &section),
+                None if kind == Kind::MeshExternalService && kri.section.is_empty() => port_protocols(service, ""),
+                None => return Err(no_port(service, &kri.section)),
+            }
+        }
+        Some(Backend::Legacy(_)) if target.name.is_empty() => return Err("a reference to a MeshService by labels needs `port`".to_owned()),
+        Some(Backend::Legacy(tags)) => {
+            let protocols = check.protocols_of_tags(&tags);
+            if protocols.is_empty() {
+                let is_service = tags.len() == 1 && check.all(kind).any(|service| service.display_name() == target.name);
+                let hint = if is_service { ". To refer to the MeshService of this name, add `port`" } else { "" };
+                return Err(format!("no proxy has the tags {}{hint}", pairs(&tags)));
+            }
+            protocols.into_iter().collect()
+        }
+    };
+    match protocols.iter().find(|protocol| needs_http && !HTTP.contains(protocol)) {
+        Some(protocol) => Err(format!("a MeshHTTPRoute needs a backend with the protocol http, http2 or grpc, and its protocol is {protocol}")),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks that a service has instances, and that clients can reach it.
+
+use super::{Check, pairs};
+use crate::resource::ports;
+use ikada_model::{
+    Kind, MeshService, Mode,
+    kinds::{
+        mesh_external_service::{MeshExternalService, Tls, VerificationMode},
+        mesh_multi_zone_service::MeshMultiZoneService,
+    },
+    labels,
+    mesh_service::TargetPort,
+};
+
+pub(super) fn mesh_service(check: &Check<'_>) {
+    let Some(spec) = check.resource.view::<MeshService>() else { return };
+    let inbounds: Vec<_> = check.all(Kind::Dataplane).filter_map(|dataplane| spec.selector.inbounds(dataplane)).flatten().collect();
+    if inbounds.is_empty() {
+        return check.warn("spec.selector", "it selects no inbound of a Dataplane, so the service has no endpoints");
+    }
+    for (i, port) in spec.ports.iter().enumerate() {
+        let missing = match &port.target_port {
+            Some(TargetPort::Number(number)) if check.bounded(inbounds.iter()).all(|inbound| inbound.port != *number) => format!("port {number}"),
+            Some(TargetPort::Name(name)) if check.bounded(inbounds.iter()).all(|inbound| inbound.name != *name) => format!("name {name:?}"),
+            _ => continue,
+        };
+        check.warn(&format!("spec.ports[{i}].targetPort"), &format!("no selected inbound has the {missing}, so this port has no endpoints"));
+    }
+}
+
+pub(super) fn multi_zone_service(check: &Check<'_>) {
+    let Some(spec) = check.resource.view::<MeshMultiZoneService>() else { return };
+    let selector = &spec.selector.mesh_service;
+    let members: Vec<_> = check.all(Kind::MeshService).filter(|service| selector.selects(&service.labels)).collect();
+    if members.is_empty() {
+        return check.warn("spec.selector", &format!("no MeshService has the labels {}", pairs(&selector.match_labels)));
+    }
+    for (i, port) in spec.ports().iter().enumerate() {
+        if !check.bounded(members.iter()).any(|service| ports(service).iter().any(|(number, _)| *number == port.port)) {
+            check.warn(&format!("spec.ports[{i}].port"), &format!("no selected MeshService has the port {}, so it has no endpoints", port.port));
+        }
+    }
+}
+
+pub(super) fn external_service(check: &Check<'_>) {
+    let Some(spec) = check.resource.view::<MeshExternalService>() else { return };
+    let zone = check.resource.zone();
+    if !zone.is_empty() && check.lacks_zone(zone) {
+        check.warn("labels", &format!("{} binds the service to zone {zone:?}, which does not exist", labels::ZONE));
+    }
+    let has_zone_egress = check.mesh.mtls_enabled() && check.world.list(Kind::ZoneEgress).next().is_some();
+    if !check.has_mtls() {
+        check.warn("spec", "clients reach an external service through an egress, which needs mtls or a MeshIdentity in the mesh");
+    } else if !has_zone_egress && !check.all(Kind::Dataplane).any(|dataplane| dataplane.label(labels::LISTENER_ZONE_EGRESS).is_some()) {
+        let scope = if check.mode == Mode::Global { "no zone has one" } else { "this zone has none" };
+        check.warn("spec", &format!("clients reach an external service through an egress, and {scope} for this mesh"));
+    }
+    if spec.extension.is_some() {
+        return check.warn("spec.extension", "extensions are not supported, so the service has no endpoints");
+    }
+    if spec.endpoints.as_ref().is_none_or(Vec::is_empty) {
+        check.warn("spec.endpoints", "the service has no endpoints, so every call fails");
+    }
+    spec.tls.iter().for_each(|settings| tls(check, settings));
+}
+
+fn tls(check: &Check<'_>, tls: &Tls) {
+    if !tls.enabled {
+        if tls.version.is_some() || tls.verification.is_some() {
+            check.warn("spec.tls", "enabled is not true, so the egress sends plain text and the other fields have no effect");
+        }
+        return;
+    }
+    let Some(verification) = &tls.verification else { return };
+    let checks_ca = matches!(verification.mode, VerificationMode::Secured | VerificationMode::SkipSan);
+    if !checks_ca && verification.ca_cert.is_some() {
+        check.warn("spec.tls.verification.caCert", "this mode does not check the CA, so this has no effect");
+    }
+    if verification.mode != VerificationMode::Secured && verification.subject_alt_names.is_some() {
+        check.warn("spec.tls.verification.subjectAltNames", "only the mode Secured checks names, so this has no effect");
+    }
+}
