@@ -11,6 +11,34 @@
 # In `cases` and `paths`, `*` stands for any text, including `/`. Lists of different lengths differ at the path of the list.
 # Give `kuma` and `ikada` where you can: without them, any value at the path passes.
 
+- name: inspector-timeout
+  reason: A permissive TCP inbound waits 1 second for the client's first bytes, so that a server that speaks first is heard.
+  cases: [envoyconfig-sidecars/meshtls.inbound-permissive, xds-inbound/*-mode-permissive]
+  paths: [listenerFiltersTimeout]
+  kuma: null
+  ikada: 1s
+
+- name: inspector-timeout-continues
+  reason: After that second, the inbound treats the client as plain TCP. Kuma closes the connection after 15 seconds.
+  cases: [envoyconfig-sidecars/meshtls.inbound-permissive, xds-inbound/*-mode-permissive]
+  paths: [continueOnListenerFiltersTimeout]
+  kuma: null
+  ikada: true
+
+- name: cross-zone-connections-are-renewed
+  reason: A client opens a new connection to another zone after 50 requests, so that the ingress spreads them over the instances.
+  cases: [live/multizone*]
+  paths: [commonHttpProtocolOptions/maxRequestsPerConnection]
+  kuma: null
+  ikada: 50
+
+- name: multi-zone-connections-are-renewed
+  reason: The same holds for a MeshMultiZoneService, for which Kuma sets no HTTP options.
+  cases: [live/multizone-services*]
+  paths: ["*_mzsvc_*/commonHttpProtocolOptions"]
+  kuma: null
+  ikada: {maxRequestsPerConnection: 50}
+
 - name: ads-keepalive
   reason: Envoy sends HTTP/2 pings to the control plane, so that it leaves a node that has lost power within 30 seconds.
   cases: [bootstrap/*, live/*/bootstrap-*]
@@ -54,6 +82,11 @@
   cases: [differences/33-*]
   paths: [routeConfig/validateClusters, route/timeout]
   kuma: null
+
+- name: passthrough-inspects-only-where-needed
+  reason: A MeshPassthrough with only HTTP matches needs no inspector, so servers that speak first are not blocked.
+  cases: [differences/33-*]
+  paths: ["outbound:passthrough:ipv4/listenerFilters", filterChainMatch/applicationProtocols]
 
 - name: permission-denials
   reason: A client that `from` denies is denied. Kuma's principals allow it.

@@ -13,7 +13,7 @@ fn concerns_both(kind: Kind) -> bool {
 }
 
 fn concerns_ingress(kind: Kind) -> bool {
-    matches!(kind, Kind::Dataplane | Kind::MeshService | Kind::MeshMultiZoneService)
+    matches!(kind, Kind::Dataplane | Kind::MeshService | Kind::MeshMultiZoneService | Kind::MeshExternalService)
 }
 
 fn concerns_egress(kind: Kind) -> bool {

@@ -23,6 +23,7 @@ mod rotation;
 mod sync;
 mod telemetry;
 mod thirty;
+mod traffic;
 mod transparent;
 mod zone_faults;
 mod zone_traffic;

@@ -1,6 +1,9 @@
 //! What single kinds of policies do to traffic.
 
-use crate::mesh::{LIMIT, certificate_for, dataplane, mesh, permission, with_outbound};
+use crate::{
+    mesh::{LIMIT, certificate_for, dataplane, mesh, permission, with_outbound},
+    traffic::{greeter, is_greeted},
+};
 use ikada_tests::{
     apps::{self, App},
     process::{ControlPlane, envoy, eventually, free_port},
@@ -80,10 +83,21 @@ fn in_own_network(test: &str) -> bool {
     Command::new("unshare").env(OWN_NETWORK, "1").args(["--net", "sh", "-c", &script]).status().unwrap().success()
 }
 
+/// Nothing listens on this address, so a connection to it succeeds only if the sidecar sends it elsewhere.
+const ELSEWHERE: &str = "127.0.0.9";
+
+/// The first bytes of a TLS client that asks for this server name.
+fn client_hello(name: &str) -> Vec<u8> {
+    let config = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+    let mut bytes = Vec::new();
+    rustls::ClientConnection::new(config.into(), name.to_owned().try_into().unwrap()).unwrap().write_tls(&mut bytes).unwrap();
+    bytes
+}
+
 /// Status and body of a request for a host, on a redirected connection.
-async fn redirected(port: u16, host: &str) -> Option<(u16, String)> {
+async fn redirected(address: &str, port: u16, host: &str) -> Option<(u16, String)> {
     let client = reqwest::Client::builder().timeout(Duration::from_secs(5)).local_address(REDIRECTED.parse().ok()).pool_max_idle_per_host(0);
-    let request = client.build().unwrap().get(format!("http://127.0.0.1:{port}/")).header("host", host);
+    let request = client.build().unwrap().get(format!("http://{address}:{port}/")).header("host", host);
     let answer = request.send().await.ok()?;
     Some((answer.status().as_u16(), answer.text().await.ok()?))
 }
@@ -107,17 +121,44 @@ async fn strangers_are_reached_as_a_policy_says() {
     let policy = async |conf: Value| {
         cp.api.apply(&json!({"type": "MeshPassthrough", "mesh": "default", "name": "p", "spec": {"default": conf}})).await.unwrap();
     };
-    let status = async |host: &str| redirected(stranger.port, host).await.map(|(status, _)| status);
+    let status = async |host: &str| redirected("127.0.0.1", stranger.port, host).await.map(|(status, _)| status);
     eventually("everybody is reached", LIMIT, || async { status("a.example").await == Some(200) }).await.unwrap();
 
     policy(json!({"passthroughMode": "None"})).await;
     eventually("nobody is reached", LIMIT, || async { status("a.example").await.is_none() }).await.unwrap();
 
-    let allowed = json!([{"type": "Domain", "value": "a.example", "protocol": "http", "port": stranger.port}]);
+    // The names `localhost` and `*.localhost` resolve to 127.0.0.1. No name server is reachable for the others.
+    let (mail, secure) = (greeter().await, greeter().await);
+    let domain = |name: &str, protocol: &str, port: u16| json!({"type": "Domain", "value": name, "protocol": protocol, "port": port});
+    let mut allowed = vec![json!({"type": "IP", "value": "127.0.0.1", "protocol": "tcp", "port": mail})];
+    for name in ["localhost", "*.wild.localhost", "a.example", "*.b.example"] {
+        allowed.extend([domain(name, "http", stranger.port), domain(name, "tls", secure)]);
+    }
     policy(json!({"passthroughMode": "Matched", "appendMatch": allowed})).await;
-    eventually("one is reached", LIMIT, || async { status("a.example").await == Some(200) }).await.unwrap();
-    let (status, why) = redirected(stranger.port, "b.example").await.unwrap();
-    assert!(status == 503 && why.contains("MeshPassthrough"), "{status} {why}");
+    let elsewhere = async |port: u16, host: &str| redirected(ELSEWHERE, port, host).await.map(|(status, _)| status);
+    for name in ["localhost", "x.wild.localhost"] {
+        eventually("a request reaches its host", LIMIT, || async { elsewhere(stranger.port, name).await == Some(200) }).await.unwrap();
+        let hello = client_hello(name);
+        eventually("a handshake reaches its server name", LIMIT, || is_greeted(REDIRECTED, ELSEWHERE, secure, &hello)).await.unwrap();
+    }
+    for name in ["a.example", "x.b.example"] {
+        assert_ne!(status(name).await, Some(200), "{name} is allowed, but the address is not one of its own");
+        assert!(!is_greeted(REDIRECTED, "127.0.0.1", secure, &client_hello(name)).await, "{name}");
+    }
+    let (refused, why) = redirected("127.0.0.1", stranger.port, "c.example").await.unwrap();
+    assert!(refused == 503 && why.contains("MeshPassthrough"), "{refused} {why}");
+    assert!(is_greeted(REDIRECTED, "127.0.0.1", mail, b"").await, "a server that speaks first is heard");
+
+    // These matches apply to every port, so the inspector runs on the mail port too.
+    allowed.extend(["http", "tls"].map(|protocol| json!({"type": "Domain", "value": "any.localhost", "protocol": protocol})));
+    policy(json!({"passthroughMode": "Matched", "appendMatch": allowed})).await;
+    let (other_app, other_server, hello) = (App::start("other").await.unwrap(), greeter().await, client_hello("any.localhost"));
+    eventually("a name keeps the port", LIMIT, || async { elsewhere(other_app.port, "any.localhost").await == Some(200) }).await.unwrap();
+    assert!(is_greeted(REDIRECTED, ELSEWHERE, other_server, &hello).await);
+    assert_eq!(elsewhere(other_app.port, "any.localhost:1.other.localhost").await, Some(404));
+    for first_bytes in [&b""[..], b"EHLO", &hello] {
+        assert!(is_greeted(REDIRECTED, "127.0.0.1", mail, first_bytes).await, "a TCP match takes every protocol");
+    }
 }
 
 #[tokio::test]

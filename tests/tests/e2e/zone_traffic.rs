@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 const QUICK_DEPARTURE: [(&str, &str); 1] = [("KUMA_XDS_DATAPLANE_DEREGISTRATION_DELAY", "100ms")];
 
-fn port() -> u16 {
+pub fn port() -> u16 {
     free_port().unwrap()
 }
 
@@ -29,20 +29,20 @@ fn ingress(name: &str) -> Value {
     json!({"type": "ZoneIngress", "name": name, "networking": networking})
 }
 
-fn egress(name: &str) -> Value {
+pub fn egress(name: &str) -> Value {
     json!({"type": "ZoneEgress", "name": name, "networking": {"address": ADDRESS, "port": port(), "admin": {"port": port()}}})
 }
 
-fn in_mesh(kind: &str, name: &str, spec: Value) -> Value {
+pub fn in_mesh(kind: &str, name: &str, spec: Value) -> Value {
     json!({"type": kind, "mesh": "default", "name": name, "spec": spec})
 }
 
 /// A proxy without a launcher, so that a signal reaches Envoy itself.
-async fn bare(zone: &Zone, envoy: &Path, resource: &Value, token: &str) -> StockEnvoy {
+pub async fn bare(zone: &Zone, envoy: &Path, resource: &Value, token: &str) -> StockEnvoy {
     StockEnvoy::start(&zone.cp, envoy, &zone.dir.join(resource["name"].as_str().unwrap()), resource, token.trim(), Features::Delta).await.unwrap()
 }
 
-async fn own_token(zone: &Zone, of: &str, scope: &str) -> String {
+pub async fn own_token(zone: &Zone, of: &str, scope: &str) -> String {
     zone.cp.api.request("POST", "/tokens/zone", Some(&json!({"zone": of, "scope": [scope], "validFor": "1h"}))).await.unwrap().text
 }
 
@@ -122,8 +122,13 @@ async fn services_by_tags_cross_zones_with_and_without_an_egress() {
     let _web = west.sidecar(&envoy, &web).await.unwrap();
     let _ingress = west.ingress(&global, &envoy, "in").await.unwrap();
     let outbounds = [(to_web, "web"), (to_outside, "outside")].map(|(port, service)| json!({"port": port, "tags": {"kuma.io/service": service}}));
+    let to_bound = port();
+    let outbounds = [&outbounds[..], &[json!({"port": to_bound, "backendRef": {"kind": "MeshExternalService", "name": "bound"}})]].concat();
     let _client = east.sidecar(&envoy, &dataplane("cli", port(), v1.port, &outbounds).unwrap()).await.unwrap();
     answers(to_web, 5, |a| a.status == 200).await.unwrap();
+    // The ingress picks an instance per connection, and the client's only worker renews its connection.
+    answers(to_web, 1, |a| a.app == "v1").await.unwrap();
+    answers(to_web, 1, |a| a.app == "v2").await.unwrap();
 
     let subset = json!({"backendRefs": [{"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v2"}}],
         "filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "routed", "value": "1"}]}}]});
@@ -138,8 +143,16 @@ async fn services_by_tags_cross_zones_with_and_without_an_egress() {
     let _egress = east.egress(&global, &envoy, "out").await.unwrap();
     answers(to_web, 10, |a| a.app == "v2").await.unwrap();
 
-    // Through the egress of east, the ingress of west, and its egress.
+    // Only the egress of west may call this service, although that of east could reach it.
+    let endpoints = json!([{"address": "127.0.0.1", "port": v2.port}]);
+    let mut bound = in_mesh("MeshExternalService", "bound", json!({"match": {"port": 80, "protocol": "http"}, "endpoints": endpoints}));
+    bound["labels"] = json!({"kuma.io/zone": "west"});
+    global.cp.api.apply(&bound).await.unwrap();
+    answers(to_bound, 5, |a| a.status == 503).await.unwrap();
     let _far_egress = west.egress(&global, &envoy, "out").await.unwrap();
+    answers(to_bound, 5, |a| a.app == "v2").await.unwrap();
+
+    // Through the egress of east, the ingress of west, and its egress.
     let outside = json!({"type": "ExternalService", "mesh": "default", "name": "outside", "networking": {"address": format!("127.0.0.1:{}", v1.port)},
         "tags": {"kuma.io/service": "outside", "kuma.io/protocol": "http", "kuma.io/zone": "west"}});
     global.cp.api.apply(&outside).await.unwrap();
@@ -157,12 +170,12 @@ async fn services_by_tags_cross_zones_with_and_without_an_egress() {
 }
 
 /// Puts TLS for the name `localhost` in front of a port. Gives the new port and the CA.
-async fn behind_tls(app: u16) -> (u16, String) {
+pub async fn behind_tls(app: u16, versions: &[&'static rustls::SupportedProtocolVersion]) -> (u16, String) {
     let ca = ikada_pki::server_ca("outside", SystemTime::now()).unwrap();
     let own = Ca::from_pair(&ca).unwrap().server_certificate(&["localhost".to_owned()], &[], Duration::from_secs(3600), SystemTime::now()).unwrap();
     let (chain, key) =
         (CertificateDer::from_pem_slice(own.cert_pem.as_bytes()).unwrap(), PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes()).unwrap());
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).unwrap();
+    let config = rustls::ServerConfig::builder_with_protocol_versions(versions).with_no_client_auth().with_single_cert(vec![chain], key).unwrap();
     let (acceptor, listener) = (tokio_rustls::TlsAcceptor::from(Arc::new(config)), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
@@ -185,7 +198,7 @@ async fn an_egress_calls_a_mesh_external_service() {
     mesh["mtls"]["backends"][0]["dpCert"] = json!({"rotation": {"expiration": "5s"}});
     apply(&mesh).await;
     let (app, out) = (App::start("outside").await.unwrap(), port());
-    let (server, ca) = behind_tls(app.port).await;
+    let (server, ca) = behind_tls(app.port, rustls::ALL_VERSIONS).await;
     let service = |verification: Value| {
         let spec = json!({"match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": "localhost", "port": server}],
             "tls": {"enabled": true, "version": {"min": "TLS13"}, "verification": verification}});

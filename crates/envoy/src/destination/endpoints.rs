@@ -4,7 +4,7 @@ use crate::{
     destination::{
         Destination, MeshView, Target,
         gates::{self, Gate},
-        resource::{is_remote, members},
+        resource::{is_called_here, is_remote, members},
     },
     wire::{
         proto::{socket, string_struct},
@@ -41,6 +41,10 @@ impl Destination {
     pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         let mut out = Localities::new();
         match &self.target {
+            Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => {
+                let ingresses = gates::zone_ingresses(mesh_view, resource.zone()).into_iter().filter(|_| mesh_view.mtls().is_some());
+                ingresses.for_each(|gate| add_gate(&mut out, mesh_view, gate, &resource.labels, 1));
+            }
             Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => match self.mesh_egresses(mesh_view) {
                 Some(own) => own.listeners.iter().for_each(|(ip, port)| add_gate(&mut out, mesh_view, (ip, *port), &resource.labels, 1)),
                 None => add_egresses(&mut out, mesh_view, &resource.labels),
@@ -60,10 +64,11 @@ impl Destination {
         resource.kind() == Kind::MeshMultiZoneService && members(mesh_view, resource).iter().all(|(member, _)| is_remote(member))
     }
 
-    /// Its instances in this zone, as an ingress has them.
+    /// Its instances in this zone, as an ingress has them. For a MeshExternalService these are the ZoneEgresses.
     pub(crate) fn local_endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         let mut out = Localities::new();
         match &self.target {
+            Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService => add_egresses(&mut out, mesh_view, &resource.labels),
             Target::Resource { resource, port } => add_local_members(&mut out, mesh_view, resource, port),
             Target::Legacy { tags } => add_inbounds(&mut out, mesh_view, tags, 1),
         }

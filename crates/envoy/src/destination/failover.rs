@@ -23,13 +23,16 @@ use std::collections::BTreeSet;
 /// Seconds between two probes of an open connection, and the time for the answer.
 const PROBE: u32 = 5;
 /// Failures in a row, without any answer, after which an endpoint is left.
-const FAILURES: u32 = 3;
+pub(crate) const FAILURES: u32 = 3;
 /// Seconds for which it is left the first time. Short, since a new instance is called a moment before it listens.
 const FIRST_PAUSE: i64 = 10;
 
 impl Destination {
     /// One way to it leads through a zone proxy, and there is another way.
     pub(crate) fn has_way_around(&self, mesh_view: &MeshView<'_>) -> bool {
+        if let Some(zone) = self.bound_elsewhere(mesh_view) {
+            return gates::zone_ingresses(mesh_view, zone).len() > 1;
+        }
         if self.is_external(mesh_view) {
             return self.mesh_egresses(mesh_view).map_or_else(|| gates::egresses(mesh_view).len(), |own| own.listeners.len()) > 1;
         }
@@ -48,8 +51,8 @@ impl Destination {
     }
 }
 
-/// Has a cluster notice dead connections and leave endpoints that do not answer. What an application answers, errors too, does not count.
-pub(crate) fn watch(item: &mut ClusterItem) {
+/// Ejects endpoints that do not answer. What an application answers, errors too, does not count.
+pub(crate) fn eject_unreachable(item: &mut ClusterItem) {
     item.cluster.outlier_detection = Some(OutlierDetection {
         split_external_local_origin_errors: true,
         consecutive_local_origin_failure: u32v(FAILURES),
@@ -62,6 +65,11 @@ pub(crate) fn watch(item: &mut ClusterItem) {
     });
     // The dead ones get traffic only when none is left.
     item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(Percent { value: 1.0 });
+}
+
+/// Has a cluster of zone proxies notice dead connections and leave endpoints that do not answer.
+pub(crate) fn watch(item: &mut ClusterItem) {
+    eject_unreachable(item);
     let tcp_keepalive = Some(TcpKeepalive { keepalive_probes: u32v(FAILURES), keepalive_time: u32v(PROBE), keepalive_interval: u32v(PROBE) });
     item.cluster.upstream_connection_options = Some(UpstreamConnectionOptions { tcp_keepalive, ..Default::default() });
     if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item.http.as_mut().and_then(|http| http.upstream_protocol_options.as_mut())

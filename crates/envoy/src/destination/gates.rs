@@ -44,6 +44,11 @@ pub(crate) fn ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Ga
     if !of_mesh.is_empty() {
         return of_mesh;
     }
+    zone_ingresses(mesh_view, zone)
+}
+
+/// The ZoneIngresses of another zone.
+pub(crate) fn zone_ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeSet<Gate<'a>> {
     remote_ingresses(mesh_view).into_iter().filter(|(_, ingress)| ingress.zone == zone).map(|(gate, _)| gate).collect()
 }
 

@@ -35,9 +35,12 @@ impl Remembered for EgressesKey {
 }
 
 impl Destination {
-    /// `None`: it is no MeshExternalService, or none is ready.
+    /// `None`: it is no MeshExternalService that this zone calls, or none is ready.
     pub(crate) fn mesh_egresses(&self, mesh_view: &MeshView<'_>) -> Option<Arc<Egresses>> {
         if !matches!(&self.target, Target::Resource { resource, .. } if resource.kind() == Kind::MeshExternalService) {
+            return None;
+        }
+        if self.bound_elsewhere(mesh_view).is_some() {
             return None;
         }
         let make = |mesh_view: &MeshView<'_>| Ok(Some(find_egresses(mesh_view)).filter(|found| !found.listeners.is_empty()).map(Arc::new));

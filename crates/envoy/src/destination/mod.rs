@@ -5,6 +5,7 @@ pub(crate) mod endpoints;
 pub(crate) mod failover;
 pub(crate) mod gates;
 pub(crate) mod mesh_gates;
+pub(crate) mod renewal;
 pub(crate) mod resource;
 pub(crate) mod security;
 pub(crate) mod spread;
@@ -206,16 +207,6 @@ impl Remembered for OutboundKey {
     const LIMIT: usize = MANY;
 }
 
-/// What a backend reference in a conf comes to.
-pub(crate) enum Backing {
-    /// Nothing has its labels: it is as if it were not written.
-    Unresolved,
-    /// It names a resource or a port that is not there.
-    Missing,
-    /// A destination.
-    Found(Arc<Destination>),
-}
-
 impl Destination {
     /// One port of a resource. `section` is how the port was referred to.
     fn interned(mesh_view: &MeshView<'_>, resource: &Arc<Resource>, port: &Port, section: String) -> Arc<Destination> {
@@ -289,16 +280,19 @@ impl Destination {
         mesh_view.world.reader.destination(kind, &r.name, &r.labels);
         let Some(resource) = find(mesh_view, kind, &r.name, &r.labels) else { return Ok(None) };
         mesh_view.world.reader.found(resource);
+        if let (0, Kind::MeshExternalService, Some([only])) = (r.port, kind, resource::ports(resource).as_deref()) {
+            return Ok(Some(Destination::interned(mesh_view, resource, only, String::new())));
+        }
         Ok(Destination::with_section(mesh_view, resource, &r.port.to_string())?.filter(|d| match &d.target {
             Target::Resource { port, .. } => port.port == r.port,
             Target::Legacy { .. } => false,
         }))
     }
 
-    /// What a backend reference in a conf of this policy leads to.
-    pub(crate) fn of_backend_ref(mesh_view: &MeshView<'_>, origin: &Resource, r: &BackendRef) -> Result<Backing, Refusal> {
-        let found = match mesh_view.world.resolve_backend_ref(origin, r) {
-            Some(Backend::Real(kri)) => match mesh_view.world.find_by_kri(&kri) {
+    /// What a backend reference in a conf of this policy leads to. `None` if the resource or its port does not exist.
+    pub(crate) fn of_backend_ref(mesh_view: &MeshView<'_>, origin: &Resource, r: &BackendRef) -> Result<Option<Arc<Destination>>, Refusal> {
+        Ok(match mesh_view.world.resolve_backend_ref(origin, r) {
+            Some(Backend::Real(kri)) => match mesh_view.world.find_by_kri(&kri).or_else(|| of_global(mesh_view, kri.kind, &kri.name)) {
                 Some(resource) => Destination::with_section(mesh_view, resource, &kri.section)?,
                 None => None,
             },
@@ -306,9 +300,8 @@ impl Destination {
                 let named = tags.get(TAG_SERVICE).is_some_and(|s| !s.is_empty());
                 named.then(|| Destination::legacy(mesh_view, Arc::new(tags)))
             }
-            None => return Ok(Backing::Unresolved),
-        };
-        Ok(found.map_or(Backing::Missing, Backing::Found))
+            None => None,
+        })
     }
 
     /// What statistics and virtual hosts call it: its `kuma.io/service`, whatever other tags narrow it down, else its cluster.
@@ -347,9 +340,19 @@ pub(crate) fn service_kind(name: &str) -> Option<Kind> {
 /// By display name in the proxy's zone and mesh, or the oldest one with these labels.
 fn find<'a>(mesh_view: &MeshView<'a>, kind: Kind, name: &str, wanted: &Tags) -> Option<&'a Arc<Resource>> {
     if wanted.is_empty() {
-        return mesh_view.world.find(kind, mesh_view.mesh_name, name).filter(|r| r.display_name() == name);
+        let own = mesh_view.world.find(kind, mesh_view.mesh_name, name).filter(|r| r.display_name() == name);
+        return own.or_else(|| of_global(mesh_view, kind, name));
     }
     ikada_policy::backend::oldest_with_labels(mesh_view.world.list_in(kind, mesh_view.mesh_name), wanted)
+}
+
+/// What a name means where the zone has no resource with it, see [`ikada_policy::backend::of_global`].
+fn of_global<'a>(mesh_view: &MeshView<'a>, kind: Kind, name: &str) -> Option<&'a Arc<Resource>> {
+    if kind == Kind::MeshService {
+        return None;
+    }
+    let found = ikada_policy::backend::of_global(mesh_view.world.list_in(kind, mesh_view.mesh_name), name);
+    found.inspect(|resource| mesh_view.world.reader.found(resource))
 }
 
 /// A legacy service, whose protocol is remembered.

@@ -20,6 +20,17 @@ pub(crate) fn is_remote(resource: &Resource) -> bool {
     resource.label(labels::ORIGIN) == Some("global")
 }
 
+/// The zone that a MeshExternalService of the global names in its label `kuma.io/zone`. Only the egress of that zone may call the service: in
+/// another zone, its private address may belong to another machine.
+pub(crate) fn bound_zone(resource: &Resource) -> Option<&str> {
+    Some(resource.zone()).filter(|zone| !zone.is_empty() && resource.kind() == Kind::MeshExternalService && is_remote(resource))
+}
+
+/// An egress of this zone may call the MeshExternalService.
+pub(crate) fn is_called_here(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
+    bound_zone(resource).is_none_or(|zone| zone == mesh_view.world.settings().zone)
+}
+
 /// Its ports; `None` when its spec cannot be read.
 pub(crate) fn ports(resource: &Resource) -> Option<Cow<'_, [Port]>> {
     let port = |name: Option<&String>, port, protocol: &str| Port {

@@ -3,7 +3,7 @@
 use crate::{
     destination::{
         Destination, MeshView, Target, endpoints, gates, mesh_gates,
-        resource::{is_remote, kri_form, members, resource_form},
+        resource::{bound_zone, is_called_here, is_remote, kri_form, members, resource_form},
     },
     wire::{naming::legacy_sni, tls::Servers},
 };
@@ -24,6 +24,14 @@ impl Destination {
         match &self.target {
             Target::Resource { resource, .. } => resource.kind() == Kind::MeshExternalService,
             Target::Legacy { .. } => gates::is_external(mesh_view, self.label()),
+        }
+    }
+
+    /// The zone of a MeshExternalService that is bound to another zone. Clients reach its egress through its ZoneIngress.
+    pub(crate) fn bound_elsewhere(&self, mesh_view: &MeshView<'_>) -> Option<&str> {
+        match &self.target {
+            Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => bound_zone(resource),
+            _ => None,
         }
     }
 

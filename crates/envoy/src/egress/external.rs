@@ -1,8 +1,8 @@
 //! How an egress takes traffic for services outside of the mesh, and the clusters by which it calls them.
 
 use crate::{
-    destination::{SidecarView, endpoints::lb_endpoint},
-    egress::{credentials::Credentials, tls},
+    destination::{SidecarView, endpoints::lb_endpoint, failover},
+    egress::{credentials::Credentials, standby::Standby, tls},
     wire::{
         hcm::{http, known_internal, manager, prefix_route, tcp_proxy, to_cluster},
         proto::{boolv, seconds, string_struct},
@@ -88,7 +88,11 @@ pub(crate) fn of_mesh_external_service(proxy: &SidecarView<'_>, name: &str, reso
             tls: tls.map(|tls| (endpoint.address.as_str(), tls.clone())),
         }
     });
-    cluster(proxy, name, servers, more)
+    let mut item = cluster(proxy, name, servers, more);
+    if Standby::of(resource).is_some() {
+        failover::eject_unreachable(&mut item);
+    }
+    item
 }
 
 /// The cluster of the ExternalServices with one `kuma.io/service`.

@@ -4,6 +4,7 @@
 mod access;
 pub(crate) mod credentials;
 pub(crate) mod external;
+pub(crate) mod standby;
 mod tls;
 
 use crate::{
@@ -12,7 +13,7 @@ use crate::{
         Destination, SidecarView,
         endpoints::{self, Localities},
         failover, gates,
-        resource::{ports, resource_form},
+        resource::{is_called_here, ports, resource_form},
     },
     memo::ByPtr,
     policies::egress as policies,
@@ -25,6 +26,7 @@ use ikada_model::{
     kinds::{external_service::ExternalService, zone_egress::ZoneEgress},
     labels::TAG_PROTOCOL,
 };
+use standby::Standby;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// `None`: the proxy is no egress.
@@ -45,7 +47,7 @@ fn passages(proxy: &SidecarView<'_>) -> Vec<Arc<Passage>> {
         all.extend(remote.difference(&external).map(|&s| passage(proxy, Goal::Service(s.to_owned()), |proxy| to_other_zones(proxy, s))));
     }
     all.extend(external.into_iter().map(|s| passage(proxy, Goal::External(s.to_owned()), |proxy| to_external_service(proxy, s))));
-    for resource in proxy.world.list_in(Kind::MeshExternalService, mesh) {
+    for resource in proxy.world.list_in(Kind::MeshExternalService, mesh).filter(|r| is_called_here(proxy, r)) {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
             all.push(passage(proxy, Goal::Port(ByPtr(destination.clone())), |proxy| {
@@ -102,6 +104,7 @@ fn to_mesh_external_service(proxy: &SidecarView<'_>, resource: &Resource, port: 
     cluster.speak_as(destination.protocol);
     let names = Names { chain: name, service: name, routes: name, cluster: name };
     let mut chain = external::terminate(proxy, resource_form(proxy, resource, port, false), &names, destination.protocol, &Tags::new());
+    Standby::of(resource).into_iter().for_each(|standby| standby.edit_chain(&mut chain));
     access::by_mesh(proxy, &mut chain);
     policies::edit_destination(proxy, destination, &mut chain, &mut cluster);
     Passage::new(vec![chain], cluster, None)

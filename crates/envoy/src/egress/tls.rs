@@ -40,7 +40,7 @@ pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
 pub(super) fn upstream(proxy: &SidecarView<'_>, host: &str, tls: &Tls, credentials: &Credentials) -> TransportSocket {
     let verification = tls.verification.clone().unwrap_or_default();
     let name = verification.server_name.as_deref().unwrap_or(host);
-    let mut common = CommonTlsContext { tls_params: tls.version.as_ref().map(parameters), ..Default::default() };
+    let mut common = CommonTlsContext { tls_params: Some(parameters(&tls.version.clone().unwrap_or_default())), ..Default::default() };
     if let Some(client) = &credentials.client {
         let (certificate_chain, private_key) = (source(proxy, &client.cert_pem), source(proxy, &client.key_pem));
         common.tls_certificates.push(TlsCertificate { certificate_chain, private_key, ..Default::default() });
@@ -81,13 +81,10 @@ fn parameters(versions: &TlsVersions) -> TlsParameters {
         TlsVersion::V1_2 => TlsProtocol::TlSv12,
         TlsVersion::V1_3 => TlsProtocol::TlSv13,
     };
-    // Left to itself, a client of Envoy ends at 1.2.
-    let max = if versions.min == TlsVersion::V1_3 { versions.min } else { versions.max };
-    TlsParameters {
-        tls_minimum_protocol_version: protocol(versions.min) as i32,
-        tls_maximum_protocol_version: protocol(max) as i32,
-        ..Default::default()
-    }
+    // For a client, Envoy's default for both ends of the range is TLS 1.2.
+    let max = if versions.max == TlsVersion::Auto { TlsVersion::V1_3 } else { versions.max };
+    let min = if versions.min == TlsVersion::Auto && max < TlsVersion::V1_2 { max } else { versions.min };
+    TlsParameters { tls_minimum_protocol_version: protocol(min) as i32, tls_maximum_protocol_version: protocol(max) as i32, ..Default::default() }
 }
 
 fn system_ca(proxy: &SidecarView<'_>) -> core::DataSource {

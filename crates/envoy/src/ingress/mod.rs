@@ -7,7 +7,7 @@ use crate::{
         Destination, SidecarView,
         endpoints::{self, Localities},
         gates,
-        resource::{is_remote, ports, resource_form},
+        resource::{bound_zone, is_remote, ports, resource_form},
     },
     memo::ByPtr,
     wire::{
@@ -35,7 +35,9 @@ fn passages(proxy: &SidecarView<'_>) -> Vec<Arc<Passage>> {
     let offered = proxy.context.dataplane.view::<ZoneIngress>().into_iter().flat_map(|ingress| ingress.services(proxy.mesh_name));
     let mut all: Vec<_> = offered.map(|service| passage(proxy, Goal::Service(service.to_owned()), |proxy| to_service(proxy, service))).collect();
     let local = proxy.world.list_in(Kind::MeshService, proxy.mesh_name).filter(|r| !is_remote(r));
-    for resource in local.chain(proxy.world.list_in(Kind::MeshMultiZoneService, proxy.mesh_name)) {
+    let external = proxy.world.list_in(Kind::MeshExternalService, proxy.mesh_name);
+    let bound_here = external.filter(|r| bound_zone(r) == Some(proxy.context.settings.zone.as_str()));
+    for resource in local.chain(proxy.world.list_in(Kind::MeshMultiZoneService, proxy.mesh_name)).chain(bound_here) {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
             all.push(passage(proxy, Goal::Port(ByPtr(destination.clone())), |proxy| {

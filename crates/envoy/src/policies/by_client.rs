@@ -54,9 +54,9 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
         if effective.is_empty() {
             return false;
         }
-        let mut values = vec![value(self.id_key, "%DOWNSTREAM_PEER_URI_SAN%")];
+        let mut values = vec![state_value(self.id_key, "%DOWNSTREAM_PEER_URI_SAN%")];
         if effective.iter().any(|e| e.sni.is_some()) {
-            values.push(value(self.sni_key, "%REQUESTED_SERVER_NAME%"));
+            values.push(state_value(self.sni_key, "%REQUESTED_SERVER_NAME%"));
             // Without it Envoy does not know the name.
             inbound.inspect_tls();
         }
@@ -172,7 +172,7 @@ fn subsumes(wide: &Match, narrow: &Match) -> bool {
 
 // Envoy deprecates read_only, as filter state becomes read-only by itself; proxies of the supported versions still need it.
 #[expect(deprecated)]
-fn value(key: &str, format: &str) -> FilterStateValue {
+pub(super) fn state_value(key: &str, format: &str) -> FilterStateValue {
     let source = DataSource { specifier: Some(data_source::Specifier::InlineString(format.to_owned())), ..Default::default() };
     let format = SubstitutionFormatString { format: Some(substitution_format_string::Format::TextFormatSource(source)), ..Default::default() };
     FilterStateValue {

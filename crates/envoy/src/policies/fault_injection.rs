@@ -71,7 +71,8 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
             Some(from) if by_match.is_empty() => by_tags(from),
             _ => of_rules(sidecar.mesh_name, by_match),
         };
-        if by_match.iter().filter_map(|r| r.r#match.as_ref()).any(|m| m.sni.is_some()) {
+        let is_http = item.chains.iter_mut().any(|chain| chain.hcms_mut().next().is_some());
+        if is_http && by_match.iter().filter_map(|r| r.r#match.as_ref()).any(|m| m.sni.is_some()) {
             // Without it Envoy does not know the name.
             item.inspect_tls();
         }

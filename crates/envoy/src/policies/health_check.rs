@@ -5,6 +5,7 @@ use super::{
     conf::{decimal, duration, wrapped},
 };
 use crate::{
+    destination::{Destination, Target},
     policies::outbound_rules::Lookup,
     wire::{
         encode::pack,
@@ -18,10 +19,11 @@ use envoy_types::pb::envoy::{
     config::{
         cluster::v3::cluster::common_lb_config::{LocalityConfigSpecifier, ZoneAwareLbConfig},
         core::v3::{
-            HeaderValueOption, HealthCheck, TypedExtensionConfig,
+            HeaderValueOption, HealthCheck, TypedExtensionConfig, address,
             header_value_option::HeaderAppendAction,
             health_check::{GrpcHealthCheck, HealthChecker, HttpHealthCheck, Payload, TcpHealthCheck, payload},
         },
+        endpoint::v3::lb_endpoint::HostIdentifier,
     },
     extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink,
     r#type::v3::{CodecClientType, Int64Range, Percent},
@@ -29,11 +31,13 @@ use envoy_types::pb::envoy::{
 use ikada_model::{
     envoy_rules::MAX_HEADERS,
     kinds::{
+        mesh_external_service::MeshExternalService,
         mesh_health_check::{Conf, Grpc, Http, Tcp},
         mesh_http_route::HeaderModifier,
     },
 };
 use serde_json::Value;
+use std::net::IpAddr;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Compute, chain: None, cluster: Some(outbound_cluster) };
 
@@ -58,8 +62,38 @@ fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
         item.cluster.common_lb_config.get_or_insert_default().locality_config_specifier =
             Some(LocalityConfigSpecifier::ZoneAwareLbConfig(ZoneAwareLbConfig { fail_traffic_on_panic, ..Default::default() }));
     }
-    if let Some(checker) = checker(&conf, outbound.destination.protocol, outbound.client) {
+    if let Some(mut checker) = checker(&conf, outbound.destination.protocol, outbound.client) {
+        name_external_host(&mut checker, item, outbound.destination);
         item.cluster.health_checks.push(health_check(&conf, checker));
+    }
+}
+
+/// Makes the checks of a MeshExternalService ask each server for its own name, as requests do. Envoy would send the name of the cluster. A
+/// server that is known by its IP address is asked for the TLS server name, or else for its address.
+fn name_external_host(checker: &mut HealthChecker, item: &mut ClusterItem, destination: &Destination) {
+    let Target::Resource { resource, .. } = &destination.target else { return };
+    let Some(spec) = resource.view::<MeshExternalService>() else { return };
+    let host = match checker {
+        HealthChecker::HttpHealthCheck(http) if http.host.is_empty() => &mut http.host,
+        HealthChecker::GrpcHealthCheck(grpc) if grpc.authority.is_empty() => &mut grpc.authority,
+        _ => return,
+    };
+    let server_name = spec.tls.as_ref().filter(|tls| tls.enabled).and_then(|tls| tls.verification.as_ref()?.server_name.as_ref());
+    let host_of = |address: &str| match (address.parse::<IpAddr>(), server_name) {
+        (Ok(_), Some(name)) => name.clone(),
+        (Ok(IpAddr::V6(ip)), None) => format!("[{ip}]"),
+        _ => address.to_owned(),
+    };
+    let Some(assignment) = &mut item.cluster.load_assignment else {
+        // A sidecar checks through the egress, which replaces the host only for servers with a DNS name.
+        let by_ip = spec.endpoints.iter().flatten().filter(|endpoint| endpoint.address.parse::<IpAddr>().is_ok());
+        *host = by_ip.min_by_key(|endpoint| endpoint.priority.unwrap_or(0)).map(|endpoint| host_of(&endpoint.address)).unwrap_or_default();
+        return;
+    };
+    for lb_endpoint in assignment.endpoints.iter_mut().flat_map(|group| &mut group.lb_endpoints) {
+        let Some(HostIdentifier::Endpoint(endpoint)) = &mut lb_endpoint.host_identifier else { continue };
+        let Some(address::Address::SocketAddress(at)) = endpoint.address.as_ref().and_then(|a| a.address.as_ref()) else { continue };
+        endpoint.health_check_config.get_or_insert_default().hostname = host_of(&at.address);
     }
 }
 
@@ -84,9 +118,15 @@ fn checker(conf: &Conf, protocol: Protocol, client: &str) -> Option<HealthChecke
 
 fn of_http(conf: &Http, protocol: Protocol, client: &str) -> HealthChecker {
     let codec = if protocol == Protocol::Http2 { CodecClientType::Http2 } else { CodecClientType::Http1 };
+    // Envoy takes the host in a field of its own, and rejects it among the headers.
+    let (mut others, mut host) = (conf.request_headers_to_add.clone().unwrap_or_default(), None);
+    for list in others.add.iter_mut().chain(&mut others.set) {
+        host = list.extract_if(.., |header| header.name.eq_ignore_ascii_case("host")).last().or(host);
+    }
     HealthChecker::HttpHealthCheck(HttpHealthCheck {
+        host: host.map(|header| header.value).unwrap_or_default(),
         path: conf.path.clone().unwrap_or_else(|| "/".to_owned()),
-        request_headers_to_add: headers(conf.request_headers_to_add.as_ref(), client),
+        request_headers_to_add: headers(Some(&others), client),
         expected_statuses: conf
             .expected_statuses
             .iter()

@@ -1,13 +1,16 @@
 //! MeshHTTPRoute: makes the listeners of HTTP outbounds.
 
-use super::conf::{self, decimal, fraction};
+use super::{
+    conf::{self, decimal, fraction},
+    split::Split,
+};
 use crate::{
-    destination::{Backing, Destination, MeshView, Refusal, Target},
+    destination::{Destination, MeshView, Refusal, Target},
     policies::outbound_rules::Effective,
     sidecar::{inbound::grpc_stats, outbound::Outbound},
     wire::{
         hcm::{http, known_internal, manager},
-        proto::{boolv, exact, prefix, seconds, socket, tags_metadata, u32v, unified_name_metadata},
+        proto::{boolv, exact, inline, prefix, seconds, socket, tags_metadata, u32v, unified_name_metadata},
         resources::{Chain, Protocol},
     },
 };
@@ -16,12 +19,12 @@ use envoy_types::pb::envoy::{
         core::v3::{HeaderValueOption, RuntimeFractionalPercent, TrafficDirection, header_value_option::HeaderAppendAction},
         listener::v3::Listener,
         route::v3::{
-            HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch, WeightedCluster,
+            DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction, RouteMatch, WeightedCluster,
             header_matcher::HeaderMatchSpecifier,
             query_parameter_matcher::QueryParameterMatchSpecifier,
             redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier},
             route,
-            route_action::{ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy},
+            route_action::{ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy},
             route_match::PathSpecifier,
             weighted_cluster::ClusterWeight,
         },
@@ -29,7 +32,7 @@ use envoy_types::pb::envoy::{
     r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher, StringMatcher, string_matcher::MatchPattern},
 };
 use ikada_model::{
-    BackendRef, Kind, Kri, Resource,
+    Kind, Kri, Resource,
     kinds::mesh_http_route::{
         self as model, Conf, Filter, FilterType, HeaderModifier, Match, PathMatch, PathMatchType, PathRewrite, PathRewriteType, QueryParamMatchType,
         RequestRedirect, RuleConf,
@@ -47,6 +50,8 @@ use std::{
 
 /// Hash of the matches of the route that takes what no rule takes.
 const CATCH_ALL: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
+/// Body of the answer to a request whose rule has no backend left.
+const NO_BACKEND: &str = "No backendRef of the matching MeshHTTPRoute rule exists, speaks HTTP and has a weight above 0.\n";
 
 /// `kuma.io/service` of a legacy destination.
 pub(crate) fn service_of(destination: &Destination) -> Option<&str> {
@@ -130,14 +135,9 @@ pub(crate) fn make(
     }
     let entries = table(conf.as_ref(), destination, mesh_view.naming.unified);
     let mut routes = Vec::new();
-    let mut reached: Vec<Arc<Destination>> = Vec::new();
     for entry in &entries {
-        routes.extend(entry_routes(mesh_view, entry, destination, &mut reached)?);
+        routes.extend(entry_routes(mesh_view, entry, destination, needed)?);
     }
-    if routes.is_empty() {
-        return Ok(None);
-    }
-    needed.append(&mut reached);
     let virtual_host = destination.label();
     let route_config = match &destination.kri {
         Some(kri) => kri.to_string(),
@@ -238,7 +238,7 @@ fn entry_routes(
         // Envoy's path_separated_prefix breaks when it is rewritten to "/".
         _ => vec![(Form::Whole, PathSpecifier::Path(value.to_owned())), (Form::Prefix, PathSpecifier::Prefix(format!("{value}/")))],
     };
-    let Some(action) = action(mesh_view, entry, own, needed)? else { return Ok(Vec::new()) };
+    let action = action(mesh_view, entry, own, needed)?;
     let mut out = Vec::with_capacity(forms.len());
     for (form, specifier) in forms {
         let mut r = Route {
@@ -249,7 +249,7 @@ fn entry_routes(
                 query_parameters: query_parameters(&entry.matcher),
                 ..Default::default()
             }),
-            action: Some(route::Action::Route(action.clone())),
+            action: Some(action.clone()),
             ..Default::default()
         };
         for filter in entry.conf.filters.iter().flatten() {
@@ -260,56 +260,39 @@ fn entry_routes(
     Ok(out)
 }
 
-/// Where the traffic goes; `None` when every backend is dropped and no redirect answers instead.
-fn action(
-    mesh_view: &MeshView<'_>,
-    entry: &Entry<'_>,
-    own: &Arc<Destination>,
-    needed: &mut Vec<Arc<Destination>>,
-) -> Result<Option<RouteAction>, Refusal> {
-    let mut splits: Vec<(Arc<Destination>, u32)> = Vec::new();
-    let mut elsewhere = false;
-    for r in entry.conf.backend_refs.iter().flatten() {
-        let Some(origin) = entry.origin else { continue };
-        let (backing, weight) = backend(mesh_view, origin, r)?;
-        elsewhere |= !matches!(backing, Backing::Unresolved);
-        if let Backing::Found(destination) = backing
-            && weight > 0
-            && destination.protocol.is_http()
-        {
-            splits.push((destination, weight));
-        }
+/// Forwards to the backends of a rule, or to the outbound's own destination if it names none. Requests for a missing backend get status 500.
+fn action(mesh_view: &MeshView<'_>, entry: &Entry<'_>, own: &Arc<Destination>, needed: &mut Vec<Arc<Destination>>) -> Result<route::Action, Refusal> {
+    let split = match (entry.conf.backend_refs.as_deref(), entry.origin) {
+        (Some(refs @ [_, ..]), Some(origin)) => Split::of(mesh_view, origin, refs, |destination| destination.protocol.is_http())?,
+        _ if own.protocol.is_http() => Split::all_to(own),
+        _ => Split::default(),
+    };
+    if split.found.is_empty() {
+        return Ok(route::Action::DirectResponse(DirectResponseAction { status: 500, body: inline(NO_BACKEND), ..Default::default() }));
     }
-    if !elsewhere && own.protocol.is_http() {
-        splits.push((own.clone(), 100));
-    }
-    let cluster_specifier = match splits.as_slice() {
-        [] => {
-            let redirects = entry.conf.filters.iter().flatten().any(|f| f.filter_type == FilterType::RequestRedirect);
-            return Ok(redirects.then(RouteAction::default));
-        }
-        [(one, _)] => ClusterSpecifier::Cluster(one.cluster.clone()),
+    let cluster_specifier = match split.clusters().as_slice() {
+        [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
-            clusters: many.iter().map(|(d, w)| ClusterWeight { name: d.cluster.clone(), weight: u32v(*w), ..Default::default() }).collect(),
+            clusters: many.iter().map(|(name, w)| ClusterWeight { name: name.clone(), weight: u32v(*w), ..Default::default() }).collect(),
             ..Default::default()
         }),
     };
-    let external = splits.iter().any(|(d, _)| d.is_external(mesh_view));
-    let host_rewrite_specifier = boolv(true).filter(|_| external).map(HostRewriteSpecifier::AutoHostRewrite);
-    needed.extend(splits.into_iter().map(|(d, _)| d));
-    Ok(Some(RouteAction { host_rewrite_specifier, timeout: seconds(0), cluster_specifier: Some(cluster_specifier), ..Default::default() }))
-}
-
-/// A backend reference of a policy's conf, and its weight.
-pub(crate) fn backend(mesh_view: &MeshView<'_>, origin: &Resource, r: &BackendRef) -> Result<(Backing, u32), Refusal> {
-    Ok((Destination::of_backend_ref(mesh_view, origin, r)?, r.weight()))
+    let mut action = RouteAction { timeout: seconds(0), cluster_specifier: Some(cluster_specifier), ..Default::default() };
+    if split.found.iter().any(|(d, _)| d.is_external(mesh_view)) {
+        action.host_rewrite_specifier = boolv(true).map(HostRewriteSpecifier::AutoHostRewrite);
+    }
+    if split.unresolved > 0 {
+        action.cluster_not_found_response_code = ClusterNotFoundResponseCode::InternalServerError as i32;
+    }
+    needed.extend(split.into_destinations());
+    Ok(route::Action::Route(action))
 }
 
 fn regex(text: &str) -> RegexMatcher {
     RegexMatcher { regex: text.to_owned(), ..Default::default() }
 }
 
-fn matching(text: &str) -> StringMatcher {
+pub(super) fn matching(text: &str) -> StringMatcher {
     StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex(text))), ..Default::default() }
 }
 
@@ -372,14 +355,18 @@ enum Rewrite {
     Whole(RegexMatchAndSubstitute),
 }
 
+/// Replaces whole segments, as the Gateway API defines it: with `/old` replaced by `/v2`, `/old/items` becomes `/v2/items`.
 fn rewrite(path: Option<&PathRewrite>, form: Form) -> Rewrite {
-    let whole = |substitution: &str| Rewrite::Whole(RegexMatchAndSubstitute { pattern: Some(regex(".*")), substitution: substitution.to_owned() });
+    let absolute = |text: Option<&str>| format!("/{}", text.map_or("", |text| text.strip_prefix('/').unwrap_or(text)));
+    // In a substitution, a backslash starts a reference to a group.
+    let whole = |by: String| Rewrite::Whole(RegexMatchAndSubstitute { pattern: Some(regex(".*")), substitution: by.replace('\\', "\\\\") });
     let Some(path) = path else { return Rewrite::None };
     match path.rewrite_type {
-        PathRewriteType::ReplaceFullPath => whole(path.replace_full_path.as_deref().unwrap_or_default()),
+        PathRewriteType::ReplaceFullPath => whole(absolute(path.replace_full_path.as_deref())),
         PathRewriteType::ReplacePrefixMatch => {
-            let by = path.replace_prefix_match.as_deref().unwrap_or_default();
-            if form == Form::Prefix { Rewrite::Prefix(by.to_owned()) } else { whole(by) }
+            let by = absolute(path.replace_prefix_match.as_deref());
+            // The matched prefix ends with a slash, so its replacement must too.
+            if form == Form::Prefix { Rewrite::Prefix(format!("{}/", by.trim_end_matches('/'))) } else { whole(by) }
         }
     }
 }
@@ -413,14 +400,16 @@ fn apply_filter(
                 }
                 match rewrite(conf.path.as_ref(), form) {
                     Rewrite::None => {}
-                    Rewrite::Prefix(p) => action.prefix_rewrite = p,
-                    Rewrite::Whole(w) => action.regex_rewrite = Some(w),
+                    // Envoy rejects a route that has both, so the last filter wins.
+                    Rewrite::Prefix(p) => (action.prefix_rewrite, action.regex_rewrite) = (p, None),
+                    Rewrite::Whole(w) => (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(w)),
                 }
             }
         }
         FilterType::RequestMirror => {
             let (Some(origin), Some(conf)) = (entry.origin, &filter.request_mirror) else { return Ok(()) };
-            if let (Some(route::Action::Route(action)), (Backing::Found(d), _)) = (&mut r.action, backend(mesh_view, origin, &conf.backend_ref)?) {
+            let mirror = Destination::of_backend_ref(mesh_view, origin, &conf.backend_ref)?;
+            if let (Some(route::Action::Route(action)), Some(d)) = (&mut r.action, mirror) {
                 action.request_mirror_policies.push(RequestMirrorPolicy {
                     cluster: d.cluster.clone(),
                     runtime_fraction: decimal(conf.percentage.as_ref())

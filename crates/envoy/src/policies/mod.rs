@@ -23,6 +23,7 @@ mod rate_limit;
 mod reporter;
 mod retry;
 mod routed;
+mod split;
 pub(crate) mod tcp_route;
 mod timeout;
 pub(crate) mod tls;

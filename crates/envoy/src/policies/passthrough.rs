@@ -1,31 +1,31 @@
 //! MeshPassthrough: what redirected traffic may reach that the mesh does not know.
 
-use super::conf;
+mod resolved;
+
+use super::{conf, http_route::matching};
 use crate::{
     destination::SidecarView,
     sidecar::transparent::original_dst,
     wire::{
         encode::pack,
         hcm::{http, known_internal, manager, prefix_route, tcp_proxy, to_cluster},
+        inspectors::{self, HTTP_INSPECTOR},
         proto::{cidr, seconds, u32v},
-        resources::{Chain, HttpVersion, ListenerItem, NetworkFilter, ResourceSet, TLS_INSPECTOR},
+        resources::{Chain, ClusterItem, HttpVersion, ListenerItem, NetworkFilter, ResourceSet, TLS_INSPECTOR},
     },
 };
 use envoy_types::pb::envoy::{
     config::{
         core::v3::{DataSource, data_source},
-        listener::v3::{
-            FilterChainMatch, ListenerFilter, ListenerFilterChainMatchPredicate, listener_filter,
-            listener_filter_chain_match_predicate::{MatchSet, Rule},
-        },
-        route::v3::{DirectResponseAction, VirtualHost, route},
+        listener::v3::{FilterChainMatch, ListenerFilter, ListenerFilterChainMatchPredicate, listener_filter},
+        route::v3::{DirectResponseAction, HeaderMatcher, VirtualHost, header_matcher::HeaderMatchSpecifier, route},
     },
     extensions::filters::listener::{http_inspector::v3::HttpInspector, original_dst::v3::OriginalDst, tls_inspector::v3::TlsInspector},
-    r#type::v3::Int32Range,
 };
 use ikada_model::kinds::mesh_passthrough::{Conf, Match, MatchType, Mode, Protocol};
 use ikada_policy::{TypedMatch, budget};
 use prost::{Message, Name};
+use resolved::Resolver;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -52,13 +52,7 @@ pub(super) fn own(sidecar: &SidecarView<'_>, set: &mut ResourceSet, rules: &Type
                     allowed.edit(sidecar, listener);
                 }
                 set.clusters.remove(name);
-                for (cluster, protocol) in allowed.clusters() {
-                    let mut item = original_dst(&cluster);
-                    if matches!(protocol, Protocol::Http2 | Protocol::Grpc) {
-                        item.speak(HttpVersion::Two);
-                    }
-                    set.add_cluster(item);
-                }
+                allowed.clusters(Resolver { ipv6: sidecar.ipv6 }).for_each(|item| set.add_cluster(item));
             }
         }
     }
@@ -121,33 +115,59 @@ impl Allowed {
         self.connections.is_empty() && self.addresses.is_empty() && self.names.is_empty()
     }
 
-    fn clusters(&self) -> Vec<(String, Protocol)> {
+    fn clusters(&self, resolver: Resolver) -> impl Iterator<Item = ClusterItem> {
         let connections = self.connections.iter().map(|((port, ..), (place, protocol))| (*port, place, *protocol));
         let addresses = self.addresses.iter().map(|((port, _), (place, protocol))| (*port, place, *protocol));
         let names = self.names.iter().flat_map(|(port, names)| names.iter().map(|(place, protocol)| (*port, place, *protocol)));
-        connections.chain(addresses).chain(names).map(|(port, place, protocol)| (named(protocol, Some(place), port), protocol)).collect()
+        connections.chain(addresses).chain(names).map(move |(port, place, protocol)| {
+            let name = named(protocol, Some(place), port);
+            let mut item = match place {
+                _ if place.is_resolved_on_demand(port) => resolver.cluster_on_demand(&name),
+                Place::Name(host) => resolver.cluster_of_host(&name, host, port),
+                _ => original_dst(&name),
+            };
+            if matches!(protocol, Protocol::Http2 | Protocol::Grpc) {
+                item.speak(HttpVersion::Two);
+            }
+            item
+        })
+    }
+
+    /// The address has both a TCP and an HTTP match on this port, so only the client's first bytes can tell them apart.
+    fn is_tcp_and_http(&self, port: u32, compared: &Place) -> bool {
+        self.connections.contains_key(&(port, false, compared.clone())) && self.addresses.contains_key(&(port, compared.clone()))
     }
 
     /// Has a listener take this and nothing else.
     fn edit(&self, sidecar: &SidecarView<'_>, item: &mut ListenerItem) {
         let mut chains: Vec<(Order, Chain)> = Vec::new();
-        for ((port, tls, _), (place, protocol)) in &self.connections {
+        let resolver = Resolver { ipv6: sidecar.ipv6 };
+        for ((port, tls, compared), (place, protocol)) in &self.connections {
             let name = named(*protocol, Some(place), *port);
             let filter = NetworkFilter::TcpProxy(Box::new(tcp_proxy(&name, &name)));
-            let matcher = matcher(*port, Some(place), if *tls { "tls" } else { "raw_buffer" }, &[]);
-            chains.push((Order::new(*protocol, place.clone(), *port), chain(name, matcher, filter)));
+            // A TCP match takes every protocol, TLS included.
+            let transport = match tls {
+                true => "tls",
+                false if self.is_tcp_and_http(*port, compared) => "raw_buffer",
+                false => "",
+            };
+            let mut chain = chain(name, matcher(*port, Some(place), transport, &[]), filter);
+            if place.is_resolved_on_demand(*port) {
+                chain.filters.splice(..0, [resolved::keep_port(), resolver.sni_filter()]);
+            }
+            chains.push((Order::new(*protocol, place.clone(), *port), chain));
         }
         let requests = |matcher: FilterChainMatch, name: String, hosts: Vec<VirtualHost>| {
             let mut hcm = manager(&name, &known_internal(sidecar), &name, "", Vec::new());
             hcm.routes.virtual_hosts = hosts;
             chain(name, matcher, http(hcm))
         };
-        let alpn = ["http/1.1", "h2c"];
-        for ((port, _), (place, protocol)) in &self.addresses {
+        for ((port, compared), (place, protocol)) in &self.addresses {
+            let alpn: &[&str] = if self.is_tcp_and_http(*port, compared) { &["http/1.1", "h2c"] } else { &[] };
             let name = named(*protocol, Some(place), *port);
             let host = virtual_host(&name, vec!["*".to_owned()], &name);
             let order = Order::new(*protocol, place.clone(), *port);
-            chains.push((order, requests(matcher(*port, Some(place), "raw_buffer", &alpn), name, vec![host])));
+            chains.push((order, requests(matcher(*port, Some(place), "raw_buffer", alpn), name, vec![host])));
         }
         for (port, names) in &self.names {
             let Some((first, protocol)) = names.iter().next() else { continue };
@@ -158,26 +178,32 @@ impl Allowed {
                 hosts.push(no_match());
             }
             let order = Order::new(*protocol, first.clone(), *port);
-            chains.push((order, requests(matcher(*port, None, "raw_buffer", &alpn), named(*protocol, None, *port), hosts)));
+            let mut chain = requests(matcher(*port, None, "raw_buffer", &[]), named(*protocol, None, *port), hosts);
+            if names.keys().any(|place| place.is_resolved_on_demand(*port)) {
+                chain.hcms_mut().for_each(|hcm| hcm.manager.http_filters.insert(0, resolver.http_filter()));
+                chain.filters.insert(0, resolved::keep_port());
+            }
+            chains.push((order, chain));
         }
         chains.sort_by(|(a, _), (b, _)| a.cmp(b));
         item.chains = chains.into_iter().map(|(_, chain)| chain).collect();
         self.inspect(item);
     }
 
-    /// MySQL servers speak first: who waits for the client's first bytes to tell what it speaks waits for ever.
+    /// Enables each inspector only on the ports where a match needs the client's first bytes, and never on a MySQL port.
     fn inspect(&self, item: &mut ListenerItem) {
-        let quiet = self.connections.iter().filter(|(_, (_, protocol))| *protocol == Protocol::Mysql).map(|((port, ..), _)| *port);
-        let mut rules: Vec<ListenerFilterChainMatchPredicate> = quiet.collect::<BTreeSet<u32>>().into_iter().map(on_port).collect();
-        let disabled = match rules.len() {
-            0 | 1 => rules.pop(),
-            _ => Some(ListenerFilterChainMatchPredicate { rule: Some(Rule::OrMatch(MatchSet { rules })) }),
+        let mysql: BTreeSet<u32> = self.connections.iter().filter(|(_, (_, p))| *p == Protocol::Mysql).map(|((port, ..), _)| *port).collect();
+        let tls: BTreeSet<u32> = self.connections.keys().filter(|(_, tls, _)| *tls).map(|(port, ..)| *port).collect();
+        let http: BTreeSet<u32> = self.addresses.keys().filter(|(port, place)| self.is_tcp_and_http(*port, place)).map(|(port, _)| *port).collect();
+        // `None`: no port needs the inspector.
+        let disabled = |needed: &BTreeSet<u32>| match needed.contains(&EVERY) {
+            true => Some(inspectors::on_ports(mysql.iter().copied())),
+            false => inspectors::on_ports(needed.difference(&mysql).copied()).map(|ports| Some(inspectors::not(ports))),
         };
-        item.listener.listener_filters = vec![
-            listener_filter("envoy.filters.listener.original_dst", &OriginalDst {}, None),
-            listener_filter(TLS_INSPECTOR, &TlsInspector::default(), disabled.clone()),
-            listener_filter("envoy.filters.listener.http_inspector", &HttpInspector {}, disabled),
-        ];
+        let filters = &mut item.listener.listener_filters;
+        *filters = vec![listener_filter("envoy.filters.listener.original_dst", &OriginalDst {}, None)];
+        filters.extend(disabled(&tls).map(|disabled| listener_filter(TLS_INSPECTOR, &TlsInspector::default(), disabled)));
+        filters.extend(disabled(&http).map(|disabled| listener_filter(HTTP_INSPECTOR, &HttpInspector {}, disabled)));
     }
 }
 
@@ -221,6 +247,14 @@ impl Place {
             IpAddr::V6(a) => IpAddr::V6((u128::from(a) & u128::MAX.checked_shl(128u32.saturating_sub(length)).unwrap_or(0)).into()),
         };
         Place::Range { length, address }
+    }
+    /// The host or the port is known only when a client connects. The lone `*` allows every name, so it pins nothing.
+    fn is_resolved_on_demand(&self, port: u32) -> bool {
+        match self {
+            Place::Name(_) => port == EVERY,
+            Place::Suffix(suffix) => !suffix.is_empty(),
+            Place::Range { .. } | Place::Address(_) => false,
+        }
     }
     /// An address says which family it belongs to; a name may have both.
     fn is_reached_by(&self, ipv6: bool) -> bool {
@@ -310,7 +344,14 @@ fn virtual_host(name: &str, domains: Vec<String>, cluster: &str) -> VirtualHost 
     let mut action = to_cluster(cluster);
     // Nobody said how long the answers of strangers may take.
     action.timeout = seconds(0);
-    VirtualHost { name: name.to_owned(), domains, routes: vec![prefix_route("/", action)], ..Default::default() }
+    let mut route = prefix_route("/", action);
+    if domains.iter().any(|domain| domain.ends_with(":*")) {
+        // The domain `a.example:*` also matches the host `a.example:x.other.example`, which Envoy would then resolve.
+        let host_and_port = Some(HeaderMatchSpecifier::StringMatch(matching("[^:]+(:[0-9]{1,5})?")));
+        let header = HeaderMatcher { name: ":authority".to_owned(), header_match_specifier: host_and_port, ..Default::default() };
+        route.r#match.get_or_insert_default().headers.push(header);
+    }
+    VirtualHost { name: name.to_owned(), domains, routes: vec![route], ..Default::default() }
 }
 
 fn no_match() -> VirtualHost {
@@ -318,11 +359,6 @@ fn no_match() -> VirtualHost {
     let mut route = prefix_route("/", Default::default());
     route.action = Some(route::Action::DirectResponse(DirectResponseAction { status: 503, body: Some(body), ..Default::default() }));
     VirtualHost { name: "no_match".to_owned(), domains: vec!["*".to_owned()], routes: vec![route], ..Default::default() }
-}
-
-fn on_port(port: u32) -> ListenerFilterChainMatchPredicate {
-    let start = i32::try_from(port).unwrap_or_default();
-    ListenerFilterChainMatchPredicate { rule: Some(Rule::DestinationPortRange(Int32Range { start, end: start + 1 })) }
 }
 
 fn listener_filter<M: Message + Name>(name: &str, config: &M, disabled: Option<ListenerFilterChainMatchPredicate>) -> ListenerFilter {

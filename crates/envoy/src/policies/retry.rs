@@ -67,10 +67,9 @@ fn set_policy(r: &mut Route, policy: Option<RetryPolicy>) {
     }
 }
 
-/// Nothing for `http2`, as upstream.
 fn policy(protocol: Protocol, conf: &Conf) -> Option<RetryPolicy> {
     match protocol {
-        Protocol::Http => conf.http.as_ref().filter(|http| http.num_retries != Some(0)).map(http_policy),
+        Protocol::Http | Protocol::Http2 => conf.http.as_ref().filter(|http| http.num_retries != Some(0)).map(http_policy),
         Protocol::Grpc => conf.grpc.as_ref().filter(|grpc| grpc.num_retries != Some(0)).map(grpc_policy),
         _ => None,
     }
@@ -117,11 +116,12 @@ fn grpc_policy(conf: &Grpc) -> RetryPolicy {
         .iter()
         .flatten()
         .filter_map(|w| match w.as_str() {
-            "Canceled" => Some("canceled"),
+            "Canceled" => Some("cancelled"),
             "DeadlineExceeded" => Some("deadline-exceeded"),
             "Internal" => Some("internal"),
             "ResourceExhausted" => Some("resource-exhausted"),
-            "Unavailable" => Some("unavailable"),
+            // Envoy's `unavailable` covers only a status that the server sent. The caller sees the same status for the other conditions.
+            "Unavailable" => Some("unavailable,connect-failure,refused-stream,reset,gateway-error"),
             _ => None,
         })
         .collect();
@@ -163,8 +163,11 @@ fn http_policy(conf: &Http) -> RetryPolicy {
     if !out.retriable_status_codes.is_empty() {
         words.push("retriable-status-codes");
     }
-    out.retry_on = words.join(",");
     out.retriable_headers = conf.retriable_response_headers.iter().flatten().map(header).collect();
+    if !out.retriable_headers.is_empty() {
+        words.push("retriable-headers");
+    }
+    out.retry_on = words.join(",");
     out.retriable_request_headers.extend(conf.retriable_request_headers.iter().flatten().map(header));
     for predicate in conf.host_selection.iter().flatten() {
         host_selection(&mut out, predicate);

@@ -2,10 +2,11 @@
 
 use super::{
     conf,
-    http_route::{self, backend, service_of},
+    http_route::{self, service_of},
+    split::Split,
 };
 use crate::{
-    destination::{Backing, Destination, MeshView, Refusal},
+    destination::{Destination, MeshView, Refusal},
     policies::outbound_rules::Effective,
     wire::{
         hcm::tcp_proxy,
@@ -16,8 +17,8 @@ use crate::{
 use envoy_types::pb::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::{
     ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight,
 };
-use ikada_model::{Kind, Resource, kinds::mesh_tcp_route::Rule};
-use ikada_policy::ToRules;
+use ikada_model::{BackendRef, Kind, Resource, kinds::mesh_tcp_route::Rule};
+use ikada_policy::{PolicySpec, ToRules};
 use std::sync::Arc;
 
 /// Merged conf and the policy whose references it resolves by: the strongest.
@@ -27,6 +28,13 @@ fn conf_of<'a>(rules: &'a ToRules, destination: &Destination) -> Option<(Rule, O
     }
     let rule = service_of(destination).and_then(|s| rules.for_service(s))?;
     Some((conf::read(&rule.conf), rule.origins.last().map(|policy| &**policy)))
+}
+
+/// A `to` item without rules stands for a reference to its own target. That reference has no port, so it may not resolve.
+fn is_implied(origin: &Resource, refs: &[BackendRef]) -> bool {
+    let [only] = refs else { return false };
+    let mut items = origin.view::<PolicySpec>().into_iter().flat_map(|spec| &spec.to);
+    only.port.is_none() && items.any(|item| item.target_ref == only.target_ref && item.conf.pointer("/rules/0").is_none())
 }
 
 /// The filter chain of an outbound to a destination that is not HTTP, or that a MeshTCPRoute takes from HTTP. What it leads to is added to `needed`.
@@ -40,29 +48,27 @@ pub(crate) fn make(
     if own.protocol.is_http() && (conf.is_none() || http_route::speaks_about(rules, own)) {
         return Ok(None);
     }
-    let mut splits: Vec<(Arc<Destination>, u32)> = Vec::new();
-    match conf {
-        None => splits.push((own.clone(), 100)),
-        Some((conf, origin)) => {
-            for r in conf.default.backend_refs.iter().flatten() {
-                let Some(origin) = origin else { continue };
-                let (Backing::Found(destination), weight) = backend(mesh_view, origin, r)? else { continue };
-                if weight > 0 && !matches!(destination.protocol, Protocol::Tls | Protocol::Mysql) {
-                    splits.push((destination, weight));
-                }
-            }
+    let split = match &conf {
+        Some((conf, Some(origin))) => {
+            let refs = conf.default.backend_refs.as_deref().unwrap_or_default();
+            let split = Split::of(mesh_view, origin, refs, |_| true)?;
+            if split.found.is_empty() && is_implied(origin, refs) { Split::all_to(own) } else { split }
         }
+        _ => Split::all_to(own),
+    };
+    if split.found.is_empty() {
+        // Envoy closes the connections of a chain without filters.
+        return Ok(Some(Chain::default()));
     }
     let mut proxy = tcp_proxy(own.label(), &own.cluster);
-    match splits.as_slice() {
-        [] => return Ok(None),
-        [(one, _)] => proxy.cluster_specifier = Some(ClusterSpecifier::Cluster(one.cluster.clone())),
+    proxy.cluster_specifier = Some(match split.clusters().as_slice() {
+        [(one, _)] => ClusterSpecifier::Cluster(one.clone()),
         many => {
-            let clusters = many.iter().map(|(d, weight)| ClusterWeight { name: d.cluster.clone(), weight: *weight, ..Default::default() });
-            proxy.cluster_specifier = Some(ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect() }));
+            let clusters = many.iter().map(|(name, weight)| ClusterWeight { name: name.clone(), weight: *weight, ..Default::default() });
+            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect() })
         }
-    }
-    needed.extend(splits.into_iter().map(|(d, _)| d));
+    });
+    needed.extend(split.into_destinations());
     let mut filters = Vec::new();
     if own.protocol == Protocol::Kafka {
         filters.push(NetworkFilter::Other(Box::new(crate::wire::contrib::kafka_broker(&sanitize(own.label())))));

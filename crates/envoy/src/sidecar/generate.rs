@@ -16,7 +16,7 @@ use crate::{
         identity, local,
         outbound::Outbound,
         outbounds::Outbounds,
-        transparent::{Transparent, virtual_outbounds},
+        transparent::{Transparent, limit_wait_of_handoffs, virtual_outbounds},
     },
     wire::{
         naming::Naming,
@@ -99,6 +99,7 @@ fn generate_in(
         return Err(unreadable(&lost));
     }
     policies::edit_own(sidecar, &mut set, &matched);
+    limit_wait_of_handoffs(sidecar, &mut set, &outbounds.all);
     local::add(sidecar, &mut set, transparent, &matched)?;
     let said = OutboundPolicies::of(sidecar, &matched);
     *assigned = Some(outbounds.add(sidecar, &mut set, &said).map_err(|r| sidecar.refused(r))?);

@@ -2,7 +2,7 @@
 
 use crate::{
     context::{Generated, type_urls},
-    destination::{Destination, MeshView, Refusal, assignments::Made, failover, spread::Spread},
+    destination::{Destination, MeshView, Refusal, assignments::Made, failover, renewal::renew_connections, spread::Spread},
     memo::{ByPtr, Remembered, inputs::Trace},
     policies::{
         self, Reporter, http_route,
@@ -279,6 +279,7 @@ fn cluster(mesh_view: &MeshView<'_>, said: &OutboundPolicies, destination: &Arc<
         if destination.is_only_in_other_zones(mesh_view) {
             policies::omit_default_http_timeouts(&mut item);
         }
+        renew_connections(mesh_view, destination, &mut item);
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
         Ok(EncodedCluster { destination: destination.clone(), cluster, uses_mesh_secrets })
     };

@@ -8,6 +8,7 @@ use crate::{
     wire::{
         encode::pack,
         hcm::tcp_proxy,
+        inspectors,
         proto::{boolv, seconds, socket, socket_address, u32v},
         resources::{Chain, ClusterItem, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, encoded},
     },
@@ -103,6 +104,19 @@ impl Transparent {
         let mut nowhere = ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
         nowhere.cluster.alt_stat_name = NO_DESTINATION.to_owned();
         set.add_cluster(nowhere);
+    }
+}
+
+/// Redirected connections pass the inspectors of a MeshPassthrough before they reach their outbound, which may lead to a server that speaks first.
+pub(super) fn limit_wait_of_handoffs(sidecar: &SidecarView<'_>, set: &mut ResourceSet, outbounds: &[Outbound]) {
+    let direct = set.listeners.keys().filter(|name| name.starts_with("direct_access_"));
+    let direct: Vec<u32> = direct.filter_map(|name| name.rsplit(':').next()?.parse().ok()).collect();
+    for family in ["ipv4", "ipv6"] {
+        let item = set.listeners.get_mut(&sidecar.naming.passthrough("outbound", family));
+        if let Some(item) = item.filter(|item| !item.listener.listener_filters.is_empty()) {
+            let tcp = outbounds.iter().filter(|o| !o.destination.protocol.is_http()).map(|o| o.port);
+            inspectors::limit_wait_for_handoff(&mut item.listener, tcp.chain(direct.iter().copied()));
+        }
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod contrib;
 pub mod encode;
 pub(crate) mod hcm;
 pub(crate) mod headers;
+pub(crate) mod inspectors;
 pub mod json;
 pub(crate) mod lenient;
 pub(crate) mod merge;

@@ -6,6 +6,7 @@ use crate::{
     context::{GenerateError, Generated, type_urls},
     wire::{
         encode::{TYPE_PREFIX, canonical, pack, version},
+        inspectors,
         proto::{sanitize, seconds, u32v},
     },
 };
@@ -285,7 +286,9 @@ impl ListenerItem {
         }
     }
     pub(crate) fn finish(self) -> Listener {
-        Listener { filter_chains: self.chains.into_iter().map(Chain::finish).collect(), ..self.listener }
+        let mut listener = Listener { filter_chains: self.chains.into_iter().map(Chain::finish).collect(), ..self.listener };
+        inspectors::limit_wait(&mut listener);
+        listener
     }
 }
 

@@ -19,6 +19,7 @@ use envoy_types::pb::envoy::{
         secret,
         spiffe_cert_validator_config::TrustDomain,
         subject_alt_name_matcher::SanType,
+        tls_parameters::TlsProtocol,
     },
     r#type::matcher::v3::StringMatcher,
 };
@@ -248,7 +249,10 @@ pub(crate) fn external(host: &str, ca: &str) -> TransportSocket {
         match_typed_subject_alt_names: vec![name],
         ..Default::default()
     };
-    let common = CommonTlsContext { validation_context_type: Some(ValidationContextType::ValidationContext(validation)), ..Default::default() };
+    // By default, Envoy's clients offer nothing above TLS 1.2.
+    let tls_params = Some(TlsParameters { tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32, ..Default::default() });
+    let validation_context_type = Some(ValidationContextType::ValidationContext(validation));
+    let common = CommonTlsContext { tls_params, validation_context_type, ..Default::default() };
     let sni = if san_type == SanType::Dns { host.to_owned() } else { String::new() };
     transport_socket(TLS, &UpstreamTlsContext { common_tls_context: Some(common), sni, allow_renegotiation: true, ..Default::default() })
 }

@@ -2,8 +2,11 @@
 
 use super::{ServedPort, ways};
 use crate::{
-    destination::SidecarView,
-    egress::external::{MAX_PRIORITY, Names, of_mesh_external_service, terminate},
+    destination::{SidecarView, resource::is_called_here},
+    egress::{
+        external::{MAX_PRIORITY, Names, of_mesh_external_service, terminate},
+        standby::Standby,
+    },
     policies::{self, outbound_rules::OutboundPolicies},
     wire::{
         resources::{Chain, ClusterItem, ResourceSet},
@@ -18,13 +21,15 @@ pub(super) fn chains(proxy: &SidecarView<'_>, set: &mut ResourceSet, said: &Outb
     if !proxy.membership.has_identity() {
         return Vec::new();
     }
-    let all = ways(proxy, set, Kind::MeshExternalService, |_| true);
+    let all = ways(proxy, set, Kind::MeshExternalService, |r| is_called_here(proxy, r));
     let mut socket = tls::downstream_by_bundle(proxy.membership);
     said.client.tls.apply(&mut socket);
     let chain = |way: ServedPort<'_>| {
         set.add_cluster(cluster(proxy, &way, said)?);
         let names = Names { chain: &way.cluster, service: &way.cluster, routes: &way.cluster, cluster: &way.cluster };
-        Some(Chain { transport_socket: Some(socket.clone()), ..terminate(proxy, way.sni, &names, way.destination.protocol, &Tags::new()) })
+        let mut chain = terminate(proxy, way.sni, &names, way.destination.protocol, &Tags::new());
+        Standby::of(way.resource).into_iter().for_each(|standby| standby.edit_chain(&mut chain));
+        Some(Chain { transport_socket: Some(socket.clone()), ..chain })
     };
     all.into_iter().filter_map(chain).collect()
 }

@@ -6,6 +6,7 @@ use crate::{
     memo::{Memo, inputs::Tracked},
     sidecar::{admin, identity},
     wire::{
+        inspectors,
         naming::Naming,
         proto::{boolv, host_port, socket},
         resources::{Chain, ListenerItem, ProxyPart, ResourceSet, encoded},
@@ -64,7 +65,8 @@ pub(crate) fn generate(context: &ProxyContext<'_>, memo: &Memo, role: Role<'_>) 
         chains.extend(role.idle.clone().map(Chain::finish));
     }
     if !chains.is_empty() {
-        let listener = Listener { filter_chains: chains, ..listener(&proxy, &role)? };
+        let mut listener = Listener { filter_chains: chains, ..listener(&proxy, &role)? };
+        inspectors::limit_wait(&mut listener);
         set.add_ready_listener(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
     set.finish()

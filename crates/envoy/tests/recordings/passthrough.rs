@@ -53,13 +53,19 @@ pub fn the_same_twice() -> Value {
     ])
 }
 
-/// Names of listeners, each with its chains, and of the clusters that traffic to strangers takes.
-fn outgoing(passthrough: bool, conf: &Value) -> (Value, Vec<String>) {
+/// The configuration of a transparent proxy with direct access to a database on port 5432.
+fn transparent(passthrough: bool, conf: &Value) -> Value {
     let mesh = json!({"type": "Mesh", "name": "default", "networking": {"outbound": {"passthrough": passthrough}}});
     let policy = json!({"type": "MeshPassthrough", "mesh": "default", "name": "p", "spec": {"default": conf}});
     let cli = json!({"address": "10.0.0.1", "inbound": [{"port": 80, "tags": {"kuma.io/service": "cli"}}],
-        "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001}});
-    let xds = configured(&mesh, &[policy, dataplane("cli", &cli)], &json!({}));
+        "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "directAccessServices": ["db"]}});
+    let db = json!({"address": "10.0.0.2", "inbound": [{"port": 5432, "tags": {"kuma.io/service": "db"}}]});
+    configured(&mesh, &[policy, dataplane("cli", &cli), dataplane("db", &db)], &json!({}))
+}
+
+/// Names of listeners, each with its chains, and of the clusters that traffic to strangers takes.
+fn outgoing(passthrough: bool, conf: &Value) -> (Value, Vec<String>) {
+    let xds = transparent(passthrough, conf);
     let clusters = xds[type_urls::CLUSTER].as_object().unwrap().keys();
     let outgoing = clusters.filter(|c| c.starts_with("outbound:passthrough") || c.starts_with("meshpassthrough")).cloned().collect();
     (xds[type_urls::LISTENER].clone(), outgoing)
@@ -133,9 +139,9 @@ fn requests_are_told_apart_by_the_name_that_they_say() {
     let (listeners, _) = outgoing(true, &json!({"appendMatch": everything()}));
     let chains = listeners["outbound:passthrough:ipv4"]["filterChains"].as_array().unwrap();
     let of_port = |port: u32| {
-        let by_name = |c: &&Value| c["filterChainMatch"]["destinationPort"] == port && c["filterChainMatch"]["applicationProtocols"].is_array();
+        let by_name = |c: &&Value| c["filterChainMatch"]["destinationPort"] == port && c["filterChainMatch"]["transportProtocol"] == "raw_buffer";
         let chain = chains.iter().find(|c| by_name(c) && c["filterChainMatch"]["prefixRanges"].is_null()).unwrap();
-        let hosts = chain["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"].as_array().unwrap();
+        let hosts = chain["filters"].as_array().unwrap().last().unwrap()["typedConfig"]["routeConfig"]["virtualHosts"].as_array().unwrap();
         hosts.iter().map(|h| (h["domains"].clone(), h["routes"][0]["route"]["cluster"].clone())).collect::<Vec<_>>()
     };
     let host = |name: &str, protocol: &str| (json!([name, format!("{name}:80")]), json!(format!("meshpassthrough_{protocol}_{name}_80")));
@@ -145,4 +151,44 @@ fn requests_are_told_apart_by_the_name_that_they_say() {
         [host("calls.example.com", "grpc"), host("one.example.com", "http"), host("two.example.com", "http"), host("*.example.com", "http"), nobody]
     );
     assert_eq!(of_port(81).last().unwrap().1, "meshpassthrough_http2_*_81", "every name is allowed");
+}
+
+#[test]
+fn only_addresses_and_the_lone_wildcard_go_where_the_client_dialled() {
+    let xds = transparent(true, &json!({"appendMatch": everything()}));
+    let cluster = |name: &str| &xds[type_urls::CLUSTER][format!("meshpassthrough_{name}")];
+    for (name, host, port) in [("tls_api.example.com_443", "api.example.com", 443), ("http_two.example.com_81", "two.example.com", 81)] {
+        let endpoint = &cluster(name)["loadAssignment"]["endpoints"][0]["lbEndpoints"][0]["endpoint"]["address"]["socketAddress"];
+        assert_eq!((&cluster(name)["type"], endpoint), (&json!("LOGICAL_DNS"), &json!({"address": host, "portValue": port})));
+    }
+    for name in ["tls_*.example.com_443", "tls_any.example.com_*", "http_*.example.com_80", "http_two.example.com_*"] {
+        assert_eq!(cluster(name)["clusterType"]["name"], "envoy.clusters.dynamic_forward_proxy", "{name}");
+    }
+    for name in ["tls_*_8443", "http2_*_81", "http_192.0.2.1_80", "tcp_192.0.2.2_*"] {
+        assert_eq!(cluster(name)["type"], "ORIGINAL_DST", "{name}");
+    }
+}
+
+#[test]
+fn inspectors_run_only_where_a_match_needs_them_and_do_not_block_silent_clients() {
+    let to = |value: &str, protocol: &str, port: Option<u32>| {
+        let mut to = json!({"type": if value.ends_with("example") { "Domain" } else { "IP" }, "value": value, "protocol": protocol});
+        port.into_iter().for_each(|port| to["port"] = port.into());
+        to
+    };
+    let (smtp, https) = (to("192.0.2.1", "tcp", Some(25)), to("a.example", "tls", Some(443)));
+    for (matches, inspectors, gives_up) in [
+        (json!([smtp, to("a.example", "http", Some(80))]), 0, false),
+        (json!([smtp, https]), 1, false),
+        (json!([to("192.0.2.1", "tcp", None), https]), 1, true),
+        (json!([smtp, to("192.0.2.1", "http", None)]), 1, true),
+        // The database of the mesh shares the port.
+        (json!([to("a.example", "tls", Some(5432))]), 1, true),
+        (json!([to("a.example", "tls", None)]), 1, true),
+        (json!([to("a.example", "tls", None), to("192.0.2.1", "mysql", Some(5432))]), 1, false),
+    ] {
+        let listener = outgoing(true, &json!({"appendMatch": matches})).0["outbound:passthrough:ipv4"].take();
+        let found = (listener["listenerFilters"].as_array().unwrap().len() - 1, listener["continueOnListenerFiltersTimeout"] == true);
+        assert_eq!(found, (inspectors, gives_up), "{matches}");
+    }
 }

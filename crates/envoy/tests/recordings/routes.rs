@@ -75,7 +75,8 @@ fn tcp_route_takes_http_outbounds_unless_an_http_route_speaks() {
     let to = |port: u32, weight: u32| json!({"kind": "MeshService", "name": "other", "port": port, "weight": weight});
     let route = tcp_route(json!([to(83, 3), to(80, 1), to(84, 5), to(80, 0)]));
     let l = listeners(std::slice::from_ref(&route));
-    let split = json!({"clusters": [{"name": "default_other___msvc_83", "weight": 3}, {"name": "default_other___msvc_80", "weight": 1}]});
+    let split = json!({"clusters": [{"name": "default_other___msvc_83", "weight": 3}, {"name": "default_other___msvc_80", "weight": 1},
+        {"name": "kuma.io/unresolved-backend", "weight": 5}]});
     assert_eq!(filter(&l, 1083)["weightedClusters"], split);
     assert_eq!(filter(&l, 1080)["weightedClusters"], split);
     let http = json!({"type": "MeshHTTPRoute", "mesh": "default", "name": "h", "spec": {"to": [
@@ -184,18 +185,40 @@ fn http_route(rules: Value) -> Value {
 }
 
 #[test]
-fn a_route_to_labels_of_nothing_leads_to_the_destination() {
+fn an_http_rule_fails_the_share_of_backends_that_lead_nowhere() {
     let nothing = json!({"kind": "MeshService", "labels": {"app": "gone"}, "port": 80});
-    let other = json!({"kind": "MeshService", "name": "other", "port": 80});
+    let other = |port: u32, weight: u32| json!({"kind": "MeshService", "name": "other", "port": port, "weight": weight});
     let missing = json!({"kind": "MeshService", "name": "missing", "port": 80});
-    let all = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
-    let cluster = |refs: &Value| {
-        let l = listeners(&[http_route(json!([{"matches": all, "default": {"backendRefs": refs}}]))]);
-        filter(&l, 1080)["routeConfig"]["virtualHosts"][0]["routes"][0]["route"]["cluster"].clone()
+    let route = |refs: Value| {
+        let l = listeners(&[http_route(json!([{"matches": [{"path": {"type": "Exact", "value": "/a"}}], "default": {"backendRefs": refs}}]))]);
+        filter(&l, 1080)["routeConfig"]["virtualHosts"][0]["routes"][0].clone()
     };
-    assert_eq!(cluster(&json!([nothing])), "default_web___msvc_80");
-    assert_eq!(cluster(&json!([nothing, other])), "default_other___msvc_80");
-    assert_eq!(cluster(&json!([missing])), Value::Null, "a name is meant, even of what is not there yet");
+    let without_port = json!({"kind": "MeshService", "labels": {"app": "other"}});
+    let by_tags = json!({"kind": "MeshServiceSubset", "name": "nobody", "tags": {"v": "1"}});
+    for backend in [nothing.clone(), missing.clone(), other(81, 1), other(83, 1), other(80, 0), without_port, by_tags] {
+        let found = route(json!([backend]));
+        assert_eq!((&found["match"]["path"], &found["directResponse"]["status"]), (&json!("/a"), &json!(500)), "{backend}");
+    }
+    let split = route(json!([nothing, other(80, 8), missing]))["route"].take();
+    let clusters = json!([{"name": "default_other___msvc_80", "weight": 8}, {"name": "kuma.io/unresolved-backend", "weight": 2}]);
+    assert_eq!((&split["weightedClusters"]["clusters"], &split["clusterNotFoundResponseCode"]), (&clusters, &json!("INTERNAL_SERVER_ERROR")));
+    assert_eq!(route(json!([other(81, 0), other(80, 1)]))["route"]["cluster"], "default_other___msvc_80", "a backend without weight has no share");
+    assert_eq!(route(json!([]))["route"]["cluster"], "default_web___msvc_80");
+}
+
+#[test]
+fn a_tcp_route_that_leads_nowhere_closes_connections() {
+    for backend in [json!({"kind": "MeshService", "name": "web", "port": 80, "weight": 0}), json!({"kind": "MeshExternalService", "name": "gone"})] {
+        let l = listeners(&[tcp_route(json!([backend]))]);
+        for port in [1080, 1083] {
+            assert_eq!(l[format!("outbound:127.0.0.1:{port}")]["filterChains"], json!([{}]), "{backend} {port}");
+        }
+    }
+    // An item without rules keeps the destination, also where its target is no valid backendRef.
+    let to = json!([{"targetRef": {"kind": "MeshService", "labels": {"app": "web"}}, "rules": []}]);
+    let web = json!({"type": "MeshService", "mesh": "default", "name": "web", "labels": {"app": "web"}, "spec": {"ports": [{"port": 83}]}});
+    let l = listeners(&[web, json!({"type": "MeshTCPRoute", "mesh": "default", "name": "t", "spec": {"to": to}})]);
+    assert_eq!(filter(&l, 1083)["cluster"], "default_web___msvc_83");
 }
 
 #[test]

@@ -169,3 +169,56 @@ fn what_comes_from_elsewhere_takes_no_local_traffic() {
     w.put(&outside);
     assert_eq!(of(&w, "out")[LISTENER]["inbound:10.0.0.9:9"]["filterChains"].as_array().unwrap().len(), 3);
 }
+
+#[test]
+fn only_http_clusters_that_cross_zones_renew_their_connections() {
+    let mut w = east();
+    let limit = |w: &Filler, cluster: &str| {
+        let options = &of(w, "web")[CLUSTER][cluster]["typedExtensionProtocolOptions"]["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
+        options["commonHttpProtocolOptions"]["maxRequestsPerConnection"].as_u64()
+    };
+    assert_eq!([WEST, EVERYWHERE, "web"].map(|cluster| limit(&w, cluster)), [Some(50), Some(50), None], "the tag has no protocol");
+    ["web-west", "web-north"].into_iter().for_each(|name| w.delete(ikada_model::Kind::MeshService, name));
+    assert_eq!(limit(&w, EVERYWHERE), None);
+}
+
+/// A MeshExternalService `pay` of the global, as a zone stores it, and a client that names it without a port.
+fn with_service_of_global(zone: &str) -> Filler {
+    let mut w = east();
+    let mut pay = in_mesh("MeshExternalService", &json!({"match": {"port": 80}, "endpoints": [{"address": "10.7.0.1", "port": 80}]}));
+    pay["name"] = "pay-hashed".into();
+    pay["labels"] = json!({"kuma.io/origin": "global", "kuma.io/display-name": "pay", "kuma.io/zone": zone});
+    w.put(&pay);
+    let outbound = json!([{"port": 1001, "backendRef": {"kind": "MeshExternalService", "name": "pay"}}]);
+    w.put(&json!({"type": "Dataplane", "mesh": "default", "name": "cli", "networking": {"address": "10.0.0.2", "outbound": outbound}}));
+    w
+}
+
+#[test]
+fn only_the_egress_of_its_own_zone_calls_a_bound_external_service() {
+    let (w, cluster) = (with_service_of_global("west"), "default_pay__west_extsvc_80");
+    assert_eq!(endpoints(&w, "cli", cluster), [[1, 0, 1], [2, 0, 1]], "the ingresses of west");
+    assert!(["out", "own"].iter().all(|proxy| of(&w, proxy)[CLUSTER][cluster].is_null()));
+    let (w, cluster) = (with_service_of_global("east"), "default_pay__east_extsvc_80");
+    assert_eq!([endpoints(&w, "cli", cluster), endpoints(&w, "own", cluster)], [[[9, 0, 1]]; 2], "the own egress");
+    assert!(of(&w, "out")[CLUSTER][cluster].to_string().contains("10.7.0.1"));
+}
+
+#[test]
+fn a_route_of_a_zone_finds_a_service_of_the_global_by_name_unless_the_zone_has_its_own() {
+    let mut w = with_service_of_global("east");
+    let rules = json!([{"default": {"backendRefs": [{"kind": "MeshExternalService", "name": "pay"}]}}]);
+    w.put_in_zone(&in_mesh("MeshTCPRoute", &json!({"to": [{"targetRef": {"kind": "MeshService", "name": "web"}, "rules": rules}]})), "east");
+    let target = |w: &Filler| of(w, "web")[LISTENER]["outbound:127.0.0.1:1001"]["filterChains"][0]["filters"][0]["typedConfig"]["cluster"].take();
+    assert_eq!(target(&w), "default_pay__east_extsvc_80");
+    w.put_in_zone(&json!({"type": "MeshExternalService", "mesh": "default", "name": "pay", "spec": {"match": {"port": 81}}}), "east");
+    assert_eq!(target(&w), "default_pay__east_extsvc_81");
+}
+
+#[test]
+fn an_ingress_without_services_greets_a_silent_probe() {
+    let mut w = Filler::default();
+    w.put(&json!({"type": "ZoneIngress", "name": "own", "networking": {"address": "10.0.0.8", "port": 8}}));
+    let gives_up = |w: &Filler| of(w, "own")[LISTENER]["inbound:10.0.0.8:8"]["continueOnListenerFiltersTimeout"] == true;
+    assert_eq!([gives_up(&w), gives_up(&east())], [true, false]);
+}

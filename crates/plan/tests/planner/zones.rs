@@ -36,7 +36,11 @@ impl Random<'_> {
     fn caller(&mut self) -> Op {
         let outbound = |r: &mut Self| {
             let kind = r.one(&["MeshService", "MeshMultiZoneService", "MeshExternalService"]);
-            json!({"port": 10_000 + r.number(40), "backendRef": {"kind": kind, "labels": {"app": r.one(&["a", "b"])}, "port": 80}})
+            let reference = match r.chance(30) {
+                true => json!({"kind": kind, "name": r.one(&["web", "db"]), "port": 80}),
+                false => json!({"kind": kind, "labels": {"app": r.one(&["a", "b"])}, "port": 80}),
+            };
+            json!({"port": 10_000 + r.number(40), "backendRef": reference})
         };
         let networking = json!({"address": "10.0.9.1", "inbound": [{"port": 8080, "tags": self.tags()}], "outbound": self.several(5, outbound)});
         put(Kind::Dataplane, "default", &format!("d{}", self.number(PROXIES - 2)), json!({ "networking": networking }))
@@ -76,7 +80,13 @@ impl Random<'_> {
             _ => {
                 let spec = json!({"match": {"port": 80, "protocol": self.one(&["http", "tcp"])}, "endpoints": [{"address": "a.example", "port": 80}],
                     "tls": {"enabled": enabled, "verification": {"caCert": ca}}});
-                labelled(Kind::MeshExternalService, mesh, name, &[app], spec)
+                if self.chance(50) {
+                    return labelled(Kind::MeshExternalService, mesh, name, &[app], spec);
+                }
+                // The global binds it to this zone, to another one, or to none.
+                let zone = ("kuma.io/zone", self.one(&["default", "east", ""]));
+                let labels = [app, zone, ("kuma.io/origin", "global"), ("kuma.io/display-name", name)];
+                labelled(Kind::MeshExternalService, mesh, &format!("{name}-hashed"), &labels, spec)
             }
         }
     }

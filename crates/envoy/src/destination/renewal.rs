@@ -1,0 +1,28 @@
+//! Spreads the HTTP requests of one client over the instances in another zone.
+//!
+//! A zone ingress does not decrypt, so it picks an instance once per connection. Sidecars speak HTTP/2 and would keep one connection per worker.
+//! The client therefore opens a new connection after a number of requests. Requests in flight finish on the old one.
+
+use crate::{
+    destination::{Destination, MeshView, Target, gates, resource},
+    wire::{proto::u32v, resources::ClusterItem},
+};
+
+/// Each new connection costs a TLS handshake between the zones.
+const REQUESTS_PER_CONNECTION: u32 = 50;
+
+/// Limits the requests per connection if some instances of an HTTP destination are behind a zone ingress.
+pub(crate) fn renew_connections(mesh_view: &MeshView<'_>, destination: &Destination, item: &mut ClusterItem) {
+    // An egress decrypts and picks an endpoint per request.
+    if !destination.protocol.is_http() || destination.is_external(mesh_view) {
+        return;
+    }
+    let crosses_zones = match &destination.target {
+        Target::Resource { resource, .. } => resource::members(mesh_view, resource).into_iter().any(|(r, _)| resource::is_remote(r)),
+        Target::Legacy { .. } => !gates::offers(mesh_view, destination.label()).is_empty(),
+    };
+    if crosses_zones {
+        let options = item.http.get_or_insert_default().common_http_protocol_options.get_or_insert_default();
+        options.max_requests_per_connection = u32v(REQUESTS_PER_CONNECTION);
+    }
+}

@@ -1,0 +1,44 @@
+//! Divides the traffic of a route among its `backendRefs`, for MeshHTTPRoute and MeshTCPRoute alike.
+//!
+//! The share of a backend that does not exist fails. It never goes to the other backends, or to the service that the route was written to avoid.
+
+use crate::destination::{Destination, MeshView, Refusal};
+use ikada_model::{BackendRef, Resource, policy::target_ref::UNRESOLVED_BACKEND};
+use std::sync::Arc;
+
+/// The backends of one route that have a weight above 0.
+#[derive(Default)]
+pub(super) struct Split {
+    pub(super) found: Vec<(Arc<Destination>, u32)>,
+    /// The total weight of the references that lead nowhere.
+    pub(super) unresolved: u32,
+}
+
+impl Split {
+    /// Sends everything to one destination.
+    pub(super) fn all_to(destination: &Arc<Destination>) -> Split {
+        Split { found: vec![(destination.clone(), 100)], unresolved: 0 }
+    }
+
+    /// Resolves references of the policy `origin`. A destination that is not `usable` counts as missing.
+    pub(super) fn of(mesh_view: &MeshView<'_>, origin: &Resource, refs: &[BackendRef], usable: fn(&Destination) -> bool) -> Result<Split, Refusal> {
+        let mut split = Split::default();
+        for r in refs.iter().filter(|r| r.weight() > 0) {
+            match Destination::of_backend_ref(mesh_view, origin, r)?.filter(|destination| usable(destination)) {
+                Some(destination) => split.found.push((destination, r.weight())),
+                None => split.unresolved = split.unresolved.saturating_add(r.weight()),
+            }
+        }
+        Ok(split)
+    }
+
+    /// Cluster names and weights. The failing share goes to a cluster that no proxy has.
+    pub(super) fn clusters(&self) -> Vec<(String, u32)> {
+        let failing = (self.unresolved > 0).then(|| (UNRESOLVED_BACKEND.to_owned(), self.unresolved));
+        self.found.iter().map(|(destination, weight)| (destination.cluster.clone(), *weight)).chain(failing).collect()
+    }
+
+    pub(super) fn into_destinations(self) -> impl Iterator<Item = Arc<Destination>> {
+        self.found.into_iter().map(|(destination, _)| destination)
+    }
+}
