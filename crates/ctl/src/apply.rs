@@ -10,7 +10,10 @@ use crate::{
 };
 use anyhow::{anyhow, bail};
 use ikada_cli::{MustacheError, Pairs, render, text_field, variables};
-use ikada_model::{DecodeError, Key, Kind, Violations, blame, decode, go, ident, yaml::Document};
+use ikada_model::{
+    DecodeError, Key, Kind, Violations, blame, decode, go, ident,
+    yaml::{AliasBudget, Document},
+};
 use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value};
 use std::cell::LazyCell;
@@ -32,13 +35,14 @@ struct Unreadable {
 }
 
 /// A document with its variables filled in, and its resources.
-fn resources(document: &Document, vars: &Value) -> Result<(Document, Vec<Value>), Unreadable> {
+fn resources(document: &Document, vars: &Value, aliases: &mut AliasBudget) -> Result<(Document, Vec<Value>), Unreadable> {
     let mut document = document.clone();
     if !vars.is_null() {
         let failed = |e: MustacheError| Unreadable { line: Some(document.line + e.line - 1), text: format!("template: {}", e.reason) };
         document.text = render(&document.text, vars).map_err(failed)?;
     }
-    let all = document.resources().map_err(|e| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?;
+    let all =
+        document.resources_within(aliases).map_err(|e| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?;
     Ok((document, all))
 }
 
@@ -116,13 +120,14 @@ async fn gather(args: &Apply) -> anyhow::Result<Vec<Ready>> {
         given => variables(Pairs::all(given)),
     };
     let (mut ready, mut number, mut failed) = (Vec::new(), 0, false);
+    let mut aliases = AliasBudget::default();
     for written in &all {
         let first = written.document.first_line();
         let mut complain = |number: usize, line: usize, item: &str, text: &str| {
             failed = true;
-            eprintln!("resource[{number}]: {} ({}, line {line}{item})", output::shown(text), output::shown(&written.source));
+            output::note(format_args!("resource[{number}]: {} ({}, line {line}{item})\n", output::shown(text), output::shown(&written.source)));
         };
-        match resources(&written.document, &vars) {
+        match resources(&written.document, &vars, &mut aliases) {
             Err(e) => {
                 complain(number, e.line.unwrap_or(first), "", &e.text);
                 number += 1;
@@ -217,7 +222,7 @@ mod tests {
     use serde_json::json;
 
     fn read(text: &str, vars: &Value) -> Result<Vec<Value>, Unreadable> {
-        resources(&Document { line: 10, text: text.to_owned() }, vars).map(|(_, all)| all)
+        resources(&Document { line: 10, text: text.to_owned() }, vars, &mut AliasBudget::default()).map(|(_, all)| all)
     }
 
     fn ready(text: &str, mesh: &str) -> Result<Ready, Vec<String>> {

@@ -111,7 +111,7 @@ pub async fn version(root: &Root, args: &Version) -> anyhow::Result<()> {
             output::line(&format!("Server: {} {}", text("product"), text("version")))
         }
         Err(e) => {
-            eprintln!("Unable to connect to control plane: {}", output::shown(&format!("{e:#}")));
+            output::note(format_args!("Unable to connect to control plane: {}\n", output::shown(&format!("{e:#}"))));
             Ok(())
         }
     }

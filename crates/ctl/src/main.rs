@@ -1,5 +1,8 @@
 //! `ikadactl`: the command line for operators. It has kumactl's commands, and adds those for clusters and zones.
 
+// `println!` and `eprintln!` panic when the write fails.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
 mod apply;
 mod ca;
 mod cli;
@@ -27,14 +30,14 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
-            eprintln!("Error: cannot start: {e}");
+            output::note(format_args!("Error: cannot start: {e}\n"));
             return ExitCode::FAILURE;
         }
     };
     match runtime.block_on(run(cli)) {
         Ok(code) => code,
         Err(e) => {
-            eprintln!("Error: {}", output::shown(&format!("{e:#}")));
+            output::note(format_args!("Error: {}\n", output::shown(&format!("{e:#}"))));
             ExitCode::FAILURE
         }
     }

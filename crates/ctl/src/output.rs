@@ -14,7 +14,13 @@ pub fn shown(text: &str) -> String {
 
 /// Says something on standard error that is no failure.
 pub fn warn(text: &str) {
-    eprintln!("Warning: {}", ikada_model::escape::escape(text));
+    note(format_args!("Warning: {}\n", ikada_model::escape::escape(text)));
+}
+
+/// Writes to standard error. Unlike `eprint!` it ignores a failure, so a closed pipe or a full disk neither stops a command halfway nor changes
+/// its exit status.
+pub fn note(text: std::fmt::Arguments<'_>) {
+    let _ = std::io::stderr().write_fmt(text);
 }
 
 /// Writes text to standard output, as it is [`shown`]; a closed pipe (`| head`) ends the program quietly.

@@ -24,6 +24,11 @@ const BAD_COUNT: &str = "invalid repeat count";
 /// The pattern for the `regex` crate that matches what `pattern` matches in Go, or the error of `regexp.Compile`. Groups keep their numbers
 /// and lose their names. The limits of depth and size are those of the `regex` crate, which are reached before Go's.
 pub fn translate(pattern: &str) -> Result<String, String> {
+    translate_with_size(pattern).map(|(translation, _)| translation)
+}
+
+/// As [`translate`], with an upper bound of the bytes that the pattern takes once compiled.
+pub fn translate_with_size(pattern: &str) -> Result<(String, usize), String> {
     let after_names = pattern.rfind(":]").map_or(usize::MAX, |at| pattern.len() - at);
     let mut reader = Reader { rest: pattern, after_names, ..Reader::default() };
     let mut repetition = None;
@@ -45,7 +50,7 @@ pub fn translate(pattern: &str) -> Result<String, String> {
     }
     // Depth is all that the parser can object to.
     Parser::new().parse(&reader.out).map_err(|_| error("expression nests too deeply", pattern))?;
-    Ok(reader.out)
+    Ok((reader.out, reader.group.total().bytes))
 }
 
 fn error(reason: &str, text: &str) -> String {

@@ -2,12 +2,15 @@
 //! booleans, `010` is 8, a repeated key replaces the earlier one, `<<` merges. Built on the event parser of `serde-saphyr`, whose own
 //! scalar rules are those of YAML 1.2.
 
+mod aliases;
 mod lines;
 mod stream;
 
+pub use aliases::AliasBudget;
 pub use lines::Lines;
 pub use stream::{Document, documents};
 
+use aliases::Size;
 use serde_json::{Map, Number, Value};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 use std::collections::HashMap;
@@ -16,6 +19,8 @@ use std::collections::HashMap;
 pub const MAX_BYTES: usize = 32 << 20;
 /// Deepest nesting of lists and maps.
 pub const MAX_DEPTH: usize = 100;
+/// Memory that anchors and aliases may copy, in bytes.
+pub const MAX_COPIED_BYTES: usize = 64 << 20;
 /// Most values of a text, those that aliases repeat included.
 pub const MAX_NODES: usize = 2_000_000;
 /// What [`parse_snippet`] says of aliases.
@@ -35,19 +40,23 @@ pub struct YamlError {
 ///
 /// Errors: no YAML, keys that are no scalars, undefined aliases, or a limit of this module exceeded.
 pub fn parse_documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    read(text, Rules { in_file: true, literal_keys: false })
+    read(text, Rules { in_file: true, literal_keys: false }, &mut AliasBudget::default())
 }
 
 /// The first document of a text that stands in a resource; `null` when there is none. It has no aliases: with them a body with many short
 /// texts would take minutes to read. Errors otherwise as [`parse_documents`].
 pub fn parse_snippet(text: &str) -> Result<Value, YamlError> {
-    Ok(read(text, Rules { in_file: false, literal_keys: false })?.into_iter().next().unwrap_or_default())
+    Ok(read(text, Rules { in_file: false, literal_keys: false }, &mut AliasBudget::default())?.into_iter().next().unwrap_or_default())
 }
 
 /// The single document of a file that a person wrote: as [`parse`], but keys are what is written, so that a tag called `on` keeps its name,
 /// and a repeated one is an error: one of the two would have no effect, and nobody would learn of it.
 pub fn parse_file(text: &str) -> Result<Value, YamlError> {
-    single(read(text, Rules { in_file: true, literal_keys: true }).map_err(|e| with_hint(text, e))?)
+    parse_file_within(text, &mut AliasBudget::default())
+}
+
+fn parse_file_within(text: &str, budget: &mut AliasBudget) -> Result<Value, YamlError> {
+    single(read(text, Rules { in_file: true, literal_keys: true }, budget).map_err(|e| with_hint(text, e))?)
 }
 
 /// The parser stumbles over a no-break space only a line later, and nobody sees it.
@@ -68,7 +77,7 @@ struct Rules {
     literal_keys: bool,
 }
 
-fn read(text: &str, rules: Rules) -> Result<Vec<Value>, YamlError> {
+fn read(text: &str, rules: Rules, budget: &mut AliasBudget) -> Result<Vec<Value>, YamlError> {
     if text.len() > MAX_BYTES {
         return Err(YamlError { line: None, message: format!("the text has more than {MAX_BYTES} bytes; split it") });
     }
@@ -78,24 +87,25 @@ fn read(text: &str, rules: Rules) -> Result<Vec<Value>, YamlError> {
     {
         if rules.literal_keys {
             // Read as YAML, too, to find them; what else that finds means nothing for JSON.
-            match read_yaml(text, rules) {
+            match read_yaml(text, rules, budget) {
                 Err(e) if e.message.starts_with(REPEATED) => return Err(e),
                 _ => {}
             }
         }
         return Ok(vec![value]);
     }
-    read_yaml(text, rules)
+    read_yaml(text, rules, budget)
 }
 
 /// Begins the message about a repeated key.
 const REPEATED: &str = "the key occurs twice: ";
 
-fn read_yaml(text: &str, rules: Rules) -> Result<Vec<Value>, YamlError> {
+fn read_yaml(text: &str, rules: Rules, budget: &mut AliasBudget) -> Result<Vec<Value>, YamlError> {
     let mut reader = Reader {
         parser: Parser::new_from_str(text),
         rules,
         anchors: HashMap::new(),
+        budget,
         nodes: 0,
         open_end: (!text.ends_with('\n')).then_some(text.len()),
     };
@@ -131,8 +141,8 @@ fn single(mut documents: Vec<Value>) -> Result<Value, YamlError> {
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     rules: Rules,
-    /// Values by anchor, with the number of values in each.
-    anchors: HashMap<usize, (Value, usize)>,
+    anchors: HashMap<usize, (Value, Size)>,
+    budget: &'a mut AliasBudget,
     nodes: usize,
     /// Where the text ends, when its last line has no line break. A block text there has none either; the parser adds one.
     open_end: Option<usize>,
@@ -161,10 +171,9 @@ impl<'a> Reader<'a> {
 
     fn node(&mut self, event: Event<'a>, span: Span, depth: usize) -> Result<Value, YamlError> {
         if depth > MAX_DEPTH {
-            return Err(error(span, format!("lists and maps are nested deeper than {MAX_DEPTH}")));
+            return Err(too_deep(span));
         }
         self.count(1, span)?;
-        let before = self.nodes;
         let (value, anchor) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let is_block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
@@ -184,7 +193,12 @@ impl<'a> Reader<'a> {
             Event::MappingStart(_, anchor, _) => (self.map(depth)?, anchor),
             Event::Alias(_) if !self.rules.in_file => return Err(error(span, NO_ALIASES.into())),
             Event::Alias(id) => {
-                let (value, nodes) = self.anchors.get(&id).cloned().ok_or_else(|| error(span, "an alias contains itself".into()))?;
+                let (value, size) = self.anchors.get(&id).ok_or_else(|| error(span, "an alias contains itself".into()))?;
+                if depth + size.height > MAX_DEPTH {
+                    return Err(too_deep(span));
+                }
+                self.budget.charge(*size).map_err(|message| error(span, message))?;
+                let (value, nodes) = (value.clone(), size.nodes);
                 self.count(nodes, span)?;
                 return Ok(value);
             }
@@ -192,7 +206,9 @@ impl<'a> Reader<'a> {
             _ => return Err(error(span, "a value is expected".into())),
         };
         if anchor != 0 && self.rules.in_file {
-            self.anchors.insert(anchor, (value.clone(), self.nodes - before + 1));
+            let size = Size::of(&value);
+            self.budget.charge(size).map_err(|message| error(span, message))?;
+            self.anchors.insert(anchor, (value.clone(), size));
         }
         Ok(value)
     }
@@ -262,6 +278,10 @@ pub fn false_indentation(key: &str) -> Option<String> {
 
 fn error(span: Span, message: String) -> YamlError {
     YamlError { line: Some(span.start.line()), message }
+}
+
+fn too_deep(span: Span) -> YamlError {
+    error(span, format!("lists and maps are nested deeper than {MAX_DEPTH}"))
 }
 
 fn first_line(text: &str) -> String {
@@ -480,7 +500,9 @@ mod tests {
             let previous = format!("*a{}, ", i - 1).repeat(9);
             bomb.push_str(&format!("a{i}: &a{i} [{}]\n", previous.trim_end_matches(", ")));
         }
-        assert!(parse(&bomb).unwrap_err().message.starts_with("more than 2000000 values"));
+        assert!(parse(&bomb).unwrap_err().message.starts_with("anchors and aliases repeat more than 64 MiB"));
+        let nulls = format!("a: &a [{}]\nb: [{}]", "~,".repeat(1000), "*a,".repeat(2001));
+        assert!(parse(&nulls).unwrap_err().message.starts_with("more than 2000000 values"));
         assert_eq!(parse_documents(&" ".repeat(MAX_BYTES + 1)).unwrap_err().line, None);
     }
 

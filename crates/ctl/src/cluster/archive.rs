@@ -33,7 +33,7 @@ impl Progress {
         self.bytes += bytes;
         if self.terminal && self.shown.is_none_or(|at| at.elapsed() >= PROGRESS) {
             self.shown = Some(Instant::now());
-            eprint!("\r{}: {}", self.what, self.text());
+            crate::output::note(format_args!("\r{}: {}", self.what, self.text()));
         }
     }
     fn text(&self) -> String {
@@ -48,7 +48,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.shown.is_some() {
-            eprintln!("\r{}: {}", self.what, self.text());
+            crate::output::note(format_args!("\r{}: {}\n", self.what, self.text()));
         }
     }
 }
@@ -144,7 +144,7 @@ fn options(data_dir: &Path, node: &Node) -> anyhow::Result<Options> {
     if let Some(file) = node.encryption_key_file.clone().or(credential) {
         let (keys, warning) = Keys::read(&file)?;
         if let Some(warning) = warning {
-            eprintln!("Warning: {warning}");
+            crate::output::note(format_args!("Warning: {warning}\n"));
         }
         options.encryption = Some(keys);
     }

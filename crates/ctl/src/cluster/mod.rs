@@ -145,7 +145,7 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
             let made = refusable(client.call(Method::POST, "/cluster/join-tokens", Some(&body)).await?)?.json()?;
             if output.output == Format::Table {
                 // The token alone goes to standard output, so that it can be kept: `> token`.
-                eprint!("{}", show::how_to_join(&made));
+                crate::output::note(format_args!("{}", show::how_to_join(&made)));
             }
             print(output.output, &made, |m| format!("{}\n", m["token"].as_str().unwrap_or("")))
         }

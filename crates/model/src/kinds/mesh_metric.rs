@@ -4,6 +4,7 @@ use super::KindSpec;
 use crate::{
     checks::regular_expression,
     duration::GoDuration,
+    go_regex,
     kind::Kind,
     meta::ValidateContext,
     policy::{
@@ -18,6 +19,13 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::LazyLock;
+
+/// Bytes that the regular expressions of `include` and `exclude` may take together once a sidecar has compiled them.
+pub const MAX_PATTERN_MEMORY: usize = 32 << 20;
+/// Applications that a sidecar scrapes.
+pub const MAX_APPLICATIONS: usize = 256;
+/// OpenTelemetry collectors that a sidecar sends to.
+pub const MAX_COLLECTORS: usize = 16;
 
 /// Conf of a MeshMetric.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -59,6 +67,23 @@ pub struct Profiles {
     /// Added, whatever is excluded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub include: Option<Vec<Selector>>,
+}
+
+impl Profiles {
+    /// Checks [`MAX_PATTERN_MEMORY`] without compiling anything.
+    pub fn check_pattern_memory(&self) -> Result<(), String> {
+        // A stored pattern that is not in Go's syntax is charged as if it consisted of Unicode classes.
+        const PER_UNKNOWN_BYTE: usize = 4 << 10;
+        let size = |pattern: &str| go_regex::translate_with_size(pattern).map_or(pattern.len().saturating_mul(PER_UNKNOWN_BYTE), |(_, size)| size);
+        let mut patterns = self.exclude.iter().chain(&self.include).flatten().filter(|selector| selector.selector_type == SelectorType::Regex);
+        match patterns.try_fold(MAX_PATTERN_MEMORY, |left, selector| left.checked_sub(size(&selector.pattern))) {
+            Some(_) => Ok(()),
+            None => Err(format!(
+                "the regular expressions together need more than {} MiB in each sidecar; use fewer or simpler ones, or Prefix, Exact and Contains",
+                MAX_PATTERN_MEMORY >> 20
+            )),
+        }
+    }
 }
 
 /// `sidecar.profiles.appendProfiles[]`
@@ -228,6 +253,15 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     target_ref::validate_top(ctx, target_ref.as_ref(), &TOP, false, out);
     let root = Path::of("spec.default");
     let profiles = conf.sidecar.and_then(|s| s.profiles).unwrap_or_default();
+    if let Err(reason) = profiles.check_pattern_memory() {
+        out.add(root.field("sidecar.profiles"), reason);
+    }
+    if conf.applications.as_ref().is_some_and(|all| all.len() > MAX_APPLICATIONS) {
+        out.add(root.field("applications"), format!("must have at most {MAX_APPLICATIONS} items"));
+    }
+    if conf.backends.iter().flatten().filter(|backend| backend.backend_type == BackendType::OpenTelemetry).count() > MAX_COLLECTORS {
+        out.add(root.field("backends"), format!("must have at most {MAX_COLLECTORS} items of type OpenTelemetry"));
+    }
     for (name, selectors) in [("exclude", profiles.exclude), ("include", profiles.include)] {
         for (i, selector) in selectors.iter().flatten().enumerate() {
             if selector.selector_type == SelectorType::Regex && regular_expression(&selector.pattern).is_err() {
@@ -267,4 +301,26 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
     let mut collectors = spec.default.backends.iter().flatten().filter_map(|b| Some(&b.open_telemetry.as_ref()?.collector));
     let endpoint = collectors.any(|c| c.endpoint().is_some()).then(|| ENDPOINT_DEPRECATED.to_owned());
     endpoint.into_iter().chain(target_ref::top_level_warning(spec.target_ref.as_ref())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Kind, Labels, decode};
+    use serde_json::{Value, json};
+
+    fn violations(conf: Value) -> String {
+        let spec = decode::default_spec(Kind::MeshMetric, &json!({"default": conf}));
+        decode::validate(Kind::MeshMetric, "default", "m", &Labels::new(), &spec).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn totals_that_a_sidecar_cannot_hold_are_rejected() {
+        let patterns = |count: usize| vec![json!({"type": "Regex", "match": "[a-z]{1000}"}); count];
+        assert_eq!(violations(json!({"sidecar": {"profiles": {"include": patterns(30)}}})), "");
+        let both = violations(json!({"sidecar": {"profiles": {"include": patterns(200), "exclude": patterns(200)}}}));
+        assert!(both.starts_with("spec.default.sidecar.profiles: the regular expressions together"), "{both}");
+        assert!(violations(json!({"applications": vec![json!({"port": 80}); 257]})).contains("at most 256"));
+        let collector = json!({"type": "OpenTelemetry", "openTelemetry": {"endpoint": "collector:4317"}});
+        assert!(violations(json!({"backends": vec![collector; 17]})).contains("at most 16"));
+    }
 }

@@ -1,6 +1,6 @@
 //! The documents of a file, and the resources of a document.
 
-use super::{Lines, YamlError, parse_file};
+use super::{AliasBudget, Lines, YamlError, parse_file, parse_file_within};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -35,7 +35,14 @@ impl Document {
     /// # Errors
     /// As [`Document::parse`].
     pub fn resources(&self) -> Result<Vec<Value>, YamlError> {
-        match self.parse() {
+        self.resources_within(&mut AliasBudget::default())
+    }
+    /// As [`Document::resources`], with a budget that other documents share.
+    ///
+    /// # Errors
+    /// As [`Document::parse`].
+    pub fn resources_within(&self, budget: &mut AliasBudget) -> Result<Vec<Value>, YamlError> {
+        match parse_file_within(&self.text, budget).map_err(|e| self.placed(e)) {
             Ok(Value::Array(items)) => Ok(items),
             Ok(mut list) if is_list(&list) => Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default()),
             Ok(one) => Ok(vec![one]),
