@@ -88,7 +88,13 @@ pub fn check(state: &ApiState, user: &User, query: &Query, route: &Route) -> Res
 
 /// `GET /_kri/{kri}`
 pub fn by_kri(state: &ApiState, world: &World, user: &User, query: &Query, kri: &str) -> Result<Ordered, ApiError> {
-    let kri: Kri = kri.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
+    let exists = |kri: &Kri| world.find(kri.kind, &kri.mesh, &stored_name(state, world, kri)).is_some();
+    let kri = Kri::parse_existing(kri, exists).map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
+    one(state, world, user, query, (kri.kind, &kri.mesh, &stored_name(state, world, &kri)), false)
+}
+
+/// The name under which this control plane stores the resource with this identifier.
+fn stored_name(state: &ApiState, world: &World, kri: &Kri) -> String {
     let local = match state.options.mode {
         Mode::Global => kri.zone.is_empty(),
         Mode::Zone { .. } => kri.zone == state.options.zone,
@@ -97,12 +103,7 @@ pub fn by_kri(state: &ApiState, world: &World, user: &User, query: &Query, kri: 
     let stored = |name: &str| world.find(kri.kind, &kri.mesh, name);
     // On a zone, what carries no zone (meshes, resources of an old store) is stored under its plain name.
     let unzoned = kri.zone.is_empty() && stored(&kri.name).is_some_and(|r| Kri::of(r) == kri.without_section());
-    let name = if local || unzoned {
-        kri.name.clone()
-    } else {
-        synced_name(&kri.mesh, &kri.name, part(&kri.zone).as_deref(), part(&kri.namespace).as_deref())
-    };
-    one(state, world, user, query, (kri.kind, &kri.mesh, &name), false)
+    if local || unzoned { kri.name.clone() } else { synced_name(&kri.mesh, &kri.name, part(&kri.zone).as_deref(), part(&kri.namespace).as_deref()) }
 }
 
 /// What a list is asked for, beside its query.

@@ -323,13 +323,14 @@ impl Config {
             other => bail!("store.type{}: {other:?} is not supported, leave it out: state is always in raft.dataDir", v.origin("store.type")),
         }
         let zone = v.text("multizone.zone.name");
-        let dns_label = zone.len() <= 63
-            && !zone.is_empty()
-            && zone.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.')
-            && zone.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && zone.ends_with(|c: char| c.is_ascii_alphanumeric());
-        if !dns_label {
-            bail!("multizone.zone.name{}: {zone:?} must be a lower-case DNS name of at most 63 characters", v.origin("multizone.zone.name"));
+        if let Some(reason) = ikada_model::ident::zone_error(&zone) {
+            bail!("multizone.zone.name{}: {zone:?} {reason}", v.origin("multizone.zone.name"));
+        }
+        if !ikada_model::ident::is_rfc1123_subdomain(&zone) {
+            v.warnings.push(format!(
+                "multizone.zone.name{}: {zone:?} is not an RFC 1123 name; it cannot be part of a generated host name, and Kuma versions after 2.14 reject it",
+                v.origin("multizone.zone.name")
+            ));
         }
         match v.text("access.type").as_str() {
             "static" => {}

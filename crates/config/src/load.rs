@@ -9,6 +9,8 @@ use ikada_model::{
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
+const DEFAULTS_APPLY: &str = "every setting that no variable or flag sets has its default";
+
 /// Values of all settings, as text or lists, with where they come from.
 #[derive(Debug, Default)]
 pub struct Values {
@@ -143,9 +145,14 @@ impl Values {
     /// Errors: unreadable file, bad YAML, unknown key, value of a wrong type; one line each.
     pub fn load(file: Option<&Path>, env: impl IntoIterator<Item = (String, String)>) -> Result<Values> {
         let mut values = Values::default();
-        if let Some(path) = file {
+        if file == Some(Path::new("")) {
+            values.warnings.push(format!("--config-file is empty, so no configuration file is read; {DEFAULTS_APPLY}"));
+        } else if let Some(path) = file {
             let text = ikada_model::text::read(path).with_context(|| format!("cannot read configuration file {}", path.display()))?;
             let (doc, lines) = document(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
+            if doc.is_null() || doc.as_object().is_some_and(Map::is_empty) {
+                values.warnings.push(format!("the configuration file {} is empty; {DEFAULTS_APPLY}", path.display()));
+            }
             match doc {
                 Value::Null => {}
                 Value::Object(m) => values.take_file("", &m, &lines, path)?,
@@ -220,6 +227,8 @@ impl Values {
                 // An empty value is the default, as in Kuma.
                 if !value.is_null() {
                     self.set.insert(setting.key, (value, origin));
+                } else if !setting.default.is_empty() {
+                    self.warnings.push(format!("{key} in {origin} has no value, so its default {:?} applies", setting.default));
                 }
             } else if SETTINGS.iter().any(|s| s.key.strip_prefix(key.as_str()).is_some_and(|r| r.starts_with('.'))) {
                 match value {

@@ -160,3 +160,21 @@ fn health_discovery_and_nack_backoff_are_read_and_checked() {
     }
     assert!(load("KUMA_DP_SERVER_HDS_CHECK_HEALTHY_THRESHOLD", "0").unwrap_err().to_string().contains("at least 1"));
 }
+
+#[test]
+fn empty_files_and_values_and_unusual_zone_names_load_with_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("cp.yaml");
+    let warnings = |path: &Path| Config::load(Some(path), [], &Flags::default()).unwrap().1.join("\n");
+    for (text, expected) in [
+        ("", "cp.yaml is empty"),
+        ("\u{feff}# written by Ansible\r\n---\r\n", "cp.yaml is empty"),
+        ("{}", "cp.yaml is empty"),
+        ("multizone: {zone: {name: }}", "has no value, so its default \"default\" applies"),
+        ("multizone: {zone: {name: dc_1.eu}}", "is not an RFC 1123 name"),
+    ] {
+        std::fs::write(&path, text).unwrap();
+        assert!(warnings(&path).contains(expected), "{text:?}: {}", warnings(&path));
+    }
+    assert!(warnings(Path::new("")).starts_with("--config-file is empty"));
+}

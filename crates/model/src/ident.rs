@@ -45,6 +45,13 @@ pub fn mesh_error(mesh: &str) -> Option<&'static str> {
     }
 }
 
+/// Why `zone` cannot name a zone. The zone's configuration and the global both use this rule. It accepts the names that Kuma 2.14 accepts,
+/// except those with capitals, which break Kuma's own sync.
+pub fn zone_error(zone: &str) -> Option<&'static str> {
+    let is_valid = zone.len() <= MAX_LABEL_LEN && mesh_error(zone).is_none() && !zone.starts_with(['-', '.']);
+    (!is_valid).then_some("must be a lower-case DNS name of at most 63 characters")
+}
+
 /// Validates the field `name`.
 pub fn validate_name(name: &str, out: &mut Violations) {
     if let Some(message) = name_error(name) {
@@ -201,5 +208,15 @@ mod tests {
         };
         assert_eq!(length(&"a".repeat(63)), Vec::<String>::new());
         assert_eq!(length(&"a".repeat(64)), ["name: must not be longer than 63 characters"]);
+    }
+
+    #[test]
+    fn zone_names_are_those_of_kuma_without_capitals() {
+        for name in ["default", "on_prem", "eu-1.dc_2", "1st", "_lab", &"z".repeat(63)] {
+            assert_eq!(zone_error(name), None, "{name}");
+        }
+        for name in ["", "East", "-a", ".a", "a b", "a/b", &"z".repeat(64)] {
+            assert!(zone_error(name).is_some(), "{name}");
+        }
     }
 }

@@ -73,20 +73,38 @@ impl fmt::Display for Kri {
     }
 }
 
+impl Kri {
+    /// Parses an identifier whose mesh or zone may contain `_`, which also separates the parts. Returns the first reading that `exists`
+    /// accepts, or else the plain one.
+    pub fn parse_existing(text: &str, exists: impl Fn(&Kri) -> bool) -> Result<Kri, String> {
+        const MAX_UNDERSCORES: usize = 32;
+        let extra = text.matches('_').count().saturating_sub(6).min(MAX_UNDERSCORES);
+        let splits = (0..=extra).flat_map(|total| (0..=total).map(move |in_mesh| (in_mesh, total - in_mesh)));
+        splits.filter_map(|(in_mesh, in_zone)| Kri::read(text, in_mesh, in_zone).ok()).find(exists).map_or_else(|| text.parse(), Ok)
+    }
+
+    /// Parses an identifier with this many underscores in its mesh and in its zone.
+    fn read(s: &str, in_mesh: usize, in_zone: usize) -> Result<Kri, String> {
+        let mut parts = s.split('_');
+        let mut take = |count: usize| (0..count).map(|_| parts.next()).collect::<Option<Vec<_>>>().map(|pieces| pieces.join("_"));
+        // Kuma ignores what follows the seventh part.
+        let [Some(prefix), Some(short), Some(mesh), Some(zone), Some(namespace), Some(name), Some(section)] =
+            [1, 1, 1 + in_mesh, 1 + in_zone, 1, 1, 1].map(&mut take)
+        else {
+            return Err(format!("invalid identifier string: {s:?}"));
+        };
+        if prefix != "kri" {
+            return Err(format!("identifier must start with 'kri': {s:?}"));
+        }
+        let kind = Kind::by_short(&short).ok_or_else(|| format!("unknown short name of resource type: {short:?}"))?;
+        Ok(Kri { kind, mesh, zone, namespace, name, section })
+    }
+}
+
 impl FromStr for Kri {
     type Err = String;
     fn from_str(s: &str) -> Result<Self, String> {
-        let parts: Vec<&str> = s.split('_').collect();
-        // Kuma ignores what follows the seventh part.
-        let [prefix, short, mesh, zone, namespace, name, section, ..] = parts.as_slice() else {
-            return Err(format!("invalid identifier string: {s:?}"));
-        };
-        if *prefix != "kri" {
-            return Err(format!("identifier must start with 'kri': {s:?}"));
-        }
-        let kind = Kind::by_short(short).ok_or_else(|| format!("unknown short name of resource type: {short:?}"))?;
-        let own = |t: &&str| (*t).to_owned();
-        Ok(Kri { kind, mesh: own(mesh), zone: own(zone), namespace: own(namespace), name: own(name), section: own(section) })
+        Kri::read(s, 0, 0)
     }
 }
 
@@ -144,5 +162,16 @@ mod tests {
         assert_eq!("a_b_c_d_e_f_g".parse::<Kri>().unwrap_err(), "identifier must start with 'kri': \"a_b_c_d_e_f_g\"");
         assert_eq!("kri___default_default__mtp-3_".parse::<Kri>().unwrap_err(), "unknown short name of resource type: \"\"");
         assert_eq!("kri_b_c_d_e_f_g".parse::<Kri>().unwrap_err(), "unknown short name of resource type: \"b\"");
+    }
+
+    #[test]
+    fn underscores_in_mesh_and_zone_are_resolved_by_what_exists() {
+        let plain: Kri = "kri_mhttpr_default_east__orders_".parse().unwrap();
+        for (mesh, zone) in [("default", "east"), ("default", "on_prem"), ("old_mesh", "a_b_c"), ("old_mesh", "")] {
+            let route = Kri { mesh: mesh.to_owned(), zone: zone.to_owned(), ..plain.clone() };
+            let found = Kri::parse_existing(&format!("{route}rule_0"), |kri| kri.without_section() == route).unwrap();
+            assert_eq!(found.without_section(), route);
+        }
+        assert_eq!(Kri::parse_existing(&plain.to_string(), |_| false), Ok(plain));
     }
 }

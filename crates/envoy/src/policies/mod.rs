@@ -204,7 +204,10 @@ impl<'a> Outgoing<'a> {
     fn conf_of_route<C: DeserializeOwned + Default>(&self, route: &str) -> Option<C> {
         let rules = self.rules.routes.as_ref()?.at(self.kind);
         match &self.destination.section_kri {
-            Some(service) => rules.resource_context(Some(&route.parse::<Kri>().ok()?), Some(service), self.mesh).map(|rule| conf::read(rule.first())),
+            Some(service) => {
+                let route = Kri::parse_existing(route, |kri| rules.resource.contains_key(&kri.without_section())).ok()?;
+                rules.resource_context(Some(&route), Some(service), self.mesh).map(|rule| conf::read(rule.first()))
+            }
             None => rules.for_route(service_of(self.destination)?, route).map(|rule| conf::read(&rule.conf)),
         }
     }

@@ -188,8 +188,8 @@ impl Global {
     fn let_in(&self, headers: &HeaderMap, address: IpAddr) -> Result<Call, Status> {
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let zone = text("client-id").ok_or_else(|| Status::invalid_argument("\"client-id\" is not present in metadata"))?;
-        if zone.len() > ident::MAX_LABEL_LEN || ident::mesh_error(zone).is_some() || !zone.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-            return Err(Status::invalid_argument("\"client-id\" must be a lower-case DNS name of at most 63 characters"));
+        if let Some(reason) = ident::zone_error(zone) {
+            return Err(Status::invalid_argument(format!("\"client-id\" {reason}")));
         }
         let (store, opened) = (&self.node.options.store, SystemTime::now());
         let world = store.world();

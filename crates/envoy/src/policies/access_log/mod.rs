@@ -177,7 +177,7 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
 fn confs_of_routes(chain: &mut Chain, outbound: &Outgoing<'_>) -> BTreeMap<String, Conf> {
     let Some(rules) = outbound.rules.routes.as_ref().map(|lists| lists.at(outbound.kind)) else { return BTreeMap::new() };
     let own = |name: &str| {
-        let kri: Kri = name.parse().ok()?;
+        let kri = Kri::parse_existing(name, |kri| rules.resource.contains_key(&kri.without_section())).ok()?;
         let rule = rules.resource.get(&kri).or_else(|| rules.resource.get(&kri.without_section()))?;
         Some((name.to_owned(), conf::read(rule.first())))
     };
