@@ -16,6 +16,7 @@ const RULES: &str =
     "(nft list tables | grep ikada; for t in iptables ip6tables; do $t-save; $t-legacy-save; done) | grep -E '^-|ikada|IKADA' || true";
 /// How curl begins a complaint.
 const NO_ANSWER: &str = "curl: (";
+const REFUSED: &str = "curl: (7)";
 
 /// Envoy, in the process that is to run the test.
 fn envoy_in_own_network() -> Option<PathBuf> {
@@ -66,6 +67,8 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     for url in [format!("http://{web_host}"), format!("http://{web_host}:5670/metrics"), "http://10.77.0.3:81".into(), "http://[fd77::3]:81".into()] {
         assert!(outside.get(&url)?.starts_with(NO_ANSWER), "{url}");
     }
+    own_ports_are_closed(&outside, &web, &web_host)?;
+    a_firewall_rule_on_the_original_port_admits_only_that_port(&cp, &cli, &outside, firewall).await?;
     // What a machine only forwards is not the proxy's business.
     web.run("echo 1 > /proc/sys/net/ipv4/ip_forward")?;
     outside.run("ip route add 10.78.0.0/24 via 10.77.0.3")?;
@@ -78,6 +81,76 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     let says = |which: usize, text: &str| sidecars[which].output().contains(text);
     eventually("the proxy misses its rules", Duration::from_secs(20), || async { says(0, "rules are gone") }).await?;
     assert!(says(1, "rules are in force") && !says(1, "around the mesh"));
+    Ok(())
+}
+
+/// Envoy would forward such a connection to itself, again and again.
+fn own_ports_are_closed(outside: &Machine, web: &Machine, web_host: &str) -> Result<()> {
+    for port in [15001, 15006] {
+        for (caller, host) in [(outside, web_host), (web, web_host), (web, "127.0.0.1"), (web, "[::1]")] {
+            let answer = caller.get(&format!("http://{host}:{port}"))?;
+            assert!(answer.starts_with(REFUSED), "{host}:{port}: {answer}");
+        }
+    }
+    Ok(())
+}
+
+/// The rule that the manual advises for a machine that filters incoming connections. Without strict mTLS, Envoy forwards every port.
+async fn a_firewall_rule_on_the_original_port_admits_only_that_port(
+    cp: &ControlPlane,
+    host: &Machine,
+    outside: &Machine,
+    firewall: &str,
+) -> Result<()> {
+    let (filter, undo) = match firewall {
+        "nftables" => (
+            "nft 'table inet host { chain input { type filter hook input priority 0; iifname eth0 jump outside; }; chain outside {
+                ct state established,related accept; meta l4proto tcp ct original proto-dst 81 accept; meta l4proto tcp reject with tcp reset; }; }'"
+                .to_owned(),
+            "nft delete table inet host".to_owned(),
+        ),
+        program => {
+            let rules = [
+                "-m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
+                "-m conntrack --ctorigdstport 81 -j ACCEPT",
+                "-j REJECT --reject-with tcp-reset",
+            ];
+            let script = |verb: &str| rules.map(|rule| format!("{program} {verb} INPUT -i eth0 -p tcp {rule}")).join("; ");
+            (script("-A"), script("-D"))
+        }
+    };
+    let tls = |mode: &str| json!({"type": "MeshTLS", "mesh": "default", "name": "tls", "spec": {"rules": [{"default": {"mode": mode}}]}});
+    cp.api.apply(&tls("Permissive")).await?;
+    outside.gets("http://10.77.0.2:2222", "cli-1 answers").await?;
+    host.run(&filter)?;
+    outside.gets("http://10.77.0.2:81", "cli-1 answers ::ffff:127.0.0.6").await?;
+    assert!(outside.get("http://10.77.0.2:2222")?.starts_with(REFUSED));
+    host.run(&undo)?;
+    cp.api.apply(&tls("Strict")).await.map(drop)
+}
+
+/// Needs no proxy: a redirected packet would find no listener, and the connection would be reset.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn installing_the_rules_leaves_open_connections_alone() -> Result<()> {
+    const CLIENT: &str = "import socket, subprocess, sys
+open_before = [socket.create_connection((host, 80), 30) for host in ('10.77.0.9', 'fd77::9')]
+subprocess.run(sys.argv[1:], check=True)
+for connection in open_before:
+    connection.sendall(b'GET / HTTP/1.0\\r\\n\\r\\n')
+    print(connection.makefile().read())";
+    let Some(envoy) = envoy_in_own_network() else { return Ok(()) };
+    let dir = shared_directory(&envoy)?;
+    std::fs::write(dir.path().join("client.py"), CLIENT)?;
+    let _outside = Machine::start(dir.path(), "outside", 9).await?;
+    // Each firewall needs a machine that has never tracked connections.
+    for (number, firewall) in (2..).zip(["nftables", "iptables", "iptables-legacy"]) {
+        let machine = Machine::start(dir.path(), firewall, number).await?;
+        machine.gets("http://[fd77::9]", "outside answers").await?;
+        let answers = machine.run(&format!("python3 client.py {INSTALL} --user {PROXY_USER} --firewall {firewall}"))?;
+        assert_eq!(answers.matches("outside answers").count(), 2, "{firewall}: {answers}");
+        assert!(machine.get("http://10.77.0.9")?.starts_with(REFUSED), "{firewall}: a new connection is redirected");
+    }
     Ok(())
 }
 

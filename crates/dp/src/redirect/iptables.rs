@@ -13,7 +13,7 @@ fn name(chain: &str) -> String {
 pub fn script(present: &str, chains: &[Chain]) -> String {
     let mut text = String::new();
     // Each table is committed by itself. The one that redirects comes last, so that nothing is redirected when another is refused.
-    for (stage, table) in [(Stage::Raw, "*raw"), (Stage::Mangle, "*mangle"), (Stage::Nat, "*nat")] {
+    for (stage, table) in [(Stage::Raw, "*raw"), (Stage::Mangle, "*mangle"), (Stage::Filter, "*filter"), (Stage::Nat, "*nat")] {
         let saved: Vec<&str> = present.lines().skip_while(|line| *line != table).take_while(|line| *line != "COMMIT").collect();
         let lines = table_lines(&saved, &chains.iter().filter(|chain| chain.stage == stage).collect::<Vec<_>>());
         if !lines.is_empty() {
@@ -51,6 +51,8 @@ fn rule(Rule(tests, action): &Rule) -> String {
         Test::StaysHere => "-o lo".to_owned(),
         Test::EndsHere => "-m addrtype --dst-type LOCAL".to_owned(),
         Test::Invalid => "-m conntrack --ctstate INVALID".to_owned(),
+        Test::Syn => "--syn".to_owned(),
+        Test::NotRedirected => "-m conntrack ! --ctstate DNAT".to_owned(),
     });
     let target = match action {
         Action::Leave => "RETURN".to_owned(),
@@ -59,6 +61,7 @@ fn rule(Rule(tests, action): &Rule) -> String {
         Action::Jump(chain) => name(chain),
         Action::OwnZone => format!("CT --zone-orig {DNS_ZONE}"),
         Action::Drop => "DROP".to_owned(),
+        Action::Reset => "REJECT --reject-with tcp-reset".to_owned(),
     };
     tests.chain([format!("-j {target}")]).collect::<Vec<_>>().join(" ")
 }

@@ -25,6 +25,7 @@ fn chain(family: Family, chain: &Chain) -> String {
         Stage::Raw => ("filter", -300),
         Stage::Mangle => ("filter", -150),
         Stage::Nat => ("nat", -100),
+        Stage::Filter => ("filter", 0),
     };
     let priority = if chain.first { priority - 1 } else { priority + 1 };
     let head = chain.hook.map(|hook| format!("type {kind} hook {hook} priority {priority};"));
@@ -43,6 +44,8 @@ fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
         Test::StaysHere => "oifname \"lo\"".to_owned(),
         Test::EndsHere => "fib daddr type local".to_owned(),
         Test::Invalid => "ct state invalid".to_owned(),
+        Test::Syn => "tcp flags & (fin|syn|rst|ack) == syn".to_owned(),
+        Test::NotRedirected => "ct status & dnat == 0".to_owned(),
     });
     let action = match action {
         Action::Leave => "return".to_owned(),
@@ -51,6 +54,7 @@ fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
         Action::Jump(chain) => format!("jump {chain}"),
         Action::OwnZone => format!("ct original zone set {DNS_ZONE}"),
         Action::Drop => "drop".to_owned(),
+        Action::Reset => "reject with tcp reset".to_owned(),
     };
     tests.chain([action]).collect::<Vec<_>>().join(" ")
 }

@@ -30,6 +30,10 @@ pub enum Test {
     EndsHere,
     /// Connection tracking cannot place it.
     Invalid,
+    /// It is the SYN that opens a TCP connection. This test must follow a test of TCP ports.
+    Syn,
+    /// No NAT rule has changed its destination.
+    NotRedirected,
 }
 
 /// What becomes of it.
@@ -42,6 +46,8 @@ pub enum Action {
     Jump(&'static str),
     OwnZone,
     Drop,
+    /// Rejects a TCP connection with a reset.
+    Reset,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -53,13 +59,14 @@ pub enum Stage {
     Raw,
     Mangle,
     Nat,
+    Filter,
 }
 
 #[derive(Debug)]
 pub struct Chain {
     pub name: &'static str,
     pub stage: Stage,
-    /// `prerouting` or `output`; `None`: other chains jump to it.
+    /// `prerouting`, `input` or `output`; `None`: other chains jump to it.
     pub hook: Option<&'static str>,
     /// Before the rules of others.
     pub first: bool,
@@ -84,7 +91,7 @@ pub fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<Chain> 
     let (inbound, dns) = (&config.redirect.inbound, &config.redirect.dns);
     let nat = |name, hook, first, rules| Chain { name, stage: Stage::Nat, hook, first, rules };
     let mut all = vec![
-        nat(INBOUND, None, false, inbound_rules(inbound)),
+        nat(INBOUND, None, false, inbound_rules(config)),
         nat("arriving", Some("prerouting"), inbound.insert_redirect_instead_of_append, arriving_rules(config)),
         nat("leaving", Some("output"), true, leaving_rules(config, machine, family)),
     ];
@@ -97,9 +104,27 @@ pub fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<Chain> 
         let rules = vec![Rule(vec![Test::Invalid], Action::Drop)];
         all.push(Chain { name: "strays", stage: Stage::Mangle, hook: Some("prerouting"), first: false, rules });
     }
+    // The proxy forwards a connection to its original destination. If that is the proxy's own port, it would connect to itself without end.
+    let reject = |port| Rule(vec![Test::Ports(Protocol::Tcp, port), Test::Syn, Test::NotRedirected], Action::Reset);
+    all.push(Chain { name: "own_ports", stage: Stage::Filter, hook: Some("input"), first: true, rules: proxy_ports(config).map(reject).collect() });
+    all.iter_mut().flat_map(|chain| &mut chain.rules).for_each(redirect_new_connections_only);
     let is_foreign = |test: &Test| matches!(test, Test::From(n) | Test::To(n) | Test::NotTo(n) if Family::of(n.addr()) != family);
     all.iter_mut().for_each(|chain| chain.rules.retain(|rule| !rule.0.iter().any(is_foreign)));
     all
+}
+
+/// The TCP ports on which Envoy accepts redirected connections.
+fn proxy_ports(config: &Config) -> impl Iterator<Item = Span<u16>> {
+    [&config.redirect.inbound, &config.redirect.outbound].into_iter().filter(|flow| flow.enabled).map(|flow| Span(flow.port, flow.port))
+}
+
+/// Restricts a TCP redirection to SYN packets. If nothing tracked connections before the rules were installed, the kernel treats the next
+/// packet of an open connection as a new one, and redirecting that packet would cut the connection.
+fn redirect_new_connections_only(Rule(tests, action): &mut Rule) {
+    let tcp = tests.iter().position(|test| matches!(test, Test::Ports(Protocol::Tcp, _)));
+    if let (Some(at), Action::Redirect(_)) = (tcp, action) {
+        tests.insert(at + 1, Test::Syn);
+    }
 }
 
 /// Redirects the ports of a flow, of packets that pass the `tests`.
@@ -113,8 +138,12 @@ fn port_rules(flow: &Flow, tests: &[Test]) -> Vec<Rule> {
     left.chain(taken.iter().map(|ports| rule(ports, Action::Redirect(flow.port)))).collect()
 }
 
-fn inbound_rules(flow: &Flow) -> Vec<Rule> {
-    flow.exclude_networks.0.iter().map(|network| Rule(vec![Test::From(*network)], Action::Leave)).chain(port_rules(flow, &[])).collect()
+fn inbound_rules(config: &Config) -> Vec<Rule> {
+    let flow = &config.redirect.inbound;
+    // Connections to the proxy's own ports are left for the chain `own_ports`, which rejects them.
+    let excluded = flow.exclude_networks.0.iter().map(|network| Test::From(*network));
+    let left = excluded.chain(proxy_ports(config).map(|port| Test::Ports(Protocol::Tcp, port)));
+    left.map(|test| Rule(vec![test], Action::Leave)).chain(port_rules(flow, &[])).collect()
 }
 
 fn arriving_rules(config: &Config) -> Vec<Rule> {
@@ -186,6 +215,7 @@ mod tests {
             Test::Ports(wanted, ports) => *wanted == protocol && ports.contains(port),
             Test::To(network) => network.contains(&to),
             Test::User(users) => users.contains(uid),
+            Test::Syn => true,
             _ => false,
         };
         match rules.iter().find(|rule| rule.0.iter().all(passes))?.1 {
@@ -210,5 +240,27 @@ mod tests {
             assert_eq!(fate(&rules, packet), None, "{packet:?}");
         }
         assert_eq!([1, 5, 6].map(|uid| fate(&rules, (uid, udp, "10.0.0.2", 53))), [Some(15053), None, None]);
+    }
+
+    #[test]
+    fn every_tcp_redirection_applies_to_syn_packets_only() {
+        let redirect = json!({"dns": {"captureAll": true}, "inbound": {"includePorts": "80,443"}, "vnet": {"networks": ["docker0:172.17.0.0/16"]}});
+        let config = Config::of(vec![json!({"redirect": redirect})]).unwrap();
+        let machine = Machine { proxy_user: 5, resolver_user: None, name_servers: Vec::new() };
+        let rules = chains(&config, &machine, Family::V4).into_iter().flat_map(|chain| chain.rules);
+        let redirections: Vec<Rule> = rules.filter(|rule| matches!(rule.1, Action::Redirect(_))).collect();
+        assert_eq!(redirections.len(), 8);
+        for Rule(tests, _) in redirections {
+            let is_udp = tests.iter().any(|test| matches!(test, Test::Ports(Protocol::Udp, _)));
+            assert_ne!(tests.contains(&Test::Syn), is_udp, "{tests:?}");
+        }
+    }
+
+    #[test]
+    fn only_ports_that_the_proxy_listens_on_are_rejected() {
+        let config = Config::of(vec![json!({"redirect": {"inbound": {"enabled": false}, "outbound": {"port": 16001}}})]).unwrap();
+        let machine = Machine { proxy_user: 5, resolver_user: None, name_servers: Vec::new() };
+        let rules = chains(&config, &machine, Family::V6).pop().unwrap().rules;
+        assert_eq!(rules, [Rule(vec![Test::Ports(Protocol::Tcp, Span(16001, 16001)), Test::Syn, Test::NotRedirected], Action::Reset)]);
     }
 }
