@@ -9,7 +9,7 @@ pub use records::Records;
 pub use upstream::Upstream;
 
 use crate::{dynamic::Latest, logging::Complaint, net::accept_all};
-use hickory_proto::op::{Message, OpCode, ResponseCode};
+use hickory_proto::op::{Message, ResponseCode};
 use std::{
     io,
     net::SocketAddr,
@@ -117,11 +117,10 @@ impl Server {
         if !records::is_question(bytes) {
             return None;
         }
-        let Ok(question) = Message::from_vec(bytes) else {
-            return Message::error_msg(u16::from_be_bytes([bytes[0], bytes[1]]), OpCode::Query, ResponseCode::FormErr).to_vec().ok();
-        };
+        let Ok(question) = Message::from_vec(bytes) else { return records::format_error(bytes) };
         let room = if transport == Transport::Udp { question.max_payload() } else { u16::MAX };
-        let local = self.records.borrow().as_ref().map_or_else(|| records::not_yet(&question), |records| records.answer(&question, room));
+        let local = records::unsupported_version(&question)
+            .or_else(|| self.records.borrow().as_ref().map_or_else(|| records::not_yet(&question), |records| records.answer(&question, room)));
         let (source, counter, answer) = match local {
             Some(answer) => ("local", &self.counters.local, answer),
             None => match self.hand_on(bytes, transport).await {
@@ -141,7 +140,7 @@ impl Server {
         let mut servers = self.upstream.servers();
         // On port 53 this server may be in the machine's list.
         servers.retain(|server| !self.addresses.contains(server));
-        upstream::ask(&servers, question, transport).await
+        self.upstream.ask(&servers, question, transport).await
     }
 }
 

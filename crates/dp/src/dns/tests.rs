@@ -1,6 +1,6 @@
 use super::*;
 use hickory_proto::{
-    op::Query,
+    op::{Edns, Query},
     rr::{Name, RecordType},
 };
 use proptest::prelude::*;
@@ -27,7 +27,8 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
 }
 
 async fn ask(server: SocketAddr, name: &str, kind: RecordType, transport: Transport) -> Message {
-    Message::from_vec(&upstream::ask(&[server], &question(name, kind), transport).await.unwrap()).unwrap()
+    let client = Upstream::new(Vec::new(), "/dev/null".into());
+    Message::from_vec(&client.ask(&[server], &question(name, kind), transport).await.unwrap()).unwrap()
 }
 
 fn addresses(answer: &Message) -> Vec<String> {
@@ -67,6 +68,47 @@ async fn names_of_the_mesh_are_not_handed_on_before_there_are_records() {
         let answer = own.answer(&question(name, RecordType::A), Transport::Udp).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().response_code(), code);
     }
+}
+
+async fn answer_to(query: &[u8]) -> Message {
+    let server = server(json!([{"name": "web.mesh", "ips": ["241.0.0.1"]}]), &[]);
+    Message::from_vec(&server.answer(query, Transport::Udp).await.unwrap()).unwrap()
+}
+
+fn with_edns(name: &str, version: u8, bits: bool) -> Vec<u8> {
+    let mut edns = Edns::new();
+    edns.set_version(version).set_dnssec_ok(bits);
+    Message::from_vec(&question(name, RecordType::A)).unwrap().set_checking_disabled(bits).set_edns(edns).to_vec().unwrap()
+}
+
+#[tokio::test]
+async fn answers_and_errors_copy_the_do_and_cd_bits() {
+    for (name, code) in [("web.mesh.", ResponseCode::NoError), ("elsewhere.", ResponseCode::ServFail)] {
+        for bits in [false, true] {
+            let answer = answer_to(&with_edns(name, 0, bits)).await;
+            let dnssec_ok = answer.extensions().as_ref().unwrap().flags().dnssec_ok;
+            assert_eq!((answer.response_code(), dnssec_ok, answer.checking_disabled(), answer.authentic_data()), (code, bits, bits, false));
+        }
+    }
+    let cut = answer_to(&with_edns("web.mesh.", 0, true)[..15]).await;
+    assert_eq!((cut.id(), cut.response_code(), cut.checking_disabled()), (7, ResponseCode::FormErr, true));
+}
+
+#[tokio::test]
+async fn an_unknown_edns_version_gets_badvers() {
+    let answer = answer_to(&with_edns("web.mesh.", 1, false)).await;
+    assert_eq!((u16::from(answer.response_code()), answer.extensions().as_ref().unwrap().version(), answer.answers().len()), (16, 0, 0));
+}
+
+#[tokio::test]
+async fn nodata_has_an_soa_record_with_the_ttl() {
+    let soa = answer_to(&question("web.mesh.", RecordType::SOA)).await.answers().to_vec();
+    assert_eq!((soa[0].name().to_ascii().as_str(), soa[0].ttl(), soa[0].data().as_soa().unwrap().minimum()), ("web.mesh.", 30, 30));
+    for kind in [RecordType::AAAA, RecordType::HTTPS] {
+        let answer = answer_to(&question("web.mesh.", kind)).await;
+        assert_eq!((addresses(&answer).len(), answer.name_servers()), (0, &soa[..]));
+    }
+    assert!(answer_to(&question("web.mesh.", RecordType::A)).await.name_servers().is_empty());
 }
 
 proptest! {
