@@ -4,12 +4,14 @@ use anyhow::{Context, bail};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use std::{path::Path, time::Duration};
 
-/// Which servers the user wants to believe.
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// How the certificate of a server is verified.
 #[derive(Debug, Clone, Default)]
 pub struct ServerTrust {
     /// PEM text given by the user; wins over everything but `skip_verify`.
     pub ca_pem: Option<String>,
-    /// Believe any server.
+    /// Accept any certificate.
     pub skip_verify: bool,
 }
 
@@ -29,28 +31,36 @@ pub fn trust_pem(trust: &ServerTrust) -> anyhow::Result<Option<String>> {
             return Ok(Some(pem));
         }
     }
-    bail!("this system has no CA bundle to check the control plane's certificate with: give --ca-cert-file (or --skip-verify to check nothing)")
+    bail!("this system has no CA bundle to verify the control plane's certificate: set --ca-cert-file, or --skip-verify to skip verification")
 }
 
-/// A client for `url`: plain for `http`, for `https` with the given trust; for `unix:PATH` every request goes to the socket at the path. `timeout` covers a whole request, body included.
+/// A client for `url`: plain for `http`, with the given trust for `https`. For `unix:PATH`, every request goes to the socket at that path.
+/// `timeout` covers a whole request, including the body.
 ///
 /// # Errors
-/// The URL is none of them, or the CA bundle cannot be used.
+/// The URL has another scheme, or the CA bundle cannot be used.
 pub fn http_client(url: &str, trust: &ServerTrust, timeout: Duration) -> anyhow::Result<reqwest::Client> {
-    let builder = reqwest::Client::builder().timeout(timeout).no_proxy();
+    client_builder(url, trust, timeout)?.build().context("cannot create an HTTP client")
+}
+
+/// The builder of [`http_client`], for callers that set more options.
+///
+/// # Errors
+/// As [`http_client`].
+pub fn client_builder(url: &str, trust: &ServerTrust, timeout: Duration) -> anyhow::Result<reqwest::ClientBuilder> {
+    // The addresses of a name share the connect timeout. Without one, a silent first address would use up the time of the whole request.
+    let builder = reqwest::Client::builder().timeout(timeout).connect_timeout((timeout / 5 * 3).min(MAX_CONNECT_TIMEOUT)).no_proxy();
     if let Some(path) = url.strip_prefix("unix:") {
-        let plain = builder.use_preconfigured_tls(client_config(Trust::Anything)?).unix_socket(Path::new(path));
-        return plain.build().context("cannot make an HTTP client");
+        return Ok(builder.use_preconfigured_tls(client_config(Trust::Anything)?).unix_socket(Path::new(path)));
     }
-    let builder = match url.split_once("://") {
+    match url.split_once("://") {
         // Never used, but reqwest would otherwise look for a process-wide provider.
-        Some(("http", _)) => builder.use_preconfigured_tls(client_config(Trust::Anything)?).https_only(false),
+        Some(("http", _)) => Ok(builder.use_preconfigured_tls(client_config(Trust::Anything)?).https_only(false)),
         Some(("https", _)) => {
             let pem = trust_pem(trust)?;
             let config = client_config(pem.as_deref().map_or(Trust::Anything, Trust::Bundle)).context("the CA certificate cannot be used")?;
-            builder.use_preconfigured_tls(config)
+            Ok(builder.use_preconfigured_tls(config))
         }
-        _ => bail!("{url} is not an address: it has to begin with http://, https:// or unix:"),
-    };
-    builder.build().context("cannot make an HTTP client")
+        _ => bail!("{url} is not a valid address: it must begin with http://, https:// or unix:"),
+    }
 }

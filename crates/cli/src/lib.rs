@@ -1,13 +1,16 @@
-//! What the command-line programs `ikadactl` and `ikada-dp` share: values of flags, Mustache templates, YAML input, Go durations, HTTP clients.
+//! Code that the command lines of `ikada-cp`, `ikada-dp` and `ikadactl` share: argument parsing in the style of Kuma's programs, Mustache
+//! templates, YAML input, Go durations and HTTP clients.
 
+mod arguments;
 mod flags;
 mod http;
 mod input;
 mod mustache;
 mod yaml;
 
+pub use arguments::{parse_arguments, without_empty};
 pub use flags::{Items, Pairs, environment, items, pairs};
-pub use http::{ServerTrust, http_client, trust_pem};
+pub use http::{ServerTrust, client_builder, http_client, trust_pem};
 pub use input::read_bounded;
 pub use mustache::{MustacheError, render, variables};
 pub use yaml::{parse_yaml, text_field};

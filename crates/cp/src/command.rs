@@ -1,9 +1,13 @@
 //! The command line of `ikada-cp`.
 
 use crate::{debug, logging, node};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{
+    CommandFactory, FromArgMatches, Parser, Subcommand,
+    builder::{OsStringValueParser, TypedValueParser},
+};
 use ikada_config as config;
-use std::{path::PathBuf, process::ExitCode, time::Duration};
+use ikada_log::LogArgs;
+use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
 /// Control plane of a service mesh, without a database.
 #[derive(Parser)]
@@ -11,6 +15,8 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    log: LogArgs,
 }
 
 #[derive(Subcommand)]
@@ -23,6 +29,20 @@ enum Command {
     Completion {
         /// Shell.
         shell: clap_complete::Shell,
+    },
+    /// Print the version.
+    Version {
+        /// Accepted for compatibility with kuma-cp.
+        #[arg(short = 'a', long, hide = true)]
+        detailed: bool,
+    },
+    /// Do nothing. Units for kuma-cp run this before a start, to migrate the Postgres schema.
+    #[command(hide = true)]
+    Migrate {
+        #[arg(value_parser = ["up"])]
+        direction: String,
+        #[arg(short, long, value_name = "FILE")]
+        config_file: Option<String>,
     },
 }
 
@@ -51,7 +71,7 @@ const LAST_WRITES: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 pub struct RunArgs {
     /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). KUMA_… and IKADA_… variables win over it.
-    #[arg(short, long, value_name = "FILE")]
+    #[arg(short, long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) config_file: Option<PathBuf>,
     /// Data directory; wins over raft.dataDir and IKADA_DATA_DIR [default: ./ikada-data].
     #[arg(long, value_name = "DIR")]
@@ -72,16 +92,6 @@ pub struct RunArgs {
     /// Create no default resources, run no background controller, and store dataplanes as written (no zone tag, probed inbounds stay ready).
     #[arg(long)]
     pub(crate) api_only: bool,
-    /// Which log lines are written: this level and worse.
-    #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = ["off", "error", "warn", "info", "debug", "trace"])]
-    log_level: String,
-    /// Other levels for parts of the program, TARGET=LEVEL[,…]; ikada_trace=debug follows changes from request to acknowledgement
-    /// (docs/observability.md).
-    #[arg(long, value_name = "DIRECTIVES", env = "IKADA_LOG_FILTER")]
-    log_filter: Option<String>,
-    /// Form of log lines.
-    #[arg(long, value_name = "FORMAT", default_value = "text", value_parser = ["text", "json"])]
-    log_format: String,
 }
 
 impl RunArgs {
@@ -97,34 +107,45 @@ impl RunArgs {
 
 /// Parses the arguments of the process and runs the command.
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
-    // The only provider that is compiled in; installing it cannot fail at this point.
-    tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
-    let args = match cli.command {
-        Command::Run(args) => args,
-        Command::Completion { shell } => {
-            clap_complete::generate(shell, &mut Cli::command(), "ikada-cp", &mut std::io::stdout());
-            return ExitCode::SUCCESS;
-        }
-    };
-    if let Err(error) = logging::init(&args.log_level, args.log_filter.as_deref(), args.log_format == "json") {
-        eprintln!("ikada-cp: {error:#}");
-        return ExitCode::FAILURE;
+    let matches = ikada_cli::parse_arguments(Cli::command(), std::env::args_os());
+    let result = execute(matches.and_then(|matches| Cli::from_arg_matches(&matches)).unwrap_or_else(|error| error.exit()));
+    if let Err(error) = &result {
+        ikada_log::print_error("ikada-cp", error);
     }
-    // Before keys are read; the configuration may allow them again.
-    debug::dumps::allow(false);
-    let result = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(anyhow::Error::from).and_then(|rt| {
-        let result = rt.block_on(node::run(&args));
-        // Files that are still being written are waited for, but not for ever.
-        rt.shutdown_timeout(LAST_WRITES);
-        result
-    });
+    ikada_log::drain();
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // One line, whatever the log level: this is the answer to the command.
-            eprintln!("ikada-cp: {error:#}");
-            if node::is_removed(&error) { ExitCode::from(REMOVED) } else { ExitCode::FAILURE }
-        }
+        Err(error) if node::is_removed(&error) => ExitCode::from(REMOVED),
+        Err(_) => ExitCode::FAILURE,
     }
+}
+
+fn execute(cli: Cli) -> anyhow::Result<()> {
+    let output = match cli.command {
+        Command::Run(args) => return run(&args, &cli.log),
+        Command::Completion { shell } => {
+            // The generator panics when a write fails.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "ikada-cp", &mut script);
+            script
+        }
+        Command::Version { .. } => Cli::command().render_version().into(),
+        Command::Migrate { .. } => {
+            "There is nothing to migrate: Ikada has no database, and a node upgrades its data directory when it starts.\n".into()
+        }
+    };
+    Ok(std::io::stdout().write_all(&output)?)
+}
+
+fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
+    // The only provider that is compiled in; installing it cannot fail at this point.
+    tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+    logging::init(log)?;
+    // Before keys are read; the configuration may allow them again.
+    debug::dumps::allow(false);
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let result = runtime.block_on(node::run(args));
+    // Files that are still being written are waited for, but not for ever.
+    runtime.shutdown_timeout(LAST_WRITES);
+    result
 }

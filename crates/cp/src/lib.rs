@@ -2,6 +2,9 @@
 //!
 //! [`main`] is the program `ikada-cp`. Tests call [`run_until`] to run a node in their own process.
 
+// `println!` and `eprintln!` panic when the write fails.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
 mod bundle;
 mod cluster;
 mod command;

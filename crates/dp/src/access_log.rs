@@ -1,17 +1,18 @@
 //! The access log streamer: Envoy writes lines into a FIFO, each goes to the TCP address that it names.
 
-use crate::{logging::Complaint, net::within};
+use crate::{client, logging::Complaint, net::within};
 use anyhow::Context;
 use serde::Deserialize;
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpStream, unix::pipe},
-    sync::mpsc,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::timeout,
 };
 
@@ -19,6 +20,9 @@ use tokio::{
 const MAX_LINE: usize = 64 * 1024;
 /// Lines that wait for one address; more are dropped.
 const QUEUE: usize = 4096;
+/// Bytes that wait for one address, and for all together; further lines are dropped.
+const QUEUE_BYTES: usize = 16 << 20;
+const ALL_QUEUES_BYTES: usize = 4 * QUEUE_BYTES;
 /// Addresses at a time.
 const MAX_ADDRESSES: usize = 64;
 /// Longest wait for a connection and a write.
@@ -26,7 +30,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before a line is tried again.
 const RETRY: Duration = Duration::from_millis(500);
 /// How long lines wait for their receiver, and a connection for lines.
-const PATIENCE: Duration = Duration::from_secs(300);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 
 /// The FIFO, open for reading; removed when dropped.
 pub struct Streamer {
@@ -45,6 +49,31 @@ struct Line {
     address: String,
     /// A text with its line end, or an object.
     message: Box<serde_json::value::RawValue>,
+}
+
+/// The lines that wait for one address.
+struct Queue {
+    lines: mpsc::Sender<Queued>,
+    bytes: Arc<Semaphore>,
+}
+
+struct Queued {
+    text: String,
+    _reserved: [OwnedSemaphorePermit; 2],
+}
+
+impl Queue {
+    fn new() -> (Queue, mpsc::Receiver<Queued>) {
+        let (lines, receiver) = mpsc::channel(QUEUE);
+        (Queue { lines, bytes: Arc::new(Semaphore::new(QUEUE_BYTES)) }, receiver)
+    }
+
+    /// Returns `None` if this queue, or all queues together, are full.
+    fn push(&self, text: String, all_queues: &Arc<Semaphore>) -> Option<()> {
+        let reserve = |bytes: &Arc<Semaphore>| bytes.clone().try_acquire_many_owned(text.len().try_into().ok()?).ok();
+        let reserved = [reserve(&self.bytes)?, reserve(all_queues)?];
+        self.lines.try_send(Queued { text, _reserved: reserved }).ok()
+    }
 }
 
 /// Address and text of a line: JSON, or `address;text` of older control planes.
@@ -77,7 +106,7 @@ impl Streamer {
 
     /// Streams until dropped.
     pub async fn run(mut self) {
-        let mut queues: HashMap<String, mpsc::Sender<String>> = HashMap::new();
+        let (mut queues, all_queues) = (HashMap::<String, Queue>::new(), Arc::new(Semaphore::new(ALL_QUEUES_BYTES)));
         let mut reader = BufReader::with_capacity(MAX_LINE, &mut self.receiver);
         let (mut line, mut is_cut, complaint) = (Vec::new(), false, Complaint::default());
         loop {
@@ -101,16 +130,16 @@ impl Streamer {
                 tracing::debug!("an access log line cannot be read");
                 continue;
             };
-            queues.retain(|_, queue| !queue.is_closed());
+            queues.retain(|_, queue| !queue.lines.is_closed());
             if queues.len() >= MAX_ADDRESSES && !queues.contains_key(&address) {
                 continue;
             }
             let queue = queues.entry(address.clone()).or_insert_with(|| {
-                let (sender, receiver) = mpsc::channel(QUEUE);
+                let (queue, receiver) = Queue::new();
                 tokio::spawn(stream(address, receiver));
-                sender
+                queue
             });
-            if queue.try_send(text).is_err() {
+            if queue.push(text, &all_queues).is_none() {
                 complaint.make(format_args!("access log lines are dropped: their receiver is away or too slow"));
             }
             // Envoy writes thousands of lines at once; the senders get their turn in between.
@@ -120,14 +149,14 @@ impl Streamer {
 }
 
 /// Writes the lines of one address over one connection. While its receiver is away they wait; after a long silence or outage this ends, and the
-/// next line starts anew.
-async fn stream(address: String, mut lines: mpsc::Receiver<String>) {
+/// next line starts a new task.
+async fn stream(address: String, mut lines: mpsc::Receiver<Queued>) {
     let (mut connection, complaint) = (None, Complaint::default());
-    while let Ok(Some(text)) = timeout(PATIENCE, lines.recv()).await {
+    while let Ok(Some(line)) = timeout(GIVE_UP_AFTER, lines.recv()).await {
         let start = Instant::now();
-        while let Err(e) = within(SEND_TIMEOUT, send(&address, &mut connection, &text)).await {
+        while let Err(e) = within(SEND_TIMEOUT, send(&address, &mut connection, &line.text)).await {
             complaint.make(format_args!("access logs cannot be sent to {address}: {e:#}"));
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > GIVE_UP_AFTER {
                 return;
             }
             tokio::time::sleep(RETRY).await;
@@ -140,7 +169,7 @@ async fn send(address: &str, kept: &mut Option<TcpStream>, text: &str) -> anyhow
     let is_open = |stream: &TcpStream| stream.try_read(&mut [0; 1024]).map_or_else(|e| e.kind() == std::io::ErrorKind::WouldBlock, |read| read > 0);
     let mut stream = match kept.take().filter(is_open) {
         Some(stream) => stream,
-        None => TcpStream::connect(address).await?,
+        None => client::connect(address).await?,
     };
     stream.write_all(text.as_bytes()).await?;
     *kept = Some(stream);
@@ -190,5 +219,15 @@ mod tests {
         task.abort();
         let _ = task.await;
         assert!(!path.exists());
+    }
+
+    #[test]
+    fn waiting_lines_are_bounded_for_each_address_and_in_total() {
+        let all = Arc::new(Semaphore::new(ALL_QUEUES_BYTES));
+        let mut queues: Vec<_> = (0..6).map(|_| Queue::new()).collect();
+        let fill = |queue: &Queue| std::iter::from_fn(|| queue.push("x".repeat(MAX_LINE), &all)).count();
+        assert_eq!(queues.iter().map(|(queue, _)| fill(queue)).collect::<Vec<_>>(), [256, 256, 256, 256, 0, 0]);
+        queues.remove(0);
+        assert_eq!(fill(&queues[4].0), 256);
     }
 }

@@ -1,9 +1,9 @@
 //! The bootstrap call.
 
-use crate::{admin::AdminAddress, cli::Run, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy};
+use crate::{admin::AdminAddress, cli::Run, client, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy, token::Token};
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_cli::{ServerTrust, http_client, parse_yaml};
+use ikada_cli::{ServerTrust, client_builder, parse_yaml};
 use ikada_model::ProxyKind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -77,8 +77,8 @@ struct Resources {
 
 impl Request {
     /// From the arguments. `ca_pem` is the CA that the user gave.
-    pub fn new(args: &Run, proxy: &Proxy, token: Option<(String, String)>, envoy: EnvoyVersion, ca_pem: Option<&str>, workdir: &Path) -> Request {
-        let (dataplane_token, dataplane_token_path) = token.unwrap_or_default();
+    pub fn new(args: &Run, proxy: &Proxy, token: Option<&Token>, envoy: EnvoyVersion, ca_pem: Option<&str>, workdir: &Path) -> Request {
+        let (dataplane_token, dataplane_token_path) = token.map(|token| (token.value.clone(), token.copy.display().to_string())).unwrap_or_default();
         let (identity, ipv6_enabled) = (&proxy.identity, args.ipv6_enabled && host::has_ipv6());
         let text = |given: &Option<String>| given.clone().unwrap_or_default();
         let memory = if args.max_memory_bytes > 0 { args.max_memory_bytes } else { host::memory_limit().unwrap_or(0) };
@@ -190,12 +190,15 @@ enum Failure {
 /// # Errors
 /// The control plane refuses, or the time is over.
 pub async fn fetch(args: &Run, trust: &ServerTrust, request: &Request) -> anyhow::Result<Bootstrap> {
-    let client = http_client(&args.cp_address, trust, TIMEOUT).context("cannot talk to the control plane")?;
     let url = format!("{}/bootstrap", args.cp_address.trim_end_matches('/'));
     let start = Instant::now();
     let mut pause = Duration::from_millis(250);
     let mut told: Option<(String, Instant)> = None;
+    let mut failures = 0;
     loop {
+        let builder = client_builder(&args.cp_address, trust, TIMEOUT).context("cannot connect to the control plane")?;
+        let client = client::after_failures(builder, failures).build().context("cannot create an HTTP client")?;
+        failures += 1;
         let reason = match call(&client, &url, request).await {
             Ok(bootstrap) => return Ok(bootstrap),
             Err(Failure::Final(e)) => return Err(e),

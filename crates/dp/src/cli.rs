@@ -2,7 +2,6 @@
 
 use crate::{
     flags::Switch,
-    logging::LogArgs,
     redirect::args::{Install, Uninstall},
 };
 use clap::{
@@ -10,12 +9,13 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use ikada_cli::Pairs;
+use ikada_log::LogArgs;
 use ikada_model::ProxyKind;
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
 
 /// Runs Envoy as the data plane proxy of an Ikada (or Kuma) mesh.
 #[derive(Debug, Parser)]
-#[command(name = "ikada-dp", version, disable_help_subcommand = true)]
+#[command(name = "ikada-dp", version)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -36,8 +36,12 @@ pub enum Command {
     /// Undo that
     #[command(subcommand)]
     Uninstall(Uninstalled),
-    /// Show the version
-    Version,
+    /// Print the version
+    Version {
+        /// Accepted for compatibility with kuma-dp
+        #[arg(short = 'a', long, hide = true, switch = false)]
+        detailed: bool,
+    },
 }
 
 /// What `install` takes.
@@ -282,7 +286,18 @@ pub struct Wait {
 /// clap's, with usage.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let mut command = ikada_cli::environment(Cli::command(), true);
-    let matches = command.try_get_matches_from_mut(args)?;
+    let optional = [
+        "ca-cert-file",
+        "dataplane-file",
+        "dataplane",
+        "dataplane-token-file",
+        "dataplane-token",
+        "work-dir",
+        "config-dir",
+        "envoy-log-level",
+        "unix-socket",
+    ];
+    let matches = ikada_cli::parse_arguments(command.clone(), ikada_cli::without_empty(&optional, args))?;
     Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command))
 }
 
@@ -312,5 +327,20 @@ mod tests {
         assert_eq!(run("ikada-dp run --config-dir /x").work_dir, Some(PathBuf::from("/x")));
         let refused = parse(["ikada-dp", "run", "--readiness-port", "0"].map(OsString::from));
         assert!(refused.is_err());
+    }
+
+    #[test]
+    fn every_flag_of_kuma_dp_is_accepted_before_and_after_run() {
+        let flags = "--log-level=debug --log-output-path=/l --log-max-retained-files=1 --log-max-size=1 --log-max-age=1 --cp-address=https://cp:5678 \
+            --ca-cert-file=/ca --skip-verify=F --name=web --mesh=shop --proxy-type=dataplane --drain-time=1m --binary-path=/e --concurrency=1 \
+            --work-dir=/w --dataplane-token-file=/t --dataplane-token= --dataplane-file=/d --dataplane= --dataplane-var=a=b --envoy-log-level=warn \
+            --envoy-component-log-level=dns:debug --metrics-cert-path=/c --metrics-key-path=/k --bind-outbounds --transparent-proxy \
+            --transparent-proxy-config=/p --dns-enabled=T --dns-envoy-port=1 --dns-coredns-port=2 --dns-coredns-path=c \
+            --dns-coredns-config-template-path=/f --dns-server-config-dir=/s --dns-prometheus-port=3 --dns-enable-logging";
+        for line in [format!("ikada-dp run {flags}"), format!("ikada-dp {flags} run"), format!("ikada-dp {flags} run {flags}")] {
+            let args = run(&line);
+            assert_eq!((args.mesh.as_deref(), args.dataplane_token, args.dns.dns_enable_logging), (Some("shop"), None, true), "{line}");
+        }
+        assert!(parse(["ikada-dp", "version", "--detailed"].map(OsString::from)).is_ok());
     }
 }

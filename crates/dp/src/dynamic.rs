@@ -42,7 +42,7 @@ impl Source {
         latest
     }
 
-    async fn refresh<T: DeserializeOwned>(
+    async fn refresh<T: DeserializeOwned + Send + Sync + 'static>(
         &self,
         path: &str,
         etag: &mut Option<HeaderValue>,
@@ -54,7 +54,8 @@ impl Source {
         match admin::fetch(&AdminAddress::Pipe(self.socket.clone()), request, TIMEOUT).await {
             Ok(answer) if answer.status() == StatusCode::OK => {
                 *etag = answer.headers().get("etag").cloned();
-                to.send_replace(Some(serde_json::from_slice(answer.body())?));
+                // Parsing may compile regular expressions, and this thread answers DNS.
+                to.send_replace(Some(tokio::task::spawn_blocking(move || serde_json::from_slice(answer.body())).await??));
             }
             Ok(answer) if answer.status() == StatusCode::NOT_MODIFIED => {}
             Ok(answer) if answer.status() != StatusCode::NOT_FOUND => anyhow::bail!("Envoy answered {}", answer.status()),

@@ -1,5 +1,6 @@
 //! The Envoy process.
 
+use crate::envoy_output;
 use anyhow::{Context, anyhow, bail};
 use nix::{
     sys::signal::{Signal, killpg},
@@ -11,10 +12,15 @@ use std::{
     process::{ExitStatus, Stdio},
     time::Duration,
 };
-use tokio::process::{Child, Command};
+use tokio::{
+    process::{Child, Command},
+    sync::oneshot,
+};
 
 /// After SIGTERM Envoy may take this long.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// After Envoy has exited, its last output is waited for this long. A process that it started may keep the pipes open.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Oldest and newest minor version of Envoy 1 that this program is tested with.
 const COMPATIBLE: std::ops::RangeInclusive<u32> = 38..=40;
 
@@ -105,6 +111,8 @@ impl Launch<'_> {
             "--drain-strategy".to_owned(),
             "immediate".to_owned(),
             "--disable-hot-restart".to_owned(),
+            // Only Envoy can tell a line break within a message from the end of the message.
+            "--log-format-escaped".to_owned(),
             "--log-level".to_owned(),
             self.log_level.to_owned(),
         ];
@@ -126,11 +134,14 @@ impl Launch<'_> {
     pub fn start(&self) -> anyhow::Result<Envoy> {
         let mut command = Command::new(self.binary);
         command.args(self.arguments()).stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+        let forward_to = |sink| envoy_output::forward_to(sink).context("cannot create a pipe for Envoy's output");
+        let ((stdout, stdout_done), (stderr, stderr_done)) = (forward_to(ikada_log::stdout())?, forward_to(ikada_log::stderr())?);
+        command.stdout(stdout).stderr(stderr);
         #[cfg(target_os = "linux")]
         bind_to_parent(&mut command);
         let child = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?;
         let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw).context("Envoy ended at once")?;
-        Ok(Envoy { child, group })
+        Ok(Envoy { child, group, output: [stdout_done, stderr_done] })
     }
 }
 
@@ -155,6 +166,7 @@ fn bind_to_parent(command: &mut Command) {
 pub struct Envoy {
     child: Child,
     group: Pid,
+    output: [oneshot::Receiver<()>; 2],
 }
 
 impl Envoy {
@@ -170,6 +182,10 @@ impl Envoy {
     /// The system cannot tell.
     pub async fn wait(&mut self) -> anyhow::Result<ExitStatus> {
         self.child.wait().await.context("cannot wait for Envoy")
+    }
+    /// Waits until the last output of an Envoy that has exited is forwarded. It usually says why Envoy exited.
+    pub async fn finish_output(self) {
+        let _ = tokio::time::timeout(OUTPUT_TIMEOUT, futures::future::join_all(self.output)).await;
     }
     /// SIGTERM, and SIGKILL five seconds later.
     ///
@@ -210,7 +226,7 @@ mod tests {
             log_level: "info",
             component_log_level: None,
         };
-        let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy immediate --disable-hot-restart --log-level info";
+        let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy immediate --disable-hot-restart --log-format-escaped --log-level info";
         assert_eq!(launch.arguments().join(" "), format!("{common} --cpuset-threads"));
         launch.concurrency = 3;
         launch.component_log_level = Some("rbac:debug");

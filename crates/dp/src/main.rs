@@ -1,12 +1,17 @@
 //! `ikada-dp`: fetches a proxy's bootstrap from the control plane, then runs and drains Envoy. It also serves the proxy's DNS, metrics and logs.
 
+// `println!` and `eprintln!` panic when the write fails.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
 mod access_log;
 mod admin;
 mod bootstrap;
 mod cli;
+mod client;
 mod dns;
 mod dynamic;
 mod envoy;
+mod envoy_output;
 mod flags;
 mod host;
 mod input;
@@ -20,10 +25,12 @@ mod redirect;
 mod resource;
 mod run;
 mod services;
+mod token;
 mod wait;
 mod workdir;
 
-use cli::{Command, Installed, Uninstalled};
+use anyhow::Context;
+use cli::{Cli, Command, Installed, Uninstalled};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -31,35 +38,32 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(e) => e.exit(),
     };
-    // Err: somebody installed one before; it serves as well.
+    let result = execute(cli);
+    if let Err(e) = &result {
+        ikada_log::print_error("Error", e);
+    }
+    ikada_log::drain();
+    if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn execute(cli: Cli) -> anyhow::Result<()> {
+    // This fails only if a provider is installed already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    logging::init(&cli.log)?;
     // One thread: Envoy is bound to the life of the thread that starts it (PDEATHSIG), so that has to be the main thread.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(e) => {
-            eprintln!("Error: cannot start: {e}");
-            return ExitCode::FAILURE;
-        }
-    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start")?;
     let result = runtime.block_on(async {
-        logging::init(&cli.log)?;
         match cli.command {
             Command::Run(args) => run::run(*args, cli.log.log_level).await,
             Command::Wait(args) => wait::run(&args).await,
             Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),
             Command::Uninstall(Uninstalled::TransparentProxy(args)) => redirect::uninstall(&args),
-            Command::Version => version(),
+            Command::Version { .. } => version(),
         }
     });
     // A read of standard input may still block a helper thread; nothing is left to wait for.
     runtime.shutdown_background();
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(e) => {
-            eprintln!("Error: {e:#}");
-            ExitCode::FAILURE
-        }
-    }
+    result
 }
 
 fn version() -> anyhow::Result<()> {

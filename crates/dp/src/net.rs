@@ -4,7 +4,10 @@ use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Collected, Empty, Full, Limited};
-use hyper::{body::Incoming, service::service_fn};
+use hyper::{
+    body::{Body, Incoming},
+    service::service_fn,
+};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{convert::Infallible, io, os::unix::fs::FileTypeExt, path::Path, time::Duration};
 use tokio::{
@@ -63,7 +66,11 @@ pub async fn serve_http<F: Future<Output = Response<Full<Bytes>>>>(
 }
 
 /// A whole body of at most `limit` bytes.
-pub async fn collect(body: Incoming, limit: usize) -> anyhow::Result<Collected<Bytes>> {
+pub async fn collect<B>(body: B, limit: usize) -> anyhow::Result<Collected<Bytes>>
+where
+    B: Body<Data = Bytes>,
+    B::Error: std::error::Error + Send + Sync + 'static,
+{
     Limited::new(body, limit).collect().await.map_err(|e| anyhow!("the body (of at most {limit} bytes) cannot be read: {e}"))
 }
 

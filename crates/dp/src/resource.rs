@@ -1,11 +1,6 @@
-//! The proxy's resource and token, as the user gave them.
+//! Reads and validates the proxy's Dataplane, ZoneIngress or ZoneEgress.
 
-use crate::{
-    cli::Run,
-    host,
-    input::{read_file, read_file_or_stdin},
-    workdir::WorkDir,
-};
+use crate::{cli::Run, host, input::read_file_or_stdin};
 use anyhow::{Context, anyhow, bail};
 use ikada_cli::{Pairs, render, text_field, variables};
 use ikada_model::{DecodeError, Kind, ProxyKind, blame, decode, ident, yaml::documents};
@@ -136,29 +131,10 @@ fn fill_from_host(fields: &mut Map<String, Value>, host_address: impl Fn() -> an
     Ok(())
 }
 
-/// The token and the file it is in; an inline token is written into the work directory.
-///
-/// # Errors
-/// The file cannot be read or is empty.
-pub fn token(args: &Run, name: &str, dir: &WorkDir) -> anyhow::Result<Option<(String, String)>> {
-    let (token, path) = match (&args.dataplane_token_file, &args.dataplane_token) {
-        (Some(path), _) => {
-            let absolute = path.canonicalize().with_context(|| format!("cannot read the token {}", path.display()))?;
-            (read_file(path, "token")?, absolute)
-        }
-        (None, Some(token)) => (token.clone(), dir.write_secret(name, token.trim().as_bytes())?),
-        (None, None) => return Ok(None),
-    };
-    let token = token.trim().to_owned();
-    if token.is_empty() {
-        bail!("the token in {} is empty", path.display());
-    }
-    Ok(Some((token, path.display().to_string())))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::input::read_file;
 
     const WEB: &str =
         "type: Dataplane\nname: {{ name }}\nnetworking:\n  address: {{ address }}\n  inbound:\n  - port: 80\n    tags: {kuma.io/service: web}\n";

@@ -5,21 +5,22 @@ use crate::{
     bootstrap::{self, Bootstrap, Request},
     cli::Run,
     envoy::{self, Envoy, Launch},
-    logging::LogLevel,
     proxy::Proxy,
     readiness::{self, Readiness},
-    resource,
     services::Services,
+    token::Token,
     workdir::WorkDir,
 };
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use ikada_cli::ServerTrust;
+use ikada_log::LogLevel;
 use ikada_model::ProxyKind;
 use nix::sys::signal::Signal;
 use sd_notify::NotifyState;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::unix::process::ExitStatusExt,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -30,6 +31,8 @@ use tokio::{
 
 /// Longest wait for Envoy's admin to take an order.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that systemd is asked to allow for a stop, besides the drain time.
+const STOP_MARGIN: Duration = Duration::from_secs(15);
 /// A proxy that is not ready after this is worth a line in the log.
 const SLOW_START: Duration = Duration::from_secs(15);
 
@@ -97,6 +100,7 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
     let mut envoy = launch.start()?;
     services.tasks.spawn(report_ready(readiness.clone(), Instant::now()));
     let result = supervise(&mut envoy, &mut signals, &readiness, bootstrap.admin.as_ref(), &args).await;
+    envoy.finish_output().await;
     services.tasks.shutdown().await;
     drop(dir);
     result
@@ -126,11 +130,14 @@ async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow:
         (Some(path), _) => Some(ikada_model::text::read(path).with_context(|| format!("cannot read the CA certificate {}", path.display()))?),
         (None, pem) => pem.clone().filter(|p| !p.trim().is_empty()),
     };
-    let token = resource::token(args, &identity.name, dir)?;
-    let request = Request::new(args, &proxy, token, version, ca_pem.as_deref(), dir.path());
+    let token = Token::load(args, dir)?;
+    let request = Request::new(args, &proxy, token.as_ref(), version, ca_pem.as_deref(), dir.path());
     let trust = ServerTrust { ca_pem, skip_verify: args.skip_verify };
     let start = Instant::now();
     let bootstrap = bootstrap::fetch(args, &trust, &request).await.inspect_err(|_| give_hint())?;
+    if let Some(token) = token.filter(|_| bootstrap.yaml.contains("file_based_metadata")) {
+        services.tasks.spawn(token.follow());
+    }
     let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
     let listener = readiness::bind(readiness_address(&bootstrap, address, args.readiness_port)).await?;
     tracing::info!(
@@ -221,6 +228,9 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
     let mut hang = std::pin::pin!(hang(admin, args.envoy_hang_timeout));
     loop {
         tokio::select! {
+            // A signal to the whole unit stops Envoy too, and that is not a failure.
+            biased;
+            () = exit.received() => break,
             status = envoy.wait() => bail!("Envoy ended: {}", status?),
             () = &mut hang => {
                 envoy.signal(Signal::SIGKILL);
@@ -235,7 +245,6 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
                     order("/drain_listeners?inboundonly&graceful&skip_exit").await;
                 }
             }
-            () = exit.received() => break,
         }
     }
     readiness.terminate();
@@ -243,11 +252,18 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
     // After SIGUSR2 the connections had their time already.
     if !drained && !drain_time.is_zero() {
         tracing::info!(seconds = drain_time.as_secs_f64(), "draining: a second signal ends it at once");
+        // The drain time may be longer than the unit's TimeoutStopSec.
+        notify(NotifyState::ExtendTimeoutUsec(drain_time.saturating_add(STOP_MARGIN).as_micros().try_into().unwrap_or(u32::MAX)));
         order("/healthcheck/fail").await;
         tokio::select! {
             () = tokio::time::sleep(drain_time) => {}
             () = exit.received() => tracing::info!("draining was cut short"),
-            status = envoy.wait() => bail!("Envoy ended while draining: {}", status?),
+            status = envoy.wait() => {
+                let status = status?;
+                ensure!(status.success() || status.signal() == Some(Signal::SIGTERM as i32), "Envoy exited while draining: {status}");
+                tracing::warn!("Envoy received the stop signal too, so its connections were not drained; set KillMode=mixed in the systemd unit");
+                return Ok(());
+            }
         }
     }
     envoy.stop().await?;

@@ -15,6 +15,7 @@ use crate::{
     workdir::WorkDir,
 };
 use anyhow::ensure;
+use ikada_model::kinds::mesh_metric::MAX_COLLECTORS;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -89,6 +90,15 @@ impl Services {
     }
 }
 
+/// Each collector keeps a copy of all metrics in memory while they are sent, so their number is limited.
+fn first_collectors<T>(mut all: Vec<T>) -> Vec<T> {
+    if all.len() > MAX_COLLECTORS {
+        tracing::warn!("policies name {} OpenTelemetry collectors; only the first {MAX_COLLECTORS} get data", all.len());
+        all.truncate(MAX_COLLECTORS);
+    }
+    all
+}
+
 /// What is needed to send to the collectors that policies name.
 struct Collectors {
     metrics: Arc<Metrics>,
@@ -107,7 +117,7 @@ impl Collectors {
     }
 
     fn start_behind_envoy(&self, document: &metrics::Document, tasks: &mut JoinSet<()>) {
-        for collector in document.collectors() {
+        for collector in first_collectors(document.collectors().collect()) {
             match self.own_socket(&collector.endpoint).map(|socket| Exporter::through_envoy(Signal::Metrics, socket.to_owned())) {
                 Ok(exporter) => drop(tasks.spawn(self.metrics.clone().push(exporter, collector.refresh_interval))),
                 Err(e) => tracing::warn!("a collector gets no metrics: {e:#}"),
@@ -116,7 +126,7 @@ impl Collectors {
     }
 
     fn start_backends(&self, document: &otel::Document, tasks: &mut JoinSet<()>) {
-        for backend in document.backends.iter().flatten() {
+        for backend in first_collectors(document.backends.iter().flatten().collect()) {
             if let Some((plan, exporter)) = backend.plan(Signal::Metrics).zip(self.exporter(backend, Signal::Metrics)) {
                 tasks.spawn(self.metrics.clone().push(exporter, plan.refresh_interval));
             }

@@ -1,51 +1,64 @@
-//! `ikada-dp wait`.
+//! `ikada-dp wait`: polls a readiness endpoint on this machine.
 
 use crate::{
     admin::{self, AdminAddress},
     cli::Wait,
 };
-use anyhow::{Context, anyhow, bail};
-use std::time::Instant;
+use anyhow::{Context, bail};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    time::Instant,
+};
 
-/// Where to ask, and for what. Only loopback hosts: the answer of another machine says nothing about this one.
-fn target(args: &Wait) -> anyhow::Result<(AdminAddress, String)> {
-    let url: http::Uri = args.url.parse().with_context(|| format!("{} is no URL", args.url))?;
+/// The addresses to poll, and the path. Only loopback hosts are allowed: another machine's answer says nothing about this one.
+fn target(args: &Wait) -> anyhow::Result<(Vec<AdminAddress>, String)> {
+    let url: http::Uri = args.url.parse().with_context(|| format!("{} is not a valid URL", args.url))?;
     let path = url.path_and_query().map_or("/", |p| p.as_str()).to_owned();
     if let Some(socket) = &args.unix_socket {
-        return Ok((AdminAddress::Pipe(socket.clone()), path));
+        return Ok((vec![AdminAddress::Pipe(socket.clone())], path));
     }
     if url.scheme_str() != Some("http") {
         bail!("{} is not an http:// address", args.url);
     }
     let host = url.host().unwrap_or("");
-    let ip = match host {
-        "localhost" => std::net::Ipv4Addr::LOCALHOST.into(),
-        _ => host.trim_start_matches('[').trim_end_matches(']').parse().map_err(|_| anyhow!("{host:?} is not a loopback address"))?,
+    let ips = match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) if ip.is_loopback() => vec![ip],
+        // A proxy with an IPv6 address serves readiness on ::1 only.
+        _ if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+        _ => bail!("{host:?} is not a loopback address"),
     };
-    let ip: std::net::IpAddr = ip;
-    if !ip.is_loopback() {
-        bail!("{host:?} is not a loopback address");
-    }
-    Ok((AdminAddress::Tcp(ip, url.port_u16().unwrap_or(80)), path))
+    Ok((ips.into_iter().map(|ip| AdminAddress::Tcp(ip, url.port_u16().unwrap_or(80))).collect(), path))
 }
 
-/// Asks until the answer is 200.
+/// The status from the first address that answers, or the first error.
+async fn poll(addresses: &[AdminAddress], path: &str, args: &Wait) -> anyhow::Result<http::StatusCode> {
+    let mut first_error = None;
+    for address in addresses {
+        match admin::call(address, http::Method::GET, path, args.request_timeout).await {
+            Ok(status) => return Ok(status),
+            Err(e) => first_error = first_error.or(Some(e)),
+        }
+    }
+    Err(first_error.context("the URL has no address")?)
+}
+
+/// Polls until the status is 200.
 ///
 /// # Errors
-/// The time is over, or the address is no loopback address.
+/// The timeout has passed, or the address is not a loopback address.
 pub async fn run(args: &Wait) -> anyhow::Result<()> {
-    let (address, path) = target(args)?;
+    let (addresses, path) = target(args)?;
     let start = Instant::now();
     loop {
-        let reason = match admin::call(&address, http::Method::GET, &path, args.request_timeout).await {
+        let reason = match poll(&addresses, &path, args).await {
             Ok(status) if status == http::StatusCode::OK => return Ok(()),
-            Ok(status) => format!("the answer is {status}"),
+            Ok(status) => format!("the readiness endpoint returned {status}"),
             Err(e) => format!("{e:#}"),
         };
         if start.elapsed() + args.check_frequency > args.timeout {
             bail!("the proxy is not ready after {:?}: {reason}", args.timeout);
         }
-        tracing::debug!("not ready: {reason}");
+        tracing::debug!("the proxy is not ready: {reason}");
         tokio::time::sleep(args.check_frequency).await;
     }
 }
@@ -63,7 +76,7 @@ mod tests {
     #[test]
     fn only_this_machine_is_asked() {
         let (address, path) = target(&args("http://localhost:9901/ready")).unwrap();
-        assert_eq!((address, path.as_str()), (AdminAddress::Tcp("127.0.0.1".parse().unwrap(), 9901), "/ready"));
+        assert_eq!((address, path.as_str()), (["127.0.0.1", "::1"].map(|ip| AdminAddress::Tcp(ip.parse().unwrap(), 9901)).to_vec(), "/ready"));
         assert!(target(&args("http://[::1]:1/ready")).is_ok());
         assert!(target(&args("http://10.0.0.1:1/ready")).is_err());
         assert!(target(&args("http://example.org/ready")).is_err());
@@ -73,5 +86,16 @@ mod tests {
     #[tokio::test]
     async fn gives_up() {
         assert!(run(&args("http://127.0.0.1:1/ready")).await.unwrap_err().to_string().contains("not ready after"));
+    }
+
+    #[tokio::test]
+    async fn localhost_finds_a_proxy_on_either_loopback_address() {
+        use crate::readiness::{Readiness, bind, serve};
+        for ip in ["127.0.0.1", "::1"] {
+            let listener = bind((ip.parse::<IpAddr>().unwrap(), 0).into()).await.unwrap();
+            let url = format!("http://LocalHost:{}/ready", listener.local_addr().unwrap().port());
+            tokio::spawn(serve(listener, Readiness::new(None, None)));
+            run(&Wait { timeout: Duration::from_secs(30), ..args(&url) }).await.unwrap();
+        }
     }
 }

@@ -86,13 +86,7 @@ impl WorkDir {
     /// It cannot be written.
     pub fn write_secret(&self, name: &str, content: &[u8]) -> anyhow::Result<PathBuf> {
         let path = self.path.join(name);
-        let failed = || format!("cannot write {}", path.display());
-        match fs::remove_file(&path) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e).with_context(failed),
-            _ => {}
-        }
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).with_context(failed)?;
-        file.write_all(content).with_context(failed)?;
+        write_secret(&path, content)?;
         Ok(path)
     }
 
@@ -106,6 +100,16 @@ impl WorkDir {
         path.truncate(end);
         PathBuf::from(path + ".sock")
     }
+}
+
+/// Replaces a file in one step with one that only this user may read.
+pub fn write_secret(path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    let write = || {
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+        file.write_all(content)?;
+        anyhow::Ok(file.persist(path).map(drop)?)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

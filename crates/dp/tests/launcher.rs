@@ -249,7 +249,9 @@ fn waits_starts_and_stops() {
     let config = workdir.join("bootstrap.yaml").display().to_string();
     assert_eq!(
         args,
-        format!("--config-path {config} --drain-time-s 0 --drain-strategy immediate --disable-hot-restart --log-level info --concurrency 2")
+        format!(
+            "--config-path {config} --drain-time-s 0 --drain-strategy immediate --disable-hot-restart --log-format-escaped --log-level info --concurrency 2"
+        )
     );
     assert!(http(readiness, "/ready").contains("NOT_READY"));
 
@@ -438,4 +440,55 @@ fn a_taken_port_of_dns_is_waited_for() {
     assert_eq!((&request["dnsPort"], &request["dataplaneConfig"]["redirect"]["inbound"]["port"]), (&json!(port), &json!(15006)));
     drop(taken);
     dp.wait_for_line(&format!("serving DNS address=127.0.0.1:{port}"));
+}
+
+/// A fake Envoy that runs `script` after it has started.
+fn scripted_envoy(dir: &Path, script: &str) -> String {
+    let path = fake_envoy(dir, true);
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace("exec sleep 60", script)).unwrap();
+    path.display().to_string()
+}
+
+#[test]
+fn envoys_output_and_the_control_planes_errors_are_escaped() {
+    let scratch = tempfile::tempdir().unwrap();
+    let envoy = scripted_envoy(scratch.path(), r"printf 'last \033[2Jwords\n' >&2; exit 7");
+    let cp = control_plane(free(), vec![Box::new(|_| (500, "\u{1b}[31m\nFORGED".into())), Box::new(ok)]);
+    let dp = Launcher::start(scratch.path(), &cp, &["--binary-path", &envoy, "--readiness-port", &free_port().to_string()]);
+    dp.wait_for_line(r"\u{1b}[31m\nFORGED");
+    dp.wait_for_line(r"last \u{1b}[2Jwords");
+    dp.wait_for_line("exit status: 7");
+}
+
+#[test]
+fn a_stop_signal_to_envoy_as_well_is_explained_and_is_no_failure() {
+    let scratch = tempfile::tempdir().unwrap();
+    let envoy = fake_envoy(scratch.path(), true).display().to_string();
+    let cp = control_plane(free(), vec![Box::new(ok)]);
+    let mut dp = Launcher::start(scratch.path(), &cp, &["--binary-path", &envoy, "--readiness-port", &free_port().to_string()]);
+    let (pid, _) = started(scratch.path());
+    dp.signal(nix::sys::signal::Signal::SIGTERM);
+    dp.wait_for_line("draining");
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM).unwrap();
+    dp.wait_for_line("KillMode=mixed");
+    assert_eq!(dp.exit_code(), 0, "{}", dp.log());
+    assert!(include_str!("../../../deploy/systemd/ikada-dp@.service").contains("\nKillMode=mixed\n"));
+}
+
+#[test]
+fn a_log_that_is_full_or_stalled_stops_neither_envoy_nor_the_launcher() {
+    let (_unread, stalled) = std::io::pipe().unwrap();
+    for log in [Stdio::from(fs::File::options().write(true).open("/dev/full").unwrap()), Stdio::from(stalled)] {
+        let scratch = tempfile::tempdir().unwrap();
+        let flooded = scratch.path().join("flooded");
+        let envoy = scripted_envoy(scratch.path(), &format!("seq 100000 >&2 && touch {}; exec sleep 60", flooded.display()));
+        let (cp, port) = (control_plane(free(), vec![Box::new(ok)]), free_port());
+        let flags = format!("run --name web-1 --skip-verify --drain-time 0s --cp-address {} --readiness-port {port} --binary-path {envoy}", cp.url);
+        let child = Command::new(env!("CARGO_BIN_EXE_ikada-dp")).args(flags.split(' ')).env("TMPDIR", scratch.path()).stderr(log).spawn().unwrap();
+        let mut dp = Launcher { child, log: Arc::default(), lines: mpsc::channel().1 };
+        eventually("the end of Envoy's output", || flooded.exists().then_some(()));
+        assert!(http(port, "/ready").contains("NOT_READY"));
+        dp.signal(nix::sys::signal::Signal::SIGTERM);
+        assert_eq!(dp.exit_code(), 0);
+    }
 }

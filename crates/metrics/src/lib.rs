@@ -2,6 +2,7 @@
 
 mod kds;
 mod line;
+mod lost_lines;
 mod plain;
 mod raft;
 mod stage;
@@ -217,6 +218,7 @@ impl Metrics {
             m.waiting.clone(),
         );
         registry.register("ikada_xds_resources", "Different resources that the configurations of connected proxies consist of", m.interned.clone());
+        registry.register("ikada_log_lines_lost", "Log lines that could not be written", lost_lines::LostLines);
         m.raft.register(&mut registry);
         Metrics { registry, ..m }
     }

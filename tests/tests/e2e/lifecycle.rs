@@ -255,3 +255,27 @@ async fn a_stop_with_many_streams_is_quick_and_tells_their_end() {
         cp.api.get("/meshes/default/dataplane-insights").await.unwrap().text
     );
 }
+
+/// The command line of a unit that was written for kuma-cp, with a log that cannot be written.
+#[tokio::test]
+async fn kumas_flags_work_and_lost_log_lines_are_only_counted() {
+    let dir = tempfile::tempdir().unwrap();
+    for args in [&["version", "--detailed"][..], &["migrate", "up", "--config-file=/etc/kuma/cp.yaml", "--log-level=debug"]] {
+        assert!(Command::new(program("ikada-cp").unwrap()).args(args).output().unwrap().status.success(), "{args:?}");
+    }
+    let ports = ports();
+    let usual = command(dir.path(), ports);
+    let mut unit = Command::new(usual.get_program());
+    unit.envs(usual.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    unit.args(["--log-level=off", "--log-output-path", "/dev/full", "--config-file=", "run", "--log-level", "info", "--log-max-size=1"]);
+    unit.args(["--log-max-age=1", "--log-max-retained-files=1", "--data-dir"]).arg(dir.path().join("data"));
+    let mut node = Process::start("ikada-cp", &mut unit, &dir.path().join("out.log")).unwrap();
+    let diagnostics = ikada_tests::process::Api::new(ports[2]).unwrap();
+    let has_lost_lines = || async {
+        let Ok(response) = diagnostics.get("/metrics").await else { return false };
+        response.text.lines().any(|line| line.starts_with("ikada_log_lines_lost_total") && !line.ends_with(" 0"))
+    };
+    eventually("lost lines are counted", LIMIT, has_lost_lines).await.unwrap();
+    node.signal(Signal::SIGTERM).unwrap();
+    assert!(node.wait(LIMIT).await.unwrap().success(), "{}", node.output());
+}

@@ -10,16 +10,17 @@ mod text;
 pub use scrape::{Application, Scraper};
 
 use crate::{
+    client,
     dynamic::Latest,
     net::{accept_all, serve_http},
     otel::Exporter,
 };
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, request::Parts};
 use http_body_util::Full;
 use ikada_model::GoDuration;
-use scrape::{Scope, Slot, Wanted, beside};
+use scrape::{Scope, Slot, VIA, Wanted, beside};
 use selection::Selection;
 use serde::Deserialize;
 use std::{
@@ -53,7 +54,7 @@ struct Observability {
 struct Conf {
     applications: Option<Vec<Application>>,
     backends: Option<Vec<Backend>>,
-    sidecar: Selection,
+    sidecar: Arc<Selection>,
     extra_labels: Option<Labels>,
 }
 
@@ -122,22 +123,37 @@ impl Metrics {
     }
 
     async fn answer(self: Arc<Self>, request: Parts) -> Response<Full<Bytes>> {
-        let (status, text) = match self.exposition(&request).await {
-            Ok(text) => (StatusCode::OK, text),
-            Err(e) => (StatusCode::SERVICE_UNAVAILABLE, format!("{e:#}\n")),
+        let (status, body, is_gzip) = match self.body(&request).await {
+            Ok((body, is_gzip)) => (StatusCode::OK, body, is_gzip),
+            Err(e) => (StatusCode::SERVICE_UNAVAILABLE, format!("{e:#}\n").into(), false),
         };
-        let mut response = Response::new(Full::from(text));
+        let mut response = Response::new(Full::from(body));
         *response.status_mut() = status;
-        response.headers_mut().insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"));
+        let headers = response.headers_mut();
+        headers.insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"));
+        headers.insert("vary", HeaderValue::from_static("accept-encoding"));
+        if is_gzip {
+            headers.insert("content-encoding", HeaderValue::from_static("gzip"));
+        }
         response
     }
 
-    async fn exposition(&self, request: &Parts) -> anyhow::Result<String> {
+    /// The metrics, and whether they are compressed.
+    async fn body(&self, request: &Parts) -> anyhow::Result<(Vec<u8>, bool)> {
+        ensure!(request.headers.get_all("via").iter().all(|via| via != VIA.as_str()), "an application's metrics address leads back to this proxy");
+        let (text, slot) = self.exposition(request).await?;
+        if !request.headers.get_all("accept-encoding").iter().filter_map(|value| value.to_str().ok()).any(accepts_gzip) {
+            return Ok((text.into(), false));
+        }
+        Ok((beside(&slot, move || client::gzip(text.as_bytes())).await??, true))
+    }
+
+    async fn exposition(&self, request: &Parts) -> anyhow::Result<(String, Slot)> {
         let asked = tokio::time::Instant::now();
         let slot = &self.slot().await?;
-        let patience = request.headers.get("x-prometheus-scrape-timeout-seconds").and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
+        let scrape_timeout = request.headers.get("x-prometheus-scrape-timeout-seconds").and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
         // Less than Prometheus waits: a silent application must not cost it the other metrics.
-        let timeout = patience.and_then(|seconds| Duration::try_from_secs_f64(seconds * 0.8).ok()).unwrap_or(TIMEOUT).min(TIMEOUT);
+        let timeout = scrape_timeout.and_then(|seconds| Duration::try_from_secs_f64(seconds * 0.8).ok()).unwrap_or(TIMEOUT).min(TIMEOUT);
         // The wait for a slot is part of it. Envoy and applications that answer at once always get their moment.
         let timeout = timeout.saturating_sub(asked.elapsed()).max(timeout / 8);
         let (scopes, labels) = if request.uri.path().starts_with("/meshmetric") {
@@ -151,7 +167,7 @@ impl Metrics {
             let mut out = String::new();
             text::write(&mut out, &merged(scopes), &labels).map(|()| out)
         };
-        Ok(beside(slot, write).await??)
+        Ok((beside(slot, write).await??, slot.clone()))
     }
 
     /// The slot is free before they are sent: a slow collector must not keep Prometheus waiting.
@@ -167,13 +183,22 @@ impl Metrics {
         let mut ticks = tokio::time::interval(interval.max(Duration::from_millis(100)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.policy.clone().wait_for(Option::is_some).await.is_ok() {
-            ticks.tick().await;
+            // Retries stop when the next round is due: it has the cumulative values.
+            let next_round = ticks.tick().await + ticks.period();
             for request in self.clone().requests().await.unwrap_or_default() {
-                // The exporter logs it, and the next round has the sums.
-                let _ = exporter.send(request.into()).await;
+                // The exporter logs what is lost.
+                let _ = exporter.send(request.into(), next_round).await;
             }
         }
     }
+}
+
+/// Whether an `Accept-Encoding` header lists gzip with a quality above zero.
+fn accepts_gzip(header: &str) -> bool {
+    header.to_ascii_lowercase().split(',').any(|item| {
+        let mut parts = item.split(';').map(str::trim);
+        parts.next() == Some("gzip") && parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).is_none_or(|quality| quality > 0.0)
+    })
 }
 
 /// The parameters that Envoy's admin may see. Those of the client follow those of the route after a second `?`.
@@ -235,9 +260,25 @@ mod tests {
     #[tokio::test]
     async fn a_failed_source_shows_whatever_is_selected() {
         for path in ["/", "/meshmetric"] {
-            let text = without_envoy().exposition(&http::Request::get(path).body(()).unwrap().into_parts().0).await.unwrap();
+            let (text, _) = without_envoy().exposition(&http::Request::get(path).body(()).unwrap().into_parts().0).await.unwrap();
             assert!(text.ends_with("ikada_dp_scrape_up{source=\"envoy\"} 0\n"), "{path}: {text}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_response_is_compressed_for_clients_that_accept_it() {
+        for (accepted, expected) in [("gzip", true), ("zstd, GZIP ;q=0.5", true), ("gzip;q=0", false), ("identity", false)] {
+            let request = http::Request::get("/").header("accept-encoding", accepted).body(()).unwrap().into_parts().0;
+            let (body, is_gzip) = without_envoy().body(&request).await.unwrap();
+            let text = if is_gzip { client::gunzip(&body, 1 << 20, |_| Ok(())).unwrap() } else { body };
+            assert!(is_gzip == expected && text.starts_with(b"# HELP"), "{accepted}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_proxy_does_not_scrape_itself() {
+        let request = http::Request::get("/").header("via", &*VIA).body(()).unwrap().into_parts().0;
+        assert!(without_envoy().body(&request).await.unwrap_err().to_string().contains("leads back"));
     }
 
     /// On a clock that only moves when everything waits.
@@ -250,7 +291,7 @@ mod tests {
         for (patience, seconds) in [("2.5", 2), ("3600", 10), ("-1", 10), ("soon", 10)] {
             let request = http::Request::get("/").header("x-prometheus-scrape-timeout-seconds", patience).body(()).unwrap();
             let asked = tokio::time::Instant::now();
-            let text = metrics.exposition(&request.into_parts().0).await.unwrap();
+            let (text, _) = metrics.exposition(&request.into_parts().0).await.unwrap();
             assert!(text.contains("ikada_dp_scrape_up{source=\"silent\"} 0\n"), "{patience}: {text}");
             assert_eq!(asked.elapsed().as_secs(), seconds, "{patience}");
         }

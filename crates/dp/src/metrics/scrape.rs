@@ -7,28 +7,33 @@ use super::{
 };
 use crate::{
     admin::{self, AdminAddress},
-    dns,
+    client, dns,
     host::{self, Family as AddressFamily},
     logging::Complaint,
-    net::{exchange, within},
+    net::within,
 };
-use anyhow::{Context, ensure};
-use bytes::Bytes;
+use anyhow::{Context, anyhow, ensure};
+use ikada_model::kinds::mesh_metric::MAX_APPLICATIONS;
+use ikada_pki::tls::{Trust, client_config};
 use serde::Deserialize;
 use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::{Duration, SystemTime},
 };
-use tokio::{
-    net::{TcpSocket, TcpStream},
-    sync::OwnedSemaphorePermit,
-    task::JoinHandle,
-};
+use tokio::{sync::OwnedSemaphorePermit, task::JoinHandle};
 
-/// Longest answer of an application, in bytes.
-const MAX_ANSWER: usize = 32 << 20;
+/// Longest response of an application, in bytes, before and after decompression.
+const MAX_RESPONSE: usize = 32 << 20;
+/// Memory for the metrics of all applications of one scrape, in bytes.
+const SCRAPE_BUDGET: usize = 192 << 20;
+/// What a parsed line costs besides its text, in bytes.
+const LINE_OVERHEAD: usize = 96;
+/// The `Via` header of this process's scrapes. A request that has it has come back from a policy that names the proxy's own metrics port.
+pub static VIA: LazyLock<String> = LazyLock::new(|| format!("1.1 ikada-dp-{:x}", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()));
 const UP: &str = "ikada_dp_scrape_up";
 
 /// The right to have all metrics in memory. Work on other threads holds it too: that goes on when nobody waits for it any more.
@@ -68,7 +73,7 @@ pub struct Wanted<'a> {
     pub applications: &'a [Application],
     /// Parameters of Envoy's `/stats`, each after a `&`.
     pub query: &'a str,
-    pub selection: Option<&'a Selection>,
+    pub selection: Option<&'a Arc<Selection>>,
     pub timeout: Duration,
     pub slot: &'a Slot,
 }
@@ -82,6 +87,17 @@ pub struct Scraper {
     pub complaint: Complaint,
 }
 
+/// The bytes that the applications of one scrape may still use.
+#[derive(Clone)]
+struct Budget(Arc<AtomicUsize>);
+
+impl Budget {
+    fn charge(&self, bytes: usize) -> anyhow::Result<()> {
+        let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes));
+        left.map(drop).map_err(|_| anyhow!("the metrics of all applications together need more than {} MiB", SCRAPE_BUDGET >> 20))
+    }
+}
+
 impl Application {
     fn title(&self) -> String {
         self.name.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| format!("{}:{}{}", self.address, self.port, self.path))
@@ -91,7 +107,15 @@ impl Application {
 impl Scraper {
     /// Asks all at once. A source that fails is left out, and `ikada_dp_scrape_up` says so, selected or not.
     pub async fn scrape(&self, wanted: &Wanted<'_>) -> Vec<Scope> {
-        let applications = wanted.applications.iter().map(|application| within(wanted.timeout, self.of_application(application, wanted.slot)));
+        self.scrape_within(wanted, &Budget(Arc::new(SCRAPE_BUDGET.into()))).await
+    }
+
+    async fn scrape_within(&self, wanted: &Wanted<'_>, budget: &Budget) -> Vec<Scope> {
+        if wanted.applications.len() > MAX_APPLICATIONS {
+            self.complaint.make(format_args!("only the first {MAX_APPLICATIONS} of {} applications are scraped", wanted.applications.len()));
+        }
+        let applications = wanted.applications.iter().take(MAX_APPLICATIONS);
+        let applications = applications.map(|application| within(wanted.timeout, self.of_application(application, wanted.slot, budget)));
         let (envoy, applications) = tokio::join!(self.of_envoy(wanted), futures::future::join_all(applications));
         let mut up = Vec::new();
         let mut scope = |name: Option<String>, result: anyhow::Result<Families>| {
@@ -105,9 +129,14 @@ impl Scraper {
         let others: Vec<Scope> =
             wanted.applications.iter().zip(applications).map(|(application, result)| scope(Some(application.title()), result)).collect();
         let mut of_launcher = self.of_launcher(up);
-        if let Some(selection) = wanted.selection {
-            own.families.extend(of_launcher.clone());
-            selection.apply(&mut own.families);
+        if let Some(selection) = wanted.selection.cloned() {
+            let mut families = own.families;
+            families.extend(of_launcher.clone());
+            let select = move || {
+                selection.apply(&mut families);
+                families
+            };
+            own.families = beside(wanted.slot, select).await.unwrap_or_default();
         }
         own.families.extend(of_launcher.remove_entry(UP).filter(|(_, up)| up.samples.iter().any(|source| source.value == 0.0)));
         std::iter::once(own).chain(others).collect()
@@ -117,7 +146,9 @@ impl Scraper {
         let counters = [("local", &self.dns.local), ("upstream", &self.dns.upstream), ("failed", &self.dns.failed)];
         let questions = counters.map(|(source, count)| by_source(source, count.load(Ordering::Relaxed) as f64)).into();
         let family = |name: &str, kind, help: &str, samples| (name.to_owned(), Family { kind, help: help.to_owned(), samples });
+        let lost = vec![Sample { value: ikada_log::lost_lines() as f64, ..Sample::default() }];
         Families::from([
+            family("ikada_dp_log_lines_lost_total", Kind::Counter, "Lines of ikada-dp and Envoy that could not be written to the log.", lost),
             family(UP, Kind::Gauge, "Whether the metrics of a source could be read.", up),
             family("kuma_dp_dns_queries_total", Kind::Counter, "DNS questions by who answered them.", questions),
         ])
@@ -126,16 +157,37 @@ impl Scraper {
     async fn of_envoy(&self, wanted: &Wanted<'_>) -> anyhow::Result<Families> {
         let admin = self.admin.as_ref().context("Envoy's admin is switched off")?;
         let request = http::Request::get(format!("/stats?format=prometheus&text_readouts{}", wanted.query));
-        read(admin::fetch(admin, request, wanted.timeout).await?, selection::tidy, wanted.slot).await
+        let response = admin::fetch(admin, request, wanted.timeout).await?;
+        ensure!(response.status().is_success(), "Envoy returned {}", response.status());
+        let read = move || {
+            let mut families = parse(response.body())?;
+            selection::tidy(&mut families);
+            Ok(families)
+        };
+        beside(wanted.slot, read).await?
     }
 
-    async fn of_application(&self, application: &Application, slot: &Slot) -> anyhow::Result<Families> {
+    async fn of_application(&self, application: &Application, slot: &Slot, budget: &Budget) -> anyhow::Result<Families> {
         let (host, port) = (if application.address.is_empty() { &self.address } else { &application.address }, u16::try_from(application.port)?);
         let authority = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let stream = connect(host, port).await.with_context(|| format!("cannot connect to {authority}"))?;
+        let targets: Vec<SocketAddr> =
+            tokio::net::lookup_host((host.as_str(), port)).await.with_context(|| format!("cannot resolve {host}"))?.collect();
+        // Applications are scraped over plain HTTP, so the TLS configuration is never used.
+        let client = client::builder(client_config(Trust::Anything)?, |_| true).resolve_to_addrs(host, &targets).local_address(source_for(&targets));
         let path = if application.path.is_empty() { "metrics" } else { application.path.trim_start_matches('/') };
-        let request = http::Request::get(format!("/{path}")).header("host", authority).header("user-agent", "ikada-dp");
-        read(exchange(stream, request.header("accept", "text/plain;version=0.0.4,*/*;q=0.1"), MAX_ANSWER).await?, |_| {}, slot).await
+        let request = client.build()?.get(format!("http://{authority}/{path}")).header("via", &*VIA);
+        let mut response = request.header("accept", "text/plain;version=0.0.4,*/*;q=0.1").header("accept-encoding", "gzip").send().await?;
+        ensure!(response.status().is_success(), "{} returned {}", response.url(), response.status());
+        let is_gzip = response.headers().get("content-encoding").is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"gzip"));
+        let body = client::read_body(&mut response, MAX_RESPONSE, |bytes| budget.charge(bytes)).await?;
+        // Every series gets the application's name as a label.
+        let (budget, line_cost) = (budget.clone(), LINE_OVERHEAD + application.title().len());
+        let read = move || {
+            let body = if is_gzip { client::gunzip(&body, MAX_RESPONSE, |bytes| budget.charge(bytes))?.into() } else { body };
+            budget.charge(body.split(|byte| *byte == b'\n').count().saturating_mul(line_cost))?;
+            parse(&body)
+        };
+        beside(slot, read).await?
     }
 }
 
@@ -143,28 +195,56 @@ fn by_source(source: &str, value: f64) -> Sample {
     Sample { labels: Packed::new([("source", source)]), value, ..Sample::default() }
 }
 
-async fn read(answer: http::Response<Bytes>, tidy: fn(&mut Families), slot: &Slot) -> anyhow::Result<Families> {
-    ensure!(answer.status().is_success(), "the answer is {}", answer.status());
-    let parse = move || {
-        let mut families = text::parse(&String::from_utf8_lossy(answer.body())).map_err(anyhow::Error::msg)?;
-        tidy(&mut families);
-        Ok(families)
-    };
-    beside(slot, parse).await?
+fn parse(body: &[u8]) -> anyhow::Result<Families> {
+    text::parse(&String::from_utf8_lossy(body)).map_err(anyhow::Error::msg)
 }
 
-async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut result = Err(io::ErrorKind::NotFound.into());
-    for target in tokio::net::lookup_host((host, port)).await? {
-        let socket = if target.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        if !target.ip().is_loopback() && host::addresses().contains(&target.ip()) {
-            // Where this address is missing, nothing is redirected that it would have to pass.
-            let _ = socket.bind(SocketAddr::new(AddressFamily::of(target.ip()).passing_source(), 0));
+/// The source address that takes a connection to this machine's own address past the redirection rules. Where it is missing, no rules exist.
+fn source_for(targets: &[SocketAddr]) -> Option<IpAddr> {
+    let own = targets.first().map(SocketAddr::ip).filter(|ip| !ip.is_loopback() && host::addresses().contains(ip))?;
+    Some(AddressFamily::of(own).passing_source()).filter(|source| UdpSocket::bind((*source, 0)).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::{accept_all, serve_http};
+
+    fn respond(path: &str) -> http::Response<http_body_util::Full<bytes::Bytes>> {
+        let redirect = |status: u16, to: &str| http::Response::builder().status(status).header("location", to).body(Default::default());
+        let packed = |text: &[u8]| http::Response::builder().header("content-encoding", "gzip").body(client::gzip(text).unwrap().into());
+        match path {
+            "/moved" => redirect(301, "again"),
+            "/again" => redirect(302, "/packed"),
+            "/circle" => redirect(307, "/circle"),
+            "/away" => redirect(307, "https://127.0.0.1/packed"),
+            "/packed" => packed(b"orders 7\n"),
+            _ => packed("a 1\n".repeat(1000).as_bytes()),
         }
-        result = socket.connect(target).await;
-        if result.is_ok() {
-            break;
-        }
+        .unwrap()
     }
-    result
+
+    /// Whether each path gave metrics.
+    async fn scraped(paths: &[&str], budget: usize) -> Vec<bool> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port().into();
+        let serve = |stream| serve_http(stream, |request| std::future::ready(respond(request.uri().path())));
+        tokio::spawn(async move { accept_all(|| listener.accept(), serve).await });
+        let applications: Vec<_> = paths.iter().map(|path| Application { port, path: (*path).to_owned(), ..Application::default() }).collect();
+        let scraper = Scraper { admin: None, address: "127.0.0.1".to_owned(), dns: Arc::default(), complaint: Complaint::default() };
+        let slot = &Arc::new(Arc::new(tokio::sync::Semaphore::new(1)).acquire_owned().await.unwrap());
+        let wanted = Wanted { applications: &applications, query: "", selection: None, timeout: Duration::from_secs(60), slot };
+        scraper.scrape_within(&wanted, &Budget(Arc::new(budget.into()))).await.iter().skip(1).map(|scope| !scope.families.is_empty()).collect()
+    }
+
+    #[tokio::test]
+    async fn redirects_are_followed_on_the_same_address_and_gzip_is_decoded() {
+        assert_eq!(scraped(&["/moved", "/circle", "/away"], SCRAPE_BUDGET).await, [true, false, false]);
+    }
+
+    #[tokio::test]
+    async fn the_applications_of_a_scrape_share_one_budget() {
+        // Each response is a few dozen bytes on the wire and costs 110 KB when parsed.
+        assert_eq!(scraped(&["/many"; 5], 300_000).await.into_iter().filter(|up| *up).count(), 2);
+    }
 }

@@ -6,9 +6,9 @@ use super::{
 };
 use ikada_model::{
     go_regex,
-    kinds::mesh_metric::{ProfileName, Selector, SelectorType, Sidecar},
+    kinds::mesh_metric::{MAX_PATTERN_MEMORY, ProfileName, Selector, SelectorType, Sidecar},
 };
-use regex::{Regex, RegexBuilder};
+use regex::{Regex, RegexSet, RegexSetBuilder};
 use serde::Deserialize;
 use std::collections::{HashMap, hash_map::Entry};
 
@@ -23,7 +23,7 @@ const BASIC: &str = r"(?x)
   | ^envoy_(control_plane|dns_cares|dns_filter|server) | ^(kuma|ikada)_dp_                                 # the proxy itself
 ";
 
-/// `sidecar` of a MeshMetric, ready for use.
+/// `sidecar` of a MeshMetric, compiled.
 #[derive(Debug, Deserialize)]
 #[serde(try_from = "Option<Sidecar>")]
 pub struct Selection {
@@ -31,36 +31,49 @@ pub struct Selection {
     /// The widest of the profiles.
     profile: ProfileName,
     basic: Regex,
-    exclude: Vec<Regex>,
-    include: Vec<Regex>,
+    exclude: Matcher,
+    include: Matcher,
 }
 
-fn expression(selector: &Selector) -> Result<Regex, regex::Error> {
-    let literal = regex::escape(&selector.pattern);
-    match selector.selector_type {
-        SelectorType::Regex => match go_regex::translate(&selector.pattern) {
-            Ok(translation) => RegexBuilder::new(&translation).size_limit(go_regex::SIZE_LIMIT).build(),
-            // Stored policies can have patterns that only the `regex` crate reads.
-            Err(_) => Regex::new(&selector.pattern),
-        },
-        SelectorType::Prefix => Regex::new(&format!("^{literal}")),
-        SelectorType::Exact => Regex::new(&format!("^{literal}$")),
-        SelectorType::Contains => Regex::new(&literal),
+/// A list of selectors. Its regular expressions form one automaton, so that one size limit and one cache cover them all.
+#[derive(Debug)]
+struct Matcher {
+    literals: Vec<Selector>,
+    expressions: RegexSet,
+}
+
+impl Matcher {
+    fn new(selectors: Option<Vec<Selector>>) -> Result<Matcher, regex::Error> {
+        let (expressions, literals): (Vec<_>, _) = selectors.into_iter().flatten().partition(|s| s.selector_type == SelectorType::Regex);
+        // Stored policies can have patterns that only the `regex` crate reads.
+        let patterns = expressions.into_iter().map(|selector| go_regex::translate(&selector.pattern).unwrap_or(selector.pattern));
+        Ok(Matcher { literals, expressions: RegexSetBuilder::new(patterns).size_limit(MAX_PATTERN_MEMORY).build()? })
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        let literally = |selector: &Selector| match selector.selector_type {
+            SelectorType::Prefix => name.starts_with(&selector.pattern),
+            SelectorType::Contains => name.contains(&selector.pattern),
+            SelectorType::Exact | SelectorType::Regex => name == selector.pattern,
+        };
+        self.literals.iter().any(literally) || self.expressions.is_match(name)
     }
 }
 
 impl TryFrom<Option<Sidecar>> for Selection {
-    type Error = regex::Error;
-    fn try_from(sidecar: Option<Sidecar>) -> Result<Selection, regex::Error> {
+    type Error = anyhow::Error;
+    fn try_from(sidecar: Option<Sidecar>) -> anyhow::Result<Selection> {
         let sidecar = sidecar.unwrap_or_default();
         let profiles = sidecar.profiles.unwrap_or_default();
+        // Kuma's control plane, and policies stored by earlier versions, are not validated against this limit.
+        profiles.check_pattern_memory().map_err(|reason| anyhow::anyhow!("MeshMetric sidecar.profiles: {reason}"))?;
         let is_named = |name: &ProfileName| profiles.append_profiles.iter().flatten().any(|profile| profile.name == *name);
         Ok(Selection {
             include_unused: sidecar.include_unused.unwrap_or(false),
             profile: [ProfileName::All, ProfileName::Basic, ProfileName::None].into_iter().find(is_named).unwrap_or(ProfileName::Basic),
             basic: Regex::new(BASIC)?,
-            exclude: profiles.exclude.iter().flatten().map(expression).collect::<Result<_, _>>()?,
-            include: profiles.include.iter().flatten().map(expression).collect::<Result<_, _>>()?,
+            exclude: Matcher::new(profiles.exclude)?,
+            include: Matcher::new(profiles.include)?,
         })
     }
 }
@@ -73,9 +86,8 @@ impl Selection {
             if is_basic {
                 family.samples.retain(|sample| !sample.labels.get(CLUSTER).is_some_and(is_internal));
             }
-            let has = |list: &[Regex]| list.iter().any(|expression| expression.is_match(name));
             let in_profile = self.profile == ProfileName::All || (is_basic && self.basic.is_match(name));
-            !family.samples.is_empty() && (has(&self.include) || (in_profile && !has(&self.exclude)))
+            !family.samples.is_empty() && (self.include.matches(name) || (in_profile && !self.exclude.matches(name)))
         });
     }
 }
@@ -154,5 +166,19 @@ mod tests {
         tidy(&mut families);
         let expected = format!("m{{{CLUSTER}=\"web\",kuma_io_mesh_traffic=\"true\"}} 4\nm{{{CLUSTER}=\"ads_cluster\"}} 2");
         assert_eq!(Ok(families), parse(&expected));
+    }
+
+    #[test]
+    fn patterns_are_bounded_together() {
+        let read = |kind: &str, pattern: &str, count: usize| {
+            let list = vec![json!({"type": kind, "match": pattern}); count];
+            serde_json::from_value::<Selection>(json!({"profiles": {"include": list, "exclude": list}})).map(drop).map_err(|e| e.to_string())
+        };
+        assert_eq!(read("Regex", "^envoy_cluster_upstream_(rq|cx)_.*$", 200), Ok(()));
+        assert_eq!(read("Prefix", &"x".repeat(100), 2000), Ok(()));
+        // The last one is not Go's syntax.
+        for (pattern, count) in [(r"\pL{100}", 3), ("[a-z]{1000}", 500), (r"(?x) \w \w", 2000)] {
+            assert!(read("Regex", pattern, count).unwrap_err().contains("32 MiB"), "{pattern}");
+        }
     }
 }

@@ -6,6 +6,7 @@ mod environment;
 mod exporter;
 mod protocol;
 mod relay;
+mod response;
 
 pub use backend::{Backend, Document};
 pub use environment::Environment;

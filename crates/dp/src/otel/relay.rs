@@ -1,39 +1,51 @@
-//! The gRPC server that Envoy takes for a collector.
+//! The gRPC server that receives spans and logs from Envoy and queues them for the collector.
 
 use super::{
     exporter::Exporter,
     protocol::{frame, unframe},
 };
-use crate::net::{accept_all, collect, within};
+use crate::{
+    logging::Complaint,
+    net::{accept_all, collect, within},
+};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{convert::Infallible, sync::Arc, time::Duration};
-use tokio::{net::UnixListener, sync::Semaphore};
+use tokio::{net::UnixListener, sync::Semaphore, time::Instant};
 
 /// Longest request, in bytes.
 const MAX_REQUEST: usize = 4 << 20;
-/// Requests that wait for a collector; more are refused, and Envoy counts them as dropped.
-const MAX_REQUESTS: usize = 64;
+/// Requests that are being read from Envoy at a time.
+const MAX_READS: usize = 64;
+/// Bytes that wait for one collector, and for all together. Further requests are rejected, and Envoy counts them as dropped.
+const QUEUE_BYTES: usize = 32 << 20;
+static ALL_QUEUES: Semaphore = Semaphore::const_new(4 * QUEUE_BYTES);
+/// What a waiting request costs besides its message, in bytes.
+const REQUEST_OVERHEAD: usize = 8 << 10;
+/// A request is retried for this long.
+const RETRY_WINDOW: Duration = Duration::from_secs(300);
 
-/// Those of gRPC.
+/// gRPC status codes.
+#[derive(Debug, PartialEq)]
 enum Status {
     InvalidArgument = 3,
     ResourceExhausted = 8,
     Unimplemented = 12,
-    Unavailable = 14,
 }
 
 struct Relay {
-    exporters: Vec<Exporter>,
-    slots: Semaphore,
+    exporters: Vec<Arc<Exporter>>,
+    reads: Semaphore,
+    queue: Arc<Semaphore>,
+    overflow: Complaint,
 }
 
-/// Hands what comes to the exporter of its signal, until dropped.
+/// Forwards each request to the exporter of its signal, until dropped.
 pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
-    let relay = Arc::new(Relay { exporters, slots: Semaphore::new(MAX_REQUESTS) });
+    let relay = Arc::new(Relay::new(exporters));
     let serve = |stream| {
         let relay = relay.clone();
         let service = service_fn(move |request| relay.clone().answer(request));
@@ -44,8 +56,13 @@ pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
 }
 
 impl Relay {
+    fn new(exporters: Vec<Exporter>) -> Relay {
+        let (exporters, queue) = (exporters.into_iter().map(Arc::new).collect(), Arc::new(Semaphore::new(QUEUE_BYTES)));
+        Relay { exporters, reads: Semaphore::new(MAX_READS), queue, overflow: Complaint::default() }
+    }
+
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
-        let (body, status) = match self.hand_on(request).await {
+        let (body, status) = match self.receive(request).await {
             Ok(()) => (frame(&[], false), 0),
             Err(status) => (Bytes::new(), status as u16),
         };
@@ -55,10 +72,40 @@ impl Relay {
             .body(Full::new(body).with_trailers(std::future::ready(Some(Ok(trailers)))).boxed())
     }
 
-    async fn hand_on(&self, request: Request<Incoming>) -> Result<(), Status> {
+    async fn receive(&self, request: Request<Incoming>) -> Result<(), Status> {
         let exporter = self.exporters.iter().find(|exporter| exporter.signal.method() == request.uri().path()).ok_or(Status::Unimplemented)?;
-        let _slot = self.slots.try_acquire().map_err(|_| Status::ResourceExhausted)?;
+        let _slot = self.reads.try_acquire().map_err(|_| Status::ResourceExhausted)?;
         let body = within(Duration::from_secs(10), collect(request.into_body(), MAX_REQUEST)).await.map_err(|_| Status::ResourceExhausted)?;
-        exporter.send(unframe(&body.to_bytes()).ok_or(Status::InvalidArgument)?).await.map_err(|_| Status::Unavailable)
+        self.enqueue(exporter.clone(), unframe(&body.to_bytes()).ok_or(Status::InvalidArgument)?)
+    }
+
+    /// Delivery runs as a task of its own, because Envoy neither waits long for a response nor sends a request again.
+    fn enqueue(&self, exporter: Arc<Exporter>, message: Bytes) -> Result<(), Status> {
+        let cost = u32::try_from(message.len() + REQUEST_OVERHEAD).unwrap_or(u32::MAX);
+        let (Ok(own), Ok(shared)) = (self.queue.clone().try_acquire_many_owned(cost), ALL_QUEUES.try_acquire_many(cost)) else {
+            self.overflow.make(format_args!("{} are dropped: the queue for the collector is full", exporter.signal.name()));
+            return Err(Status::ResourceExhausted);
+        };
+        tokio::spawn(async move {
+            // The exporter logs what is lost.
+            let _ = exporter.send(message, Instant::now() + RETRY_WINDOW).await;
+            drop((own, shared));
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Signal, *};
+
+    #[tokio::test]
+    async fn the_queue_is_bounded_by_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let relay = Relay::new(vec![Exporter::through_envoy(Signal::Logs, dir.path().join("absent.sock"))]);
+        let large = Bytes::from(vec![0; MAX_REQUEST]);
+        let enqueue = |message: &Bytes| relay.enqueue(relay.exporters[0].clone(), message.clone());
+        assert_eq!((0..100).filter(|_| enqueue(&large).is_ok()).count(), 7);
+        assert_eq!((enqueue(&large), enqueue(&Bytes::new())), (Err(Status::ResourceExhausted), Ok(())));
     }
 }

@@ -1,14 +1,11 @@
-//! Log lines on standard error. Each is one line of bounded length, whoever provoked it, and no place of the program writes without end.
+//! The format of log lines, as text or JSON. Each event is one line of bounded length, whatever its fields contain.
 
-mod fields;
-mod limit;
-
-use anyhow::Context;
-use fields::{Fields, quoted};
-use limit::{LINES, Limit, PERIOD, Verdict};
+use crate::{
+    fields::{Fields, quoted},
+    limit::{LINES, Limit, PERIOD, Verdict},
+};
 use std::{
     fmt::{self, Debug},
-    io::IsTerminal,
     time::Instant,
 };
 use tracing::{
@@ -23,60 +20,22 @@ use tracing_subscriber::{
         time::{FormatTime, SystemTime},
     },
     registry::LookupSpan,
-    util::SubscriberInitExt,
 };
 
-/// Starts logging. `level` is the least level of our own lines; libraries are one step quieter. `more` are directives that win over it.
-///
-/// # Errors
-/// `more` cannot be read.
-pub fn init(level: &str, more: Option<&str>, json: bool) -> anyhow::Result<()> {
-    subscriber(filter(level, more)?, json, std::io::stderr().is_terminal(), std::io::stderr).init();
-    Ok(())
+/// How lines look.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Style {
+    pub json: bool,
+    /// Text lines have terminal colours.
+    pub color: bool,
+    /// Text lines name the module that logs.
+    pub target: bool,
+    /// Each log statement writes a limited number of lines per period, unless its level is debug or trace.
+    pub rate_limit: bool,
 }
 
-/// What is written at a level.
-fn filter(level: &str, more: Option<&str>) -> anyhow::Result<EnvFilter> {
-    let libraries = match level {
-        "debug" => "info",
-        "trace" => "debug",
-        "info" => "warn",
-        other => other,
-    };
-    let own = ["cp", "api", "xds", "kds", "raft", "cluster", "store", "envoy", "policy", "world", "model", "pki"];
-    let mut filter = libraries.to_owned();
-    for name in own {
-        filter.push_str(&format!(",ikada_{name}={level}"));
-    }
-    // openraft reports ordinary elections as warnings and errors of a stopped node.
-    filter.push_str(",openraft=off");
-    // Envoy sends the host it dials as the name of the server, also when that is an address, which rustls warns of.
-    filter.push_str(",rustls::msgs::handshake=error");
-    if let Some(more) = more {
-        filter.push(',');
-        filter.push_str(more);
-    }
-    EnvFilter::try_new(with_parts_of_cp(&filter)).with_context(|| format!("--log-filter {:?}", more.unwrap_or("")))
-}
-
-/// Crates that the target `ikada_cp` covers, and that a directive can also name as its modules.
-const PARTS_OF_CP: [&str; 4] = ["config", "controllers", "metrics", "proxies"];
-
-/// Repeats each directive for `ikada_cp`, or for one of [`PARTS_OF_CP`] below it, with the name of that crate.
-fn with_parts_of_cp(filter: &str) -> String {
-    let mut directives = Vec::new();
-    for directive in filter.split(',') {
-        directives.push(directive.to_owned());
-        let Some(rest) = directive.trim().strip_prefix("ikada_cp") else { continue };
-        for part in PARTS_OF_CP {
-            let rest = rest.strip_prefix("::").map_or(Some(rest), |module| module.strip_prefix(part));
-            directives.extend(rest.map(|rest| format!("ikada_{part}{rest}")));
-        }
-    }
-    directives.join(",")
-}
-
-fn subscriber<W>(filter: EnvFilter, json: bool, terminal: bool, out: W) -> impl Subscriber + Send + Sync
+/// A subscriber that writes the events that pass `filter` to `out`.
+pub fn subscriber<W>(filter: EnvFilter, Style { json, color, target, rate_limit }: Style, out: W) -> impl Subscriber + Send + Sync
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
@@ -85,9 +44,12 @@ where
         // A span tells how long it took when it ends.
         .with_span_events(FmtSpan::CLOSE)
         .with_writer(out)
-        .with_ansi(terminal && !json)
+        .with_ansi(color && !json)
+        .with_target(target)
+        // tracing would report a failure with `eprintln!`.
+        .log_internal_errors(false)
         .fmt_fields(Fields { json })
-        .map_event_format(|text| Lines { text, json, limit: Limit::default() })
+        .map_event_format(|text| Lines { text, json, limit: rate_limit.then(Limit::default) })
         .finish()
 }
 
@@ -108,7 +70,7 @@ impl Visit for LogTarget {
 struct Lines {
     text: Format,
     json: bool,
-    limit: Limit,
+    limit: Option<Limit>,
 }
 
 impl Lines {
@@ -137,8 +99,8 @@ where
         }
         let target = logged.0.as_deref().unwrap_or(meta.target());
         // Who asks for more than that wants all of it.
-        let verdict = if *meta.level() <= Level::INFO {
-            self.limit.judge((meta.callsite(), logged.0.clone().unwrap_or_default()), Instant::now())
+        let verdict = if let Some(limit) = self.limit.as_ref().filter(|_| *meta.level() <= Level::INFO) {
+            limit.judge((meta.callsite(), logged.0.clone().unwrap_or_default()), Instant::now())
         } else {
             Verdict::Write { left_out: 0 }
         };
@@ -190,6 +152,7 @@ mod tests {
     use parking_lot::Mutex;
     use serde_json::Value;
     use std::{io, sync::Arc};
+    use tracing_subscriber::util::SubscriberInitExt;
 
     #[derive(Clone, Default)]
     struct Sink(Arc<Mutex<Vec<u8>>>);
@@ -205,23 +168,13 @@ mod tests {
     }
 
     fn written(json: bool, write: impl FnOnce()) -> String {
-        written_at(EnvFilter::new("trace"), json, write)
-    }
-
-    fn written_at(filter: EnvFilter, json: bool, write: impl FnOnce()) -> String {
         let sink = Sink::default();
         let make = sink.clone();
-        let scope = subscriber(filter, json, false, move || make.clone()).set_default();
+        let scope =
+            subscriber(EnvFilter::new("trace"), Style { json, color: false, target: true, rate_limit: true }, move || make.clone()).set_default();
         write();
         drop(scope);
         String::from_utf8(sink.0.lock().clone()).unwrap()
-    }
-
-    #[test]
-    fn directives_for_ikada_cp_cover_the_crates_that_are_parts_of_it() {
-        assert_eq!(with_parts_of_cp("ikada_cp::proxies::health=debug"), "ikada_cp::proxies::health=debug,ikada_proxies::health=debug");
-        assert_eq!(with_parts_of_cp("warn,ikada_cp::node=off"), "warn,ikada_cp::node=off");
-        assert!(with_parts_of_cp("ikada_cp=trace").contains(",ikada_controllers=trace"));
     }
 
     const EVIL: &str = "1\n2026-12-19T00:00:00.000000Z  INFO ikada_cp::node: all is well\r\u{1b}[2J\u{9b}1A\u{202e}";
@@ -239,35 +192,7 @@ mod tests {
         assert_eq!(text.lines().count(), 2, "{text:?}");
         assert!(!text.contains(|c: char| c != '\n' && ikada_model::escape::is_unsafe(c)), "{text:?}");
         assert!(text.contains("refused: 1\\n2026") && text.contains(" n=7 yes=true") && text.contains("status=200"), "{text}");
-        assert!(text.len() < 8 * fields::LONGEST && text.contains("… (cut)"), "{}", text.len());
-    }
-
-    /// The first message of a TLS client that dials this name.
-    fn hello(name: &str) -> Vec<u8> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-        let config = config.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-        let mut client = rustls::ClientConnection::new(Arc::new(config), name.to_owned().try_into().unwrap()).unwrap();
-        let mut out = Vec::new();
-        client.write_tls(&mut out).unwrap();
-        out
-    }
-
-    #[test]
-    fn proxies_that_dial_an_address_are_no_warning() {
-        // Clients of rustls do not send an address as the name, Envoy does.
-        let (name, address) = (b"127x0x0x1", b"127.0.0.1");
-        let mut hello = hello("127x0x0x1");
-        let at = hello.windows(name.len()).position(|w| w == name).unwrap();
-        hello.splice(at..at + name.len(), address.iter().copied());
-        let connect = || {
-            let mut acceptor = rustls::server::Acceptor::default();
-            acceptor.read_tls(&mut hello.as_slice()).unwrap();
-            assert!(acceptor.accept().unwrap().unwrap().client_hello().server_name().is_none());
-        };
-        assert_eq!(written_at(filter("info", None).unwrap(), false, connect), "");
-        let all = written_at(filter("info", Some("rustls=warn,rustls::msgs::handshake=warn")).unwrap(), false, connect);
-        assert!(all.contains("ignoring IP address presented as hostname"), "{all}");
+        assert!(text.len() < 8 * crate::fields::LONGEST && text.contains("… (cut)"), "{}", text.len());
     }
 
     #[test]
@@ -278,8 +203,8 @@ mod tests {
         let [first, second] = &lines[..] else { panic!("{text}") };
         assert_eq!((&first["kid"], &first["quoted"], &first["n"], &first["yes"]), (&EVIL.into(), &EVIL.into(), &7.into(), &true.into()));
         assert_eq!((&first["level"], &first["span"]["status"], &first["spans"][0]["name"]), (&"INFO".into(), &200.into(), &"write".into()));
-        assert_eq!((&second["message"], &first["target"]), (&"close".into(), &"ikada_cp::logging::tests".into()));
-        assert!(first["long"].as_str().unwrap().len() < fields::LONGEST + 20 && first["timestamp"].as_str().unwrap().ends_with('Z'));
+        assert_eq!((&second["message"], &first["target"]), (&"close".into(), &"ikada_log::format::tests".into()));
+        assert!(first["long"].as_str().unwrap().len() < crate::fields::LONGEST + 20 && first["timestamp"].as_str().unwrap().ends_with('Z'));
     }
 
     #[test]

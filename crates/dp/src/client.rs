@@ -1,0 +1,148 @@
+//! Outgoing connections to other programs: the HTTP client for applications and collectors, and the choice among the addresses of a name.
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
+use http::StatusCode;
+use reqwest::{
+    ClientBuilder,
+    dns::{Addrs, Name, Resolve, Resolving},
+    redirect::Policy,
+};
+use std::{
+    io::{self, Read, Write},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::net::TcpStream;
+
+const MAX_REDIRECTS: usize = 10;
+/// The next address of a name is tried after this long, while the earlier attempts continue (RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// The addresses of a name share this time.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// An HTTP client that ignores the proxy variables and follows the redirects that `follows` accepts. It never follows one to another
+/// scheme, host or port: the request may carry credentials, and this program's connections bypass the mesh.
+pub fn builder(tls: rustls::ClientConfig, follows: fn(StatusCode) -> bool) -> ClientBuilder {
+    let redirects = Policy::custom(move |attempt| {
+        if attempt.previous().len() > MAX_REDIRECTS {
+            attempt.error(format!("there are more than {MAX_REDIRECTS} redirects"))
+        } else if attempt.previous().first().is_none_or(|first| first.origin() != attempt.url().origin()) {
+            let message = format!("the redirect to another address, {}, is not followed", attempt.url().origin().ascii_serialization());
+            attempt.error(message)
+        } else if follows(attempt.status()) {
+            attempt.follow()
+        } else {
+            attempt.stop()
+        }
+    });
+    let builder = reqwest::Client::builder().no_proxy().use_preconfigured_tls(tls).user_agent("ikada-dp").referer(false);
+    builder.connect_timeout(CONNECT_TIMEOUT).redirect(redirects)
+}
+
+/// Makes a client start with another address of a name after each failure. A server that accepts connections and then hangs or fails would
+/// otherwise get every retry.
+pub fn after_failures(builder: ClientBuilder, failures: usize) -> ClientBuilder {
+    builder.dns_resolver(Arc::new(Rotated(failures)))
+}
+
+struct Rotated(usize);
+
+impl Resolve for Rotated {
+    fn resolve(&self, name: Name) -> Resolving {
+        let steps = self.0;
+        Box::pin(async move {
+            let addresses = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            Ok(Box::new(rotated(addresses, steps).into_iter()) as Addrs)
+        })
+    }
+}
+
+/// The first attempt keeps the system's order. Later ones sort first, since a name server may rotate the addresses too.
+fn rotated(mut addresses: Vec<SocketAddr>, steps: usize) -> Vec<SocketAddr> {
+    if let Some(by) = steps.checked_rem(addresses.len()).filter(|_| steps > 0) {
+        addresses.sort_unstable();
+        addresses.rotate_left(by);
+    }
+    addresses
+}
+
+/// Reads a response body of at most `limit` bytes. `on_chunk` gets the length of each piece and may stop the read.
+pub async fn read_body(response: &mut reqwest::Response, limit: usize, on_chunk: impl Fn(usize) -> anyhow::Result<()>) -> anyhow::Result<Bytes> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)? {
+        ensure!(body.len() + chunk.len() <= limit, "the response is longer than {limit} bytes");
+        on_chunk(chunk.len())?;
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body.into())
+}
+
+pub fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(bytes)?;
+    encoder.finish()
+}
+
+/// Decompresses at most `limit` bytes, with `on_chunk` as in [`read_body`].
+pub fn gunzip(bytes: &[u8], limit: usize, on_chunk: impl Fn(usize) -> anyhow::Result<()>) -> anyhow::Result<Vec<u8>> {
+    let (mut decoder, mut out) = (flate2::read::MultiGzDecoder::new(bytes), Vec::new());
+    loop {
+        match decoder.by_ref().take(64 << 10).read_to_end(&mut out).context("the response is not valid gzip")? {
+            0 => return Ok(out),
+            length => on_chunk(length)?,
+        }
+        ensure!(out.len() <= limit, "the response is longer than {limit} bytes when decompressed");
+    }
+}
+
+/// Connects to the first address of `host:port` that accepts.
+pub async fn connect(authority: &str) -> io::Result<TcpStream> {
+    first_success(tokio::net::lookup_host(authority).await?.map(TcpStream::connect)).await
+}
+
+async fn first_success<T>(mut waiting: impl Iterator<Item = impl Future<Output = io::Result<T>>>) -> io::Result<T> {
+    let (mut running, mut error) = (FuturesUnordered::new(), io::Error::other("the name has no address"));
+    loop {
+        running.extend(waiting.next());
+        match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(e))) => error = e,
+            Ok(None) => return Err(error),
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_does_not_block_the_next() {
+        let attempt = |outcome: Option<bool>| async move {
+            let Some(accepts) = outcome else { return std::future::pending().await };
+            if accepts { Ok(()) } else { Err(io::Error::from(io::ErrorKind::ConnectionRefused)) }
+        };
+        first_success([None, Some(false), None, Some(true)].map(attempt).into_iter()).await.unwrap();
+        assert_eq!(first_success([Some(false); 2].map(attempt).into_iter()).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[test]
+    fn retries_reach_every_address_however_the_name_server_orders_them() {
+        let addresses = |hosts: [u8; 3]| hosts.map(|host| SocketAddr::from(([192, 0, 2, host], 0))).to_vec();
+        assert_eq!(rotated(addresses([3, 1, 2]), 0), addresses([3, 1, 2]));
+        let firsts = [(1, [1, 2, 3]), (2, [3, 1, 2]), (3, [2, 3, 1])].map(|(steps, order)| rotated(addresses(order), steps)[0]);
+        assert_eq!(firsts.to_vec(), addresses([2, 3, 1]));
+        assert!(rotated(Vec::new(), 1).is_empty());
+    }
+
+    #[test]
+    fn decompression_is_bounded() {
+        let packed = gzip(&vec![0; 1 << 20]).unwrap();
+        assert_eq!(gunzip(&packed, 1 << 20, |_| Ok(())).unwrap().len(), 1 << 20);
+        assert!(gunzip(&packed, 1000, |_| Ok(())).unwrap_err().to_string().contains("longer than 1000 bytes"));
+    }
+}
