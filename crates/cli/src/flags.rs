@@ -38,8 +38,9 @@ impl Items {
 
 fn split_note<T: std::fmt::Debug>(flag: &str, parts: &[T], example: &str) -> Option<String> {
     let all = || parts.iter().map(|p| format!("{p:?}")).collect::<Vec<_>>().join(" and ");
-    (parts.len() > 1)
-        .then(|| format!("{flag}: commas separate, as in kumactl: this is {}. One that holds a comma is written {flag} '\"{example}\"'", all()))
+    (parts.len() > 1).then(|| {
+        format!("{flag}: commas separate values, as in kumactl, so this is {}. To keep a comma in a value, write {flag} '\"{example}\"'", all())
+    })
 }
 
 /// `key=value[,key=value]`, for clap. With one `=` everything behind it is the value, commas too; with more, commas separate pairs,

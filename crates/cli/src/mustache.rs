@@ -129,7 +129,7 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
             let mut parts = trimmed.split_whitespace();
             match (parts.next(), parts.next(), parts.next()) {
                 (Some(o), Some(c), None) => (open, close) = (o, c),
-                _ => return Err(fail(start, "a delimiter tag needs two delimiters".to_owned())),
+                _ => return Err(fail(start, "a delimiter tag must set an opening and a closing delimiter".to_owned())),
             }
             continue;
         }

@@ -19,8 +19,8 @@ pub fn text_field<'f>(fields: &'f Map<String, Value>, name: &str) -> Result<&'f 
     match fields.get(name) {
         None | Some(Value::Null) => Ok(""),
         Some(Value::String(text)) => Ok(text),
-        Some(other @ (Value::Bool(_) | Value::Number(_))) => Err(format!("{name}: must be text, not {other}: put it in quotes")),
-        Some(_) => Err(format!("{name}: must be text")),
+        Some(other @ (Value::Bool(_) | Value::Number(_))) => Err(format!("{name}: must be a string, not {other}: put it in quotes")),
+        Some(_) => Err(format!("{name}: must be a string")),
     }
 }
 

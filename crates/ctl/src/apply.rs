@@ -258,8 +258,8 @@ mod tests {
         assert_eq!(errors("type: mesh\nname: a\n"), ["failed to parse resource: invalid resource type \"mesh\"; did you mean Mesh?"]);
         assert!(errors("apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\n")[0].contains("form of Kubernetes"));
         // Without quotes these are a boolean and a number, and the default mesh would take their place.
-        assert_eq!(errors("type: Secret\nname: a\nmesh: no\n"), ["mesh: must be text, not false: put it in quotes"]);
-        assert_eq!(errors("type: Mesh\nname: 12\n"), ["name: must be text, not 12: put it in quotes"]);
+        assert_eq!(errors("type: Secret\nname: a\nmesh: no\n"), ["mesh: must be a string, not false: put it in quotes"]);
+        assert_eq!(errors("type: Mesh\nname: 12\n"), ["name: must be a string, not 12: put it in quotes"]);
         let extra = ready("type: Mesh\nname: a\nremarks: checked\n", "default").ok().unwrap();
         assert_eq!(extra.warnings, ["remarks: unknown field, it has no effect"]);
     }

@@ -1,4 +1,4 @@
-//! The access log streamer: Envoy writes lines into a FIFO, each goes to the TCP address that it names.
+//! Forwards access logs over TCP. Envoy writes lines into a FIFO, and each line names its destination address.
 
 use crate::{client, logging::Complaint, net::within};
 use anyhow::Context;
@@ -95,7 +95,7 @@ impl Streamer {
     pub fn create(path: &Path) -> anyhow::Result<Streamer> {
         use nix::sys::stat::Mode;
         use std::os::unix::fs::PermissionsExt;
-        let failed = || format!("cannot make the access log pipe {}", path.display());
+        let failed = || format!("cannot create the access log pipe {}", path.display());
         nix::unistd::mkfifo(path, Mode::from_bits_truncate(0o666)).with_context(failed)?;
         // The umask may have taken bits.
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).with_context(failed)?;
@@ -140,7 +140,7 @@ impl Streamer {
                 queue
             });
             if queue.push(text, &all_queues).is_none() {
-                complaint.make(format_args!("access log lines are dropped: their receiver is away or too slow"));
+                complaint.make(format_args!("access log lines are dropped: their receiver is unreachable or too slow"));
             }
             // Envoy writes thousands of lines at once; the senders get their turn in between.
             tokio::task::coop::consume_budget().await;

@@ -1,4 +1,4 @@
-//! The bootstrap call.
+//! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
 use crate::{admin::AdminAddress, cli::Run, client, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy, token::Token};
 use anyhow::{Context, anyhow, bail};
@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Version of Kuma whose contract this program speaks; control planes check compatibility by it.
+/// Version of Kuma that this program reports; control planes check compatibility by it.
 pub const KUMA_VERSION: &str = "2.14.3";
 /// One call may take this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -205,7 +205,7 @@ pub async fn fetch(args: &Run, trust: &ServerTrust, request: &Request) -> anyhow
             Err(Failure::Again(reason)) => reason,
         };
         if start.elapsed() + pause > args.retry_max_duration {
-            bail!("gave up after {:?}: {reason}", args.retry_max_duration);
+            bail!("the control plane sent no bootstrap configuration within {:?} (--retry-max-duration): {reason}", args.retry_max_duration);
         }
         // Once per reason, then twice a minute.
         if told.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() > Duration::from_secs(30)) {
@@ -234,11 +234,11 @@ fn unreachable(error: reqwest::Error) -> Failure {
     }
     if is_certificate_error(&error) {
         return Failure::Final(anyhow!(
-            "the control plane's certificate is not trusted ({cause}): give its CA with --ca-cert-file, and an address that the certificate names"
+            "the control plane's certificate is not trusted ({cause}): set --ca-cert-file to its CA, and use a --cp-address that the certificate names"
         ));
     }
     if error.is_timeout() {
-        return Failure::Again("no answer in time".to_owned());
+        return Failure::Again("the request timed out".to_owned());
     }
     Failure::Again(cause.to_string())
 }
@@ -249,28 +249,28 @@ async fn call(client: &reqwest::Client, url: &str, request: &Request) -> Result<
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
         if body.len() + chunk.len() > MAX_ANSWER {
-            return Err(Failure::Final(anyhow!("the control plane's answer is longer than {MAX_ANSWER} bytes")));
+            return Err(Failure::Final(anyhow!("the control plane's response is longer than {MAX_ANSWER} bytes")));
         }
         body.extend_from_slice(&chunk);
     }
     let text = String::from_utf8_lossy(&body);
     match status.as_u16() {
         200 => read(&body).map_err(Failure::Final),
-        404 if text.trim().is_empty() => Err(Failure::Again("the Dataplane or its mesh is not there yet".to_owned())),
+        404 if text.trim().is_empty() => Err(Failure::Again("the Dataplane or its mesh does not exist yet".to_owned())),
         404 => Err(Failure::Final(anyhow!(
-            "{url} is not the control plane's data plane server ({}): its port is 5678 by default, 5681 and 5682 are the API's",
+            "{url} is not the control plane's data plane server ({}): that server's default port is 5678, while 5681 and 5682 serve the REST API",
             text.trim()
         ))),
-        code @ 400..=499 if text.trim().is_empty() => Err(Failure::Final(anyhow!("the control plane refused the request (status {code})"))),
+        code @ 400..=499 if text.trim().is_empty() => Err(Failure::Final(anyhow!("the control plane rejected the request (status {code})"))),
         400..=499 => Err(Failure::Final(anyhow!("Invalid request: {}", text.trim()))),
-        code => Err(Failure::Again(format!("it answered with status {code} {}", text.trim()).trim_end().to_owned())),
+        code => Err(Failure::Again(format!("it returned status {code} {}", text.trim()).trim_end().to_owned())),
     }
 }
 
 fn read(body: &[u8]) -> anyhow::Result<Bootstrap> {
-    let response: Response = serde_json::from_slice(body).context("the control plane's answer cannot be read")?;
+    let response: Response = serde_json::from_slice(body).context("the control plane's response cannot be read")?;
     let yaml = STANDARD.decode(&response.bootstrap).context("the bootstrap configuration is not base64")?;
-    let yaml = String::from_utf8(yaml).context("the bootstrap configuration is not text")?;
+    let yaml = String::from_utf8(yaml).context("the bootstrap configuration is not UTF-8")?;
     let config = parse_yaml(&yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
     let SidecarConfiguration { networking, metrics } = response.kuma_sidecar_configuration;
     Ok(Bootstrap { admin: admin(&config)?, address: networking.address, aggregate: metrics.aggregate.unwrap_or_default(), yaml })

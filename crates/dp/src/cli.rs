@@ -1,4 +1,4 @@
-//! Arguments and environment. Every `KUMA_…` variable is read as `IKADA_…` too; the latter wins, flags win over both.
+//! Flags and environment variables. Every `KUMA_…` variable can also be written `IKADA_…`, which takes precedence. Flags override both.
 
 use crate::{
     flags::Switch,
@@ -13,7 +13,7 @@ use ikada_log::LogArgs;
 use ikada_model::ProxyKind;
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
 
-/// Runs Envoy as the data plane proxy of an Ikada (or Kuma) mesh.
+/// Run Envoy as the data plane proxy of an Ikada (or Kuma) mesh.
 #[derive(Debug, Parser)]
 #[command(name = "ikada-dp", version)]
 pub struct Cli {
@@ -30,10 +30,10 @@ pub enum Command {
     Run(Box<Run>),
     /// Wait until a proxy is ready
     Wait(Wait),
-    /// Set this machine up for the mesh
+    /// Install the transparent proxy rules
     #[command(subcommand)]
     Install(Installed),
-    /// Undo that
+    /// Remove the transparent proxy rules
     #[command(subcommand)]
     Uninstall(Uninstalled),
     /// Print the version
@@ -54,13 +54,13 @@ pub enum Installed {
 /// What `uninstall` takes.
 #[derive(Debug, Subcommand)]
 pub enum Uninstalled {
-    /// Remove the rules that redirect this machine's traffic, and no others
+    /// Remove the rules that redirect this machine's traffic; other firewall rules stay
     TransparentProxy(Uninstall),
 }
 
 /// `run`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = "Every KUMA_… variable may be written IKADA_… as well.
+#[command(after_help = "Every KUMA_… variable can also be written IKADA_….
 
 Examples:
   ikada-dp run --dataplane-file web.yaml --dataplane-token-file web.token --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem
@@ -69,92 +69,92 @@ Examples:
   ikada-dp run -d web.yaml --dataplane-token-file web.token --transparent-proxy
   ikada-dp run --proxy-type ingress -d zone-ingress.yaml --dataplane-token-file zone.token
 
-A file without name or networking.address gets the host's.
+If the file has no name or no networking.address, this machine's host name or address is used.
 With -v the file is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.")]
 pub struct Run {
-    /// Address of the control plane's data plane server
+    /// Connect to the control plane's data plane server at this address
     #[arg(long, env = "KUMA_CONTROL_PLANE_URL", default_value = "https://localhost:5678", value_name = "URL")]
     pub cp_address: String,
-    /// File with the CA (PEM) of the control plane's certificate; the control plane's own self-signed certificate will do
+    /// Verify the control plane with the CA in this PEM file, or with its self-signed certificate
     /// [default: the system's CAs]
     #[arg(long, env = "KUMA_CONTROL_PLANE_CA_CERT_FILE", value_name = "FILE")]
     pub ca_cert_file: Option<PathBuf>,
     #[arg(long, env = "KUMA_CONTROL_PLANE_CA_CERT", hide = true, hide_env_values = true)]
     pub ca_cert: Option<String>,
-    /// Do not check the control plane's certificate
+    /// Do not verify the control plane's certificate
     #[arg(long, env = "KUMA_CONTROL_PLANE_TLS_SKIP_VERIFY", switch = false)]
     pub skip_verify: bool,
-    /// Name of a Dataplane that the control plane has already, in place of --dataplane-file
+    /// Use the Dataplane with this name that is stored in the control plane, instead of --dataplane-file
     #[arg(long, env = "KUMA_DATAPLANE_NAME")]
     pub name: Option<String>,
-    /// Its mesh [default: default]
+    /// Look for the Dataplane of --name in this mesh [default: default]
     #[arg(long, env = "KUMA_DATAPLANE_MESH")]
     pub mesh: Option<String>,
-    /// Kind of proxy: ingress and egress take a ZoneIngress or ZoneEgress as --dataplane-file, and a zone token
+    /// Run this type of proxy; ingress and egress need a ZoneIngress or ZoneEgress as --dataplane-file, and a zone token
     #[arg(long, env = "KUMA_DATAPLANE_PROXY_TYPE", default_value = "dataplane", value_parser = proxy_kinds())]
     pub proxy_type: ProxyKind,
-    /// File with the Dataplane in YAML or JSON, - for standard input
+    /// Read the Dataplane from this YAML or JSON file; - means standard input
     #[arg(short = 'd', long, env = "KUMA_DATAPLANE_RUNTIME_RESOURCE_PATH", value_name = "FILE", conflicts_with = "dataplane")]
     pub dataplane_file: Option<PathBuf>,
-    /// The Dataplane itself, in place of a file
+    /// Use this Dataplane definition instead of a file
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_RESOURCE", value_name = "YAML")]
     pub dataplane: Option<String>,
-    /// Template variables of the Dataplane (repeatable)
+    /// Set template variables in the Dataplane definition (repeatable)
     #[arg(short = 'v', long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub dataplane_var: Vec<Pairs>,
-    /// File with the token of this Dataplane (ikadactl generate dataplane-token)
+    /// Read the proxy's token from this file; create one with `ikadactl generate dataplane-token`
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TOKEN_PATH", value_name = "FILE", conflicts_with = "dataplane_token")]
     pub dataplane_token_file: Option<PathBuf>,
-    /// The token itself
+    /// Use this token instead of a token file
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TOKEN", value_name = "JWT", hide_env_values = true)]
     pub dataplane_token: Option<String>,
-    /// How long connections may finish after SIGTERM or SIGINT; a second signal ends everything at once
+    /// Drain connections for this long after SIGTERM or SIGINT; a second signal stops the proxy at once
     #[arg(long, env = "KUMA_DATAPLANE_DRAIN_TIME", default_value = "30s", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub drain_time: Duration,
-    /// Envoy: a path, or a name that is looked for in PATH, in the working directory and beside this program
+    /// Run this Envoy binary; a bare name is searched in PATH, in the working directory and beside ikada-dp
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH", default_value = "envoy", value_name = "FILE")]
     pub binary_path: PathBuf,
-    /// Number of Envoy's worker threads; 0: one per CPU that this process may use
+    /// Run this many Envoy worker threads; 0 means one per available CPU
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", default_value_t = 0)]
     pub concurrency: u32,
-    /// Directory of configuration and sockets [default: a temporary one]
+    /// Keep the bootstrap configuration and sockets in this directory [default: a temporary directory]
     #[arg(long, alias = "config-dir", env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_name = "DIR")]
     pub work_dir: Option<PathBuf>,
-    /// Log level of Envoy [default: that of this program]
+    /// Set Envoy's log level [default: the value of --log-level]
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_ENVOY_LOG_LEVEL", value_name = "LEVEL")]
     pub envoy_log_level: Option<String>,
-    /// Log levels of Envoy's components, e.g. upstream:debug,connection:trace
+    /// Set log levels for components of Envoy, for example upstream:debug,connection:trace
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_ENVOY_COMPONENT_LOG_LEVEL", value_name = "LEVELS")]
     pub envoy_component_log_level: Option<String>,
-    /// Port of this program's own /ready on 127.0.0.1; every proxy of a machine needs its own
+    /// Serve /ready on this loopback port; each proxy on a machine needs its own
     #[arg(long, env = "KUMA_READINESS_PORT", default_value_t = 9902, value_parser = clap::value_parser!(u16).range(1..))]
     pub readiness_port: u16,
-    /// How long Envoy may leave its admin unanswered before it is killed and this program ends; 0s: for ever
+    /// Kill Envoy and exit if its admin API does not respond for this long; 0s disables the check
     #[arg(long, env = "IKADA_DATAPLANE_ENVOY_HANG_TIMEOUT", default_value = "2m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub envoy_hang_timeout: Duration,
-    /// The machine's traffic is redirected to the proxy (ikada-dp install transparent-proxy), to the usual ports
+    /// Run as a transparent proxy on the default ports; install the rules first with `ikada-dp install transparent-proxy`
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY", default_missing_value = "true", num_args = 0..=1, require_equals = true,
           value_name = "BOOL|YAML")]
     pub transparent_proxy: Option<String>,
-    /// The same with the file that the rules were installed from, - for standard input; of several the last wins
+    /// Run as a transparent proxy with the file that the rules were installed from; - means standard input, and later files override earlier ones
     #[arg(long, env = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG", value_name = "FILE", value_delimiter = ',')]
     pub transparent_proxy_config: Vec<PathBuf>,
-    /// Listen on the virtual address of every service, without a firewall; the control plane has to give loopback addresses
+    /// Listen on the virtual IP of every service, without firewall rules; the control plane must allocate loopback addresses
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BIND_OUTBOUNDS", switch = false)]
     pub bind_outbounds: bool,
-    /// Certificate (PEM) of the listener for Prometheus, where its TLS mode is ProvidedTLS
+    /// Serve Prometheus metrics with this PEM certificate when their TLS mode is ProvidedTLS
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_CERT_PATH", value_name = "FILE")]
     pub metrics_cert_path: Option<String>,
-    /// Its key
+    /// Use this private key for the certificate of --metrics-cert-path
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_KEY_PATH", value_name = "FILE")]
     pub metrics_key_path: Option<String>,
-    /// Longest pause between two calls for the bootstrap
+    /// Wait at most this long between two bootstrap requests
     #[arg(long, env = "KUMA_CONTROL_PLANE_RETRY_BACKOFF", default_value = "3s", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub retry_backoff: Duration,
-    /// How long the control plane is waited for
+    /// Exit if the control plane has not sent the bootstrap configuration after this long
     #[arg(long, env = "KUMA_CONTROL_PLANE_RETRY_MAX_DURATION", default_value = "5m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub retry_max_duration: Duration,
-    /// Name listeners, clusters and their metrics after the resources that they are for; needs meshServices.mode Exclusive
+    /// Name listeners, clusters and their metrics after the resources that they belong to; requires meshServices.mode Exclusive
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED", switch = false)]
     pub unified_resource_naming: bool,
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_STRICT_INBOUND_PORTS_ENABLED", switch = true)]
@@ -191,18 +191,18 @@ pub struct Run {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "DNS")]
 pub struct Dns {
-    /// Answer for the names of the mesh; a proxy that has no virtual addresses opens no port
+    /// Answer DNS queries for mesh host names; a proxy without virtual IPs opens no DNS port
     #[arg(long, env = "KUMA_DNS_ENABLED", switch = true)]
     pub dns_enabled: bool,
-    /// Port on 127.0.0.1 and ::1 [default: that of --transparent-proxy-config, or 15053]
+    /// Serve DNS on this port of 127.0.0.1 and ::1 [default: the port in --transparent-proxy-config, or 15053]
     #[arg(long, env = "KUMA_DNS_PROXY_PORT", value_name = "PORT")]
     pub dns_proxy_port: Option<u16>,
     #[arg(long, hide = true, env = "KUMA_DNS_CORE_DNS_PORT")]
     pub dns_coredns_port: Option<u16>,
-    /// Servers for all other names [default: those of /etc/resolv.conf]
+    /// Forward all other queries to these name servers, in order [default: those in /etc/resolv.conf]
     #[arg(long, env = "IKADA_DNS_UPSTREAM", value_name = "IP[:PORT]", value_delimiter = ',', value_parser = name_server)]
     pub dns_upstream: Vec<SocketAddr>,
-    /// Log every question
+    /// Log every DNS query
     #[arg(long, env = "KUMA_DNS_ENABLE_LOGGING", switch = false)]
     pub dns_enable_logging: bool,
 }
@@ -211,7 +211,7 @@ fn name_server(text: &str) -> Result<SocketAddr, std::net::AddrParseError> {
     text.trim().parse().or_else(|_| Ok(SocketAddr::new(text.trim().parse()?, 53)))
 }
 
-/// What `kuma-dp` takes and this program has no use for.
+/// Flags and variables of `kuma-dp` that are accepted and have no effect.
 #[derive(Debug, Clone, Args)]
 pub struct Unused {
     #[arg(long, hide = true, env = "KUMA_DNS_ENVOY_DNS_PORT")]
@@ -233,15 +233,15 @@ pub struct Unused {
 }
 
 impl Unused {
-    /// Names those that are given.
+    /// Logs a warning for each one that is set.
     pub fn warn(&self) {
-        let (no_coredns, work_dir) = ("this program answers DNS itself", "use --work-dir");
+        let (no_coredns, work_dir) = ("ikada-dp serves DNS itself, without CoreDNS", "use --work-dir");
         for (value, name, why) in [
             (&self.dns_envoy_port, "--dns-envoy-port", no_coredns),
             (&self.dns_coredns_path, "--dns-coredns-path", no_coredns),
-            (&self.dns_coredns_config_template_path, "--dns-coredns-config-template-path", "other name servers are given with --dns-upstream"),
+            (&self.dns_coredns_config_template_path, "--dns-coredns-config-template-path", "set other name servers with --dns-upstream"),
             (&self.dns_server_config_dir, "--dns-server-config-dir", no_coredns),
-            (&self.dns_prometheus_port, "--dns-prometheus-port", "a MeshMetric has the metrics of DNS"),
+            (&self.dns_prometheus_port, "--dns-prometheus-port", "use a MeshMetric to get DNS metrics"),
             (&self.application_probe_proxy_port, "KUMA_APPLICATION_PROBE_PROXY_PORT", "use the probes of the Dataplane"),
             (&self.old_config_dir, "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR", work_dir),
             (&self.old_socket_dir, "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR", work_dir),
@@ -263,19 +263,19 @@ fn proxy_kinds() -> impl TypedValueParser<Value = ProxyKind> {
     after_help = "Examples:\n  ikada-dp wait --url http://localhost:9902/ready\n  ikada-dp wait --unix-socket /run/web/kuma-envoy-admin.sock --timeout 30s"
 )]
 pub struct Wait {
-    /// Address to ask, on this machine: the readiness port of ikada-dp, or Envoy's admin port where the control plane gives it one
+    /// Poll this loopback URL: the readiness port of ikada-dp, or Envoy's admin port if it has one
     #[arg(long, default_value = "http://localhost:9902/ready", value_name = "URL")]
     pub url: String,
-    /// Ask over this unix socket instead
+    /// Poll through this Unix socket instead of the URL's host and port
     #[arg(long, value_name = "FILE")]
     pub unix_socket: Option<PathBuf>,
-    /// Pause between two questions
+    /// Wait this long between two polls
     #[arg(long, default_value = "1s", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub check_frequency: Duration,
-    /// Longest wait for one answer
+    /// Wait at most this long for each response
     #[arg(long, default_value = "500ms", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub request_timeout: Duration,
-    /// Longest wait altogether
+    /// Fail if the proxy is not ready after this long
     #[arg(long, default_value = "180s", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub timeout: Duration,
 }

@@ -1,4 +1,4 @@
-//! Dynamic configuration: what the control plane has for this program is served by Envoy, on a unix socket.
+//! Polls the configuration of DNS, metrics and OpenTelemetry. The control plane sends it to Envoy, which serves it on a Unix socket.
 
 use crate::{
     admin::{self, AdminAddress},
@@ -34,7 +34,7 @@ impl Source {
                 // A single broken connection is an Envoy that stops, or closes the listener.
                 let is_repeated = std::mem::replace(&mut has_failed, failure.is_some());
                 if let Some(e) = failure.filter(|e| is_repeated || e.is::<serde_json::Error>()) {
-                    complaint.make(format_args!("the configuration {path} stays as it is: {e:#}"));
+                    complaint.make(format_args!("cannot update the dynamic configuration {path}, so the previous one stays in use: {e:#}"));
                 }
                 tokio::time::sleep(source.interval.max(SHORTEST_INTERVAL)).await;
             }
@@ -58,7 +58,7 @@ impl Source {
                 to.send_replace(Some(tokio::task::spawn_blocking(move || serde_json::from_slice(answer.body())).await??));
             }
             Ok(answer) if answer.status() == StatusCode::NOT_MODIFIED => {}
-            Ok(answer) if answer.status() != StatusCode::NOT_FOUND => anyhow::bail!("Envoy answered {}", answer.status()),
+            Ok(answer) if answer.status() != StatusCode::NOT_FOUND => anyhow::bail!("Envoy returned {}", answer.status()),
             Err(e) if !e.downcast_ref().is_some_and(is_closed) => return Err(e),
             _ => {
                 *etag = None;

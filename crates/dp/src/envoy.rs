@@ -1,4 +1,4 @@
-//! The Envoy process.
+//! Finds, starts and stops the Envoy process.
 
 use crate::envoy_output;
 use anyhow::{Context, anyhow, bail};
@@ -47,12 +47,7 @@ pub fn find(binary: &Path) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let beside = std::env::current_exe().ok().and_then(|p| p.parent().map(Path::to_owned));
     std::env::split_paths(&path).chain(std::env::current_dir()).chain(beside).map(|dir| dir.join(binary)).find(|p| is_executable(p)).ok_or_else(
-        || {
-            anyhow!(
-                "there is no {} in PATH, in the working directory or beside ikada-dp: install Envoy, or give its place with --binary-path",
-                binary.display()
-            )
-        },
+        || anyhow!("there is no {} in PATH, in the working directory or beside ikada-dp: install Envoy, or set --binary-path", binary.display()),
     )
 }
 
@@ -69,10 +64,10 @@ pub async fn version(binary: &Path) -> anyhow::Result<EnvoyVersion> {
     let run = Command::new(binary).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
     let output = match tokio::time::timeout(Duration::from_secs(20), run).await {
         Ok(output) => output.with_context(|| format!("cannot run {}", binary.display()))?,
-        Err(_) => bail!("{} --version does not answer", binary.display()),
+        Err(_) => bail!("{} --version did not finish in 20 s", binary.display()),
     };
     let text = String::from_utf8_lossy(&output.stdout);
-    parse_version(&text).ok_or_else(|| anyhow!("{} is no Envoy: its --version says {:?}", binary.display(), text.trim()))
+    parse_version(&text).ok_or_else(|| anyhow!("{} is not Envoy: its --version prints {:?}", binary.display(), text.trim()))
 }
 
 fn parse_version(text: &str) -> Option<EnvoyVersion> {
@@ -140,7 +135,7 @@ impl Launch<'_> {
         #[cfg(target_os = "linux")]
         bind_to_parent(&mut command);
         let child = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?;
-        let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw).context("Envoy ended at once")?;
+        let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw).context("Envoy exited immediately")?;
         Ok(Envoy { child, group, output: [stdout_done, stderr_done] })
     }
 }
@@ -194,7 +189,7 @@ impl Envoy {
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::SIGTERM);
         if tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
-            tracing::warn!("Envoy does not end: killing it");
+            tracing::warn!("Envoy did not exit after SIGTERM and is being killed");
             self.signal(Signal::SIGKILL);
         }
         self.wait().await.map(|_| ())

@@ -82,15 +82,15 @@ pub fn listens_on(port: u16) -> bool {
     ["/proc/net/tcp", "/proc/net/tcp6"].iter().any(|table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(listens)))
 }
 
-/// The address from which this machine reaches a URL; where that is loopback, its only other address. Blocks for up to `patience` while the name
+/// The address from which this machine reaches a URL; where that is loopback, its only other address. Blocks for up to `timeout` while the name
 /// or the route is missing.
-pub fn address_towards(url: &str, patience: Duration) -> anyhow::Result<IpAddr> {
-    let url = reqwest::Url::parse(url).with_context(|| format!("{url} is no URL"))?;
+pub fn address_towards(url: &str, timeout: Duration) -> anyhow::Result<IpAddr> {
+    let url = reqwest::Url::parse(url).with_context(|| format!("{url} is not a valid URL"))?;
     let (start, complaint) = (Instant::now(), Complaint::default());
     loop {
-        match source_towards(&url).with_context(|| format!("networking.address is left out, and there is no way to {url} to take it from")) {
+        match source_towards(&url).with_context(|| format!("networking.address is not set, and there is no route to {url} to derive it from")) {
             Ok(ip) if ip.is_loopback() => return only_address(addresses()),
-            Err(e) if start.elapsed() < patience => complaint.make(format_args!("waiting: {e:#}")),
+            Err(e) if start.elapsed() < timeout => complaint.make(format_args!("waiting for the network: {e:#}")),
             result => return result,
         }
         std::thread::sleep(Duration::from_secs(1));
@@ -104,7 +104,7 @@ fn source_towards(url: &reqwest::Url) -> anyhow::Result<IpAddr> {
         socket.connect(server)?;
         Ok(socket.local_addr()?.ip())
     };
-    url.socket_addrs(|| None)?.into_iter().map(source).reduce(Result::or).context("its name has no address")?
+    url.socket_addrs(|| None)?.into_iter().map(source).reduce(Result::or).context("the host name has no address")?
 }
 
 fn only_address(mut all: Vec<IpAddr>) -> anyhow::Result<IpAddr> {
@@ -117,8 +117,8 @@ fn only_address(mut all: Vec<IpAddr>) -> anyhow::Result<IpAddr> {
     }
     match all[..] {
         [one] => Ok(one),
-        [] => bail!("this machine has no address that others can reach: write networking.address"),
-        _ => bail!("this machine has the addresses {all:?}: write the one that others reach as networking.address"),
+        [] => bail!("this machine has no address that others can reach: set networking.address"),
+        _ => bail!("this machine has the addresses {all:?}: set networking.address to the one that other proxies can reach"),
     }
 }
 

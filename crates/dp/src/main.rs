@@ -1,4 +1,6 @@
-//! `ikada-dp`: fetches a proxy's bootstrap from the control plane, then runs and drains Envoy. It also serves the proxy's DNS, metrics and logs.
+//! `ikada-dp` replaces `kuma-dp`. It fetches a proxy's bootstrap configuration from the control plane, runs Envoy with it, and drains Envoy
+//! on a stop (`run`). Beside Envoy it serves readiness, DNS and metrics, and forwards access logs and traces (`services`). It also installs
+//! the firewall rules for transparent proxying (`redirect`).
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -68,7 +70,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
 
 fn version() -> anyhow::Result<()> {
     use std::io::Write;
-    writeln!(std::io::stdout(), "ikada-dp {} (speaks to control planes of Kuma {})", env!("CARGO_PKG_VERSION"), bootstrap::KUMA_VERSION)?;
+    writeln!(std::io::stdout(), "ikada-dp {} (compatible with Kuma {})", env!("CARGO_PKG_VERSION"), bootstrap::KUMA_VERSION)?;
     Ok(())
 }
 

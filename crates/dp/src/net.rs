@@ -38,7 +38,7 @@ where
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             },
             Some(end) = connections.join_next() => if let Ok(Err(e)) = end {
-                tracing::debug!("a connection ended: {e:#}");
+                tracing::debug!("a connection failed: {e:#}");
             },
         }
     }
@@ -76,7 +76,7 @@ where
 
 /// Sends one request without a body, and reads an answer of at most `limit` bytes.
 pub async fn exchange(stream: impl Stream, request: http::request::Builder, limit: usize) -> anyhow::Result<Response<Bytes>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("no HTTP")?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("the HTTP handshake failed")?;
     // The connection is driven for as long as this call lasts.
     let mut driver = JoinSet::new();
     driver.spawn(connection);
@@ -86,5 +86,5 @@ pub async fn exchange(stream: impl Stream, request: http::request::Builder, limi
 
 /// Gives up after `limit`; the cause of that error is tokio's `Elapsed`.
 pub async fn within<T>(limit: Duration, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::time::timeout(limit, work).await.with_context(|| format!("no answer in {limit:?}"))?
+    tokio::time::timeout(limit, work).await.with_context(|| format!("the request timed out after {limit:?}"))?
 }

@@ -30,14 +30,14 @@ impl Proxy {
     pub fn read(args: &Run) -> anyhow::Result<Proxy> {
         args.unused.warn();
         let from_stdin = args.transparent_proxy_config.iter().chain(&args.dataplane_file).filter(|path| path.as_os_str() == "-");
-        ensure!(from_stdin.count() <= 1, "only one file can come from standard input");
+        ensure!(from_stdin.count() <= 1, "only one file can be read from standard input");
         let is_sidecar = args.proxy_type == ProxyKind::Dataplane;
         let redirect = if is_sidecar { redirection(args)? } else { None };
         let given = [args.dns.dns_proxy_port, args.dns.dns_coredns_port].into_iter().flatten().find(|port| *port != 0);
         let dns = redirect.as_ref().map(|config| &config.redirect.dns);
         let dns_port = (is_sidecar && args.dns.dns_enabled).then(|| given.or(dns.map(|dns| dns.port)).unwrap_or(DNS_PORT));
         if let Some(dns) = dns.filter(|dns| dns.enabled && Some(dns.port) != dns_port) {
-            tracing::warn!("DNS is redirected to port {}, where this program does not answer: see --dns-enabled and --dns-proxy-port", dns.port);
+            tracing::warn!("DNS is redirected to port {}, where ikada-dp does not serve DNS: check --dns-enabled and --dns-proxy-port", dns.port);
         }
         Ok(Proxy {
             identity: resource::identity(args)?,
@@ -52,7 +52,7 @@ impl Proxy {
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
         let (named, own) = (self.redirect.as_ref().map_or("", |config| &config.user), nix::unistd::geteuid().as_raw());
         let Some(user) = redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && *user != own) else { return Ok(None) };
-        let hint = format!("this program runs as user {own}: with rules for user {user} its own connections are redirected, and reach nobody");
+        let hint = format!("ikada-dp runs as user {own}: if the rules exempt only user {user}, the proxy's own connections are redirected and fail");
         ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
         Ok(Some(hint))
     }

@@ -1,4 +1,4 @@
-//! The readiness reporter: `/ready` on a port of its own, answered by asking Envoy.
+//! Serves `/ready` on a port of its own. Each request is answered by asking Envoy.
 
 use crate::{
     admin::{self, AdminAddress},

@@ -49,7 +49,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
         None => {
             let name = args.name.clone().unwrap_or_default();
             if name.is_empty() {
-                bail!("which proxy is this? Give its definition with --dataplane-file, or --name and --mesh of one in the control plane");
+                bail!("no proxy is specified: set --dataplane-file, or --name and --mesh of a Dataplane that is stored in the control plane");
             }
             let mesh = match args.proxy_type {
                 ProxyKind::Dataplane => args.mesh.clone().filter(|m| !m.is_empty()).unwrap_or_else(|| "default".to_owned()),
@@ -72,7 +72,7 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_addre
             bail!("the dataplane definition must be one document, it has {}: the second begins in line {}", found.len(), second.first_line())
         }
     };
-    let all = document.resources().map_err(|e| anyhow!("the dataplane definition is no YAML or JSON: {e}"))?;
+    let all = document.resources().map_err(|e| anyhow!("the dataplane definition is not valid YAML or JSON: {e}"))?;
     let [mut resource] = <[Value; 1]>::try_from(all).map_err(|all| anyhow!("the dataplane definition must be one resource, it has {}", all.len()))?;
     let invalid = |wrong: &[String]| {
         let lines = document.lines();
@@ -118,14 +118,14 @@ fn fill_from_host(fields: &mut Map<String, Value>, host_address: impl Fn() -> an
         let name = host::name()?;
         // Every machine that nobody has named would be the same proxy.
         if name.split('.').next() == Some("localhost") || ident::name_error(&name).is_some() {
-            bail!("the dataplane definition has no name, and the host's name {name:?} cannot be one");
+            bail!("the dataplane definition has no name, and the host name {name:?} cannot be used as one");
         }
-        tracing::info!(name, "the proxy has the name of its host");
+        tracing::info!(name, "the definition has no name, so the host name is used");
         fields.insert("name".to_owned(), name.into());
     }
     if let Some(networking) = fields.get_mut("networking").and_then(Value::as_object_mut).filter(|n| !n.contains_key("address")) {
         let address = host_address()?;
-        tracing::info!(%address, "the proxy has the address of its host");
+        tracing::info!(%address, "the definition has no networking.address, so this machine's address is used");
         networking.insert("address".to_owned(), address.to_string().into());
     }
     Ok(())
@@ -194,8 +194,8 @@ mod tests {
         let wrong = |text: String| format!("{:#}", read(text.as_bytes()).unwrap_err());
         assert!(wrong(format!("{clean}---\n{clean}")).contains("it has 2: the second begins in line 9"));
         assert!(wrong(clean.replace("  address", "\taddress")).contains("line 4: "));
-        assert!(wrong(clean.replace("web-1", "no")).contains("name: must be text, not false"));
-        assert!(wrong(clean.replace("name: web-1", "name: web-1\nmesh: 5")).contains("mesh: must be text, not 5"));
+        assert!(wrong(clean.replace("web-1", "no")).contains("name: must be a string, not false"));
+        assert!(wrong(clean.replace("name: web-1", "name: web-1\nmesh: 5")).contains("mesh: must be a string, not 5"));
         let told = wrong(clean.replace("web}", "web, version: 1}"));
         assert!(told.contains("* networking.inbound[0].tags.version: ") && told.ends_with("1 is no text (line 7)"), "{told}");
         assert!(wrong(clean.replace("port: 80", "port: 70000")).ends_with("(line 6)"));

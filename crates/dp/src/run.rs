@@ -1,4 +1,4 @@
-//! `ikada-dp run`: the sequence of start, drain and stop.
+//! `ikada-dp run`: starts Envoy, supervises it, and drains it on a stop.
 
 use crate::{
     admin::{self, AdminAddress},
@@ -50,7 +50,7 @@ struct ExitSignals {
 
 impl Signals {
     fn listen() -> anyhow::Result<Signals> {
-        let on = |kind| signal(kind).context("cannot listen to signals");
+        let on = |kind| signal(kind).context("cannot install the signal handlers");
         Ok(Signals {
             exit: ExitSignals { term: on(SignalKind::terminate())?, interrupt: on(SignalKind::interrupt())? },
             user1: on(SignalKind::user_defined1())?,
@@ -80,7 +80,7 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
     let prepared = tokio::select! {
         prepared = prepare(&args, &binary, &dir) => prepared?,
         () = signals.exit.received() => {
-            tracing::info!("stopped before the control plane answered");
+            tracing::info!("ikada-dp stopped before the control plane responded");
             return Ok(());
         }
     };
@@ -124,7 +124,7 @@ async fn prepare(args: &Run, binary: &std::path::Path, dir: &WorkDir) -> anyhow:
     let (identity, mut services) = (&proxy.identity, Services::start(args, &proxy, dir));
     let version = envoy::version(binary).await?;
     if !version.kuma_dp_compatible {
-        tracing::warn!(version = %version.version, "this program is not tested with this version of Envoy");
+        tracing::warn!(version = %version.version, "ikada-dp is not tested with this version of Envoy");
     }
     let ca_pem = match (&args.ca_cert_file, &args.ca_cert) {
         (Some(path), _) => Some(ikada_model::text::read(path).with_context(|| format!("cannot read the CA certificate {}", path.display()))?),
@@ -184,7 +184,7 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
             _ if !told && start.elapsed() > SLOW_START => {
                 told = true;
                 tracing::warn!(
-                    "the proxy is not ready after {SLOW_START:?}: if Envoy logs \"authentication failed\", the token does not fit this proxy"
+                    "the proxy is not ready after {SLOW_START:?}: if Envoy logs \"authentication failed\", the token is not valid for this proxy"
                 );
             }
             _ => {}
@@ -210,7 +210,7 @@ async fn hang(admin: Option<&AdminAddress>, limit: Duration) {
 /// Tells systemd, where it listens (`Type=notify`).
 fn notify(state: NotifyState<'_>) {
     if let Err(e) = sd_notify::notify(&[state]) {
-        tracing::debug!("systemd cannot be told: {e}");
+        tracing::debug!("cannot notify systemd: {e}");
     }
 }
 
@@ -219,8 +219,8 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
         let Some(admin) = admin else { return };
         match admin::call(admin, http::Method::POST, path, ADMIN_TIMEOUT).await {
             Ok(status) if status.is_success() => {}
-            Ok(status) => tracing::warn!("Envoy answered {path} with {status}"),
-            Err(e) => tracing::warn!("Envoy does not answer {path}: {e:#}"),
+            Ok(status) => tracing::warn!("Envoy's admin API returned {status} for {path}"),
+            Err(e) => tracing::warn!("Envoy's admin API did not respond to {path}: {e:#}"),
         }
     };
     let Signals { exit, user1, user2 } = signals;
@@ -231,10 +231,10 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
             // A signal to the whole unit stops Envoy too, and that is not a failure.
             biased;
             () = exit.received() => break,
-            status = envoy.wait() => bail!("Envoy ended: {}", status?),
+            status = envoy.wait() => bail!("Envoy exited: {}", status?),
             () = &mut hang => {
                 envoy.signal(Signal::SIGKILL);
-                bail!("Envoy was killed: it has not answered for {:?} (--envoy-hang-timeout)", args.envoy_hang_timeout);
+                bail!("Envoy was killed: its admin API has not responded for {:?} (--envoy-hang-timeout)", args.envoy_hang_timeout);
             }
             // Envoy reopens its log files.
             _ = user1.recv() => envoy.signal(Signal::SIGUSR1),
@@ -251,13 +251,13 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
     notify(NotifyState::Stopping);
     // After SIGUSR2 the connections had their time already.
     if !drained && !drain_time.is_zero() {
-        tracing::info!(seconds = drain_time.as_secs_f64(), "draining: a second signal ends it at once");
+        tracing::info!(seconds = drain_time.as_secs_f64(), "draining connections; a second signal stops the proxy at once");
         // The drain time may be longer than the unit's TimeoutStopSec.
         notify(NotifyState::ExtendTimeoutUsec(drain_time.saturating_add(STOP_MARGIN).as_micros().try_into().unwrap_or(u32::MAX)));
         order("/healthcheck/fail").await;
         tokio::select! {
             () = tokio::time::sleep(drain_time) => {}
-            () = exit.received() => tracing::info!("draining was cut short"),
+            () = exit.received() => tracing::info!("a second signal ended the drain early"),
             status = envoy.wait() => {
                 let status = status?;
                 ensure!(status.success() || status.signal() == Some(Signal::SIGTERM as i32), "Envoy exited while draining: {status}");
@@ -267,6 +267,6 @@ async fn supervise(envoy: &mut Envoy, signals: &mut Signals, readiness: &Readine
         }
     }
     envoy.stop().await?;
-    tracing::info!("stopped");
+    tracing::info!("the proxy has stopped");
     Ok(())
 }

@@ -72,7 +72,7 @@ impl Services {
         let metrics = Metrics::new(name, scraper, policy.clone(), bootstrap.aggregate.clone());
         match listen_at(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {
             Ok(listener) => drop(self.tasks.spawn(metrics.clone().serve(listener))),
-            Err(e) => tracing::warn!("Prometheus gets no metrics: {e:#}"),
+            Err(e) => tracing::warn!("cannot serve metrics to Prometheus: {e:#}"),
         }
         let collectors = Arc::new(Collectors {
             metrics,
@@ -112,7 +112,7 @@ impl Collectors {
     /// The control plane names sockets, but none of other programs.
     fn own_socket<'p>(&self, path: &'p Path) -> anyhow::Result<&'p Path> {
         let is_ours = path.parent() == Some(&self.dir) && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("kuma-otel-"));
-        ensure!(is_ours, "{} is no socket for OpenTelemetry in the work directory", path.display());
+        ensure!(is_ours, "{} is not an OpenTelemetry socket in the work directory", path.display());
         Ok(path)
     }
 
@@ -120,7 +120,7 @@ impl Collectors {
         for collector in first_collectors(document.collectors().collect()) {
             match self.own_socket(&collector.endpoint).map(|socket| Exporter::through_envoy(Signal::Metrics, socket.to_owned())) {
                 Ok(exporter) => drop(tasks.spawn(self.metrics.clone().push(exporter, collector.refresh_interval))),
-                Err(e) => tracing::warn!("a collector gets no metrics: {e:#}"),
+                Err(e) => tracing::warn!("cannot send metrics to a collector: {e:#}"),
             }
         }
     }
@@ -133,7 +133,7 @@ impl Collectors {
             let exporters = [Signal::Traces, Signal::Logs].into_iter().filter_map(|signal| self.exporter(backend, signal)).collect();
             match self.own_socket(&backend.socket_path).and_then(listen_at) {
                 Ok(listener) => drop(tasks.spawn(otel::relay(listener, exporters))),
-                Err(e) => tracing::warn!(backend = backend.name, "no traces and logs are sent: {e:#}"),
+                Err(e) => tracing::warn!(backend = backend.name, "cannot forward traces and logs: {e:#}"),
             }
         }
     }
@@ -141,7 +141,8 @@ impl Collectors {
     fn exporter(&self, backend: &otel::Backend, signal: Signal) -> Option<Exporter> {
         backend.plan(signal)?;
         let found = backend.destination(signal, &self.environment, &self.here);
-        let mut destination = found.inspect_err(|e| tracing::warn!(backend = backend.name, "no {} are sent: {e:#}", signal.name())).ok()?;
+        let mut destination =
+            found.inspect_err(|e| tracing::warn!(backend = backend.name, "cannot send {} to the collector: {e:#}", signal.name())).ok()?;
         destination.ca_file = destination.ca_file.or_else(|| self.system_ca.clone());
         Some(Exporter::new(signal, destination))
     }

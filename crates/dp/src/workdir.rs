@@ -1,4 +1,4 @@
-//! The directory of configuration and sockets.
+//! The work directory, which holds the bootstrap configuration and the sockets.
 
 use anyhow::{Context, bail};
 use std::{
@@ -30,7 +30,7 @@ impl WorkDir {
                     .recursive(true)
                     .mode(0o711)
                     .create(path)
-                    .with_context(|| format!("cannot make the work directory {}", path.display()))?;
+                    .with_context(|| format!("cannot create the work directory {}", path.display()))?;
                 (path.canonicalize().with_context(|| format!("cannot use the work directory {}", path.display()))?, None)
             }
             None => {
@@ -38,7 +38,7 @@ impl WorkDir {
                     .prefix("ikada-dp-")
                     .permissions(fs::Permissions::from_mode(0o711))
                     .tempdir()
-                    .context("cannot make a temporary work directory: give one with --work-dir")?;
+                    .context("cannot create a temporary work directory: set --work-dir")?;
                 (dir.path().to_owned(), Some(dir))
             }
         };
@@ -90,7 +90,7 @@ impl WorkDir {
         Ok(path)
     }
 
-    /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock`.
+    /// Path of one of the proxy's sockets: cut to 98 bytes, then `.sock`. The control plane derives the same path.
     pub fn socket(&self, name: &str) -> PathBuf {
         let mut path = self.path.join(name).display().to_string();
         let mut end = path.len().min(98);

@@ -220,8 +220,8 @@ fn waits_starts_and_stops() {
         Launcher::start(scratch.path(), &cp, &["--binary-path", &envoy, "--readiness-port", &port, "--drain-time", "0s", "--concurrency", "2"]);
     let (pid, args) = started(scratch.path());
     let log = dp.log();
-    assert!(log.contains("waiting for the control plane: it answered with status 500 not yet"), "{log}");
-    assert!(log.contains("the Dataplane or its mesh is not there yet"), "{log}");
+    assert!(log.contains("waiting for the control plane: it returned status 500 not yet"), "{log}");
+    assert!(log.contains("the Dataplane or its mesh does not exist yet"), "{log}");
 
     let request = cp.requests.lock().unwrap()[0].clone();
     assert_eq!((&request["name"], &request["mesh"], &request["proxyType"]), (&json!("web-1"), &json!("default"), &json!("dataplane")));
@@ -278,7 +278,7 @@ fn envoys_end_is_a_failure() {
     let cp = control_plane(free(), vec![Box::new(ok)]);
     let mut dp = Launcher::start(scratch.path(), &cp, &["--binary-path", &envoy, "--readiness-port", &free_port().to_string()]);
     assert_eq!(dp.exit_code(), 1);
-    assert!(dp.log().contains("Error: Envoy ended: exit status: 7"), "{}", dp.log());
+    assert!(dp.log().contains("Error: Envoy exited: exit status: 7"), "{}", dp.log());
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn refusals_end_at_once_and_say_why() {
     };
     assert!(refused(422, "Dataplane Token is required", &[]).contains("Error: Invalid request: Dataplane Token is required"));
     assert!(refused(404, "404: Page Not Found", &[]).contains("is not the control plane's data plane server"));
-    assert!(refused(200, "{}", &[]).contains("answer cannot be read"));
+    assert!(refused(200, "{}", &[]).contains("response cannot be read"));
     assert!(refused(200, "", &["--name", "x"]).contains("--name and --mesh cannot be specified"));
     assert!(refused(200, "", &["-v", "name=Not Valid"]).contains("the dataplane definition is not valid"));
     assert!(refused(200, "", &["--transparent-proxy=kumaDPUser: 54321"]).contains("run it as 54321"));
@@ -434,7 +434,7 @@ fn a_taken_port_of_dns_is_waited_for() {
     let flags = format!("--readiness-port {} --transparent-proxy --dns-coredns-port {port} --dns-coredns-path coredns --binary-path", free_port());
     let dp = Launcher::start(scratch.path(), &cp, &flags.split(' ').chain([envoy.as_str()]).collect::<Vec<_>>());
     dp.wait_for_line("--dns-coredns-path has no effect");
-    dp.wait_for_line(&format!("no DNS on 127.0.0.1:{port}"));
+    dp.wait_for_line(&format!("cannot serve DNS on 127.0.0.1:{port}"));
     started(scratch.path());
     let request = cp.requests.lock().unwrap()[0].clone();
     assert_eq!((&request["dnsPort"], &request["dataplaneConfig"]["redirect"]["inbound"]["port"]), (&json!(port), &json!(15006)));

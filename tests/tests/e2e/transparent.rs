@@ -80,7 +80,7 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     cli.gets("http://web.svc.mesh.local", "Could not resolve").await?;
     let says = |which: usize, text: &str| sidecars[which].output().contains(text);
     eventually("the proxy misses its rules", Duration::from_secs(20), || async { says(0, "rules are gone") }).await?;
-    assert!(says(1, "rules are in force") && !says(1, "around the mesh"));
+    assert!(says(1, "rules are in force") && !says(1, "bypasses the mesh"));
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The DNS server: names of the mesh are answered here, other questions are handed on.
+//! The DNS server. It answers queries for mesh host names and forwards all others.
 
 mod records;
 #[cfg(test)]
@@ -76,7 +76,7 @@ impl Server {
         let (udp, tcp) = loop {
             match bind(address).await {
                 Ok(sockets) => break sockets,
-                Err(e) => complaint.make(format_args!("no DNS on {address}: {e}; give another --dns-proxy-port, or --dns-enabled=false")),
+                Err(e) => complaint.make(format_args!("cannot serve DNS on {address}: {e}; set another --dns-proxy-port, or --dns-enabled=false")),
             }
             sleep(RETRY).await;
         };
@@ -130,7 +130,7 @@ impl Server {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         if let Some(query) = question.query().filter(|_| self.logs_questions) {
-            tracing::info!(name = query.name().to_ascii(), kind = %query.query_type(), source, "DNS question");
+            tracing::info!(name = query.name().to_ascii(), kind = %query.query_type(), source, "DNS query");
         }
         Some(answer)
     }

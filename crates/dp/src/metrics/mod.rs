@@ -1,4 +1,4 @@
-//! The metrics of Envoy and of applications as one: for Prometheus, which asks by way of Envoy, and for OpenTelemetry.
+//! Merges the metrics of Envoy and of applications. Prometheus scrapes them through Envoy, and they are pushed to OpenTelemetry collectors.
 
 mod labels;
 mod messages;
@@ -288,12 +288,12 @@ mod tests {
         let application = serde_json::json!([{"name": "silent", "address": "127.0.0.1", "port": silent.local_addr().unwrap().port(), "path": "/"}]);
         let scraper = Scraper { admin: None, address: String::new(), dns: Arc::default(), complaint: Default::default() };
         let metrics = Metrics::new("web", scraper, tokio::sync::watch::channel(None).1, serde_json::from_value(application).unwrap());
-        for (patience, seconds) in [("2.5", 2), ("3600", 10), ("-1", 10), ("soon", 10)] {
-            let request = http::Request::get("/").header("x-prometheus-scrape-timeout-seconds", patience).body(()).unwrap();
+        for (header_value, seconds) in [("2.5", 2), ("3600", 10), ("-1", 10), ("soon", 10)] {
+            let request = http::Request::get("/").header("x-prometheus-scrape-timeout-seconds", header_value).body(()).unwrap();
             let asked = tokio::time::Instant::now();
             let (text, _) = metrics.exposition(&request.into_parts().0).await.unwrap();
-            assert!(text.contains("ikada_dp_scrape_up{source=\"silent\"} 0\n"), "{patience}: {text}");
-            assert_eq!(asked.elapsed().as_secs(), seconds, "{patience}");
+            assert!(text.contains("ikada_dp_scrape_up{source=\"silent\"} 0\n"), "{header_value}: {text}");
+            assert_eq!(asked.elapsed().as_secs(), seconds, "{header_value}");
         }
     }
 

@@ -122,7 +122,7 @@ impl Scraper {
             let source = name.as_deref().unwrap_or("envoy");
             up.push(by_source(source, f64::from(result.is_ok())));
             let families =
-                result.inspect_err(|e| self.complaint.make(format_args!("the metrics of {source} are left out: {e:#}"))).unwrap_or_default();
+                result.inspect_err(|e| self.complaint.make(format_args!("the metrics of {source} cannot be scraped: {e:#}"))).unwrap_or_default();
             Scope { name, families }
         };
         let mut own = scope(None, envoy);
@@ -150,12 +150,12 @@ impl Scraper {
         Families::from([
             family("ikada_dp_log_lines_lost_total", Kind::Counter, "Lines of ikada-dp and Envoy that could not be written to the log.", lost),
             family(UP, Kind::Gauge, "Whether the metrics of a source could be read.", up),
-            family("kuma_dp_dns_queries_total", Kind::Counter, "DNS questions by who answered them.", questions),
+            family("kuma_dp_dns_queries_total", Kind::Counter, "DNS queries by the source of their answer.", questions),
         ])
     }
 
     async fn of_envoy(&self, wanted: &Wanted<'_>) -> anyhow::Result<Families> {
-        let admin = self.admin.as_ref().context("Envoy's admin is switched off")?;
+        let admin = self.admin.as_ref().context("Envoy's admin API is disabled")?;
         let request = http::Request::get(format!("/stats?format=prometheus&text_readouts{}", wanted.query));
         let response = admin::fetch(admin, request, wanted.timeout).await?;
         ensure!(response.status().is_success(), "Envoy returned {}", response.status());

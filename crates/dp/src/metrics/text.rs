@@ -56,7 +56,7 @@ pub struct Sample {
 /// Reads a whole text. The error names the first line that cannot be read, or the bound that is passed.
 pub fn parse(text: &str) -> Result<Families, String> {
     if text.lines().nth(MAX_LINES).is_some() {
-        return Err(format!("they have more than {MAX_LINES} lines"));
+        return Err(format!("the response has more than {MAX_LINES} lines"));
     }
     let is_open_metrics = text.trim_end().ends_with("# EOF");
     let mut families = Families::new();
@@ -68,7 +68,7 @@ pub fn parse(text: &str) -> Result<Families, String> {
             add(&mut families, name, sample);
         }
         if families.len() > MAX_FAMILIES {
-            return Err(format!("they have more than {MAX_FAMILIES} names"));
+            return Err(format!("the response has more than {MAX_FAMILIES} names"));
         }
     }
     families.retain(|_, family| !family.samples.is_empty());

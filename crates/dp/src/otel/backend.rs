@@ -66,11 +66,14 @@ impl Backend {
     /// `here` is the host of a backend that names none.
     pub fn destination(&self, signal: Signal, environment: &Environment, here: &str) -> anyhow::Result<Destination> {
         let is_blocked = |reason: &str| self.plan(signal).is_some_and(|plan| plan.blocked_reasons.iter().any(|r| r == reason));
-        ensure!(!is_blocked("RequiredEnvMissing"), "its env.mode is Required, and the OTEL_EXPORTER_OTLP_… variables are missing or not valid");
+        ensure!(
+            !is_blocked("RequiredEnvMissing"),
+            "the backend's env.mode is Required, and the OTEL_EXPORTER_OTLP_… variables are missing or not valid"
+        );
         let policy = self.env_policy.unwrap_or(EnvPolicy { allow_signal_overrides: true, ..EnvPolicy::default() });
         // Of several backends nobody knows which one the variables, and the credentials in them, are meant for.
         let counts = policy.mode != EnvMode::Disabled && !is_blocked("MultipleBackendsForSignal");
-        ensure!(counts || policy.mode != EnvMode::Required, "its env.mode is Required, and another backend takes the same variables");
+        ensure!(counts || policy.mode != EnvMode::Required, "the backend's env.mode is Required, and another backend uses the same variables");
         let none = Layer::new();
         let shared = if counts { &environment.shared } else { &none };
         let own = if counts && policy.allow_signal_overrides { environment.of(signal) } else { &none };
@@ -97,7 +100,7 @@ impl Backend {
         let is_whole = grpc || own.get("endpoint") == Some(&base);
         let url = if is_whole { base } else { format!("{}/v1/{}", base.trim_end_matches('/'), signal.name()) };
         Ok(Destination {
-            url: url.parse().with_context(|| format!("{url} is no URL"))?,
+            url: url.parse().with_context(|| format!("{url} is not a valid URL"))?,
             socket: None,
             grpc,
             headers: credential("headers").and_then(environment::headers).unwrap_or_default(),

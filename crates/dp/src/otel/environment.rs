@@ -65,7 +65,7 @@ impl Environment {
                     None | Some("") => {}
                     Some(value) if is_valid(field, value) => drop(layer.insert(field, value.to_owned())),
                     Some(_) => {
-                        tracing::warn!("{name} is left out: its value is not valid");
+                        tracing::warn!("{name} is ignored: its value is not valid");
                         invalid.push(format!("{scope}.{field}"));
                     }
                 }

@@ -12,19 +12,26 @@ use std::path::PathBuf;
 
 /// `install transparent-proxy`.
 #[derive(Debug, Args)]
-#[command(after_help = "Flags win over the environment, and that over files. The rules last until the machine restarts; a second call replaces them.
+#[command(
+    after_help = "Flags override environment variables, which override files. The rules last until the machine restarts. Running the command again
+replaces them. Open connections are not affected.
+
+If this machine filters incoming connections, do not open port 15006: that would expose every port. Match the original port instead:
+  nftables:  meta l4proto tcp ct original proto-dst 8080 accept
+  iptables:  -A INPUT -p tcp -m conntrack --ctorigdstport 8080 -j ACCEPT
 
 Examples:
   ikada-dp install transparent-proxy --kuma-dp-user ikada-dp --redirect-dns --exclude-inbound-ports 22
-  ikada-dp install transparent-proxy --config-file redirect.yaml --firewall iptables --dry-run")]
+  ikada-dp install transparent-proxy --config-file redirect.yaml --firewall iptables --dry-run"
+)]
 pub struct Install {
-    /// File with the settings in YAML or JSON, - for standard input; of several the last wins
+    /// Read settings from this YAML or JSON file; - means standard input, and later files override earlier ones
     #[arg(long, alias = "transparent-proxy-config", value_name = "FILE")]
     config_file: Vec<PathBuf>,
-    /// The settings themselves
+    /// Apply these settings on top of those from files
     #[arg(long, value_name = "YAML")]
     config: Option<String>,
-    /// Which firewall gets the rules [default: the first of these that works]
+    /// Install the rules in this firewall [default: the first one that works]
     #[arg(long, value_enum)]
     pub firewall: Option<Firewall>,
     /// Print the commands and change nothing
@@ -33,55 +40,55 @@ pub struct Install {
     /// Print the commands that are run
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_VERBOSE", switch = None)]
     verbose: Option<bool>,
-    /// Name or number of the user who runs ikada-dp and nothing else [default: ikada-dp, kuma-dp or 5678, if there is one]
+    /// Exempt the traffic of this user name or UID, which must run only ikada-dp [default: ikada-dp, kuma-dp or 5678, whichever exists]
     #[arg(long, visible_alias = "user", alias = "kuma-dp-uid", env = "KUMA_TRANSPARENT_PROXY_KUMA_DP_USER", value_name = "USER")]
     kuma_dp_user: Option<String>,
-    /// Whether IPv6 is redirected too [default: dualstack]
+    /// Redirect both IPv4 and IPv6, or IPv4 only [default: dualstack]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_IP_FAMILY_MODE", value_parser = ["dualstack", "ipv4"], value_name = "MODE")]
     ip_family_mode: Option<String>,
-    /// Redirect connections that come in; a gateway does not [default: true]
+    /// Redirect inbound connections; set this to false for a gateway [default: true]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_ENABLED", switch = None)]
     redirect_inbound: Option<bool>,
-    /// Go on although port 22 is in use and not excluded; that may lock you out
+    /// Continue even if port 22 is in use and not excluded; this can lock you out
     #[arg(long, switch = false)]
     pub redirect_ssh: bool,
-    /// Where Envoy takes connections that come in [default: 15006]
+    /// Redirect inbound connections to this port of Envoy [default: 15006]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_PORT", value_name = "PORT")]
     redirect_inbound_port: Option<u16>,
-    /// Where Envoy takes connections that go out [default: 15001]
+    /// Redirect outbound connections to this port of Envoy [default: 15001]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_PORT", value_name = "PORT")]
     redirect_outbound_port: Option<u16>,
-    /// Redirect questions to the name servers of /etc/resolv.conf
+    /// Redirect DNS queries that go to the name servers in /etc/resolv.conf
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_ENABLED", switch = None)]
     redirect_dns: Option<bool>,
-    /// Redirect questions to any name server
+    /// Redirect DNS queries that go to any name server
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_CAPTURE_ALL", switch = None)]
     redirect_all_dns_traffic: Option<bool>,
-    /// Where ikada-dp takes them [default: 15053]
+    /// Redirect DNS queries to this port of ikada-dp [default: 15053]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_PORT", value_name = "PORT")]
     redirect_dns_port: Option<u16>,
-    /// For kernels without zones of connection tracking
+    /// Do not use conntrack zones for DNS, for kernels that lack them
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_DNS_SKIP_CONNTRACK_ZONE_SPLIT", switch = None)]
     skip_dns_conntrack_zone_split: Option<bool>,
-    /// Ports of this machine that are reached without the proxy, e.g. 22,9000-9100
+    /// Do not redirect inbound connections to these ports, for example 22,9000-9100
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_EXCLUDE_PORTS", value_name = "PORTS")]
     exclude_inbound_ports: Option<Vec<String>>,
-    /// Clients that reach this machine without the proxy, e.g. 10.0.0.5,fd00::/64
+    /// Do not redirect inbound connections from these addresses, for example 10.0.0.5,fd00::/64
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_EXCLUDE_PORTS_FOR_IPS", value_name = "NETWORKS")]
     exclude_inbound_ips: Option<Vec<String>>,
-    /// Ports of other machines that are reached without the proxy
+    /// Do not redirect outbound connections to these ports
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_EXCLUDE_PORTS", value_name = "PORTS")]
     exclude_outbound_ports: Option<Vec<String>>,
-    /// Machines that are reached without the proxy
+    /// Do not redirect outbound connections to these addresses
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_EXCLUDE_PORTS_FOR_IPS", value_name = "NETWORKS")]
     exclude_outbound_ips: Option<Vec<String>>,
-    /// Users who go out without the proxy, e.g. 0 or tcp:443:1000-1010 (repeatable)
+    /// Do not redirect outbound traffic of these UIDs, for example 0 or tcp:443:1000-1010 (repeatable)
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_OUTBOUND_EXCLUDE_PORTS_FOR_UIDS", value_name = "[[PROTOCOL:]PORTS:]UIDS")]
     exclude_outbound_ports_for_uids: Option<Vec<String>>,
-    /// Containers whose connections go out as this machine's do, e.g. docker0:172.17.0.0/16
+    /// Redirect outbound connections from these container networks too, for example docker0:172.17.0.0/16
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_VNET_NETWORKS", value_name = "INTERFACE:NETWORK")]
     vnet: Option<Vec<String>>,
-    /// Drop packets that belong to no known connection; they may reset a redirected one
+    /// Drop packets that conntrack marks as invalid; they can reset a redirected connection
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_DROP_INVALID_PACKETS", switch = None)]
     drop_invalid_packets: Option<bool>,
 }

@@ -97,11 +97,11 @@ impl Flow {
 /// One layer from YAML or JSON.
 pub fn layer(text: &str) -> anyhow::Result<Value> {
     let layer = match ikada_model::yaml::documents(text).as_slice() {
-        [] => bail!("it is empty: write {{}} for the defaults"),
-        [one] => one.parse().map_err(|e| anyhow!("it is no YAML or JSON: {e}"))?,
-        [_, second, ..] => bail!("it must be one document: a second begins in line {}", second.first_line()),
+        [] => bail!("the configuration is empty: write {{}} to use the defaults"),
+        [one] => one.parse().map_err(|e| anyhow!("the configuration is not valid YAML or JSON: {e}"))?,
+        [_, second, ..] => bail!("the configuration must be one document, but a second one begins in line {}", second.first_line()),
     };
-    ensure!(layer.is_object(), "it must be an object with keys like kumaDPUser and redirect");
+    ensure!(layer.is_object(), "the configuration must be an object with keys such as kumaDPUser and redirect");
     Ok(layer)
 }
 
@@ -141,9 +141,9 @@ impl Config {
             serde_path_to_error::deserialize(all).map_err(|e| anyhow!("the transparent proxy configuration is not valid: {e}"))?;
         let Redirect { inbound, outbound, dns, .. } = &mut config.redirect;
         dns.enabled |= dns.capture_all;
-        ensure!(inbound.exclude_users.0.is_empty(), "redirect.inbound.excludePortsForUIDs: connections that come in have no user");
+        ensure!(inbound.exclude_users.0.is_empty(), "redirect.inbound.excludePortsForUIDs: inbound connections have no UID to match");
         let ports = [inbound.port, outbound.port, dns.port];
-        ensure!(ports[0] != ports[1] && !ports[..2].contains(&ports[2]), "inbound, outbound and DNS need a port each, they have {ports:?}");
+        ensure!(ports[0] != ports[1] && !ports[..2].contains(&ports[2]), "the inbound, outbound and DNS ports must differ, but they are {ports:?}");
         Ok(config)
     }
 
@@ -187,7 +187,7 @@ mod tests {
             ("redirect: {inbound: {excludePort: 22}}", "unknown field `excludePort`"),
             ("redirect: {inbound: {excludePorts: [ssh]}}", "redirect.inbound.excludePorts: \"ssh\""),
             ("redirect: {dns: {port: 70000}}", "redirect.dns.port"),
-            ("redirect: {outbound: {port: 15006}}", "a port each"),
+            ("redirect: {outbound: {port: 15006}}", "ports must differ"),
             ("- a", "an object"),
             ("", "empty"),
         ] {

@@ -40,13 +40,14 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
     }
     steps.extend(removals(installed.into_iter().filter(|other| !other.is_same_as(firewall)).collect()));
     if config.redirect.inbound.takes(SSH) && !args.redirect_ssh {
-        let advice =
-            format!("new SSH connections would go to the proxy: keep them out of the mesh with --exclude-inbound-ports {SSH}, or say --redirect-ssh");
+        let advice = format!(
+            "new SSH connections would be redirected to the proxy: exclude them with --exclude-inbound-ports {SSH}, or confirm with --redirect-ssh"
+        );
         ensure!(config.dry_run || !host::listens_on(SSH), advice);
         tracing::warn!("{advice}");
     }
     if has_rules_of_kuma() {
-        tracing::warn!("this machine has the rules of kumactl too: remove them with `kumactl uninstall transparent-proxy`");
+        tracing::warn!("this machine also has transparent proxy rules from kumactl: remove them with `kumactl uninstall transparent-proxy`");
     }
     let families = if ipv6 { "IPv4 and IPv6" } else { "IPv4" };
     let done = format!(
@@ -98,7 +99,9 @@ fn perform(steps: &[Step], dry_run: bool, verbose: bool, done: &str) -> anyhow::
     }
     for (made, step) in steps.iter().enumerate() {
         match step.run() {
-            Err(e) if made > 0 => return Err(e.context("the change is half made (`ikada-dp uninstall transparent-proxy` removes every rule)")),
+            Err(e) if made > 0 => {
+                return Err(e.context("the rules were only partly changed (`ikada-dp uninstall transparent-proxy` removes all of them)"));
+            }
             result => result?,
         };
     }
@@ -120,18 +123,18 @@ pub fn proxy_user(given: &str) -> anyhow::Result<u32> {
             .with_context(|| format!("there is no user {given:?}: add it with `useradd --system`"));
     }
     let usual = user_named("ikada-dp").or_else(|| user_named("kuma-dp")).or_else(|| Some(User::from_uid(Uid::from_raw(5678)).ok()??.uid.as_raw()));
-    usual.context("which user runs the proxy? Add one with `useradd --system ikada-dp`, or name one with --kuma-dp-user")
+    usual.context("the user that runs the proxy is unknown: create one with `useradd --system ikada-dp`, or set --kuma-dp-user")
 }
 
 fn machine(config: &Config) -> anyhow::Result<Machine> {
     let (dns, proxy_user) = (&config.redirect.dns, proxy_user(&config.user)?);
     if proxy_user == 0 {
-        tracing::warn!("the proxy's user is root: nothing that root sends goes through the mesh");
+        tracing::warn!("the proxy's user is root, so all of root's traffic bypasses the mesh");
     }
     let mut name_servers = Vec::new();
     if dns.enabled && !dns.capture_all {
         name_servers.extend(host::name_servers(&dns.resolv_config_path)?.iter().map(|server| server.ip()));
-        ensure!(!name_servers.is_empty(), "{} names no name server: use --redirect-all-dns-traffic", dns.resolv_config_path.display());
+        ensure!(!name_servers.is_empty(), "{} lists no name server: use --redirect-all-dns-traffic", dns.resolv_config_path.display());
     }
     Ok(Machine { proxy_user, resolver_user: user_named("systemd-resolve"), name_servers })
 }

@@ -31,7 +31,7 @@ fn scalar(value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Number(number) => Ok(number.to_string()),
-        other => Err(format!("{other} is neither a text nor a number")),
+        other => Err(format!("{other} is neither a string nor a number")),
     }
 }
 
@@ -43,7 +43,7 @@ pub fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 /// A port, as a number or a text.
 pub fn port<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
     let text = text(from)?;
-    text.trim().parse().ok().filter(|port| *port != 0).ok_or_else(|| D::Error::custom(format!("{text:?} is no port from 1 to 65535")))
+    text.trim().parse().ok().filter(|port| *port != 0).ok_or_else(|| D::Error::custom(format!("{text:?} is not a port from 1 to 65535")))
 }
 
 impl<'de, T: Item> Deserialize<'de> for List<T> {
@@ -87,7 +87,7 @@ impl Item for Span<u16> {
 
 impl Item for Span<u32> {
     fn parse(text: &str) -> Result<Self, String> {
-        Span::read(text).ok_or_else(|| format!("{text:?} is neither the number of a user nor a range like 1000-1010"))
+        Span::read(text).ok_or_else(|| format!("{text:?} is neither a UID nor a range like 1000-1010"))
     }
 }
 
@@ -135,7 +135,7 @@ impl Item for UserPorts {
         let mut parts = text.rsplitn(3, ':').map(str::trim);
         let mut part = |all: &'static str| parts.next().filter(|part| !matches!(*part, "" | "*")).unwrap_or(all);
         let read = UserPorts { users: items(part(""))?, ports: items(part("1-65535"))?, protocols: items(part("tcp,udp"))? };
-        if read.users.is_empty() { Err(format!("{text:?} names no user: write it like tcp:443:1000")) } else { Ok(read) }
+        if read.users.is_empty() { Err(format!("{text:?} has no UID: write it like tcp:443:1000")) } else { Ok(read) }
     }
 }
 

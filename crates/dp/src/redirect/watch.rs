@@ -5,7 +5,7 @@ use std::{net::Ipv4Addr, time::Duration};
 use tokio::net::UdpSocket;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-const ADVICE: &str = "traffic goes around the mesh, without mTLS, until root runs `ikada-dp install transparent-proxy`";
+const ADVICE: &str = "traffic bypasses the mesh and its mTLS until root runs `ikada-dp install transparent-proxy`";
 
 async fn are_in_force() -> anyhow::Result<bool> {
     let redirected = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -22,11 +22,11 @@ pub async fn watch() {
     let mut before = None;
     loop {
         match within(INTERVAL, are_in_force()).await.map(|now| (before.replace(now), now)) {
-            Ok((None, false)) => tracing::warn!("the firewall has no rules of ikada-dp: unless it has those of kumactl, {ADVICE}"),
-            Ok((Some(true), false)) => tracing::error!("the firewall's rules are gone: {ADVICE}"),
-            Ok((None | Some(false), true)) => tracing::info!("the firewall's rules are in force"),
+            Ok((None, false)) => tracing::warn!("the transparent proxy rules of ikada-dp are not installed: unless those of kumactl are, {ADVICE}"),
+            Ok((Some(true), false)) => tracing::error!("the transparent proxy rules are gone: {ADVICE}"),
+            Ok((None | Some(false), true)) => tracing::info!("the transparent proxy rules are in force"),
             Ok(_) => {}
-            Err(e) => tracing::debug!("the firewall's rules cannot be tried: {e:#}"),
+            Err(e) => tracing::debug!("cannot probe the transparent proxy rules: {e:#}"),
         }
         tokio::time::sleep(INTERVAL).await;
     }
