@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use ikada_raft::connection::Io;
 use std::{io, net::SocketAddr};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 
 /// Waiting connections that the kernel holds.
 const BACKLOG: u32 = 1024;
@@ -35,7 +35,7 @@ struct TcpAccept(TcpListener);
 #[async_trait]
 impl Wire for Tcp {
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        let stream = TcpStream::connect(address).await?;
+        let stream = ikada_dial::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
     }

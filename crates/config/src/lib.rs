@@ -328,7 +328,8 @@ impl Config {
         }
         if !ikada_model::ident::is_rfc1123_subdomain(&zone) {
             v.warnings.push(format!(
-                "multizone.zone.name{}: {zone:?} is not an RFC 1123 name; it cannot be part of a generated host name, and Kuma versions after 2.14 reject it",
+                "multizone.zone.name{}: {zone:?} is not an RFC 1123 name; it cannot be part of a generated host name, \
+                 and Kuma versions after 2.14 reject it",
                 v.origin("multizone.zone.name")
             ));
         }

@@ -397,3 +397,16 @@ async fn every_kind_has_every_command() {
         assert!(ok && table(&out, false)[0].starts_with(first), "{what}: {out}{err}");
     }
 }
+
+#[test]
+fn a_full_standard_error_changes_neither_the_output_nor_the_exit_status() {
+    let dir = tempfile::tempdir().unwrap();
+    // The first gives a warning, the second an error.
+    for (resource, code, output) in [("{type: Mesh, name: a, remarks: b}", 0, "type: Mesh"), ("{type: Nothing}", 1, "")] {
+        std::fs::write(dir.path().join("r.yaml"), resource).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ikadactl"));
+        command.args(["--no-config", "apply", "--dry-run", "-f", "r.yaml"]).current_dir(dir.path());
+        let result = command.stderr(std::fs::File::options().write(true).open("/dev/full").unwrap()).output().unwrap();
+        assert!(result.status.code() == Some(code) && text(&result.stdout).contains(output), "{result:?}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Forwards access logs over TCP. Envoy writes lines into a FIFO, and each line names its destination address.
 
-use crate::{client, logging::Complaint, net::within};
+use crate::{logging::Complaint, net::within};
 use anyhow::Context;
 use serde::Deserialize;
 use std::{
@@ -169,7 +169,7 @@ async fn send(address: &str, kept: &mut Option<TcpStream>, text: &str) -> anyhow
     let is_open = |stream: &TcpStream| stream.try_read(&mut [0; 1024]).map_or_else(|e| e.kind() == std::io::ErrorKind::WouldBlock, |read| read > 0);
     let mut stream = match kept.take().filter(is_open) {
         Some(stream) => stream,
-        None => client::connect(address).await?,
+        None => ikada_dial::connect(address).await?,
     };
     stream.write_all(text.as_bytes()).await?;
     *kept = Some(stream);

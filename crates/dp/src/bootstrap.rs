@@ -234,7 +234,7 @@ fn unreachable(error: reqwest::Error) -> Failure {
     }
     if is_certificate_error(&error) {
         return Failure::Final(anyhow!(
-            "the control plane's certificate is not trusted ({cause}): set --ca-cert-file to its CA, and use a --cp-address that the certificate names"
+            "the control plane's certificate is not trusted ({cause}): set --ca-cert-file to its CA, and --cp-address to a name in the certificate"
         ));
     }
     if error.is_timeout() {

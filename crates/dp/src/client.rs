@@ -1,8 +1,7 @@
-//! Outgoing connections to other programs: the HTTP client for applications and collectors, and the choice among the addresses of a name.
+//! The HTTP client for scrapes of applications and for OpenTelemetry collectors.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
 use http::StatusCode;
 use reqwest::{
     ClientBuilder,
@@ -15,11 +14,8 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::net::TcpStream;
 
 const MAX_REDIRECTS: usize = 10;
-/// The next address of a name is tried after this long, while the earlier attempts continue (RFC 8305).
-const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The addresses of a name share this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -98,37 +94,9 @@ pub fn gunzip(bytes: &[u8], limit: usize, on_chunk: impl Fn(usize) -> anyhow::Re
     }
 }
 
-/// Connects to the first address of `host:port` that accepts.
-pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    first_success(tokio::net::lookup_host(authority).await?.map(TcpStream::connect)).await
-}
-
-async fn first_success<T>(mut waiting: impl Iterator<Item = impl Future<Output = io::Result<T>>>) -> io::Result<T> {
-    let (mut running, mut error) = (FuturesUnordered::new(), io::Error::other("the name has no address"));
-    loop {
-        running.extend(waiting.next());
-        match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {
-            Ok(Some(Ok(stream))) => return Ok(stream),
-            Ok(Some(Err(e))) => error = e,
-            Ok(None) => return Err(error),
-            Err(_) => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_silent_address_does_not_block_the_next() {
-        let attempt = |outcome: Option<bool>| async move {
-            let Some(accepts) = outcome else { return std::future::pending().await };
-            if accepts { Ok(()) } else { Err(io::Error::from(io::ErrorKind::ConnectionRefused)) }
-        };
-        first_success([None, Some(false), None, Some(true)].map(attempt).into_iter()).await.unwrap();
-        assert_eq!(first_success([Some(false); 2].map(attempt).into_iter()).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-    }
 
     #[test]
     fn retries_reach_every_address_however_the_name_server_orders_them() {

@@ -221,7 +221,8 @@ mod tests {
             log_level: "info",
             component_log_level: None,
         };
-        let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy immediate --disable-hot-restart --log-format-escaped --log-level info";
+        let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy immediate \
+                      --disable-hot-restart --log-format-escaped --log-level info";
         assert_eq!(launch.arguments().join(" "), format!("{common} --cpuset-threads"));
         launch.concurrency = 3;
         launch.component_log_level = Some("rbac:debug");

@@ -143,7 +143,7 @@ impl Config {
         dns.enabled |= dns.capture_all;
         ensure!(inbound.exclude_users.0.is_empty(), "redirect.inbound.excludePortsForUIDs: inbound connections have no UID to match");
         let ports = [inbound.port, outbound.port, dns.port];
-        ensure!(ports[0] != ports[1] && !ports[..2].contains(&ports[2]), "the inbound, outbound and DNS ports must differ, but they are {ports:?}");
+        ensure!(ports[0] != ports[1] && !ports[..2].contains(&ports[2]), "the inbound, outbound and DNS ports must differ: {ports:?}");
         Ok(config)
     }
 

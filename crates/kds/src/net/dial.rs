@@ -138,7 +138,7 @@ async fn secure(tcp: Metered<TcpStream>, host: &str, access: &GlobalAccess) -> R
 async fn closed_early(address: &str, detail: &str) -> LinkError {
     if let Ok((false, host, port)) = parse_address(address) {
         let (host, access) = (host.trim_matches(['[', ']']), GlobalAccess { skip_verify: true, ..GlobalAccess::default() });
-        if let Ok(tcp) = TcpStream::connect((host, port)).await
+        if let Ok(tcp) = ikada_dial::connect((host, port)).await
             && secure(Metered(tcp, Activity::default()), host, &access).await.is_ok()
         {
             return diagnosis::NEEDS_TLS.into();
@@ -179,7 +179,7 @@ impl Connection {
         let (is_secure, host, port) = parse_address(address).map_err(LinkError)?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
-        let tcp = TcpStream::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
+        let tcp = ikada_dial::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();
         let activity = Activity::default();
         let tcp = Metered(tcp, activity.clone());
