@@ -68,7 +68,10 @@ pub fn validate_mesh(mesh: &str, out: &mut Violations) {
 
 /// Name and, for mesh-scoped kinds, mesh.
 pub fn validate(kind: Kind, mesh: &str, name: &str, out: &mut Violations) {
-    validate_name(name, out);
+    // A zone that may connect must also be editable, or it could not be disabled.
+    if kind != Kind::Zone || zone_error(name).is_some() {
+        validate_name(name, out);
+    }
     if kind.is_mesh_scoped() {
         validate_mesh(mesh, out);
     }
@@ -213,7 +216,9 @@ mod tests {
     #[test]
     fn zone_names_are_those_of_kuma_without_capitals() {
         for name in ["default", "on_prem", "eu-1.dc_2", "1st", "_lab", &"z".repeat(63)] {
-            assert_eq!(zone_error(name), None, "{name}");
+            let mut violations = Violations::new();
+            validate(Kind::Zone, "", name, &mut violations);
+            assert!(zone_error(name).is_none() && violations.is_empty(), "{name}");
         }
         for name in ["", "East", "-a", ".a", "a b", "a/b", &"z".repeat(64)] {
             assert!(zone_error(name).is_some(), "{name}");
