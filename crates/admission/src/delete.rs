@@ -45,12 +45,17 @@ pub fn delete(settings: &Settings, world: &World, r: &Resource) -> Result<Vec<Op
     }
 }
 
+/// A zone's own resource that has outlived its mesh names itself as its owner, because a write cannot remove an owner.
+pub(crate) fn has_no_owner(r: &Resource) -> bool {
+    r.owner.as_ref().is_none_or(|owner| *owner == r.key)
+}
+
 /// Deletions of what lies in a mesh and has no owner (it came from a bundle): nobody could reach it without its mesh.
 fn strays(world: &World, mesh: &str) -> Vec<Op> {
     Kind::all()
         .filter(|k| k.is_mesh_scoped())
         .flat_map(|k| world.list_in(k, mesh))
-        .filter(|r| r.owner.is_none())
+        .filter(|r| has_no_owner(r))
         .map(|r| Op::Delete { key: r.key.clone(), expect: Expect::Any })
         .collect()
 }

@@ -1,7 +1,8 @@
 //! What becomes of a resource that somebody wants to write.
 
 use crate::{
-    Refusal, Settings, dataplane::check_membership, envoy, external_services, hidden, limits::Limits, mesh, registration, revocations, synced,
+    Refusal, Settings, dataplane::check_membership, delete::has_no_owner, envoy, external_services, hidden, limits::Limits, mesh, registration,
+    revocations, synced,
 };
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violations, dataplane::prepare_dataplane, decode, envoy_rules, ident, labels,
@@ -100,7 +101,7 @@ pub async fn put(settings: &Settings, world: &World, wish: Wish<'_>, current: Op
     let is_as_wished = std::ptr::eq(&*spec, wish.spec.value()) || *spec == *wish.spec.value();
     let put = Put {
         // Also what Kuma leaves behind (user's Secrets, ExternalServices, RateLimits) goes with its mesh. An owner stays.
-        owner: (kind.is_mesh_scoped() && current.is_none_or(|r| r.owner.is_none())).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
+        owner: (kind.is_mesh_scoped() && current.is_none_or(has_no_owner)).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
         expect: current.map_or(Expect::Absent, |r| Expect::Version(r.version)),
         ..Put::new(key.clone(), computed, if is_as_wished { wish.spec.clone() } else { Json::from_value(&spec) })
     };

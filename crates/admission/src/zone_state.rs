@@ -5,7 +5,7 @@ use ikada_world::World;
 use serde_json::Value;
 
 /// Some subscription of the zone's insight has begun and not ended.
-pub(crate) fn zone_online(world: &World, zone: &str) -> bool {
+pub fn zone_online(world: &World, zone: &str) -> bool {
     let set = |s: &Value, k: &str| s.get(k).is_some_and(|t| !t.is_null());
     world
         .find(Kind::ZoneInsight, "", zone)

@@ -1,14 +1,21 @@
 //! What is stored about the link between a zone and its global: whether the zone is a member, whom each side has heard last, and whether this
 //! side was restored. All are resources of the internal kind `Config`, which never leave their cluster. Links follow them at once.
 
+use crate::{
+    CLUSTER_ID,
+    holds::{self, HoldReason},
+};
 use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 const MEMBERSHIP: &str = "ikada-sync-membership";
-const LINEAGE: &str = "ikada-sync-lineage";
+const DATA_OWNER: &str = "ikada-sync-lineage";
+/// GlobalSecrets that each cluster has for itself, by how their names begin.
+const PRIVATE_PREFIXES: [&str; 2] = ["user-token-signing-key", "zone-token-signing-key"];
+/// The same, by their names.
+const PRIVATE_NAMES: [&str; 4] = ["envoy-admin-ca", "admin-user-token", "inter-cp-ca", "user-token-revocations"];
 
 /// How a zone reaches its global. Each part counts where the configuration says nothing about it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,17 +63,20 @@ pub struct Peer {
     pub session: String,
     /// Id of the cluster that it has last sent all its resources to: another one than this when the record is from a backup.
     pub heard_by: String,
+    /// The [version of the histories](crate::history::version) here at that time.
+    pub heard_in: u64,
     /// Id of its Raft cluster; empty for Kuma.
     pub cluster: String,
+    /// Of a zone: the clusters that its name belongs to. Empty for zones that name no lineage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lineage: Vec<String>,
     /// Of a global: its `kuma-cluster-id`, which a backup keeps.
     pub deployment: String,
     /// The id of another global that has answered in its place, and of which nothing is taken.
     pub stranger: String,
-    /// Why what it lacks is not deleted here; empty when it is.
-    pub doubt: String,
-    /// While there is a doubt: hashes of the keys that it lacks. What else it lacks at the next link, it has deleted. `None`: not known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lost: Option<BTreeSet<u64>>,
+    /// Why some of what it sends is not applied here.
+    #[serde(rename = "doubt", with = "holds::stored")]
+    pub hold: Option<HoldReason>,
     /// An operator has said that it is right as it is.
     pub confirmed: bool,
 }
@@ -74,15 +84,20 @@ pub struct Peer {
 /// Whose data this is. A backup takes the record along, and so a restored cluster finds the id of another one in it.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Lineage {
+pub struct DataOwner {
     /// The Raft cluster that may send to a Kuma, which deletes whatever it is not sent.
     pub cluster: String,
     /// The one that has the data now. It takes that place when an operator confirms.
-    holder: String,
+    pub(crate) holder: String,
 }
 
-fn read<T: DeserializeOwned>(world: &World, key: &Key) -> Option<T> {
+pub(crate) fn read_record<T: DeserializeOwned>(world: &World, key: &Key) -> Option<T> {
     serde_json::from_str(world.get(key)?.spec.text()).ok()
+}
+
+/// Replaces the record of this very world.
+pub(crate) fn put_record(world: &World, key: Key, record: &impl Serialize) -> Put {
+    Put { expect: world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version)), ..put(key, record) }
 }
 
 fn put(key: Key, record: &impl Serialize) -> Put {
@@ -97,48 +112,69 @@ impl Peer {
 
     /// As it is stored.
     pub fn read(world: &World, zone: Option<&str>) -> Option<Peer> {
-        read(world, &Peer::key(zone))
+        read_record(world, &Peer::key(zone))
     }
 
     /// Replaces the record of this very world. That of a zone goes with the Zone.
     pub fn write(&self, world: &World, zone: Option<&str>) -> Op {
-        let key = Peer::key(zone);
-        let expect = world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version));
-        Op::Put(Put { expect, owner: zone.map(|zone| Key::new(Kind::Zone, "", zone)), ..put(key, self) })
+        Op::Put(Put { owner: zone.map(|zone| Key::new(Kind::Zone, "", zone)), ..put_record(world, Peer::key(zone), self) })
+    }
+
+    /// Whether a cluster may use the name of this zone. A Kuma names no cluster, and earlier versions of Ikada name no lineage: they may use
+    /// a name that no lineage has taken.
+    pub fn allows(&self, cluster: &str, lineage: &[String]) -> bool {
+        if self.lineage.is_empty() {
+            lineage.is_empty() || self.cluster.is_empty() || lineage.contains(&self.cluster)
+        } else {
+            self.lineage.iter().any(|id| id == cluster || lineage.contains(id))
+        }
     }
 }
 
-impl Lineage {
+impl DataOwner {
     fn key() -> Key {
-        Key::new(Kind::Config, "", LINEAGE)
+        Key::new(Kind::Config, "", DATA_OWNER)
     }
 
     /// As it is stored.
-    pub fn read(world: &World) -> Option<Lineage> {
-        read(world, &Lineage::key())
+    pub fn read(world: &World) -> Option<DataOwner> {
+        read_record(world, &DataOwner::key())
     }
 
     fn write(&self, world: &World) -> Op {
-        let expect = world.get(&Lineage::key()).map_or(Expect::Absent, |r| Expect::Version(r.version));
-        Op::Put(Put { expect, ..put(Lineage::key(), self) })
+        Op::Put(put_record(world, DataOwner::key(), self))
     }
 
     /// Notes which cluster has the data, unless that is known.
-    pub fn note(world: &World, holder: &str) -> Option<Op> {
-        let cluster = match Lineage::read(world) {
+    pub(crate) fn note(world: &World, holder: &str) -> Option<Op> {
+        let cluster = match DataOwner::read(world) {
             Some(known) if known.holder == holder => return None,
             Some(known) => known.cluster,
             None => holder.to_owned(),
         };
-        Some(Lineage { cluster, holder: holder.to_owned() }.write(world))
+        Some(DataOwner { cluster, holder: holder.to_owned() }.write(world))
     }
+}
+
+/// False for the keys and records of a cluster itself: they are neither sent nor taken.
+pub fn may_cross(key: &Key) -> bool {
+    match key.kind {
+        Kind::Config => &*key.name == CLUSTER_ID,
+        Kind::GlobalSecret => !PRIVATE_NAMES.contains(&&*key.name) && !PRIVATE_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix)),
+        _ => true,
+    }
+}
+
+/// Whether resources of a kind have the same name on both sides, because others refer to them by it.
+pub fn keeps_name(kind: Kind) -> bool {
+    matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::Config)
 }
 
 /// `None`: nobody has decided, and the configuration counts.
 pub fn membership(world: &World) -> Option<Membership> {
     // Every request asks.
     static KEY: LazyLock<Key> = LazyLock::new(|| Key::new(Kind::Config, "", MEMBERSHIP));
-    read(world, &KEY)
+    read_record(world, &KEY)
 }
 
 /// The mode that holds now.
@@ -192,12 +228,18 @@ pub fn leave() -> Vec<Op> {
 
 /// Says that the other side is right as it is: what it lacks is deleted here. `None`: nothing waits for that.
 pub fn confirm(world: &World, zone: Option<&str>) -> Option<Op> {
-    let peer = Peer::read(world, zone).filter(|peer| !peer.doubt.is_empty() || !peer.stranger.is_empty())?;
+    let peer = Peer::read(world, zone).filter(|peer| peer.hold.is_some() || !peer.stranger.is_empty())?;
     Some(Peer { confirmed: true, ..peer }.write(world, zone))
+}
+
+/// Gives the name of a zone to another cluster (a Kuma: ""). The former one can write nothing more under it.
+pub fn move_name(world: &World, zone: &str, cluster: &str) -> Op {
+    let lineage = Vec::from_iter((!cluster.is_empty()).then(|| cluster.to_owned()));
+    Peer { cluster: cluster.to_owned(), lineage, ..Peer::default() }.write(world, Some(zone))
 }
 
 /// Says that this side is right after a restore: all Kumas are sent its state, and delete what it lacks. `None`: it was not restored.
 pub fn release(world: &World) -> Option<Op> {
-    let restored = Lineage::read(world).filter(|own| own.cluster != own.holder)?;
-    Some(Lineage { cluster: restored.holder.clone(), ..restored }.write(world))
+    let restored = DataOwner::read(world).filter(|own| own.cluster != own.holder)?;
+    Some(DataOwner { cluster: restored.holder.clone(), ..restored }.write(world))
 }

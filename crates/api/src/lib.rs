@@ -28,6 +28,7 @@ mod origin;
 mod probe;
 mod read;
 mod receive;
+mod recovery;
 mod redact;
 mod route;
 mod router;

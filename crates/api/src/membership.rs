@@ -1,9 +1,10 @@
-//! `/zone…`: a zone joins a global or leaves it, and an operator confirms deletions that the sync holds back. Not in Kuma.
+//! `/zone…`: a zone joins a global or leaves it. Not in Kuma.
 
 use crate::{
     body,
     error::ApiError,
     probe::{self, ProbeRequest},
+    recovery,
     route::ZoneRoute,
     state::ApiState,
 };
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-const TITLE: &str = "Could not administer the zone";
+pub const TITLE: &str = "Could not administer the zone";
 const SIGNING_KEY: &str = "zone-token-signing-key-";
 const REVOCATIONS: &str = "zone-token-revocations";
 const PUBLIC_KEY: &str = "zone-token-signing-public-key-";
@@ -40,27 +41,11 @@ struct JoinRequest {
     replace_secrets: Vec<(String, String)>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ConfirmRequest {
-    zone: Option<String>,
-    /// `sync.held` of the ZoneInsight, as the operator has seen it; `null` if there was none.
-    #[serde(default, deserialize_with = "even_null")]
-    held: Option<Value>,
-    /// The operator has seen `sync.withheld`, and agrees that every Kuma deletes what is missing here.
-    #[serde(default)]
-    release: bool,
-}
-
-fn even_null<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
-    Value::deserialize(from).map(Some)
-}
-
-fn invalid(why: impl Into<String>) -> ApiError {
+pub fn invalid(why: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, TITLE, why)
 }
 
-fn conflict(why: &str) -> ApiError {
+pub fn conflict(why: &str) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, TITLE, why)
 }
 
@@ -78,7 +63,7 @@ async fn propose(state: &ApiState, ops: Vec<Op>) -> Result<(), ApiError> {
 
 /// Answers an administrator.
 pub async fn answer(state: &ApiState, route: ZoneRoute, bytes: &[u8]) -> Result<Response, ApiError> {
-    if route != ZoneRoute::Confirm && state.options.mode == Mode::Global {
+    if !matches!(route, ZoneRoute::Confirm | ZoneRoute::Synced | ZoneRoute::Restore) && state.options.mode == Mode::Global {
         return Err(invalid("this is a global control plane: ask a control plane of the zone"));
     }
     if route.writes() && state.options.read_only {
@@ -95,7 +80,9 @@ pub async fn answer(state: &ApiState, route: ZoneRoute, bytes: &[u8]) -> Result<
             return probe::answer(state, request).await;
         }
         ZoneRoute::Leave => leave(state).await?,
-        ZoneRoute::Confirm => propose(state, confirm(state, &world, parse(bytes)?)?).await?,
+        ZoneRoute::Confirm => propose(state, recovery::confirm(state, &world, parse(bytes)?)?).await?,
+        ZoneRoute::Synced => return Ok(body::json(StatusCode::OK, &recovery::synced(state, world).await?)),
+        ZoneRoute::Restore => propose(state, recovery::restore(state, world, parse(bytes)?).await?).await?,
     }
     tracing::info!(what = ?route, "an operator has decided about the link between zone and global");
     Ok(body::json(StatusCode::OK, &json!({})))
@@ -205,26 +192,4 @@ async fn ensure_signing_key(state: &ApiState, world: &World) -> Result<(), ApiEr
     let spec = secrets::spec(made.map_err(|e| ApiError::internal(TITLE, e))?.as_bytes());
     let key = Key::new(Kind::GlobalSecret, "", &format!("{SIGNING_KEY}{}", u64::from(of_global) + 1));
     propose(state, vec![Op::Put(Put { expect: Expect::Absent, ..Put::new(key, Labels::new(), spec) })]).await
-}
-
-fn confirm(state: &ApiState, world: &World, request: ConfirmRequest) -> Result<Vec<Op>, ApiError> {
-    let zone = match (state.options.mode, request.zone.as_deref()) {
-        (Mode::Global, None) => return Err(invalid("on a global control plane the zone has to be named")),
-        (Mode::Global, zone) => zone,
-        (_, Some(other)) if other != state.options.zone => return Err(invalid(format!("this is the zone {:?}", state.options.zone))),
-        _ => None,
-    };
-    let insight = world.find(Kind::ZoneInsight, "", zone.unwrap_or(&state.options.zone)).map(|i| i.spec.parsed()).unwrap_or_default();
-    if request.held.as_ref().is_some_and(|seen| *seen != insight["sync"]["held"]) {
-        return Err(conflict("what is held back has changed since it was shown: look again"));
-    }
-    let release = zones::release(world).filter(|_| request.release);
-    // Who releases and has seen no hold was not asked about one that the insight does not show yet.
-    let was_asked = !request.release || request.held.is_some_and(|seen| !seen.is_null());
-    let ops: Vec<Op> = release.into_iter().chain(zones::confirm(world, zone).filter(|_| was_asked)).collect();
-    match (ops.is_empty(), insight["sync"]["withheld"].is_string() && !request.release) {
-        (false, _) => Ok(ops),
-        (true, true) => Err(conflict("this control plane was restored: \"release\": true lets every Kuma delete what is missing here")),
-        (true, false) => Err(conflict("this control plane holds nothing back")),
-    }
 }

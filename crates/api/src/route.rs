@@ -203,12 +203,16 @@ pub enum ZoneRoute {
     Leave,
     /// `/zone/confirm`
     Confirm,
+    /// `/zone/synced`
+    Synced,
+    /// `/zone/restore`
+    Restore,
 }
 
 impl ZoneRoute {
     /// Whether it changes something.
     pub fn writes(self) -> bool {
-        !matches!(self, ZoneRoute::Status | ZoneRoute::Export)
+        !matches!(self, ZoneRoute::Status | ZoneRoute::Export | ZoneRoute::Synced)
     }
 }
 
@@ -355,6 +359,8 @@ pub fn parse(path: &str, base: &str, user_tokens: bool) -> Option<Route> {
         ["zone", "join"] => Some(Route::Zone(ZoneRoute::Join)),
         ["zone", "probe"] => Some(Route::Zone(ZoneRoute::Probe)),
         ["zone", "leave"] => Some(Route::Zone(ZoneRoute::Leave)),
+        ["zone", "synced"] => Some(Route::Zone(ZoneRoute::Synced)),
+        ["zone", "restore"] => Some(Route::Zone(ZoneRoute::Restore)),
         ["zone", "confirm"] => Some(Route::Zone(ZoneRoute::Confirm)),
         ["tokens", "zone"] => Some(Route::Token(TokenKind::Zone)),
         ["meshes", mesh, "_ca"] => Some(Route::MeshCa(own(mesh))),

@@ -332,7 +332,8 @@ async fn dispatch(state: &ApiState, parts: &Parts, body: Body, user: &User, rout
         Route::MeshCa(mesh) => crate::mesh_ca::answer(state, parts, body, user, &mesh).await,
         Route::Zone(route) => {
             state.check(user, Action::Cluster)?;
-            membership::answer(state, route, &read_body(state, parts, body, SMALL_REQUEST).await?.bytes).await
+            let limit = if route == crate::route::ZoneRoute::Restore { usize::MAX } else { SMALL_REQUEST };
+            membership::answer(state, route, &read_body(state, parts, body, limit).await?.bytes).await
         }
         Route::Token(kind) => {
             tokens::check_access(state, user, kind)?;

@@ -190,6 +190,10 @@ fn check_meta(state: &ApiState, key: &Key, d: &Decoded) -> Result<(), ApiError> 
     if out.is_empty() { Ok(()) } else { Err(ApiError::invalid(title::PROCESS, parameters(out))) }
 }
 
+fn frozen_zones(state: &ApiState, world: &World, key: &Key) -> Option<String> {
+    (state.options.mode == ikada_model::Mode::Global).then(|| ikada_admission::holds::write_warning(world, key.kind)).flatten()
+}
+
 /// Warnings of a body, and of what it does together with what is stored.
 fn warnings(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Vec<String> {
     let labels = ikada_admission::computed_labels(&state.options.admission(), key, &d.labels, d.spec.value());
@@ -197,6 +201,7 @@ fn warnings(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Vec<Stri
     let mut all = decode::warnings(key.kind, &key.mesh, &key.name, &labels, &spec);
     all.extend(d.unheeded.iter().cloned());
     all.extend(ikada_admission::revocations::warnings(world, key, &spec));
+    all.extend(frozen_zones(state, world, key));
     if key.kind == Kind::MeshTrafficPermission {
         let policy = Resource::new(key.clone(), Json::from_value(&spec)).with_labels(labels);
         all.extend(ikada_policy::permission::with_other_form(world, &policy));
@@ -333,7 +338,10 @@ pub async fn delete(state: &ApiState, user: &User, key: &Key, ids: &Ids, wanted:
             state.check(user, Action::delete(key))?;
             return Ok(written(StatusCode::OK, &applied, &[]));
         }
-        require_mesh(&world, key.kind, &key.mesh)?;
+        // A zone's own resources outlive a mesh that the global deletes.
+        if world.get(key).is_none() {
+            require_mesh(&world, key.kind, &key.mesh)?;
+        }
         state.check(user, Action::delete(key))?;
         let current = world.get(key).cloned();
         if !wanted.holds(current.as_deref()) && !ids.given() {
@@ -363,7 +371,7 @@ pub async fn delete(state: &ApiState, user: &User, key: &Key, ids: &Ids, wanted:
             }
         }
         match state.replicator.propose(Command { id: ids.id(state, attempt), ops }).await {
-            Ok(applied) => return Ok(written(StatusCode::OK, &applied, &[])),
+            Ok(applied) => return Ok(written(StatusCode::OK, &applied, frozen_zones(state, &world, key).as_slice())),
             Err(e) if strict.is_some() && is_race(&e) => return Err(precondition_failed(title::DELETE)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => {}
             Err(e) => return Err(ApiError::from_store(title::DELETE, &e)),

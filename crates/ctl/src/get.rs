@@ -129,7 +129,8 @@ pub async fn delete(root: &Root, args: &Delete) -> anyhow::Result<()> {
     if answer.is_absent() {
         bail!("there is no {kind} with name {:?}{}", args.name, hint(&client, kind, &args.mesh, &args.name).await);
     }
-    answer.ok()?;
+    let said = answer.ok()?.json().unwrap_or_default();
+    said["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
     output::line(&format!("deleted {kind} {:?}", args.name))
 }
 

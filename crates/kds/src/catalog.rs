@@ -3,10 +3,14 @@
 use crate::{
     export::{Entry, Exporter, FEATURES, is_disabled},
     item::size_of,
+    position::Origin,
     proto::ikada::Position,
     rules::{Direction, has_flags},
 };
-use ikada_admission::zones::{Lineage, Peer};
+use ikada_admission::{
+    history,
+    zones::{DataOwner, Peer},
+};
 use ikada_model::{Key, Kind, Resource, kind::kds, labels};
 use ikada_world::World;
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -18,16 +22,16 @@ use std::{
 /// The catalog of one world. Cloning is O(1).
 #[derive(Clone, Default)]
 pub struct Snapshot {
-    pub(crate) position: Position,
+    origin: Origin,
     pub(crate) entries: OrdMap<Key, Arc<Entry>>,
     /// Resources that are not sent because another one gets the same name on the other side: by that name, the one that is sent comes first.
     pub(crate) shadowed: OrdMap<Key, Arc<[Key]>>,
     /// On a global: the bytes of all that the zones have sent.
     pub(crate) zone_bytes: usize,
-    /// [`Lineage::cluster`].
+    /// [`DataOwner::cluster`].
     pub(crate) cluster: Option<Arc<str>>,
-    /// Zones, each with its [`Peer::heard_by`].
-    pub(crate) heard_by: Arc<[(String, String)]>,
+    /// All zones, each with its [`Peer::heard_by`] if that was during the current history, else with "".
+    heard_by: Arc<[(String, String)]>,
 }
 
 impl Snapshot {
@@ -41,6 +45,23 @@ impl Snapshot {
     /// On a global: the bytes of all that the zones have sent.
     pub fn zone_bytes(&self) -> usize {
         self.zone_bytes
+    }
+
+    pub(crate) fn position(&self) -> Position {
+        self.origin.position()
+    }
+
+    pub(crate) fn last_change(&self) -> u64 {
+        self.origin.last_change()
+    }
+
+    /// The zones whose resources this cluster has from themselves, and not from a backup or a stale disk.
+    pub(crate) fn heard(&self, cluster: &str) -> impl Iterator<Item = &str> {
+        self.heard_by.iter().filter(move |(_, by)| by == cluster).map(|(zone, _)| zone.as_str())
+    }
+
+    pub(crate) fn has_heard_all(&self, cluster: &str) -> bool {
+        self.heard(cluster).count() == self.heard_by.len()
     }
 
     pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Entry>> {
@@ -95,11 +116,9 @@ impl Catalog {
     /// Goes on to a later world. True: there is something to send.
     pub fn advance(&mut self, world: &World) -> bool {
         let changes = world.changes_since(&self.world);
-        let position = &mut self.snapshot.position;
+        let before = self.snapshot.entries.clone();
         let (mut touched, mut switched) = (BTreeSet::new(), false);
-        position.index = world.index();
         for change in changes.policy.iter().chain(&changes.status) {
-            position.newest = position.newest.max(change.after.as_ref().map_or(0, |r| r.modification_time.0));
             if self.exporter.direction == Direction::ToZone {
                 let total = self.snapshot.zone_bytes + zone_bytes(change.after.as_deref());
                 self.snapshot.zone_bytes = total.saturating_sub(zone_bytes(change.before.as_deref()));
@@ -116,16 +135,20 @@ impl Catalog {
         }
         let renewed: Vec<Key> = touched.into_iter().flat_map(|key| self.renew(world, key)).flatten().collect();
         self.world = world.clone();
-        let is_handed_over = changes.policy.iter().filter_map(|change| change.key()).any(|key| key.kind == Kind::Config) && self.follow_records();
-        renewed.iter().filter(|name| self.publish(name)).count() > 0 || is_handed_over
+        let is_handed_over =
+            changes.policy.iter().filter_map(|change| change.key()).any(|key| matches!(key.kind, Kind::Config | Kind::Zone)) && self.follow_records();
+        let is_changed = renewed.iter().filter(|name| self.publish(name)).count() > 0;
+        let published = renewed.iter().map(|name| (before.get(name), self.snapshot.entries.get(name)));
+        self.snapshot.origin.advance(self.exporter.direction, world, &changes, published) || is_changed || is_handed_over
     }
 
-    /// True: the lineage names another cluster than before, or other zones have been heard.
+    /// True: another cluster may send to Kuma than before, or other zones have been heard.
     fn follow_records(&mut self) -> bool {
-        let heard_by = |zone: &str| Some((zone.to_owned(), Peer::read(&self.world, Some(zone))?.heard_by));
-        let heard_by = self.world.list(Kind::Zone).filter_map(|zone| heard_by(zone.name())).collect();
+        let current = history::version(&self.world);
+        let heard_by = |zone: &str| Peer::read(&self.world, Some(zone)).filter(|peer| peer.heard_in == current).unwrap_or_default().heard_by;
+        let heard_by = self.world.list(Kind::Zone).map(|zone| (zone.name().to_owned(), heard_by(zone.name()))).collect();
         let heard_before = std::mem::replace(&mut self.snapshot.heard_by, heard_by);
-        let before = std::mem::replace(&mut self.snapshot.cluster, Lineage::read(&self.world).map(|own| own.cluster.into()));
+        let before = std::mem::replace(&mut self.snapshot.cluster, DataOwner::read(&self.world).map(|own| own.cluster.into()));
         before != self.snapshot.cluster || heard_before != self.snapshot.heard_by
     }
 

@@ -2,10 +2,11 @@
 
 use crate::{
     intake::create_zone,
-    machine::{Event, Introduction, Report, shortened},
+    machine::{EXAMPLES, Event, Introduction, Report, shortened},
     proto::ikada::Held,
     rules::Direction,
 };
+use ikada_admission::{holds::NAME_CLAIMED, zones::Peer};
 use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
 use ikada_world::{Expect, Op, Put, World};
 use serde_json::{Map, Value, json};
@@ -93,7 +94,11 @@ pub(crate) fn open_subscription<'a>(world: &'a World, zone: &str) -> Option<&'a 
 pub(crate) fn outdated(world: &World, insight: &Resource, now: Timestamp) -> &'static [&'static str] {
     let text = |name: &str| insight.spec.value()["sync"][name].as_str();
     if text("namesakeSeen").and_then(|at| Timestamp::parse(at).ok()).is_some_and(|at| now.0 - at.0 > 3 * MINUTE) {
-        &["namesake", "namesakeSeen"]
+        if insight.spec.value()["sync"]["held"]["cause"] == NAME_CLAIMED {
+            &["held", "namesake", "namesakeSeen"]
+        } else {
+            &["namesake", "namesakeSeen"]
+        }
     } else if text("formerName").is_some_and(|former| world.find(Kind::Zone, "", former).is_none()) {
         &["formerName"]
     } else {
@@ -166,7 +171,8 @@ impl Insight {
 
     /// `by`: "" for this side's, `ByPeer` for the other's.
     pub(crate) fn note_report(&mut self, report: &Report, by: &str) {
-        let shown = |held: &Held| json!({"count": held.count, "reason": held.reason, "examples": held.examples});
+        let shown =
+            |held: &Held| json!({"count": held.count, "reason": held.reason, "examples": held.examples, "frozen": held.frozen, "cause": held.cause});
         self.note(&format!("refused{by}"), report.refused.clone());
         self.note(&format!("refusedCount{by}"), report.refused_count);
         self.note(&format!("held{by}"), report.held.as_ref().map(shown));
@@ -183,6 +189,28 @@ impl Insight {
         if is_admin {
             self.set("envoyAdminStreams", &format!("{name}GlobalInstanceId"), instance.into());
         }
+    }
+
+    /// Refuses a cluster (Kuma: "") if the name belongs to another lineage, and notes that. While the owner is offline, `held` shows what moving the
+    /// name would replace.
+    pub(crate) fn check_owner(&mut self, world: &World, cluster: &str, lineage: &[String], address: &str, now: Timestamp) -> Result<(), String> {
+        let zone = self.key.name.clone();
+        let Some(owner) = Peer::read(world, Some(&zone)).filter(|owner| !owner.allows(cluster, lineage)) else { return Ok(()) };
+        let claimant = if cluster.is_empty() { "a Kuma".to_owned() } else { format!("cluster {cluster}") };
+        let text = format!(
+            "two clusters have the name {zone:?}: it belongs to cluster {}, and {claimant} at {address} is refused. Give that one another \
+             multizone.zone.name; if it replaces the former, run `ikadactl zone confirm {zone}` on the global while the former is offline",
+            owner.lineage.last().unwrap_or(&owner.cluster)
+        );
+        self.note_namesake(&text, now);
+        if !self.subscriptions.iter().any(is_open) && owner.hold.is_none() {
+            let record = Key::new(Kind::Zone, "", &zone);
+            let synced = || world.owned_by(&record).filter(|key| Direction::ToGlobal.carries(key.kind));
+            let examples: Vec<String> = synced().take(EXAMPLES).map(Key::to_string).collect();
+            let reason = format!("{claimant} at {address} asks for the name of this zone, which may have been replaced or restored");
+            self.note("held", json!({"count": synced().count(), "reason": reason, "examples": examples, "cause": NAME_CLAIMED, "claimant": cluster}));
+        }
+        Err(text)
     }
 
     /// Whether a cluster (Kuma: "") may have this name: nobody else is connected under it. The error is noted.

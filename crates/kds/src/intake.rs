@@ -4,16 +4,18 @@
 //! whichever node, still proposes has no effect.
 
 use crate::{
-    guard::{self, Source},
+    copies,
+    hold::Hold,
     item::{Item, key_size, size_of},
     machine::{EXAMPLES, End, Event, LinkError, Report, shortened},
-    proto::ikada::{Held, Position},
+    position::Tracker,
+    proto::ikada::Position,
     rules::{Direction, attribute, has_flags, hashed_name, may_cross},
     unsynced::{Obstacle, Unsynced},
 };
 use ikada_admission::{
-    synced,
-    zones::{self, Lineage, Membership, Peer},
+    history, synced,
+    zones::{self, Membership, Peer},
 };
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_world::{Expect, Op, Put, World};
@@ -27,8 +29,6 @@ const MAX_STORED: usize = 256 * 1024 * 1024;
 const SHARED_WEIGHT: usize = 8;
 /// Bytes that a zone takes from its global at once.
 const MAX_FROM_GLOBAL: usize = 4 * MAX_STORED;
-/// The one doubt that is not about the global's past.
-const NOT_ALL_JOINED: &str = "the zones of these have not joined it yet";
 
 /// A resource as it came.
 pub(crate) struct Sent {
@@ -78,16 +78,8 @@ pub(crate) struct Intake {
     proposed: Proposed,
     /// In a zone: the world of the last plan.
     planned: Option<World>,
-    /// Written with the next command.
-    position: Option<Position>,
-    source: Option<Source>,
-    /// Here, and not among what the peer had at the start.
-    lacking: BTreeSet<Key>,
-    /// What it had at the start, and is guarded here. It waits with those.
-    replacing: BTreeMap<Key, Item>,
-    had: usize,
-    is_complete: bool,
-    doubt: String,
+    position: Tracker,
+    pub hold: Hold,
     unsynced: Unsynced,
     /// On a global: the bytes that all zones together may still add.
     pub room: usize,
@@ -100,6 +92,7 @@ pub(crate) struct Intake {
 impl Intake {
     pub fn new(end: End) -> Intake {
         Intake {
+            hold: Hold::new(end.direction),
             end,
             is_claimed: false,
             queue: BTreeMap::new(),
@@ -107,13 +100,7 @@ impl Intake {
             stored_bytes: None,
             proposed: Proposed::default(),
             planned: None,
-            position: None,
-            source: None,
-            lacking: BTreeSet::new(),
-            replacing: BTreeMap::new(),
-            had: 0,
-            is_complete: false,
-            doubt: String::new(),
+            position: Tracker::default(),
             unsynced: Unsynced::default(),
             room: usize::MAX,
             passed_over: BTreeSet::new(),
@@ -152,30 +139,22 @@ impl Intake {
         self.end.direction.owns(&self.end.zone, r)
     }
 
-    /// Of `had` copies here, the peer does not have these, unless it sends them from now on.
-    pub fn lacks(&mut self, keys: impl IntoIterator<Item = Key>, had: usize) {
-        self.lacking.extend(keys);
-        self.had += had;
+    /// All that the peer had at the start has come, and leads to this state of the peer.
+    pub fn reach(&mut self, position: Position) {
+        self.hold.complete();
+        self.position.reach(position);
     }
 
-    /// All that the peer had at the start has come: the next command decides about what it lacks.
-    pub fn complete(&mut self, source: Source) {
-        self.source = Some(source);
-        self.is_complete = true;
+    pub fn is_claimed(&self) -> bool {
+        self.is_claimed
     }
 
     pub fn is_complete(&self) -> bool {
-        self.is_complete
-    }
-
-    /// What has come leads to this state of the peer.
-    pub fn reach(&mut self, position: Position) {
-        self.position = Some(position);
+        self.hold.is_complete()
     }
 
     fn forget(&mut self, key: &Key) {
-        self.lacking.remove(key);
-        self.replacing.remove(key);
+        self.hold.forget(key);
         self.unsynced.forget(key);
     }
 
@@ -241,17 +220,8 @@ impl Intake {
         std::mem::take(&mut self.newly_refused)
     }
 
-    fn waiting(&self) -> usize {
-        self.lacking.len() + self.replacing.len()
-    }
-
     pub fn report(&self) -> Report {
-        let replaced = self.replacing.keys().map(|key| format!("{key} (would be written)"));
-        let held = (self.is_complete && self.waiting() > 0).then(|| Held {
-            count: self.waiting() as u64,
-            reason: self.doubt.clone(),
-            examples: replaced.chain(self.lacking.iter().map(Key::to_string)).take(EXAMPLES).collect(),
-        });
+        let held = self.hold.report(|key| self.planned.as_ref().is_some_and(|world| world.get(key).is_some()));
         let refused = self.unsynced.reasons().chain(self.passed_over.iter().cloned()).take(EXAMPLES).collect();
         Report { refused, refused_count: (self.unsynced.count() + self.passed_over.len()) as u64, held }
     }
@@ -270,61 +240,32 @@ impl Intake {
             }
     }
 
-    fn claim(&self, world: &World) -> Vec<Op> {
-        let known = Peer::read(world, self.sender()).unwrap_or_default();
-        let claim = Peer { session: self.end.session.clone(), ..known }.write(world, self.sender());
-        self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim]).chain(Lineage::note(world, &self.end.cluster)).collect()
+    fn claim(&self, world: &World) -> Result<Vec<Op>, LinkError> {
+        let mut claim = Peer { session: self.end.session.clone(), ..Peer::read(world, self.sender()).unwrap_or_default() };
+        if self.sender().is_some() && !self.end.lineage.is_empty() {
+            if !claim.allows("", &self.end.lineage) {
+                return Err("the name of this zone belongs to another cluster".into());
+            }
+            claim.lineage.clone_from(&self.end.lineage);
+        }
+        Ok(self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim.write(world, self.sender())]).collect())
     }
 
-    /// The record as it has to be now. Lets deletions go that need not wait.
+    /// Takes out of the queue what has to wait, and puts back what may go on. Gives the record as it has to be now.
     fn review(&mut self, world: &World, known: &Peer) -> Peer {
-        let mut next = known.clone();
-        let is_first = guard::position(world, &Peer::key(self.sender())).is_none();
-        if self.sender().is_none() && !is_first && (!self.is_complete || self.source.is_some()) {
-            let guarded = self.queue.extract_if(.., |_, item| item.as_ref().is_some_and(|item| guard::is_guarded(world, known, item)));
-            self.replacing.extend(guarded.filter_map(|((_, key), item)| Some((key, item?))));
+        let (mut hold, mut queue) = (std::mem::replace(&mut self.hold, Hold::new(self.end.direction)), std::mem::take(&mut self.queue));
+        let mut next = hold.judge(world, known, &Peer::key(self.sender()));
+        let would_change = |key: &Key, item: &Option<Item>| match (world.get(key), item) {
+            (Some(stored), Some(item)) => self.may_replace(stored, item) && !item.is_stored_as(stored),
+            (Some(stored), None) => self.owns(stored),
+            (None, item) => item.is_some(),
+        };
+        let stopped: Vec<_> = queue.extract_if(.., |(_, key), item| hold.stops(world, key, item.as_ref()) && would_change(key, item)).collect();
+        for (key, item) in hold.exchange(world, &mut next, stopped.into_iter().map(|((_, key), item)| (key, item)), would_change) {
+            queue.insert((if item.is_some() { stage(key.kind) } else { Stage::Deletions }, key), item);
         }
-        if let Some(source) = &self.source {
-            if is_first && self.sender().is_none() && zones::membership(world).is_some() {
-                NOT_ALL_JOINED.clone_into(&mut next.doubt);
-            }
-            if let Some(doubt) = source.doubt(known, &self.lacking, self.had).filter(|_| !is_first) {
-                (next.doubt, next.confirmed) = (doubt, false);
-            }
-            (next.cluster, next.deployment, next.stranger) = (source.cluster.clone(), source.deployment.clone(), String::new());
-            // An older disk also says that its zones were heard.
-            let is_fresh = |item: &Item| source.has_written(known, &item.key) || (next.doubt != guard::OLDER_DISK && source.has_first_hand(item));
-            let fresh = self.replacing.extract_if(.., |_, item| is_fresh(item));
-            self.queue.extend(fresh.map(|(key, item)| ((stage(key.kind), key), Some(item))));
-            // Who joins has agreed to lose what the global lacks, but not the ways to the other zones.
-            let is_agreed = |key: &Key| next.doubt == NOT_ALL_JOINED && has_flags(key.kind, kds::G2Z);
-            let deleted = self.lacking.extract_if(.., |key| is_agreed(key) || source.has_deleted(known, key));
-            self.queue.extend(deleted.map(|key| ((Stage::Deletions, key), None)));
-        }
-        self.keep_meshes_with_their_keys(world);
-        let is_settled = self.is_complete && (next.confirmed || next.doubt.is_empty());
-        if is_settled || (self.is_complete && next.doubt == NOT_ALL_JOINED) {
-            self.queue.extend(std::mem::take(&mut self.replacing).into_iter().map(|(key, item)| ((stage(key.kind), key), Some(item))));
-        }
-        if is_settled || (self.is_complete && self.waiting() == 0) {
-            self.queue.extend(std::mem::take(&mut self.lacking).into_iter().map(|key| ((Stage::Deletions, key), None)));
-            (next.doubt, next.confirmed) = (String::new(), false);
-        }
-        if self.is_complete {
-            next.lost = guard::lost(&self.lacking).filter(|_| !next.doubt.is_empty());
-        }
-        self.doubt.clone_from(&next.doubt);
+        (self.hold, self.queue) = (hold, queue);
         next
-    }
-
-    /// A mesh may need a CA that waits: then so does the mesh.
-    fn keep_meshes_with_their_keys(&mut self, world: &World) {
-        let missing = self.replacing.keys().filter(|key| key.kind == Kind::Secret && world.get(key).is_none());
-        for mesh in missing.map(|key| Key::new(Kind::Mesh, "", &key.mesh)).collect::<BTreeSet<_>>() {
-            if let Some(item) = self.queue.remove(&(Stage::Meshes, mesh.clone())).flatten() {
-                self.replacing.insert(mesh, item);
-            }
-        }
     }
 
     /// Takes the bytes for a resource of this size from the zone's limit and from that of all zones. A write that adds nothing always fits.
@@ -401,6 +342,9 @@ impl Intake {
     fn delete(&mut self, world: &World, key: &Key) -> Option<Op> {
         let stored = world.get(key).filter(|r| self.owns(r))?;
         self.proposed.stored = self.proposed.stored.saturating_sub(size_of(stored, self.end.direction) * weight(key.kind));
+        if key.kind == Kind::Mesh {
+            copies::warn_of_orphans(world, key);
+        }
         Some(Op::Delete { key: key.clone(), expect: Expect::Any })
     }
 
@@ -411,7 +355,18 @@ impl Intake {
             || direction.kinds().flat_map(|kind| direction.copies(zone, world, kind)).map(|r| size_of(r, *direction) * weight(r.kind())).sum();
         self.proposed = Proposed { queued: 0, written: BTreeSet::new(), stored: *self.stored_bytes.get_or_insert_with(count), room: self.room };
         let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
-        for ((_, key), item) in &queue {
+        'queue: for ((_, key), item) in &queue {
+            let is_deleted_mesh = item.is_none() && key.kind == Kind::Mesh && self.sender().is_none();
+            for own in is_deleted_mesh.then(|| copies::own_resources(world, key)).into_iter().flatten() {
+                let size = size_of(own, Direction::ToZone);
+                if !ops.is_empty() && bytes + size > MAX_COMMAND {
+                    break 'queue;
+                }
+                if !self.proposed.written.contains(&own.key) {
+                    bytes += size;
+                    ops.push(copies::detach(own));
+                }
+            }
             let size = item.as_ref().map_or_else(|| key_size(key), Item::size);
             if !ops.is_empty() && bytes + size > MAX_COMMAND {
                 break;
@@ -448,29 +403,36 @@ impl Intake {
             return Err("this zone has left its global".into());
         }
         if !self.is_claimed {
-            return Ok(Some(self.claim(world)));
+            return self.claim(world).map(Some);
         }
         let record = Peer::key(self.sender());
         let (known, version) = self.record(world)?;
         if self.sender().is_none()
-            && let Some(key) = self.planned.replace(world.clone()).and_then(|before| guard::tampered(&before, world, &self.proposed.written))
+            && let Some(key) = self.planned.replace(world.clone()).and_then(|before| copies::tampered(&before, world, &self.proposed.written))
         {
             return Err(LinkError(format!("{key} is the global's, and was changed in this zone: a new link brings it back")));
         }
-        let mut next = self.review(world, &known);
+        if !self.hold.knows_sender() {
+            return Ok(None);
+        }
+        // Before the review: a freeze also stops what has waited for its name.
         self.unblock(world)?;
+        let mut next = self.review(world, &known);
         let changes = self.changes(world);
         // Of a first batch that takes several commands, with the last: until then the rest is as a backup had it.
-        if self.is_complete && self.proposed.queued == self.queue.len() {
+        if self.is_complete() && self.proposed.queued == self.queue.len() {
             next.heard_by.clone_from(&self.end.cluster);
+            next.heard_in = if self.sender().is_some() { history::version(world) } else { 0 };
         }
-        if changes.is_empty() && next == known && self.source.is_none() {
+        let deletes = self.queue.iter().any(|((_, key), item)| item.is_none() && copies::is_written_on_global(world, key));
+        let position = self.position.write(world, &record, self.hold.applying(&known, deletes), !changes.is_empty());
+        if changes.is_empty() && next == known && position.is_none() {
             self.committed();
             return Ok(None);
         }
         let fence =
             if next == known { Op::Require { key: record.clone(), expect: Expect::Version(version) } } else { next.write(world, self.sender()) };
-        Ok(Some([fence].into_iter().chain(self.position.map(|at| guard::write_position(record, at))).chain(changes).collect()))
+        Ok(Some([fence].into_iter().chain(position).chain(changes).collect()))
     }
 
     pub fn committed(&mut self) {
@@ -482,7 +444,8 @@ impl Intake {
         }
         (self.stored_bytes, self.queued_bytes) = (Some(self.proposed.stored), Default::default());
         self.room = self.proposed.room;
-        (self.position, self.source) = (None, None);
+        self.position.committed();
+        self.hold.committed();
     }
 }
 

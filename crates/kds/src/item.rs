@@ -52,7 +52,7 @@ impl Item {
     }
 }
 
-/// Stands for a key in an offer, and in the record of a peer.
+/// Stands for a key in an offer.
 pub(crate) fn hash_of(key: &Key) -> u64 {
     ikada_model::kri::fnv1a64(&[key.kind.name(), "/", &key.mesh, "/", &key.name])
 }

@@ -7,14 +7,16 @@
 mod backlog;
 mod batches;
 mod catalog;
+mod copies;
 mod export;
-mod guard;
+mod hold;
 pub mod insight;
 mod intake;
 mod item;
 pub mod kuma;
 mod machine;
 mod net;
+mod position;
 pub mod proto;
 mod protocol;
 mod rules;
@@ -23,6 +25,8 @@ mod unsynced;
 pub use catalog::{Catalog, Snapshot};
 pub use item::Item;
 pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Report, Sender, Step};
-pub use net::{AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, parse_address, probe, run_zone};
+pub use net::{
+    AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, keep_history, parse_address, probe, run_zone,
+};
 pub use protocol::Protocol;
 pub use rules::Direction;

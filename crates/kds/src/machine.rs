@@ -54,6 +54,8 @@ pub struct End {
     pub zone: String,
     /// Id of this Raft cluster.
     pub cluster: String,
+    /// Ids of the Raft clusters that have had the data of the zone, on both ends. Empty if the zone names none.
+    pub lineage: Vec<String>,
     /// Different for every stream.
     pub session: String,
     /// This process.
@@ -87,8 +89,10 @@ pub enum Event {
     Stored(Duration),
     /// So many resources are not acknowledged, the oldest for so long.
     Behind(usize, Duration),
-    /// So many deletions are held back here.
+    /// So many changes are held back here.
     Held(u64),
+    /// Whether the zone takes nothing that is written on the global.
+    Frozen(bool),
 }
 
 /// What a receiver does not do as it is told.
@@ -98,7 +102,7 @@ pub struct Report {
     pub refused: Vec<String>,
     /// How many it refuses in all: `refused` has only examples.
     pub refused_count: u64,
-    /// Deletions that it holds back.
+    /// Changes that it holds back.
     pub held: Option<Held>,
 }
 
@@ -172,6 +176,10 @@ pub trait Receiver: Send {
     fn stop_waiting(&mut self) {}
     /// Whether it has heard all that the other side had at the start.
     fn is_complete(&self) -> bool;
+    /// Whether the other side is known to be the right one, so that it may be sent resources.
+    fn is_identified(&self) -> bool {
+        self.is_complete()
+    }
     /// What it does not do.
     fn report(&self) -> Report;
     /// What has happened since the last call.

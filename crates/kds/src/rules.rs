@@ -1,6 +1,7 @@
 //! What may cross a link, and whose it is.
 
 use ikada_admission::CLUSTER_ID;
+pub(crate) use ikada_admission::zones::{keeps_name, may_cross};
 use ikada_model::{
     Key, Kind, Labels, Resource,
     kind::{Body, kds},
@@ -9,11 +10,6 @@ use ikada_model::{
 use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
-
-/// GlobalSecrets that each cluster has for itself, by how their names begin.
-const PRIVATE_PREFIXES: [&str; 2] = ["user-token-signing-key", "zone-token-signing-key"];
-/// The same, by their names.
-const PRIVATE_NAMES: [&str; 4] = ["envoy-admin-ca", "admin-user-token", "inter-cp-ca", "user-token-revocations"];
 
 /// Which way resources go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,20 +69,6 @@ impl Direction {
     pub(crate) fn copies<'a>(self, zone: &'a str, world: &'a World, kind: Kind) -> impl Iterator<Item = &'a Arc<Resource>> {
         world.list(kind).filter(move |r| self.owns(zone, r))
     }
-}
-
-/// False for the keys and records of a cluster itself: they are neither sent nor taken.
-pub(crate) fn may_cross(key: &Key) -> bool {
-    match key.kind {
-        Kind::Config => &*key.name == CLUSTER_ID,
-        Kind::GlobalSecret => !PRIVATE_NAMES.contains(&&*key.name) && !PRIVATE_PREFIXES.iter().any(|prefix| key.name.starts_with(prefix)),
-        _ => true,
-    }
-}
-
-/// Others refer to these by name.
-pub(crate) fn keeps_name(kind: Kind) -> bool {
-    matches!(kind, Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::Config)
 }
 
 /// The name on the other side of a resource with these labels.

@@ -29,7 +29,7 @@ use crate::{
 use format::{Reader, Writer};
 use ikada_model::Timestamp;
 use ikada_store::{ClusterId, FileLog, FileLogOptions, HardState, Identity, LogStore, Mark, NewDir, SnapshotStore, StoreError};
-use ikada_world::{ProposeError, Replicator, World};
+use ikada_world::{ProposeError, RESTORE_GAP, Replicator, World};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,9 +39,6 @@ use std::{
 
 /// Id of the node that a restored or recovered cluster begins with. Ids of others come from the log, which begins above.
 const ONLY_NODE: u64 = 1;
-
-/// At least so many positions are left out between a copy and what comes after it.
-const GAP: u64 = 1_000_000_000;
 
 /// Why an archive was not written, read, or made into a data directory. One line that says what to do.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -230,7 +227,7 @@ fn first_node(options: &Options) -> Result<NodeRecord, ArchiveError> {
 /// 1000 entries a second.
 fn far_above(index: u64, now: Timestamp) -> Option<u64> {
     let clock = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
-    index.checked_add(GAP).map(|next| next.max(clock)).filter(|next| *next < u64::MAX / 2)
+    index.checked_add(RESTORE_GAP).map(|next| next.max(clock)).filter(|next| *next < u64::MAX / 2)
 }
 
 /// Writes a world as the beginning of a new cluster. Gives the index that its log goes on after.

@@ -32,6 +32,7 @@ mod seam;
 mod settings;
 mod standstill;
 mod store;
+mod terms;
 mod timings;
 mod types;
 

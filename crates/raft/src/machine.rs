@@ -4,6 +4,7 @@ use crate::{
     cache::Pending,
     digests::{self, Digests},
     record::{self, WorldBuilder},
+    terms::Terms,
     types::{Entry, LogId, Membership, Position, Proposal, Reply, SnapshotFile, TypeConfig, log_id, mark},
 };
 use arc_swap::ArcSwap;
@@ -41,13 +42,16 @@ pub(crate) struct Published {
     pub world: ArcSwap<World>,
     pub bus: broadcast::Sender<Arc<ChangeSet>>,
     pub digests: Digests,
+    pub terms: Terms,
     /// Who waits for an entry to be applied, by its index.
     waiting: Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>,
 }
 
 impl Published {
-    pub(crate) fn new(world: Arc<World>) -> Self {
-        Published { world: ArcSwap::new(world), bus: broadcast::channel(BUS_CAPACITY).0, digests: Digests::default(), waiting: Mutex::default() }
+    pub(crate) fn new(position: &Position) -> Self {
+        let (world, terms) = (ArcSwap::new(position.world.clone()), Terms::default());
+        position.last.iter().for_each(|last| terms.note(mark(last)));
+        Published { world, bus: broadcast::channel(BUS_CAPACITY).0, digests: Digests::default(), terms, waiting: Mutex::default() }
     }
 
     /// Waits until the world has the entry at `index`.
@@ -217,6 +221,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut step = Step::after(&self.position);
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            if step.last.is_none_or(|last| mark(&last).term != mark(&entry.log_id).term) {
+                self.published.terms.note(mark(&entry.log_id));
+            }
             let reply = step.apply(entry)?;
             step.replies.extend(responder.map(|responder| (responder, reply)));
             if step.entries == STEP {
@@ -267,6 +274,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let changes = ChangeSet { from_snapshot: true, ..position.world.changes_since(&self.position.world) };
         self.position = position;
         self.published.digests.clear();
+        self.position.last.iter().for_each(|last| self.published.terms.note(mark(last)));
         self.pending.note(&self.position);
         // Also when nothing is different now: who tells every change has to know that some are not known.
         self.published.publish(self.position.world.clone(), [changes]);

@@ -122,7 +122,7 @@ impl RaftStore {
         let timings = Arc::new(Recorder::default());
         let stored = log.clone();
         let log = RaftLog::start(log, fatal.clone(), timings.clone(), blocking, closing.subscribe(), dir.clone()).map_err(|e| start(&e))?;
-        let published = Arc::new(Published::new(position.world.clone()));
+        let published = Arc::new(Published::new(&position));
         let snapshot_turn = Arc::default();
         let peers = Peers::new(options.net, identity, settings.heartbeat * CONNECT_HEARTBEATS);
         let sending = Arc::new(Sending::default());
@@ -510,6 +510,10 @@ impl Replicator for RaftStore {
         let alone = leader == Some(me) && metrics.membership_config.voter_ids().eq([me]);
         let since = if alone { Some(Duration::ZERO) } else { at.map(|at| at.elapsed()) };
         Contact { leader, since, lease: self.lease }
+    }
+
+    fn newer_term(&self, than: u64) -> Option<ikada_world::NewTerm> {
+        self.published.terms.newer(than)
     }
 
     fn new_id(&self) -> [u8; 16] {

@@ -21,5 +21,5 @@ pub use change::{Change, ChangeSet};
 pub use command::{Applied, Command, CommandId, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection};
 pub use history::{Happened, History, HistoryLimits};
 pub use outcome::REMEMBERED_OUTCOMES;
-pub use replicator::{Contact, ProposeError, Replicator};
+pub use replicator::{Contact, NewTerm, ProposeError, RESTORE_GAP, Replicator};
 pub use world::World;

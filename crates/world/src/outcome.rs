@@ -58,6 +58,13 @@ impl World {
         self.outcomes.get(id).map(Remembered::outcome)
     }
 
+    /// No entry after this one has deleted a resource. It is the last deletion if that is still remembered, and 0 if there never was one.
+    pub fn last_deletion_bound(&self) -> u64 {
+        let has_deleted = |id: &CommandId| matches!(self.outcome(id), Some(Ok(applied)) if applied.results.contains(&OpResult::Deleted));
+        let forgotten = self.outcome_order.get_min().filter(|_| self.outcome_order.len() >= REMEMBERED_OUTCOMES);
+        self.outcome_order.iter().rev().find(|(_, id)| has_deleted(id)).or(forgotten).map_or(0, |(index, _)| *index)
+    }
+
     /// What an earlier world remembers and this one does not any more: index of the entry and idempotency key.
     pub fn forgotten_since<'a>(&self, before: &'a World) -> impl Iterator<Item = &'a (u64, CommandId)> {
         let oldest = self.outcome_order.get_min().copied().unwrap_or((u64::MAX, CommandId::default()));

@@ -53,6 +53,18 @@ impl Contact {
     }
 }
 
+/// The log of a restored or recovered cluster goes on at least so many indexes above the last entry of its backup.
+pub const RESTORE_GAP: u64 = 1_000_000_000;
+
+/// The part of the log that was written after some Raft term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NewTerm {
+    /// The term of the last applied entry.
+    pub term: u64,
+    /// The first entry of that part. A node that got it in a snapshot knows only a later one.
+    pub first_index: u64,
+}
+
 /// The replicated store.
 ///
 /// To be correct an implementation must: answer `Ok` only when the entry is durable on a majority and visible in [`Replicator::world`]
@@ -72,6 +84,10 @@ pub trait Replicator: Send + Sync + 'static {
     /// How well this node is in touch with the leader. Never blocks.
     fn contact(&self) -> Contact {
         Contact::ALONE
+    }
+    /// What this node has applied after the term `than`, if anything. It knows of every entry in a world that was read before the call.
+    fn newer_term(&self, _than: u64) -> Option<NewTerm> {
+        None
     }
     /// A fresh idempotency key.
     fn new_id(&self) -> [u8; 16];

@@ -90,8 +90,13 @@ async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()>
     tells(&namesake.cp, "west", "error", "two clusters have the name").await?;
     west.cp.process.kill();
     tells(&global.cp, "west", "held", "replaced or restored").await?;
-    tells(&namesake.cp, "west", "heldByPeer", "MeshService").await?;
+    tells(&namesake.cp, "west", "error", "ikadactl zone confirm west").await?;
     assert_eq!(east.cp.api.get(SERVICES).await?.json()?["total"], 1);
+    ikadactl(&global.cp, &["zone", "confirm", "west", "--yes"]).await?;
+    has(&east.cp, SERVICES, 0).await?;
+    has(&namesake.cp, "/meshes", 1).await?;
+    namesake.cp.api.apply(&dataplane("other", 80, 8080, &[])?).await?;
+    has(&east.cp, SERVICES, 1).await?;
 
     drop(namesake);
     fs::rename(second.join("west"), second.join("north"))?;

@@ -80,6 +80,8 @@ impl Node {
         let (c, metrics) = (&self.config, diagnostics.metrics.clone());
         let is_global = c.mode == Mode::Global;
         let options = self.sync_options(Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)), admin);
+        let history = self.stop.clone().run_until_cancelled_owned(ikada_kds::keep_history(options.store.clone(), options.cluster.clone()));
+        self.tracker.spawn(diagnostics.debug.tasks.named("history of the log", history));
         if !is_global {
             let dialing = self.watched(c.multizone.dialing.clone(), |c| Some(c.multizone.dialing.clone()));
             let link = ikada_kds::run_zone(options, c.zone.clone(), dialing, self.stop.clone());

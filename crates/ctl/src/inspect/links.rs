@@ -62,6 +62,23 @@ fn row(zone: &Value) -> Vec<String> {
     ]
 }
 
+fn held_back(zone: &str, held: &Value, side: &str) -> Vec<String> {
+    let (count, reason, examples) = (number(&held["count"]), text(&held["reason"]), list(held, "examples"));
+    let frozen = if held["frozen"] == true { "FROZEN: the zone takes no meshes, keys or policies from the global. " } else { "" };
+    let mut all = vec![format!("{frozen}{count} changes are held back {side}: {reason}")];
+    all.extend(examples.iter().map(|example| format!("  {}", text(example))));
+    if held["frozen"] == true {
+        all.push("to compare both sides, run against the zone: ikadactl zone diff --global GLOBAL".to_owned());
+        all.push("to keep the state of the zone, run against the zone: ikadactl zone restore-global --global GLOBAL".to_owned());
+        all.push(format!("to take the state of the global, run against the zone: ikadactl zone confirm {zone}"));
+    } else if held["claimant"].is_string() {
+        all.push(format!("to move the name to that cluster, whose resources then replace these, run {side}: ikadactl zone confirm {zone}"));
+    } else {
+        all.push(format!("to let them happen, run {side}: ikadactl zone confirm {zone}"));
+    }
+    all
+}
+
 fn remarks(zone: &Value) -> Vec<String> {
     let sync = &zone["zoneInsight"]["sync"];
     let mut all = Vec::new();
@@ -75,9 +92,7 @@ fn remarks(zone: &Value) -> Vec<String> {
     }
     for (held, side) in [("held", "here"), ("heldByPeer", "on the other side")] {
         if let Some(held) = sync.get(held) {
-            all.push(format!("{} deletions or older versions are held back {side}: {}", number(&held["count"]), text(&held["reason"])));
-            all.extend(list(held, "examples").iter().map(|example| format!("  {}", text(example))));
-            all.push(format!("to let them happen, run {side}: ikadactl zone confirm {}", text(&zone["name"])));
+            all.extend(held_back(text(&zone["name"]), held, side));
         }
     }
     for (examples, count, what) in UNSYNCED {
@@ -134,7 +149,7 @@ mod tests {
         assert_eq!(
             links(&[json!({"name": "west", "zoneInsight": {"subscriptions": [{"connectTime": "T1"}], "sync": sync}})]),
             "\nNAME   CONNECTED SINCE   BEHIND       REFUSED   HELD BACK\nwest   T1                3 since T2   1         2\n\nwest:\n  \
-             2 deletions or older versions are held back here: new\n    web\n  to let them happen, run here: ikadactl zone confirm west\n  \
+             2 changes are held back here: new\n    web\n  to let them happen, run here: ikadactl zone confirm west\n  \
              refused on the other side: Secret a\\nb\n"
         );
     }

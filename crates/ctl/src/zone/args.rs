@@ -28,9 +28,14 @@ pub enum What {
     /// Make this zone stand alone, with all it has; the global need not answer
     #[command(after_help = "Example:\n  ikadactl zone leave --context west\n  ikadactl delete zone west --context global")]
     Leave(Consent),
-    /// Apply the deletions and older versions that are held back because either side came back with less than it had
+    /// Show how the meshes, keys and policies of this zone differ from those of its global
+    #[command(after_help = "Example:\n  ikadactl zone diff --context west --global prod")]
+    Diff(GlobalApi),
+    /// Restore the meshes, keys and policies of a global that has lost data from this frozen zone
+    RestoreGlobal(RestoreGlobal),
+    /// Accept the other side as it is: end the freeze of a zone with the global's state, or move a zone's name to a new cluster
     #[command(after_help = "Examples:
-  ikadactl zone confirm west --context global   # west was set up anew: the global forgets what west no longer has
+  ikadactl zone confirm west --context global   # west was set up again with an empty disk: the new cluster gets the name
   ikadactl zone confirm --context west          # the global was restored: west goes back to its meshes, keys and policies
   ikadactl zone confirm east --context global   # the global was restored, and east is a Kuma: all Kumas get its state")]
     Confirm {
@@ -49,6 +54,47 @@ pub struct Consent {
     pub yes: bool,
 }
 
+/// How a command reaches the global.
+#[derive(Debug, Args)]
+pub struct GlobalApi {
+    /// The global's REST API: the name of a configured control plane, or an address
+    #[arg(long, value_name = "NAME|URL")]
+    pub global: String,
+    /// File with the user token of the global's administrator
+    #[arg(long, value_name = "FILE")]
+    pub global_token_file: Option<PathBuf>,
+    /// File with the CA (PEM) of the global's certificates; `zone join` also gives it to the zone [default: as configured, else the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    pub global_ca_cert_file: Option<PathBuf>,
+}
+
+/// `zone restore-global`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Talks to a frozen zone (--address, --context) and to its global, as the administrator of both. It shows the differences, asks, and then
+makes the meshes, keys and policies of the global equal to the zone's copies. That ends the freeze. If several zones are frozen, use the one that
+synced last.
+
+Examples:
+  ikadactl zone restore-global --context west --global prod
+  ikadactl zone restore-global --context west --global prod --keep-new   # then: ikadactl zone confirm --context west"
+)]
+pub struct RestoreGlobal {
+    #[command(flatten)]
+    pub global: GlobalApi,
+    /// Do not delete resources that only the global has. They may be new, or may have been deleted after its backup
+    #[arg(long)]
+    pub keep_new: bool,
+    /// How long to wait for the freeze to end
+    #[arg(long, value_parser = ikada_cli::duration, default_value = "15s", value_name = "DURATION")]
+    pub wait: Duration,
+    /// Show the differences, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub consent: Consent,
+}
+
 /// `zone join`.
 #[derive(Debug, Args)]
 #[command(
@@ -63,15 +109,8 @@ Examples:
   ikadactl zone join --global https://global.example.org:5682 --global-ca-cert-file global-ca.pem --global-token-file admin.token"
 )]
 pub struct Join {
-    /// The global's REST API: the name of a configured control plane, or an address
-    #[arg(long, value_name = "NAME|URL")]
-    pub global: String,
-    /// File with the user token of the global's administrator
-    #[arg(long, value_name = "FILE")]
-    pub global_token_file: Option<PathBuf>,
-    /// File with the CA (PEM) of the global's certificates, for this command and for the zone [default: as configured, else the system's CAs]
-    #[arg(long, value_name = "FILE")]
-    pub global_ca_cert_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub api: GlobalApi,
     /// Where the zone reaches the nodes of the global [default: the host of --global, with the port that the global names]
     #[arg(long, value_name = "grpcs://HOST:PORT[,…]", value_delimiter = ',')]
     pub sync_address: Vec<String>,

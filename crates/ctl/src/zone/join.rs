@@ -1,7 +1,7 @@
 //! `zone join`. Of the global it needs only the REST API that Kuma has too.
 
 use super::{
-    args::Join,
+    args::{GlobalApi, Join},
     own_policies::OwnPolicies,
     plan::{Item, Plan},
     probe,
@@ -44,7 +44,7 @@ fn read(file: &Path) -> Result<String> {
     Ok(ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?.trim().to_owned())
 }
 
-fn global_api(root: &Root, args: &Join) -> Result<ApiServer> {
+pub fn global_api(root: &Root, args: &GlobalApi) -> Result<ApiServer> {
     let mut api = if args.global.contains(':') {
         ApiServer { url: args.global.clone(), ..ApiServer::default() }
     } else {
@@ -171,7 +171,7 @@ async fn first_sync(zone: &Client, global_id: &Value, patience: Duration) -> Res
 pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let before = status(zone).await?;
     let name = before["name"].as_str().unwrap_or_default();
-    let api = global_api(root, args)?;
+    let api = global_api(root, &args.api)?;
     let global = &Client::to(api.clone(), root.api_timeout)?;
     let config = get(global, "/config").await?;
     ensure!(config["mode"] == "global", "{} is no global control plane", api.url);

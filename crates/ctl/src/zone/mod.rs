@@ -2,22 +2,23 @@
 
 mod args;
 mod consent;
+mod diff;
 mod join;
 mod own_policies;
 mod plan;
 mod probe;
+mod recover;
 
 pub use args::Zone;
 
 use crate::{
     cli::{Format, Root},
-    client::{Client, item},
+    client::Client,
     inspect::{check, links},
     output,
 };
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use args::{Consent, What};
-use ikada_model::Kind;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -36,7 +37,9 @@ pub async fn run(root: &Root, args: &Zone) -> Result<ExitCode> {
         }
         What::Join(args) => join::run(root, client, args).await,
         What::Leave(consent) => leave(client, *consent).await,
-        What::Confirm { zone, consent } => confirm(client, zone.as_deref(), *consent).await,
+        What::Confirm { zone, consent } => recover::confirm(client, zone.as_deref(), *consent).await,
+        What::Diff(global) => recover::show_diff(root, client, global).await,
+        What::RestoreGlobal(args) => recover::restore_global(root, client, args).await,
     };
     done.map(|()| ExitCode::SUCCESS)
 }
@@ -71,26 +74,4 @@ async fn leave(client: &Client, consent: Consent) -> Result<()> {
         "Zone {name:?} stands alone. It keeps its meshes, keys and policies, and what it last heard of other zones; all of it can be changed here.\n\
          Other zones call it until it is deleted on the global: ikadactl delete zone {name}"
     ))
-}
-
-async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> Result<()> {
-    let path = zone.map_or_else(|| "/zone".to_owned(), |zone| format!("{}/_overview", item(Kind::Zone, "", zone)));
-    let shown = client.get(&path).await?;
-    ensure!(shown.status != reqwest::StatusCode::BAD_REQUEST, "on a global control plane the zone has to be named: ikadactl zone confirm ZONE");
-    let shown = shown.ok()?.json()?;
-    let held = &shown["zoneInsight"]["sync"]["held"];
-    output::write(links(std::slice::from_ref(&shown)).trim_start().as_bytes())?;
-    let is_withheld = shown["zoneInsight"]["sync"]["withheld"].is_string();
-    let (mut effects, mut request) = (Vec::new(), json!({"zone": zone, "held": held}));
-    if is_withheld {
-        consent.ask("Take this control plane as it is? Every Kuma that is linked to it deletes what is missing here.")?;
-        request["release"] = true.into();
-        effects.push("every Kuma is sent what this control plane has");
-    }
-    if !is_withheld || !held.is_null() {
-        consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes, keys and policies replace the zone's.")?;
-        effects.push("what the other side no longer has is deleted here, and its versions are taken");
-    }
-    client.call(Method::POST, "/zone/confirm", Some(&request)).await?.ok()?;
-    output::line(&format!("Confirmed: {}.", effects.join("; ")))
 }

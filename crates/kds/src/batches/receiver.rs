@@ -2,10 +2,11 @@
 
 use super::buckets;
 use crate::{
-    guard::{self, Source},
+    hold::{self, Source},
     intake::{Intake, Sent, parse_json},
     item::{fingerprint_of, hash_of},
     machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
+    position,
     proto::ikada::{Ack, Batch, FromReceiver, FromSender, Hello, Inventory, Offer, Resource, from_receiver::Said, from_sender},
 };
 use bytes::Bytes;
@@ -50,7 +51,7 @@ impl BatchReceiver {
         let End { direction, introduction, .. } = &self.intake.end;
         Hello {
             kinds: direction.kinds().map(|kind| kind.name().to_owned()).collect(),
-            position: guard::position(world, &Peer::key(self.intake.sender())),
+            position: position::read(world, &Peer::key(self.intake.sender())),
             instance: introduction.instance.clone(),
             version: introduction.version["version"].as_str().unwrap_or_default().to_owned(),
             config: introduction.config.clone(),
@@ -63,10 +64,9 @@ impl BatchReceiver {
             return Err(LinkError(format!("an offer has {count} buckets")));
         }
         let deployment = if self.intake.sender().is_none() { shortened(&offer.deployment) } else { String::new() };
-        let heard = if self.intake.sender().is_none() { offer.heard.iter().cloned().collect() } else { Default::default() };
-        let recent = offer.recent.iter().copied().collect();
-        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged, heard, recent };
-        if Peer::read(world, self.intake.sender()).is_some_and(|known| source.is_stranger(&known)) {
+        let recent: BTreeSet<u64> = offer.recent.iter().copied().collect();
+        let source = Source { cluster: shortened(&offer.cluster), deployment, diverged: offer.diverged, lost_change: offer.lost_change };
+        if self.intake.sender().is_none() && hold::is_other_global(world, &source.deployment) {
             return Ok(State::Refuses(source.deployment));
         }
         let End { direction, zone, .. } = &self.intake.end;
@@ -74,13 +74,13 @@ impl BatchReceiver {
         let copies = kinds.into_iter().flat_map(|kind| direction.copies(zone, world, kind));
         // One without its owner counts as another, so that it comes again.
         let own: Vec<(u64, &Key)> = copies.map(|r| (fingerprint_of(r, *direction) ^ u64::from(self.intake.lacks_owner(r)), &r.key)).collect();
-        let is_recent = |key: &Key| source.recent.contains(&hash_of(key));
+        let is_recent = |key: &Key| recent.contains(&hash_of(key));
         let sums = buckets::sums(own.iter().filter(|(_, key)| !is_recent(key)).map(|(fingerprint, _)| *fingerprint), count);
         let differing: BTreeSet<u32> = (0..).zip(sums.iter().zip(&offer.sums)).filter(|(_, (a, b))| a != b).map(|(bucket, _)| bucket).collect();
         let listed = own.iter().filter(|(fingerprint, key)| is_recent(key) || differing.contains(&buckets::bucket_of(*fingerprint, count)));
         let keys: BTreeMap<u64, Key> = listed.map(|(fingerprint, key)| (*fingerprint, (*key).clone())).collect();
         let inventory = Inventory { buckets: differing.into_iter().collect(), fingerprints: keys.keys().copied().collect() };
-        self.intake.lacks([], own.len());
+        self.intake.hold.offered(offer.heard.iter().map(String::as_str));
         self.start = Some((source, keys));
         Ok(State::Answers(inventory))
     }
@@ -91,8 +91,9 @@ impl BatchReceiver {
 
     fn on_batch(&mut self, batch: Batch) -> Result<State, LinkError> {
         if let Some((_, keys)) = &mut self.start {
-            self.intake.lacks(batch.unknown.iter().filter_map(|fingerprint| keys.remove(fingerprint)), 0);
+            self.intake.hold.lacks(batch.unknown.iter().filter_map(|fingerprint| keys.remove(fingerprint)));
         }
+        self.intake.hold.synced(batch.heard.iter().map(String::as_str));
         for removed in &batch.removed {
             if let Some(key) = self.key(removed)? {
                 self.intake.remove(key)?;
@@ -111,7 +112,7 @@ impl BatchReceiver {
             return Ok(State::HasPiece);
         }
         if let Some((source, _)) = self.start.take() {
-            self.intake.complete(source);
+            self.intake.hold.introduce(source);
         }
         self.intake.reach(batch.position.unwrap_or_default());
         Ok(State::Applies)
@@ -125,17 +126,6 @@ impl BatchReceiver {
         self.told = self.intake.report();
         let refused_kinds = self.intake.take_refusals().keys().map(|kind| kind.name().to_owned()).collect();
         send(Said::Ack(Ack { applied, refused_kinds, ..self.last_told() }))
-    }
-}
-
-/// Notes who has answered, so that an operator can confirm just that one, and ends the stream.
-fn refuse(world: &World, stranger: &str) -> Result<Step, LinkError> {
-    match Peer::read(world, None).filter(|known| known.stranger != stranger) {
-        Some(known) => Ok(Step::Propose(vec![Peer { stranger: stranger.to_owned(), confirmed: false, ..known }.write(world, None)])),
-        None => Err(LinkError(format!(
-            "this is another global than before (kuma-cluster-id {stranger}), and nothing is taken from it. Restore the global from a backup; or \
-             give it this zone's meshes with `ikadactl zone leave` and `ikadactl zone join`; or replace them by its own with `ikadactl zone confirm`"
-        ))),
     }
 }
 
@@ -159,7 +149,7 @@ impl Receiver for BatchReceiver {
         }
         let (next, step) = match &mut self.state {
             State::Greets => (State::AwaitsOffer, send(Said::Hello(self.hello(world)))),
-            State::Refuses(stranger) => return refuse(world, stranger),
+            State::Refuses(stranger) => return hold::refuse(world, stranger),
             State::Answers(inventory) => (State::Collects, send(Said::Inventory(std::mem::take(inventory)))),
             State::HasPiece => (State::Collects, send(Said::Ack(self.last_told()))),
             State::Applies => (State::Idle, self.ack(true)),

@@ -4,13 +4,14 @@ use super::buckets;
 use crate::{
     catalog::Snapshot,
     export::{Entry, FEATURES},
-    guard,
-    item::{hash_of, key_size},
+    item::{Item, hash_of, key_size},
     machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
+    position,
     proto::ikada::{Ack, Batch, FromReceiver, FromSender, Held, Hello, Inventory, Offer, Resource, from_receiver, from_sender},
     rules::{self, Direction},
 };
 use bytes::Bytes;
+use ikada_admission::holds::Authority;
 use ikada_model::{Json, Key, Kind};
 use ikada_world::World;
 use prost::Message;
@@ -44,6 +45,8 @@ pub(crate) struct BatchSender {
     latest: Snapshot,
     /// Hashes of the keys that are compared one by one.
     recent: BTreeSet<u64>,
+    /// The zones that the receiver knows to have synced.
+    heard: BTreeSet<String>,
     batches: u64,
     steps: u64,
     pieces: VecDeque<Batch>,
@@ -78,6 +81,7 @@ impl BatchSender {
             sent: Snapshot::default(),
             latest: Snapshot::default(),
             recent: BTreeSet::new(),
+            heard: BTreeSet::new(),
             batches: 0,
             steps: 0,
             pieces: VecDeque::new(),
@@ -101,7 +105,8 @@ impl BatchSender {
             kinds: self.kinds.iter().map(|kind| kind.name().to_owned()).collect(),
             cluster: self.end.cluster.clone(),
             deployment: if self.end.direction == Direction::ToZone { rules::deployment(world) } else { String::new() },
-            diverged: hello.position.is_some_and(|position| guard::has_diverged(world, position)),
+            diverged: hello.position.as_ref().is_some_and(|position| position::has_diverged(world, position)),
+            lost_change: hello.position.as_ref().and_then(|position| position::has_lost_change(world, position)),
             ..Offer::default()
         };
         self.state = State::Offers(offer, hello.position.map_or(u64::MAX, |position| position.index));
@@ -117,26 +122,22 @@ impl BatchSender {
         let count = buckets::count_for(self.offered().count());
         let sums = buckets::sums(self.offered().filter(|entry| !self.is_recent(entry)).map(|entry| entry.fingerprint), count);
         self.state = State::AwaitsInventory(count);
-        let heard = self.heard(&self.sent).into_iter().map(str::to_owned).collect();
+        let heard = self.sent.heard(&self.end.cluster).map(str::to_owned).collect::<Vec<_>>();
+        self.heard = heard.iter().cloned().collect();
         message(from_sender::Said::Offer(Offer { sums, heard, recent: self.recent.iter().copied().collect(), ..offer }))
     }
 
-    /// The zones that have synced with this very cluster.
-    fn heard<'s>(&self, snapshot: &'s Snapshot) -> BTreeSet<&'s str> {
-        snapshot.heard_by.iter().filter(|(_, cluster)| *cluster == self.end.cluster).map(|(zone, _)| zone.as_str()).collect()
-    }
-
     /// What the receiver has to be sent to get from the last batch to this snapshot.
-    fn news(&self, snapshot: &Snapshot) -> Vec<(Key, Option<Arc<Entry>>)> {
+    fn news(&self, snapshot: &Snapshot, newly_heard: &BTreeSet<String>) -> Vec<(Key, Option<Arc<Entry>>)> {
         let changes = snapshot.changes_since(&self.sent, |entry| self.gets(entry));
-        let newly_heard = if self.report.held.is_some() { &self.heard(snapshot) - &self.heard(&self.sent) } else { BTreeSet::new() };
         if newly_heard.is_empty() {
             return changes;
         }
-        // The receiver may hold these back as those of a backup. Now their zones have vouched for them, also for those that stay as they are.
+        // A receiver of an earlier version ignores `Batch::heard`, and holds back the resources of these zones until they are sent again.
         // Not the copy of a zone's CAs: the global brings that up to date in a later commit.
         let is_zones_own = |entry: &Entry| self.gets(entry) && entry.item.key.kind != Kind::MeshTrust;
-        let is_vouched_for = |entry: &Entry| is_zones_own(entry) && guard::described_zone(&entry.item).is_some_and(|zone| newly_heard.contains(zone));
+        let is_of_heard = |item: &Item| matches!(Authority::of(item.key.kind, &item.labels), Authority::Zone(zone) if newly_heard.contains(zone));
+        let is_vouched_for = |entry: &Entry| is_zones_own(entry) && is_of_heard(&entry.item);
         let again = snapshot.entries.iter().filter(|(_, entry)| is_vouched_for(entry)).map(|(key, entry)| (key.clone(), Some(entry.clone())));
         again.chain(changes).collect::<BTreeMap<_, _>>().into_iter().collect()
     }
@@ -148,13 +149,14 @@ impl BatchSender {
         let lacking = self.offered().filter(|entry| is_listed(entry) && !theirs.remove(&entry.fingerprint));
         let changes: Vec<_> = lacking.map(|entry| (entry.item.key.clone(), Some(entry.clone()))).collect();
         self.recent.clear();
-        self.begin(&changes, theirs.into_iter().collect());
+        self.begin(&changes, Batch { unknown: theirs.into_iter().collect(), ..Batch::default() });
     }
 
     fn on_ack(&mut self, ack: Ack) {
         self.steps += 1;
         let texts = |all: &[String]| all.iter().take(EXAMPLES).map(|text| shortened(text)).collect();
-        let held = ack.held.map(|held| Held { count: held.count, reason: shortened(&held.reason), examples: texts(&held.examples) });
+        let held =
+            ack.held.map(|held| Held { reason: shortened(&held.reason), cause: shortened(&held.cause), examples: texts(&held.examples), ..held });
         self.report = Report { refused: texts(&ack.refused), refused_count: ack.refused_count.max(ack.refused.len() as u64), held };
         if let (true, State::AwaitsAck(kinds, ..)) = (ack.applied && self.pieces.is_empty(), &self.state) {
             self.events.extend(kinds.iter().map(|kind| Event::Answered(*kind, !ack.refused_kinds.iter().any(|name| name == kind.name()))));
@@ -162,8 +164,8 @@ impl BatchSender {
         }
     }
 
-    fn begin(&mut self, changes: &[(Key, Option<Arc<Entry>>)], unknown: Vec<u64>) {
-        let (mut piece, mut size) = (Batch { unknown, ..Batch::default() }, 0);
+    fn begin(&mut self, changes: &[(Key, Option<Arc<Entry>>)], first_piece: Batch) {
+        let (mut piece, mut size) = (first_piece, 0);
         let mut by_kind: BTreeMap<Kind, usize> = BTreeMap::new();
         for (key, entry) in changes {
             if size >= PIECE.min(self.end.max_message / 2) {
@@ -179,10 +181,10 @@ impl BatchSender {
             size += bytes;
             *by_kind.entry(key.kind).or_default() += bytes;
         }
-        self.pieces.push_back(Batch { position: Some(self.sent.position), ..piece });
+        self.pieces.push_back(Batch { position: Some(self.sent.position()), ..piece });
         self.events.extend(by_kind.iter().map(|(kind, bytes)| Event::Sent(*kind, *bytes)));
         self.batches += 1;
-        let what = contents(changes.first().map(|(key, _)| key), changes.len(), "the first batch");
+        let what = contents(changes.first().map(|(key, _)| key), changes.len(), if self.batches == 1 { "the first batch" } else { "an empty batch" });
         self.state = State::AwaitsAck(by_kind.into_keys().collect(), changes.len(), what);
     }
 }
@@ -208,10 +210,13 @@ impl Sender for BatchSender {
                 return Some(self.offer(offer, applied));
             }
             State::Idle => {
-                let changes = self.news(snapshot);
+                let heard = snapshot.heard(&self.end.cluster).filter(|zone| self.report.held.is_some() && !self.heard.contains(*zone));
+                let newly_heard: BTreeSet<String> = heard.map(str::to_owned).collect();
+                let (changes, is_later) = (self.news(snapshot, &newly_heard), snapshot.last_change() != self.sent.last_change());
                 self.sent = snapshot.clone();
-                if !changes.is_empty() {
-                    self.begin(&changes, Vec::new());
+                if !changes.is_empty() || !newly_heard.is_empty() || is_later {
+                    self.heard.extend(newly_heard.iter().cloned());
+                    self.begin(&changes, Batch { heard: newly_heard.into_iter().collect(), ..Batch::default() });
                 }
             }
             _ => {}

@@ -1,15 +1,19 @@
-//! Subscribes to all kinds, and answers each response when it is stored. What the first responses lack is judged once all of them are here.
+//! Subscribes to all kinds, and answers each response when it is stored. What the first responses lack is deleted once all of them are here.
+//!
+//! A zone that has synced before stores nothing until the global has sent its id and its meshes: it may be another global, or have lost a mesh.
 
 use super::codec;
 use crate::{
     export::FEATURES,
-    guard::Source,
+    hold::{self, Source},
     intake::Intake,
     machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
+    position,
     proto::{ikada::Position, kuma::Response},
-    rules,
+    rules::Direction,
 };
 use bytes::Bytes;
+use ikada_admission::{CLUSTER_ID, holds::Authority, zones::Peer};
 use ikada_model::{Key, Kind};
 use ikada_world::World;
 use prost::Message;
@@ -25,8 +29,9 @@ pub(crate) struct DeltaReceiver {
     unasked: Vec<Kind>,
     unanswered: BTreeSet<Kind>,
     is_patient: bool,
-    /// A first response has come that is not judged yet.
-    has_news: bool,
+    /// The `kuma-cluster-id` of a global, once it has sent one.
+    deployment: Option<String>,
+    is_identified: bool,
     /// Kind and nonce of the response that is being stored.
     owed: Option<(Kind, String)>,
     /// The answer to a response of an unknown kind.
@@ -36,7 +41,16 @@ pub(crate) struct DeltaReceiver {
 impl DeltaReceiver {
     pub fn new(end: End) -> Self {
         let (unasked, unanswered) = (end.direction.kinds().collect(), end.direction.kinds().collect());
-        DeltaReceiver { intake: Intake::new(end), unasked, unanswered, is_patient: true, has_news: false, owed: None, declined: None }
+        DeltaReceiver {
+            intake: Intake::new(end),
+            unasked,
+            unanswered,
+            is_patient: true,
+            deployment: None,
+            is_identified: false,
+            owed: None,
+            declined: None,
+        }
     }
 
     fn subscription(&self, kind: Kind) -> Value {
@@ -55,11 +69,18 @@ impl DeltaReceiver {
         request
     }
 
-    fn judge(&mut self, world: &World) {
-        let deployment = if self.intake.sender().is_none() { rules::deployment(world) } else { String::new() };
-        self.intake.complete(Source { deployment, ..Source::default() });
-        self.intake.reach(Position::default());
-        self.has_news = false;
+    /// Lets the intake begin once enough is known of the sender.
+    fn identify(&mut self, world: &World) {
+        let is_global = self.intake.sender().is_none();
+        if !self.intake.is_claimed() {
+            return;
+        }
+        self.is_identified |= !is_global || self.deployment.is_some() || Peer::read(world, None).is_some_and(|known| known.deployment.is_empty());
+        let awaits_meshes = self.is_patient && self.unanswered.contains(&Kind::Mesh) && position::read(world, &Peer::key(None)).is_some();
+        let has_answered = self.unanswered.len() < self.intake.end.direction.kinds().count();
+        if self.is_identified && has_answered && !awaits_meshes {
+            self.intake.hold.introduce(Source { deployment: self.deployment.clone().unwrap_or_default(), ..Source::default() });
+        }
     }
 }
 
@@ -78,12 +99,7 @@ impl Receiver for DeltaReceiver {
         };
         if self.unanswered.remove(&kind) {
             let copies: Vec<Key> = direction.copies(&self.intake.end.zone, world, kind).map(|r| r.key.clone()).collect();
-            let had = copies.len();
-            self.intake.lacks(copies, had);
-            self.has_news = true;
-            if self.intake.is_complete() {
-                self.judge(world);
-            }
+            self.intake.hold.lacks(copies);
         }
         for name in &response.removed_resources {
             if let Some(key) = codec::keys_of(kind, name).min_by_key(|key| world.get(key).is_none()) {
@@ -92,6 +108,13 @@ impl Receiver for DeltaReceiver {
         }
         for bytes in response.resources {
             let (key, sent) = codec::decode_resource(kind, bytes)?;
+            if let (Direction::ToZone, Ok(sent)) = (direction, &sent) {
+                if let Authority::Zone(zone) = Authority::of(kind, &sent.labels) {
+                    self.intake.hold.offered([zone]);
+                } else if kind == Kind::Config && &*key.name == CLUSTER_ID {
+                    self.deployment = Some(shortened(sent.spec["config"].as_str().unwrap_or_default()));
+                }
+            }
             self.intake.put(key, sent)?;
         }
         self.owed = Some((kind, response.nonce));
@@ -99,11 +122,15 @@ impl Receiver for DeltaReceiver {
     }
 
     fn step(&mut self, world: &World) -> Result<Step, LinkError> {
+        if let Some(other) = self.deployment.as_ref().filter(|id| hold::is_other_global(world, id)) {
+            return hold::refuse(world, other);
+        }
+        self.identify(world);
         if let Some(ops) = self.intake.plan(world)? {
             return Ok(Step::Propose(ops));
         }
-        if self.has_news && (self.unanswered.is_empty() || !self.is_patient) {
-            self.judge(world);
+        if self.intake.hold.knows_sender() && !self.intake.is_complete() && (self.unanswered.is_empty() || !self.is_patient) {
+            self.intake.reach(Position::default());
             return self.step(world);
         }
         let request = match self.owed.take() {
@@ -127,6 +154,10 @@ impl Receiver for DeltaReceiver {
 
     fn is_complete(&self) -> bool {
         self.intake.is_complete()
+    }
+
+    fn is_identified(&self) -> bool {
+        self.is_identified
     }
 
     fn report(&self) -> Report {

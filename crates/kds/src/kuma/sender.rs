@@ -6,10 +6,10 @@ use crate::{
     export::{Entry, FEATURES, HASH_SUFFIX},
     machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
     proto::kuma::{ControlPlane, Response},
-    rules::Direction,
+    rules::{Direction, has_flags},
 };
 use bytes::Bytes;
-use ikada_model::{Key, Kind};
+use ikada_model::{Key, Kind, kind::kds};
 use ikada_world::World;
 use prost::Message;
 use serde_json::Value;
@@ -71,9 +71,15 @@ impl DeltaSender {
         entry.audience.includes(&self.end.zone, &self.features)
     }
 
-    /// Kuma would delete what the backup lacks. Subscriptions without an answer leave it as it is, and it goes on sending its own.
+    /// A Kuma zone cannot freeze, and would delete what the backup of the global lacks. Subscriptions without an answer leave it as it is, and it
+    /// goes on sending its own.
     fn is_withheld(&self) -> bool {
-        self.seen.cluster.as_deref().is_some_and(|cluster| cluster != self.end.cluster)
+        self.end.direction == Direction::ToZone && self.seen.cluster.as_deref().is_some_and(|cluster| cluster != self.end.cluster)
+    }
+
+    /// A restored global still sends its id, and the services and ingresses of the zones once all zones have synced.
+    fn may_begin(&self, kind: Kind) -> bool {
+        !self.is_withheld() || kind == Kind::Config || (!has_flags(kind, kds::G2Z) && self.seen.has_heard_all(&self.end.cluster))
     }
 
     fn introduce(&mut self, metadata: &Value) -> Result<(), LinkError> {
@@ -195,12 +201,16 @@ impl Sender for DeltaSender {
         self.seen = snapshot.clone();
         if self.is_withheld() {
             self.subscriptions.values_mut().filter(|s| !s.is_begun).for_each(|s| s.changed.clear());
-            return None;
         }
         loop {
             let is_due = |s: &Subscription| s.awaited.is_none() && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()));
             // A mesh goes after the CA and the permissions that were written with it.
-            let kind = self.subscriptions.iter().filter(|(_, s)| is_due(s)).map(|(kind, _)| *kind).min_by_key(|kind| *kind == Kind::Mesh)?;
+            let kind = self
+                .subscriptions
+                .iter()
+                .filter(|(kind, s)| is_due(s) && (s.is_begun || self.may_begin(**kind)))
+                .map(|(kind, _)| *kind)
+                .min_by_key(|kind| *kind == Kind::Mesh)?;
             let mut subscription = self.subscriptions.remove(&kind)?;
             let response = self.respond(kind, &mut subscription);
             self.subscriptions.insert(kind, subscription);
@@ -227,7 +237,7 @@ impl Sender for DeltaSender {
         if self.is_withheld() {
             return Progress {
                 is_withheld: true,
-                behind: self.seen.entries.values().filter(|entry| self.gets(entry)).count(),
+                behind: self.seen.entries.values().filter(|entry| self.gets(entry) && !self.may_begin(entry.item.key.kind)).count(),
                 ..Progress::default()
             };
         }

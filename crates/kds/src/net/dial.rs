@@ -3,7 +3,7 @@
 use super::{
     activity::{Activity, Metered},
     diagnosis,
-    stream::{BATCHES, CLUSTER, HEALTH_CHECK, Messages, OUTGOING, Raw},
+    stream::{BATCHES, CLUSTER, HEALTH_CHECK, LINEAGE, Messages, OUTGOING, Raw},
     tokens,
 };
 use crate::{
@@ -148,9 +148,10 @@ async fn closed_early(address: &str, detail: &str) -> LinkError {
 }
 
 fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
+    let lineage = end.lineage.join(",");
     let bearer = format!("Bearer {token}");
     let version = end.introduction.version["version"].as_str().unwrap_or_default();
-    let own = [("client-id", end.zone.as_str()), ("kds-version", "v3"), ("version", version), (CLUSTER, &end.cluster)];
+    let own = [("client-id", end.zone.as_str()), ("kds-version", "v3"), ("version", version), (CLUSTER, &end.cluster), (LINEAGE, &lineage)];
     let features = ["zone-ping-health", HASH_SUFFIX].map(|feature| ("features", feature));
     let mut all = MetadataMap::new();
     for (name, value) in own.into_iter().chain(features).chain((!token.is_empty()).then_some(("authorization", bearer.as_str()))) {

@@ -6,12 +6,12 @@ use super::{
     receiving::receive,
     rejections::Rejections,
     sending::{Caller, Sending},
-    stream::{AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, Messages, NOT_A_METHOD, OUTGOING, PROBE, Pipe, Raw, Wire},
+    stream::{AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NOT_A_METHOD, OUTGOING, PROBE, Pipe, Raw, Wire},
     tokens::{self, ZoneTokens},
 };
 use crate::{
     insight::{self, Insight},
-    machine::{LinkError, shortened},
+    machine::{End, LinkError, shortened},
     protocol::Protocol,
     rules::{self, Direction},
 };
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::{StreamExt, future::ready, stream::BoxStream};
 use http::HeaderMap;
 use http_body_util::BodyExt;
-use ikada_admission::zones::{Lineage, Peer};
+use ikada_admission::{history::MAX_LINEAGE, zones::Peer};
 use ikada_model::{Kind, ident};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -157,10 +157,6 @@ impl Global {
             suspects = orphans;
             if leads {
                 self.drop_outdated(&world).await;
-                // For backups from before the first link.
-                if let Some(op) = Lineage::note(&world, &self.node.options.cluster) {
-                    self.node.propose(vec![op]).await.ok();
-                }
             }
         }
     }
@@ -201,7 +197,10 @@ impl Global {
         if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES {
             return Err(Status::resource_exhausted(format!("the global has {MAX_ZONES} zones: delete one, or create this one by hand")));
         }
-        let caller = Caller { cluster: shortened(text(CLUSTER).unwrap_or_default()), address: address.to_string(), has_token: token.is_some() };
+        let cluster = shortened(text(CLUSTER).unwrap_or_default());
+        let lineage = text(LINEAGE).unwrap_or_default().split(',').filter(|id| !id.is_empty() && !cluster.is_empty());
+        let lineage = lineage.take(MAX_LINEAGE).map(shortened).collect();
+        let caller = Caller { cluster, lineage, address: address.to_string(), has_token: token.is_some() };
         Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), opened, turn: self.turn(zone)? })
     }
 
@@ -214,6 +213,7 @@ impl Global {
             tracing::warn!(zone, "this zone was named {former} before; other zones get what it had then until `ikadactl delete zone {former}`");
         }
         let note = |insight: &mut Insight| {
+            insight.check_owner(&store.world(), &caller.cluster, &caller.lineage, &caller.address, now())?;
             insight.admit(&caller.cluster, &caller.address, now()).map(|()| match method {
                 Some(method) => insight.stream(method.name(), matches!(method, Method::Admin(_)), &introduction.instance, now()),
                 None => {
@@ -223,6 +223,17 @@ impl Global {
             })
         };
         self.node.edit_insight(zone, true, note).await.map_err(|e| Status::unavailable(e.0))?.map_err(Status::already_exists)
+    }
+
+    /// A zone that is about to join has to learn that its name is taken before it moves any keys.
+    fn check_name_for_probe(&self, Call { zone, caller, .. }: &Call) -> Result<(), Status> {
+        match Peer::read(&self.node.options.store.world(), Some(zone)) {
+            Some(owner) if !owner.allows(&caller.cluster, &caller.lineage) => Err(Status::already_exists(format!(
+                "the name {zone:?} belongs to another cluster. Give this zone another multizone.zone.name; if it replaces that cluster, run \
+                 `ikadactl delete zone {zone}` on the global first"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Logs a rejected call. If a known zone of that name is offline, its insight gets the reason.
@@ -255,6 +266,8 @@ impl Global {
             if !is_probe {
                 self.enter(&call, method).await?;
                 self.rejections.clear(&call.zone);
+            } else {
+                self.check_name_for_probe(&call)?;
             }
             Ok::<_, Status>(call)
         };
@@ -330,7 +343,8 @@ impl Global {
                 status
             }
             Method::Sync(protocol, direction) => {
-                let status = self.supervise(call, receive(node, node.end(direction, zone), protocol, wire(protocol, pipe), || ())).await;
+                let end = End { lineage: call.caller.lineage.clone(), ..node.end(direction, zone) };
+                let status = self.supervise(call, receive(node, end, protocol, wire(protocol, pipe), || (), || ())).await;
                 tracing::info!(zone, "nothing more is taken from a zone: {}", status.message());
                 status
             }

@@ -4,6 +4,7 @@ mod activity;
 mod diagnosis;
 mod dial;
 mod global;
+mod history;
 mod node;
 mod probe;
 mod receiving;
@@ -15,6 +16,7 @@ mod zone;
 
 pub use dial::{Dialing, parse_address};
 pub use global::Global;
+pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;
 pub use stream::{AdminRpc, AdminStreams, Pipe};

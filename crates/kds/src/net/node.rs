@@ -1,12 +1,13 @@
 //! What the links of a process share.
 
-use super::stream::AdminStreams;
+use super::{history::begin_history, stream::AdminStreams};
 use crate::{
     catalog::{Catalog, Snapshot},
     insight::Insight,
     machine::{EXAMPLES, End, Event, Introduction, LinkError},
     rules::Direction,
 };
+use ikada_admission::history::{self, Histories};
 use ikada_model::{Kind, Timestamp};
 use ikada_world::{Command, Op, ProposeError, Replicator};
 use parking_lot::Mutex;
@@ -115,7 +116,9 @@ impl Node {
 
     pub fn end(&self, direction: Direction, zone: &str) -> End {
         let Options { cluster, introduction, max_message, .. } = self.options.clone();
-        End { direction, zone: zone.to_owned(), cluster, session: uuid::Uuid::new_v4().to_string(), introduction, max_message }
+        let own = (self.direction == Direction::ToGlobal).then(|| Histories::read(&self.options.store.world())).flatten();
+        let lineage = own.map(|histories| histories.lineage).unwrap_or_default();
+        End { direction, zone: zone.to_owned(), cluster, lineage, session: uuid::Uuid::new_v4().to_string(), introduction, max_message }
     }
 
     pub fn observe(&self, zone: &str, event: Event) {
@@ -136,18 +139,30 @@ impl Node {
     }
 
     async fn refresh(&self) -> Result<(), LinkError> {
-        let (store, snapshots, began) = (self.options.store.clone(), self.snapshots.clone(), Instant::now());
-        let advance = move |catalog: &mut Catalog| {
-            let is_changed = catalog.advance(&store.world());
-            snapshots.send_if_modified(|snapshot| {
-                snapshot.clone_from(catalog.snapshot());
-                is_changed
-            })
-        };
-        if blocking(&self.catalog, advance).await? {
-            self.observe("", Event::Generated(began.elapsed()));
+        for _ in 0..ATTEMPTS {
+            let (store, snapshots, began) = (self.options.store.clone(), self.snapshots.clone(), Instant::now());
+            let global = (self.direction == Direction::ToZone).then(|| self.options.cluster.clone());
+            let advance = move |catalog: &mut Catalog| {
+                let world = store.world();
+                // A position must not name the history of an earlier term.
+                if global.is_some_and(|cluster| !history::is_current(&world, &cluster, |term| store.newer_term(term))) {
+                    return None;
+                }
+                let is_changed = catalog.advance(&world);
+                Some(snapshots.send_if_modified(|snapshot| {
+                    snapshot.clone_from(catalog.snapshot());
+                    is_changed
+                }))
+            };
+            if let Some(is_changed) = blocking(&self.catalog, advance).await? {
+                if is_changed {
+                    self.observe("", Event::Generated(began.elapsed()));
+                }
+                return Ok(());
+            }
+            begin_history(&*self.options.store, &self.options.cluster).await?;
         }
-        Ok(())
+        Err("the leader of this cluster changes again and again".into())
     }
 
     /// Snapshots that have every write that was acknowledged before the call.
@@ -179,7 +194,11 @@ impl Node {
         let mut changes = self.options.store.subscribe();
         loop {
             changes = changes.resubscribe();
-            self.refresh().await.unwrap_or_else(|e| tracing::error!("{e}"));
+            if let Err(error) = self.refresh().await {
+                tracing::debug!(%error, "changes cannot be prepared for sync, trying again");
+                tokio::time::sleep(TICK).await;
+                continue;
+            }
             if matches!(changes.recv().await, Err(RecvError::Closed)) {
                 return;
             }

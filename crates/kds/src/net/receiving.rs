@@ -5,6 +5,7 @@ use super::{
     stream::Wire,
 };
 use crate::{
+    hold::CHOOSE,
     machine::{End, Event, LinkError, Receiver, Report, Step},
     protocol::Protocol,
     rules::Direction,
@@ -57,27 +58,44 @@ async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) 
     for refusal in report.refused.iter().filter(|text| before.is_none_or(|before| !before.refused.contains(text))) {
         tracing::warn!(zone, "refused from the {sender}: {refusal}");
     }
-    if let Some(held) = report.held.as_ref().filter(|_| before.is_none_or(|before| before.held.is_none())) {
-        let (count, reason) = (held.count, &held.reason);
-        tracing::warn!(
-            zone,
-            "{count} resources that the {sender} lacks or has otherwise are kept, as {reason}; `ikadactl zone confirm` here gives them up"
-        );
+    let cause = |report: &Report| report.held.as_ref().map(|held| held.cause.clone());
+    match &report.held {
+        _ if cause(report) == before.and_then(cause) => {}
+        Some(held) if held.frozen => {
+            tracing::warn!(zone, differences = held.count, "zone is frozen and keeps its meshes, keys and policies: {}. {CHOOSE}", held.reason);
+        }
+        Some(held) => tracing::warn!(zone, count = held.count, "changes from the {sender} are held back: {}", held.reason),
+        None => tracing::info!(zone, "changes from the {sender} are no longer held back"),
+    }
+    if end.direction == Direction::ToZone {
+        node.observe(zone, Event::Frozen(report.held.as_ref().is_some_and(|held| held.frozen)));
     }
     node.observe(zone, Event::Held(report.held.as_ref().map_or(0, |held| held.count)));
     node.edit_insight(zone, false, |insight| insight.note_report(report, "")).await
 }
 
-/// Until the stream has to end. `complete` is called when all that the other side had at the start is stored.
-pub(super) async fn receive(node: &Node, end: End, protocol: Protocol, mut wire: Wire, complete: impl FnOnce()) -> Result<Infallible, LinkError> {
+/// Until the stream has to end. `identified` is called when the other side is known to be the right one, and `complete` when all that it had at
+/// the start is stored.
+pub(super) async fn receive(
+    node: &Node,
+    end: End,
+    protocol: Protocol,
+    mut wire: Wire,
+    identified: impl FnOnce(),
+    complete: impl FnOnce(),
+) -> Result<Infallible, LinkError> {
     let _counted = node.counted(&end);
     let receiver: LockedReceiver = Arc::new(Mutex::new(protocol.receiver(end.clone())));
     let (mut ticks, mut told, mut complete) = (ticks(), None, Some(complete));
+    let mut identified = Some(identified);
     let (mut first_heard, mut last_heard, mut incoming) = (None::<Instant>, Instant::now(), None);
     // A zone of Kuma that has nothing says nothing.
     let may_be_silent = protocol == Protocol::Kuma && end.direction == Direction::ToGlobal;
     loop {
         settle(node, &end.zone, &receiver, &wire, incoming.take()).await?;
+        if let Some(identified) = identified.take_if(|_| receiver.lock().is_identified()) {
+            identified();
+        }
         if let Some(complete) = complete.take_if(|_| receiver.lock().is_complete()) {
             complete();
         }

@@ -6,9 +6,11 @@ use super::{
     stream::Wire,
 };
 use crate::{
+    hold::CHOOSE,
     insight::{self, Counts, Insight},
     machine::{End, Event, Introduction, LinkError, Progress, Report},
     protocol::Protocol,
+    rules::Direction,
 };
 use ikada_model::Timestamp;
 use parking_lot::Mutex;
@@ -19,8 +21,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-const WITHHELD: &str = "this control plane was restored or recovered, and sends nothing to Kuma, which would delete what is missing here. When all \
-                        is here again, run `ikadactl zone confirm` here";
+const WITHHELD: &str = "this global was restored or recovered, and sends nothing to Kuma of its meshes, keys and policies: Kuma would delete what is \
+                        missing here. When all is here again, run `ikadactl zone confirm ZONE` here";
 
 /// The pause before NACKed resources are sent again. It doubles from the first value to the second while the peer keeps rejecting them.
 const RETRY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(300)];
@@ -30,6 +32,8 @@ const RETRY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(300)];
 pub(super) struct Caller {
     /// Empty for Kuma.
     pub cluster: String,
+    /// Empty for Kuma and for earlier versions of Ikada.
+    pub lineage: Vec<String>,
     pub address: String,
     pub has_token: bool,
 }
@@ -117,6 +121,10 @@ impl<'a> Sending<'a> {
         if progress.is_withheld && !ledger.progress.is_withheld {
             tracing::warn!(zone = self.end.zone, "{WITHHELD}");
         }
+        let is_frozen = |progress: &Progress| progress.report.held.as_ref().is_some_and(|held| held.frozen);
+        if is_frozen(&progress) && !is_frozen(&ledger.progress) {
+            tracing::warn!(zone = self.end.zone, "zone is frozen because this global has lost data; it gets no meshes, keys or policies. {CHOOSE}");
+        }
         ledger.progress = progress;
     }
 
@@ -174,6 +182,9 @@ impl<'a> Sending<'a> {
             let Ledger { counts, progress, since, stepped, largest } = self.ledger.lock().clone();
             let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
             node.observe(zone, Event::Behind(progress.behind, lag));
+            if self.end.direction == Direction::ToZone {
+                node.observe(zone, Event::Frozen(progress.is_withheld || progress.report.held.as_ref().is_some_and(|held| held.frozen)));
+            }
             let limit = node.options.patience + transfer_time(largest);
             if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit) {
                 return Err(node.stalled(zone, &what));

@@ -32,6 +32,8 @@ pub(super) const NOT_A_METHOD: &str = "this port is for the sync of zones";
 pub(super) const BATCHES: &str = "ikada-batches";
 /// The header with the id of a zone's cluster.
 pub(super) const CLUSTER: &str = "ikada-cluster";
+/// The header with the ids of all clusters that have had the data of a zone, joined by commas.
+pub(super) const LINEAGE: &str = "ikada-lineage";
 /// Messages that wait to be written: more than a subscription and an answer for every kind.
 pub(super) const OUTGOING: usize = 128;
 /// Messages that wait to be looked at.

@@ -3,6 +3,7 @@
 use super::{
     diagnosis,
     dial::{Connection, Dialing},
+    history::begin_history,
     node::{Node, Options, TICK, now, ticks},
     receiving::receive,
     sending::{Caller, Sending},
@@ -129,7 +130,11 @@ impl Zone<'_> {
 
     async fn act(&self, standing: Standing) -> Infallible {
         match standing {
-            Standing::Alone => self.note_offline("").await,
+            Standing::Alone => {
+                self.note_offline("").await;
+                // A zone that has left is no longer frozen.
+                self.node.edit_insight(self.name, false, |insight| insight.note("held", "")).await.ok();
+            }
             Standing::NoAddress | Standing::NotJoined => {
                 let why = if standing == Standing::NoAddress { NO_ADDRESS } else { NOT_JOINED };
                 tracing::warn!("{why}");
@@ -203,6 +208,7 @@ impl Zone<'_> {
     }
 
     async fn connect(&self, address: &str, access: &GlobalAccess) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
+        begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
         let connection = Connection::open(address, access, &self.node.end(Direction::ToGlobal, self.name)).await?;
         match connection.clone().check_health().await {
             Ok(health) => Ok((connection, health)),
@@ -217,17 +223,12 @@ impl Zone<'_> {
             let (tx, opened) = connection.stream(protocol.path(direction), node.options.intake());
             Wire::new(protocol, connection.activity.clone(), tx, opened)
         };
-        let caller = Caller { cluster: node.options.cluster.clone(), address: String::new(), has_token: !access.token.is_empty() };
+        let caller = Caller { cluster: node.options.cluster.clone(), has_token: !access.token.is_empty(), ..Caller::default() };
         let sending = Sending::new(node, self.name, protocol, caller);
-        let complete = || {
-            tracing::info!(address, protocol = protocol.name(), "in sync with the global");
-            known.notify_one();
-        };
+        let complete = || tracing::info!(address, protocol = protocol.name(), "in sync with the global");
         let giving = async {
-            // An Ikada says who it is: one that is not this zone's global is given nothing.
-            if protocol == Protocol::Ikada {
-                known.notified().await;
-            }
+            // Another global than this zone's own is given nothing.
+            known.notified().await;
             let admin = futures::future::select_all(AdminRpc::ALL.map(|rpc| Box::pin(self.serve_admin(connection, rpc))));
             tokio::select! {
                 biased;
@@ -236,7 +237,7 @@ impl Zone<'_> {
             }
         };
         let Err(why) = tokio::select! {
-            ended = receive(node, node.end(Direction::ToZone, self.name), protocol, wire(Direction::ToZone), complete) => ended,
+            ended = receive(node, node.end(Direction::ToZone, self.name), protocol, wire(Direction::ToZone), || known.notify_one(), complete) => ended,
             ended = giving => ended,
             ended = check_health(connection, health), if protocol == Protocol::Kuma => ended,
             ended = self.watch_token(&access.token), if !access.token.is_empty() => ended,

@@ -51,62 +51,23 @@ fn a_reconnect_takes_less_than_a_hundredth_of_the_full_state() {
 }
 
 #[test]
-fn a_zone_that_comes_back_emptier_deletes_nothing_until_it_has_caught_up_or_somebody_confirms() {
-    for (protocol, catches_up) in [(Ikada, true), (Ikada, false), (Kuma, true), (Kuma, false)] {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
-        zone.put([service("a", 1), service("b", 1), service("c", 1)]);
-        Stream::open(protocol, &mut zone, &mut global);
-        let mut zone = Site::new("east");
-        assert_eq!(Stream::open(protocol, &mut zone, &mut global).held(), 3);
-        zone.put([service("a", 1), service("b", 1)]);
-        let mut stream = Stream::open(protocol, &mut zone, &mut global);
-        assert_eq!((stream.held(), global.names(Kind::MeshService)), (1, vec!["a", "b", "c"]), "the doubt outlives the link");
-        if catches_up {
-            zone.put([service("c", 1)]);
-        } else {
-            assert!(global.confirm("east"));
-        }
-        stream.settle(&mut zone, &mut global).unwrap();
-        assert_eq!((stream.held(), global.names(Kind::MeshService).contains(&"c")), (0, catches_up));
-        assert!(!global.confirm("east"), "nothing waits");
-    }
-}
-
-#[test]
 fn a_global_from_a_backup_or_an_old_disk_deletes_nothing() {
     for (is_new_cluster, writes_since) in [(true, 0), (false, 0), (false, 20)] {
         let (mut global, mut zone) = (Site::global(), Site::new("east"));
-        let mut old = global.copy();
+        let mut old = if is_new_cluster { global.restored() } else { global.stale_disk() };
         global.put([policy("later", 1)]);
         Stream::open(Ikada, &mut global, &mut zone);
-        if is_new_cluster {
-            old.cluster = "restored".to_owned();
-        }
         (0..writes_since).for_each(|i| old.put([secret(&format!("s{i}"), i)]));
         let mut stream = Stream::open(Ikada, &mut old, &mut zone);
         assert_eq!((zone.names(Kind::MeshTimeout), zone.names(Kind::Secret).len()), (vec!["later"], 0));
         let held = stream.sender.progress().report.held.unwrap();
         assert_eq!(held.count, 1 + writes_since as u64, "the global is told");
-        assert!(held.examples[0].contains(if writes_since == 0 { "later" } else { "s0" }));
+        assert!(held.examples[0].ends_with(if writes_since == 0 { "(would be deleted)" } else { "(would be created)" }));
         assert!(zone.confirm(GLOBAL));
         stream.settle(&mut old, &mut zone).unwrap();
         assert_eq!((zone.names(Kind::MeshTimeout), stream.sender.progress().report.held), (vec![], None));
         assert_eq!(zone.names(Kind::Secret).len(), writes_since);
     }
-}
-
-#[test]
-fn a_global_that_began_anew_does_not_even_overwrite() {
-    let (mut global, mut other, mut zone) = (Site::global(), Site::global(), Site::new("east"));
-    global.put([secret("key", 1), policy("p", 1)]);
-    other.put([secret("key", 2)]);
-    Stream::open(Ikada, &mut global, &mut zone);
-    let key = |zone: &Site| zone.world.list(Kind::Secret).next().unwrap().spec.value()["data"].clone();
-    let error = Stream::new(Ikada, &other, &zone).settle(&mut other, &mut zone).unwrap_err();
-    assert!(error.0.contains("another global") && key(&zone) == "00000001", "{error}");
-    assert!(zone.confirm(GLOBAL));
-    Stream::open(Ikada, &mut other, &mut zone);
-    assert_eq!((key(&zone), zone.names(Kind::MeshTimeout)), (json!("00000002"), vec![]));
 }
 
 #[test]
@@ -118,24 +79,6 @@ fn a_copy_that_is_deleted_in_a_zone_comes_back() {
     assert!(stream.settle(&mut global, &mut zone).unwrap_err().0.starts_with("Secret \"key\""));
     Stream::open(Ikada, &mut global, &mut zone);
     assert_eq!(zone.names(Kind::Secret), ["key"]);
-}
-
-#[test]
-fn a_global_in_doubt_brings_back_no_old_key() {
-    for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
-        let mut old = if protocol == Ikada { global.copy() } else { Site::global() };
-        global.put([secret("key", 2)]);
-        old.put([secret("key", 1)]);
-        Stream::open(protocol, &mut global, &mut zone);
-        let key = |zone: &Site| zone.world.list(Kind::Secret).next().unwrap().spec.value()["data"].clone();
-        Stream::open(protocol, &mut old, &mut zone);
-        let mut stream = Stream::open(protocol, &mut old, &mut zone);
-        assert_eq!((stream.held(), key(&zone)), (1, json!("00000002")));
-        assert!(zone.confirm(GLOBAL));
-        stream.settle(&mut old, &mut zone).unwrap();
-        assert_eq!((stream.held(), key(&zone)), (0, json!("00000001")));
-    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod cases;
 mod hostile;
+mod identity;
 mod recordings;
 mod restores;
 mod simulation;

@@ -102,7 +102,9 @@ impl Link {
         // Stock asks nobody before it deletes.
         site.confirm(zone);
         if let Some(receiver) = &mut self.receiver {
-            self.requests.extend(site.serve(&mut **receiver).unwrap().iter().map(|request| comparable(codec::decode_request(request).unwrap())));
+            // Nor does it mind a global with another id, which the recorded one has after its restart.
+            let requests = site.serve(&mut **receiver).or_else(|error| if site.confirm(zone) { site.serve(&mut **receiver) } else { Err(error) });
+            self.requests.extend(requests.unwrap().iter().map(|request| comparable(codec::decode_request(request).unwrap())));
         }
         let Some(sender) = &mut self.sender else { return };
         while let Some(response) = sender.poll(site.snapshot()).map(|bytes| Response::decode(bytes).unwrap()) {

@@ -1,10 +1,16 @@
 //! A global and two zones, from a seed. Everything happens late: messages, commits, and what a node sees of its own cluster. Links are cut, old
 //! ones live on beside new ones, and what a process has proposed is committed after its end.
 //!
+//! With [`Setbacks`], either side also comes back from a backup or from a stale disk.
+//!
 //! `IKADA_SYNC_SEEDS=FIRST..END` runs other seeds.
 
 use crate::site::{Site, Stream, dataplane, delete, policy, put, secret, service};
 use bytes::Bytes;
+use ikada_admission::{
+    holds::HoldReason,
+    zones::{self, Peer},
+};
 use ikada_kds::{LinkError, Protocol, Step};
 use ikada_model::{Kind, Resource};
 use ikada_world::{Op, World};
@@ -41,6 +47,20 @@ fn got(world: &World, from: usize) -> Contents {
     contents(world, None, |r| if from == 0 { r.label("kuma.io/origin") == Some("global") } else { r.zone() == ZONES[from] })
 }
 
+/// The policies and secrets of the global, as a site has them.
+fn policies(world: &World, site: usize) -> Contents {
+    contents(world, None, |r| r.kind() != Kind::MeshService && r.label("kuma.io/origin") == (site > 0).then_some("global"))
+}
+
+/// Whether sites go back to earlier states.
+#[derive(Clone, Copy, PartialEq)]
+enum Setbacks {
+    Never,
+    /// The global loses no policy or secret, only what its zones have sent.
+    KeepingPolicies,
+    Any,
+}
+
 struct Link {
     pair: (usize, usize),
     stream: Stream,
@@ -64,35 +84,51 @@ struct Simulation {
     links: Vec<Link>,
     orphans: Vec<(usize, Vec<Op>)>,
     advances: usize,
+    setbacks: Setbacks,
+    /// For each log that the global has had, the last one being its present one: the states of its policies, each with its place in `histories`.
+    timelines: Vec<Vec<(usize, Contents)>>,
+    /// The place in `histories` at which the processes of the global have started.
+    boot: usize,
+    decisions: usize,
 }
 
 impl Simulation {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, setbacks: Setbacks) -> Self {
         let mut sites = [Site::global(), Site::new(ZONES[1]), Site::new(ZONES[2])];
         // Batches come in pieces.
         sites[1].max_message = 600;
         Simulation {
             seed,
             random: StdRng::seed_from_u64(seed),
-            protocols: [Protocol::Ikada, Protocol::Ikada, if seed.is_multiple_of(3) { Protocol::Kuma } else { Protocol::Ikada }],
+            protocols: [
+                Protocol::Ikada,
+                Protocol::Ikada,
+                if seed.is_multiple_of(3) && setbacks == Setbacks::Never { Protocol::Kuma } else { Protocol::Ikada },
+            ],
             histories: sites.each_ref().map(|site| vec![site.world.clone()]),
             sites,
             ahead: PAIRS.map(|_| [Contents::new()].into()),
             links: Vec::new(),
             orphans: Vec::new(),
             advances: 0,
+            setbacks,
+            timelines: vec![vec![(0, Contents::new())]],
+            boot: 0,
+            decisions: 0,
         }
     }
 
     /// After every commit an Ikada has just what the other had at one time, and not at an earlier time than before.
     fn commit(&mut self, site: usize, ops: Vec<Op>) -> bool {
+        let before = self.sites[site].world.clone();
         let is_applied = self.sites[site].apply(ops);
+        self.histories[site].push(self.sites[site].world.clone());
+        self.check_policies(site, &before);
         let world = &self.sites[site].world;
-        self.histories[site].push(world.clone());
         for ((from, to), ahead) in PAIRS.into_iter().zip(&mut self.ahead) {
             if from == site {
                 ahead.push_back(due(world, (from, to)));
-            } else if to == site && self.protocols[from + to] == Protocol::Ikada {
+            } else if to == site && self.protocols[from + to] == Protocol::Ikada && (from > 0 || self.setbacks == Setbacks::Never) {
                 let has = got(world, from);
                 let at = ahead.iter().position(|had| *had == has);
                 let at = at.unwrap_or_else(|| panic!("seed {}: {to} has an earlier state of {from}, or one that never was: {has:#?}", self.seed));
@@ -100,6 +136,73 @@ impl Simulation {
             }
         }
         is_applied
+    }
+
+    /// No zone goes back to older policies unless an operator has said so, and nothing is held without a loss.
+    fn check_policies(&mut self, site: usize, before: &World) {
+        let (seed, world) = (self.seed, &self.sites[site].world);
+        let (old, new) = (policies(before, site), policies(world, site));
+        if site == 0 {
+            self.timelines.last_mut().unwrap().extend((old != new).then_some((self.histories[0].len() - 1, new)));
+            assert!(ZONES.iter().filter_map(|zone| Peer::read(world, Some(zone))).all(|peer| peer.hold.is_none()), "seed {seed}: the global holds");
+            return;
+        }
+        let leads_on = |timeline: &Vec<(usize, Contents)>| timeline.iter().skip_while(|(_, state)| *state != old).any(|(_, state)| *state == new);
+        let is_decided = Peer::read(before, None).is_some_and(|peer| peer.confirmed);
+        let is_checked = self.protocols[site] == Protocol::Ikada && old != new && !is_decided;
+        assert!(!is_checked || self.timelines.iter().any(leads_on), "seed {seed}: zone {site} went back from {old:#?} to {new:#?}");
+        let hold = Peer::read(world, None).and_then(|peer| peer.hold);
+        assert!(hold.is_none() || self.timelines.len() > 1, "seed {seed}: zone {site} holds, and the global has lost nothing");
+        assert!(!hold.is_some_and(HoldReason::freezes) || self.setbacks == Setbacks::Any, "seed {seed}: zone {site} freezes without a lost policy");
+    }
+
+    /// All processes of a site end, and it starts from a backup or from a stale disk.
+    fn set_back(&mut self, site: usize) {
+        let timeline = self.timelines.last().unwrap();
+        let first = if site == 0 && self.setbacks == Setbacks::KeepingPolicies { timeline.last().unwrap().0.max(self.boot) } else { 0 };
+        let last = self.histories[site].len() - 1;
+        let at = self.random.random_range(first.max(last.saturating_sub(40))..=last);
+        let mut image = self.sites[site].copy();
+        image.world = self.histories[site][at].clone();
+        image.cluster = image.lineage().pop().unwrap();
+        self.sites[site] = if self.random.random_bool(0.5) { image.restored() } else { image.stale_disk() };
+        self.histories[site].truncate(at + 1);
+        self.histories[site].push(self.sites[site].world.clone());
+        if site == 0 {
+            self.timelines.push(timeline.iter().filter(|(place, _)| *place <= at).cloned().collect());
+            self.boot = at + 1;
+        }
+        // What the other side has proposed may still be committed there.
+        let cut = self.links.extract_if(.., |link| link.pair.0 == site || link.pair.1 == site);
+        self.orphans.extend(cut.filter_map(|link| Some((link.pair.1, link.proposal?))));
+        self.orphans.retain(|(to, _)| *to != site);
+        for ((from, to), ahead) in PAIRS.into_iter().zip(&mut self.ahead) {
+            if to == site {
+                *ahead = [got(&self.sites[to].world, from)].into();
+            }
+            ahead.push_back(due(&self.sites[from].world, (from, to)));
+        }
+    }
+
+    /// An operator takes the state of the global in a frozen zone.
+    fn confirm(&mut self, zone: usize) -> bool {
+        let world = &self.sites[zone].world;
+        let is_frozen = Peer::read(world, None).is_some_and(|peer| peer.hold.is_some_and(HoldReason::freezes));
+        let op = zones::confirm(world, None).filter(|_| is_frozen);
+        self.decisions += usize::from(op.is_some());
+        op.is_some_and(|op| self.commit(zone, vec![op]))
+    }
+
+    /// A node of a site whose catalog has followed the global's changes since its start, up to the world `seen`.
+    fn follow(&self, site: usize, node: &mut Site, from: Option<usize>, seen: usize) {
+        let changes =
+            self.timelines.last().unwrap().iter().map(|(place, _)| *place).filter(|place| *place > from.unwrap_or(self.boot) && *place < seen);
+        let passed = from.is_none().then_some(self.boot).into_iter().chain(changes);
+        for place in passed.filter(|_| site == 0 && self.setbacks == Setbacks::KeepingPolicies) {
+            node.world = self.histories[0][place].clone();
+            node.snapshot();
+        }
+        node.world = self.histories[site][seen].clone();
     }
 
     fn write(&mut self, step: usize) {
@@ -136,11 +239,15 @@ impl Simulation {
     fn run_sender(&mut self, link: &mut Link, lags: bool) -> Result<bool, LinkError> {
         let (from, message) = (link.pair.0, link.back.pop_front());
         if link.node.is_none() && message.is_some() {
-            link.node = Some((self.sites[from].copy(), self.later(from, 0, false)));
+            let (mut node, seen) = (self.sites[from].copy(), self.later(from, 0, false));
+            self.follow(from, &mut node, None, seen);
+            node.snapshot();
+            link.node = Some((node, seen));
         }
         let Some((node, seen)) = &mut link.node else { return Ok(false) };
-        *seen = self.later(from, *seen, lags);
-        node.world = self.histories[from][*seen].clone();
+        let before = *seen;
+        *seen = self.later(from, before, lags);
+        self.follow(from, node, Some(before), *seen);
         let received = message.map(|message| link.stream.sender.receive(message, &node.world)).transpose()?;
         link.forth.extend(link.stream.sender.poll(node.snapshot()));
         Ok(received.is_some() || !link.forth.is_empty())
@@ -195,21 +302,32 @@ impl Simulation {
             }
             13..15 => self.connect(self.links[at].pair),
             15 => _ = self.orphans.pop().map(|(site, ops)| self.commit(site, ops)),
+            16 if self.setbacks != Setbacks::Never => {
+                let site = [0, 0, 1, 2][self.random.random_range(0..4)];
+                self.set_back(site);
+            }
+            17 => {
+                let zone = self.random.random_range(1..3);
+                self.confirm(zone);
+            }
             _ => _ = self.run_link(at, true),
         }
     }
 
-    /// Without further trouble all agree, and only Kuma needs an operator for that.
+    /// Without further trouble all agree. Only frozen zones need an operator for that, and not for the services of other zones.
     fn finish(&mut self) {
         for round in 0.. {
             assert!(round < 1000, "seed {}: it does not come to rest", self.seed);
             self.reconnect();
-            let mut busy = (0..self.links.len()).filter(|_| self.run_link(0, false)).count();
-            for (site, zone) in [(0, Some(ZONES[2])), (2, None)] {
-                let op = ikada_admission::zones::confirm(&self.sites[site].world, zone).filter(|_| busy == 0 && self.protocols[2] == Protocol::Kuma);
-                busy += usize::from(op.is_some_and(|op| self.commit(site, vec![op])));
+            let busy = (0..self.links.len()).filter(|_| self.run_link(0, false)).count();
+            if busy > 0 {
+                continue;
             }
-            if busy == 0 {
+            let services = |all: Contents| all.into_iter().filter(|item| item.0 == Kind::MeshService).collect::<Contents>();
+            for zone in 1..3 {
+                assert_eq!(services(got(&self.sites[zone].world, 0)), services(due(&self.sites[0].world, (0, zone))), "seed {}", self.seed);
+            }
+            if !(self.confirm(1) | self.confirm(2)) {
                 break;
             }
         }
@@ -219,14 +337,32 @@ impl Simulation {
     }
 }
 
-#[test]
-fn every_side_goes_through_states_that_the_other_had_and_all_agree_in_the_end() {
-    let seeds = std::env::var("IKADA_SYNC_SEEDS").unwrap_or_else(|_| "0..9".to_owned());
+/// Gives how often an operator had to decide.
+fn simulate(default_seeds: &str, setbacks: Setbacks) -> usize {
+    let seeds = std::env::var("IKADA_SYNC_SEEDS").unwrap_or_else(|_| default_seeds.to_owned());
     let (first, end) = seeds.split_once("..").expect("FIRST..END");
-    for seed in first.parse().unwrap()..end.parse().unwrap() {
-        let mut simulation = Simulation::new(seed);
+    let run = |seed| {
+        let mut simulation = Simulation::new(seed, setbacks);
         (1..=STEPS).for_each(|step| simulation.step(step));
         assert!(simulation.advances > 10, "seed {seed}: hardly anything got through");
         simulation.finish();
-    }
+        assert!((1..3).all(|zone| Peer::read(&simulation.sites[zone].world, None).unwrap().hold.is_none()), "seed {seed}: a hold is left");
+        simulation.decisions
+    };
+    (first.parse().unwrap()..end.parse().unwrap()).map(run).sum()
+}
+
+#[test]
+fn every_side_goes_through_states_that_the_other_had_and_all_agree_in_the_end() {
+    assert_eq!(simulate("0..9", Setbacks::Never), 0);
+}
+
+#[test]
+fn after_backups_and_stale_disks_no_zone_goes_back_without_a_decision() {
+    assert!(simulate("0..6", Setbacks::Any) > 0, "no zone has frozen");
+}
+
+#[test]
+fn backups_and_stale_disks_that_lose_no_policy_freeze_no_zone() {
+    assert_eq!(simulate("0..4", Setbacks::KeepingPolicies), 0);
 }

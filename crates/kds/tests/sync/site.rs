@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use ikada_admission::zones;
+use ikada_admission::{
+    history::{self, Histories},
+    zones,
+};
 use ikada_kds::{Catalog, Direction, End, Introduction, LinkError, Protocol, Receiver, Sender, Snapshot, Step};
 use ikada_model::{Key, Kind, Timestamp, rest};
-use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use ikada_world::{Command, EntryMeta, Expect, NewTerm, Op, Put, RESTORE_GAP, World};
 use serde_json::{Value, json};
 use std::{
     io::Write,
@@ -35,6 +38,12 @@ fn direction_from(name: &str) -> Direction {
 
 impl Site {
     pub fn new(name: &str) -> Site {
+        let mut site = Site::empty(name);
+        site.restart();
+        site
+    }
+
+    fn empty(name: &str) -> Site {
         let catalog = Catalog::new(direction_from(name), name, Vec::new());
         Site { name: name.to_owned(), cluster: format!("cluster-{}", next()), world: World::empty(), max_message: 10 << 20, catalog }
     }
@@ -46,9 +55,42 @@ impl Site {
         global
     }
 
-    /// Another process on a copy of its disk.
+    /// A new process is elected, and begins a history.
+    pub fn restart(&mut self) {
+        self.catalog = Catalog::new(direction_from(&self.name), &self.name, Vec::new());
+        let newer = NewTerm { term: next().unsigned_abs(), first_index: self.world.index() + 1 };
+        assert!(self.apply(history::begin(&self.world, &self.cluster, |_| Some(newer), next().to_string())));
+        self.snapshot();
+    }
+
+    /// A new cluster from a backup of this moment.
+    pub fn restored(&self) -> Site {
+        let base = self.world.index() + RESTORE_GAP;
+        let mut site = Site { world: self.world.clone().at(base, base, base), ..Site::empty(&self.name) };
+        site.restart();
+        site
+    }
+
+    /// The same cluster, started from an image of its disk at this moment.
+    pub fn stale_disk(&self) -> Site {
+        let mut site = self.copy();
+        site.restart();
+        site
+    }
+
+    /// As an earlier version has it.
+    pub fn without_histories(mut self) -> Site {
+        self.apply(vec![Op::Delete { key: Key::new(Kind::Config, "", "ikada-sync-history"), expect: Expect::Exists }]);
+        self
+    }
+
+    pub fn lineage(&self) -> Vec<String> {
+        Histories::read(&self.world).unwrap_or_default().lineage
+    }
+
+    /// Another node of the same cluster.
     pub fn copy(&self) -> Site {
-        Site { cluster: self.cluster.clone(), world: self.world.clone(), ..Site::new(&self.name) }
+        Site { cluster: self.cluster.clone(), world: self.world.clone(), ..Site::empty(&self.name) }
     }
 
     pub fn apply(&mut self, ops: Vec<Op>) -> bool {
@@ -81,7 +123,7 @@ impl Site {
         let version = json!({"version": "2.14.3", "gitTag": "unknown", "gitCommit": "unknown", "buildDate": "unknown"});
         let introduction = Introduction { instance: self.name.clone(), version, config: String::new() };
         let (cluster, session) = (self.cluster.clone(), next().to_string());
-        End { direction, zone: zone.to_owned(), cluster, session, introduction, max_message: self.max_message }
+        End { direction, zone: zone.to_owned(), cluster, lineage: Vec::new(), session, introduction, max_message: self.max_message }
     }
 
     /// Does what a receiver wants. Gives what it sends.
@@ -136,7 +178,9 @@ pub struct Stream {
 impl Stream {
     pub fn new(protocol: Protocol, from: &Site, to: &Site) -> Stream {
         let (direction, zone) = (direction_from(&from.name), if from.name == GLOBAL { &to.name } else { &from.name });
-        Stream { sender: protocol.sender(from.end(direction, zone)), receiver: protocol.receiver(to.end(direction, zone)), messages: Vec::new() }
+        let lineage = if protocol == Protocol::Ikada && direction == Direction::ToGlobal { from.lineage() } else { Vec::new() };
+        let receiver = protocol.receiver(End { lineage, ..to.end(direction, zone) });
+        Stream { sender: protocol.sender(from.end(direction, zone)), receiver, messages: Vec::new() }
     }
 
     /// A new stream that has done all there is to do.
@@ -165,6 +209,10 @@ impl Stream {
 
     pub fn held(&self) -> u64 {
         self.receiver.report().held.map_or(0, |held| held.count)
+    }
+
+    pub fn is_frozen(&self) -> bool {
+        self.receiver.report().held.is_some_and(|held| held.frozen)
     }
 
     /// As gRPC sends them.

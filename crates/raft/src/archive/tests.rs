@@ -76,7 +76,7 @@ async fn check(disk: &ScriptedDisk, dir: &str, world: &World, done: &[Applied]) 
     assert_eq!((status.node, status.members.len()), (1, 1));
     assert_eq!((status.members[0].member.address.as_str(), status.members[0].member.name.as_str()), ("h1:5690", "h1"));
     // No revision of the old cluster can come again, also none from after the copy: everything is newer than them.
-    let old = world.index() + GAP - 1;
+    let old = world.index() + RESTORE_GAP - 1;
     assert!(store.world().index() > old && store.world().revision() > old && store.world().status_revision() > old);
     for (n, applied) in done.iter().enumerate() {
         assert_eq!(store.propose(create(n)).await.unwrap(), *applied, "a repeated write is done once");
@@ -250,7 +250,7 @@ async fn recovery_takes_the_whole_log_and_keeps_the_old_data() {
     let recovered = recover(&opts).unwrap();
     assert_eq!((recovered.former, recovered.resources), (former, 61));
     assert!(recovered.uncommitted >= 2, "{recovered:?}");
-    assert!(recovered.index >= last.index + 2 + GAP);
+    assert!(recovered.index >= last.index + 2 + RESTORE_GAP);
     assert_ne!(recovered.cluster, former.cluster);
     assert_eq!(recovered.kept, Path::new("/a/before-recovery-20231114T221320Z"));
     disk.process_exit();

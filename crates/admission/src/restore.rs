@@ -1,0 +1,117 @@
+//! Restores the meshes, keys and policies of a global from the copies that a frozen zone has of them.
+//!
+//! Both sides list these resources in one form, so that they can be compared. The global then stores the zone's versions as they are: it made
+//! their defaults, labels and keys itself when they were first written, and must not make new ones.
+
+use crate::{
+    Settings, hidden,
+    holds::Authority,
+    lines, synced,
+    zones::{keeps_name, may_cross},
+};
+use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, kri, labels};
+use ikada_world::{Expect, Op, Put, World};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// Zones get only the public half of these keys, which cannot bring back the private one.
+const ZONE_TOKEN_KEYS: &str = "zone-token-signing-";
+
+/// Whether a global writes such a resource, and zones get the whole of it.
+fn is_restorable(key: &Key, all: &Labels) -> bool {
+    let label = |name| all.get(name).map(String::as_str);
+    key.kind.descriptor().kds & kds::G2Z == kds::G2Z
+        && Authority::of(key.kind, all) == Authority::Global
+        && may_cross(key)
+        && !(key.kind == Kind::GlobalSecret && key.name.starts_with(ZONE_TOKEN_KEYS))
+        && label(labels::ORIGIN).is_none_or(|origin| origin == "global")
+        && label("kuma.io/kds-sync") != Some("disabled")
+}
+
+fn is_skipped(label: &str, skip_prefixes: &[String]) -> bool {
+    skip_prefixes.iter().any(|prefix| label.starts_with(prefix))
+}
+
+fn listed(r: &Resource, is_global: bool, skip_prefixes: &[String]) -> Value {
+    let mut all = Labels::clone(&r.labels);
+    all.retain(|label, _| label != labels::ORIGIN && !is_skipped(label, skip_prefixes));
+    let (mut name, mut name_in_zones) = (r.name().to_owned(), r.name().to_owned());
+    if !keeps_name(r.kind()) {
+        let shown = r.label(labels::DISPLAY_NAME).filter(|shown| !shown.is_empty()).unwrap_or(r.name());
+        if is_global {
+            name_in_zones =
+                kri::synced_name(&r.key.mesh, shown, all.get(labels::ZONE).map(String::as_str), all.get(labels::NAMESPACE).map(String::as_str));
+        } else {
+            shown.clone_into(&mut name);
+        }
+        all.insert(labels::DISPLAY_NAME.to_owned(), shown.to_owned());
+    }
+    let spec = r.spec.parsed();
+    let spec = synced::canonical(r.kind(), &spec).unwrap_or(spec);
+    let mut shown = if r.kind().descriptor().admin_only { json!({}) } else { spec.clone() };
+    hidden::hide(r.kind(), r.spec.text(), &mut shown);
+    let mut item =
+        json!({"type": r.kind().name(), "mesh": &*r.key.mesh, "name": name, "nameInZones": name_in_zones, "version": r.version, "labels": all});
+    if shown != spec {
+        item["withoutKeys"] = shown;
+    }
+    item["spec"] = spec;
+    item
+}
+
+/// What is written on the global, as this control plane has it. A zone lists its own secrets with `own: true` and without their contents: it has
+/// no copy of the global's secrets of these names. `skip_prefixes`: of labels that a global does not send.
+pub fn list(world: &World, is_global: bool, skip_prefixes: &[String]) -> Vec<Value> {
+    let item = |r: &Resource| {
+        let is_own = !is_global && r.kind().descriptor().has(kds::PROVIDED_BY_ZONE) && r.label(labels::ORIGIN) != Some("global");
+        if is_own {
+            keeps_name(r.kind())
+                .then(|| json!({"type": r.kind().name(), "mesh": &*r.key.mesh, "name": r.name(), "nameInZones": r.name(), "own": true}))
+        } else {
+            is_restorable(&r.key, &r.labels).then(|| listed(r, is_global, skip_prefixes))
+        }
+    };
+    let kinds = Kind::all().filter(|kind| kind.descriptor().has(kds::PROVIDED_BY_GLOBAL) && *kind != Kind::Config);
+    kinds.flat_map(|kind| world.list(kind)).filter_map(|r| item(r)).collect()
+}
+
+/// One resource to write on the global, or without a `spec` to delete.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Change {
+    #[serde(rename = "type")]
+    kind: String,
+    #[serde(default)]
+    mesh: String,
+    name: String,
+    /// That of the global's resource when it was compared; none if there was none.
+    version: Option<u64>,
+    #[serde(default)]
+    labels: Labels,
+    spec: Option<Value>,
+}
+
+/// The operations of a change. May take long, as [`synced::check`].
+///
+/// # Errors
+/// It is no resource that is written on a global, it is invalid, or it deletes a mesh that has proxies.
+pub fn operations(settings: &Settings, world: &World, change: Change, skip_prefixes: &[String]) -> Result<Vec<Op>, String> {
+    let kind = Kind::by_name(&change.kind).ok_or_else(|| format!("there is no resource type {:?}", change.kind))?;
+    let key = Key::new(kind, if kind.is_mesh_scoped() { &change.mesh } else { "" }, &change.name);
+    let (stored, mut all) = (world.get(&key), change.labels);
+    if !is_restorable(&key, &all) || stored.is_some_and(|r| !is_restorable(&key, &r.labels)) {
+        return Err(format!("{key} is not among what a global sends to its zones"));
+    }
+    let expect = change.version.map_or(Expect::Absent, Expect::Version);
+    let Some(spec) = change.spec else {
+        let rest = stored.filter(|_| kind == Kind::Mesh).map_or(Ok(Vec::new()), |mesh| crate::delete(settings, world, mesh));
+        let rest = rest.map_err(|violations| format!("{key} cannot be deleted: {}", lines(&violations)))?;
+        return Ok([Op::Delete { key, expect }].into_iter().chain(rest.into_iter().skip(1)).collect());
+    };
+    all.insert(labels::ORIGIN.to_owned(), "global".to_owned());
+    let unsent = stored.iter().flat_map(|r| r.labels.iter()).filter(|(label, _)| is_skipped(label, skip_prefixes));
+    all.extend(unsent.map(|(label, value)| (label.clone(), value.clone())));
+    let spec = synced::check(&key, &all, spec).map_err(|why| format!("{key}: {why}"))?;
+    let owner = (kind.is_mesh_scoped() && stored.is_none()).then(|| Key::new(Kind::Mesh, "", &key.mesh));
+    Ok(vec![Op::Put(Put { owner, expect, ..Put::new(key, all, Json::from_value(&spec)) })])
+}
