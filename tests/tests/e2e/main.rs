@@ -18,6 +18,7 @@ mod observability;
 mod policies;
 mod probes;
 mod recordings;
+mod recovery;
 mod resilience;
 mod rotation;
 mod sync;
