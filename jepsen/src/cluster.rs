@@ -1,5 +1,7 @@
 //! The nodes of a run, and what is done to them.
 
+pub mod restores;
+
 use crate::{
     bed::{
         net::{self, Net},

@@ -3,7 +3,10 @@
 use crate::{
     bed::{self, net::Net},
     check::{Verdict, linear::Bounds},
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        restores::{self, Restores},
+    },
     edn::Edn,
     history::Type,
     judge::judge_all,
@@ -150,6 +153,9 @@ pub fn run(options: &Options) -> Result<Report> {
         }
         shared.stop.store(true, Ordering::Relaxed);
         shared.watched.store(true, Ordering::Relaxed);
+        if !options.topology.zones.is_empty() && rows.iter().all(|(_, verdict, _)| *verdict == Verdict::Valid) {
+            rows.push(restored(&mut cluster, &dir, options, &interrupted));
+        }
     }
     cluster.look_after();
     let mut findings = std::mem::take(&mut cluster.deaths);
@@ -256,6 +262,19 @@ fn broken(
         rows.push(runtime.block_on(agreement(shared)));
     }
     Ok(())
+}
+
+/// Sets either side back, until one restore goes wrong.
+fn restored(cluster: &mut Cluster, dir: &Path, options: &Options, interrupted: &AtomicBool) -> (String, Verdict, String) {
+    let (mut restores, mut count) = (Restores::new(cluster, dir, &options.program), 0);
+    let mut rounds = restores::rounds(options.seed, options.time).into_iter().take_while(|_| !interrupted.load(Ordering::Relaxed));
+    let finding = rounds.find_map(|round| {
+        let (begun, result) = (Instant::now(), restores.run(round));
+        println!("{round}: {:.1} s", begun.elapsed().as_secs_f64());
+        count += 1;
+        result.err().map(|e| format!("{round}: {e:#}"))
+    });
+    ("restores".to_owned(), Verdict::of(finding.into_iter().collect()), format!("{count} restores from backups and stale disks"))
 }
 
 fn start_clients(shared: &Arc<Shared>, runtime: &Runtime, nodes: usize) -> Vec<tokio::task::JoinHandle<()>> {
