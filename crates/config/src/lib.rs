@@ -20,6 +20,7 @@ pub use multizone::{KdsServer, Multizone};
 pub use networks::{DebugEndpoints, Network};
 pub use replication::Replication;
 pub use servers::{ApiServer, DiagnosticsTls, DpServer, ProxyAuth};
+pub use settings::{SETTINGS, Setting, ValueKind};
 pub use tls::TlsRules;
 pub use tokens::TokenKeys;
 pub use zone_proxies::ZoneProxies;
