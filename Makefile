@@ -105,6 +105,10 @@ fmt: can-test $(VENV)/.tools ## Format Rust and Python, and update crates/worksp
 golden: setup ## Rewrite the golden files of Envoy's configuration. Review the diff before you commit it.
 	INSTA_UPDATE=always cargo test --locked -p ikada-envoy --test recordings golden::
 
+.PHONY: docs
+docs: build ## Regenerate the Settings and CLI pages of the manual.
+	IKADA_UPDATE_DOCS=1 cargo test --locked -p ikada-tests --test e2e manual::generated
+
 # Parts of `make soak`
 
 TIME ?= 300

@@ -1,4 +1,4 @@
-//! How consistent a read is, and whether it waits: decided here for every request that reads (`docs/consistency.md`).
+//! How consistent a read is, and whether it waits: decided here for every request that reads (`docs/reference/rest.md`).
 
 use crate::{error::ApiError, headers::REVISION, interest::Interest, list::Query, state::ApiState};
 use axum::response::Response;

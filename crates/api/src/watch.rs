@@ -1,4 +1,4 @@
-//! `GET /_watch`: changes as server-sent events, none left out without saying so (`docs/consistency.md`).
+//! `GET /_watch`: changes as server-sent events, none left out without saying so (`docs/reference/rest.md`).
 
 use crate::{
     auth::{Action, User},

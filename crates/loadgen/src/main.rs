@@ -1,4 +1,4 @@
-//! `ikada-loadgen`: simulated proxies for sizing a control plane (docs/loadgen.md).
+//! `ikada-loadgen`: simulated proxies for sizing a control plane (docs/reference/loadgen.md).
 
 /// As in the control plane: memory is taken and given back by different threads.
 #[global_allocator]
@@ -24,7 +24,7 @@ const EXAMPLES: &str = "Examples:
   ikada-loadgen run my.yaml --skip-verify --pid $(pidof ikada-cp)
   ikada-loadgen check my.yaml
 
-A scenario, with every step (docs/loadgen.md has the fields):
+A scenario, with every step (docs/reference/loadgen.md has the fields):
   name: example
   services: 100
   instances: 3

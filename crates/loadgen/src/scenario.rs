@@ -1,4 +1,4 @@
-//! What is simulated, as a file: services, sidecars, who reaches whom, the mesh, and the steps (docs/loadgen.md).
+//! What is simulated, as a file: services, sidecars, who reaches whom, the mesh, and the steps (docs/reference/loadgen.md).
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Deserializer};

@@ -11,6 +11,7 @@ mod hostile;
 mod identities;
 mod intake;
 mod lifecycle;
+mod manual;
 mod membership;
 mod mesh;
 mod moving;

@@ -1,7 +1,7 @@
 //! Administration of the cluster: `/cluster…` (not in Kuma, whose clusters are those of its database).
 //!
 //! [`ClusterAdmin`] is what the process has to bring; its answers are passed on as they are (shapes: `ikada_cluster::status`, and
-//! `docs/replication.md`). People's forms of them are made by `ikadactl cluster`.
+//! `docs/reference/rest.md`). People's forms of them are made by `ikadactl cluster`.
 
 mod answer;
 mod types;

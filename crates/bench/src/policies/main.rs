@@ -22,7 +22,7 @@ struct Args {
     /// Only these groups of rows.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Group>,
-    /// Write the table into the section of this document that has a place for it (docs/benchmarks.md).
+    /// Write the table into the section of this document that has a place for it (docs/reference/benchmarks.md).
     #[arg(long)]
     docs: Option<PathBuf>,
 }

@@ -34,7 +34,7 @@ pub struct Args {
     /// Times that an endpoint is added and removed, and that a policy on one service changes.
     #[arg(long, default_value_t = 30)]
     changes: usize,
-    /// Write the table into the section of this document that has a place for it (docs/benchmarks.md).
+    /// Write the table into the section of this document that has a place for it (docs/reference/benchmarks.md).
     #[arg(long)]
     docs: Option<PathBuf>,
     /// What is to be known about the run; stands over the table in the document.
@@ -82,7 +82,7 @@ async fn run(args: &Args) -> Result<()> {
     for size in sizes {
         if wanted(if Some(size) == largest { Group::Full } else { Group::Scale }) {
             let name = format!("sidecars {size}");
-            group(&mut rows, &name, "see docs/benchmarks.md", &dir, |d| async move { scenarios::sidecars(size, args, &d).await }).await;
+            group(&mut rows, &name, "see docs/reference/benchmarks.md", &dir, |d| async move { scenarios::sidecars(size, args, &d).await }).await;
         }
     }
     if wanted(Group::Reachable) {

@@ -38,7 +38,7 @@ impl Node {
         let world = self.store.world();
         let some: Vec<String> = ikada_envoy::OLDER_POLICIES.iter().flat_map(|kind| world.list(*kind).take(5)).map(|r| r.key.to_string()).collect();
         if !some.is_empty() {
-            tracing::warn!("older policies act on inbounds (docs/policies.md), among them {}", some.join(", "));
+            tracing::warn!("older policies act on inbounds (docs/mesh/policies.md), among them {}", some.join(", "));
         }
     }
 

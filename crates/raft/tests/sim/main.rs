@@ -1,5 +1,5 @@
 //! Whole nodes of the replicated store, simulated: the real store, log, snapshots, recovery, forwarding and membership on a simulated
-//! network, disk and clock, in one thread, so that a run is repeated by its seed. See docs/simulation.md.
+//! network, disk and clock, in one thread, so that a run is repeated by its seed. See docs/contribute/testing.md.
 
 mod admin;
 mod clients;

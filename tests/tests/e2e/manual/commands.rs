@@ -1,0 +1,160 @@
+//! Runs the `sh` blocks of the manual, as a reader would paste them into one shell.
+//!
+//! Pages that build on each other form a scenario. Machines become folders, and every number of four or five digits is taken for a port and
+//! replaced by a free one, so that scenarios can run beside other tests.
+
+use super::{Block, Page};
+use ikada_tests::process::{Process, envoy, free_port, program, workspace};
+use regex::{Captures, Regex};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env, fs,
+    os::unix::fs::symlink,
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+const MESH: &[&str] = &[
+    "start/quick-start",
+    "mesh/workload",
+    "mesh/policies",
+    "operate/monitor",
+    "operate/troubleshoot",
+    "reference/rest",
+    "security/api-access",
+    "mesh/mtls",
+    "mesh/identities",
+];
+const CLUSTER: &[&str] = &["operate/cluster", "operate/upgrade", "operate/tuning", "security/encryption", "operate/backup"];
+const ZONES: &[&str] = &["multizone/setup", "multizone/traffic"];
+
+/// The machine of blocks that name none.
+const LOCAL: &str = "local";
+
+/// Variables that move the default ports, with the text that precedes the port in their value.
+const DEFAULT_PORTS: &[(&str, &str, &str)] = &[
+    ("KUMA_DP_SERVER_PORT", "", "5678"),
+    ("KUMA_CONTROL_PLANE_URL", "https://localhost:", "5678"),
+    ("KUMA_DIAGNOSTICS_SERVER_PORT", "", "5680"),
+    ("KUMA_API_SERVER_HTTP_PORT", "", "5681"),
+    ("IKADA_API_URL", "http://localhost:", "5681"),
+    ("KUMA_API_SERVER_HTTPS_PORT", "", "5682"),
+    ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", "", "5685"),
+    ("IKADA_RAFT_LISTEN", "127.0.0.1:", "5690"),
+    ("KUMA_BOOTSTRAP_SERVER_PARAMS_ADMIN_PORT", "", "9901"),
+    ("KUMA_READINESS_PORT", "", "9902"),
+];
+
+fn runs(block: &Block) -> bool {
+    block.language == "sh" && !block.is_exempt
+}
+
+/// Splits a block at its `# on HOST…` lines, and returns each machine with the commands that it runs, in order.
+fn by_machine(block: &str) -> Vec<(&str, &str)> {
+    if !block.starts_with("# on ") {
+        return vec![(LOCAL, block)];
+    }
+    let parts = block.split("# on ").filter_map(|part| part.split_once('\n'));
+    parts.flat_map(|(hosts, commands)| hosts.split(' ').map(move |host| (host, commands))).collect()
+}
+
+/// Translates commands for real machines into commands for folders below `root`.
+struct Machines<'a> {
+    root: &'a Path,
+    names: BTreeSet<String>,
+    ports: BTreeMap<(String, String), u16>,
+}
+
+impl Machines<'_> {
+    fn port(&mut self, machine: &str, port: &str) -> u16 {
+        *self.ports.entry((machine.to_owned(), port.to_owned())).or_insert_with(|| free_port().unwrap())
+    }
+
+    fn translate(&mut self, machine: &str, commands: &str) -> String {
+        let home = self.root.join(machine);
+        for folder in ["etc/ikada", "var/lib/ikada-cp"] {
+            fs::create_dir_all(home.join(folder)).unwrap();
+        }
+        self.names.insert(machine.to_owned());
+        let mut script = format!("cd '{}'\nexport HOME=$PWD IKADA_RAFT_NAME={machine}", home.display());
+        for (variable, prefix, port) in DEFAULT_PORTS {
+            script += &format!(" {variable}={prefix}{}", self.port(machine, port));
+        }
+
+        let commands = commands.replace("$(hostname -s)", machine).replace("/etc/ikada", "etc/ikada").replace("/var/lib/", "var/lib/");
+        let address = Regex::new(r"([a-z]+-[0-9]\.example\.org|192\.0\.2\.[0-9]+)(?::([0-9]+))?|\b[0-9]{4,5}\b").unwrap();
+        let commands = address.replace_all(&commands, |found: &Captures<'_>| match (found.get(1), found.get(2)) {
+            (Some(host), Some(port)) => format!("127.0.0.1:{}", self.port(host.as_str().trim_end_matches(".example.org"), port.as_str())),
+            (Some(_), None) => "127.0.0.1".to_owned(),
+            (None, _) => self.port(machine, &found[0]).to_string(),
+        });
+        format!("{script}\n{commands}")
+    }
+
+    /// Returns the end of every log file that the commands wrote.
+    fn logs(&self) -> String {
+        let files = self.names.iter().flat_map(|name| fs::read_dir(self.root.join(name)).unwrap()).map(|entry| entry.unwrap().path());
+        let tail = |path: &Path| {
+            let text = fs::read_to_string(path).unwrap_or_default();
+            let lines: Vec<&str> = text.lines().collect();
+            format!("--- {} ---\n{}\n", path.display(), lines[lines.len().saturating_sub(20)..].join("\n"))
+        };
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).map(|path| tail(&path)).collect()
+    }
+}
+
+/// Runs the pages in order. The first page sets up what the others use, so its "Undo" section runs last.
+async fn run(scenario: &[&str]) {
+    let root = tempfile::tempdir().unwrap();
+    let pages: Vec<Page> = scenario.iter().map(|name| Page::read(&format!("docs/{name}.md"))).collect();
+    let mut blocks: Vec<(&Page, &Block)> = pages.iter().flat_map(|page| page.blocks.iter().filter(|b| runs(b)).map(move |b| (page, b))).collect();
+    blocks.sort_by_key(|(page, block)| page.path == pages[0].path && block.heading == "Undo");
+
+    let mut machines = Machines { root: root.path(), names: BTreeSet::new(), ports: BTreeMap::new() };
+    let mut script = fs::read_to_string(workspace().join("tests/tests/e2e/manual/machines.sh")).unwrap();
+    for (page, block) in blocks {
+        for (machine, commands) in by_machine(&block.text) {
+            script += &format!("echo \"=== {}:{} on {machine}, after $SECONDS s\"\n", page.path, block.line);
+            script += &machines.translate(machine, commands);
+        }
+    }
+    fs::write(root.path().join("script.sh"), script).unwrap();
+
+    let bin = root.path().join("bin");
+    fs::create_dir(&bin).unwrap();
+    symlink(envoy(), bin.join("envoy")).unwrap();
+    for name in ["ikada-cp", "ikada-dp", "ikadactl"] {
+        symlink(program(name).unwrap(), bin.join(name)).unwrap();
+    }
+    let mut bash = Command::new("bash");
+    bash.arg("script.sh").current_dir(root.path()).env_clear();
+    bash.env("PATH", format!("{}:{}", bin.display(), env::var("PATH").unwrap())).env("TMPDIR", root.path());
+    bash.env("KUMA_DATAPLANE_RUNTIME_CONCURRENCY", "1").env("KUMA_DATAPLANE_DRAIN_TIME", "1s");
+    let mut shell = Process::start("the manual's commands", &mut bash, &root.path().join("output")).unwrap();
+    let succeeded = shell.wait(Duration::from_secs(300)).await.is_ok_and(|status| status.success());
+    assert!(succeeded, "the last block in the output below failed or timed out\n{}", machines.logs());
+    println!("{}", shell.output());
+}
+
+#[tokio::test]
+async fn the_quick_start_and_the_mesh_pages_run() {
+    run(MESH).await;
+}
+
+#[tokio::test]
+async fn the_cluster_pages_run() {
+    run(CLUSTER).await;
+}
+
+#[tokio::test]
+async fn the_zone_pages_run() {
+    run(ZONES).await;
+}
+
+#[test]
+fn the_scenarios_cover_exactly_the_pages_that_have_commands() {
+    let with_commands: BTreeSet<String> = Page::all("docs").into_iter().filter(|page| page.blocks.iter().any(runs)).map(|page| page.path).collect();
+    let covered: BTreeSet<String> = [MESH, CLUSTER, ZONES].concat().iter().map(|name| format!("docs/{name}.md")).collect();
+    assert_eq!(with_commands, covered, "add the page to a scenario, or put <!-- not run: REASON --> before its blocks");
+}
