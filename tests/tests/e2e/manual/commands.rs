@@ -3,8 +3,8 @@
 //! Pages that build on each other form a scenario. Machines become folders, and every number of four or five digits is taken for a port and
 //! replaced by a free one, so that scenarios can run beside other tests.
 
-use super::{Block, Page};
-use ikada_tests::process::{Process, envoy, free_port, program, workspace};
+use super::{Block, Page, workspace};
+use ikada_tests::process::{Process, envoy, free_port, program};
 use regex::{Captures, Regex};
 use std::{
     collections::{BTreeMap, BTreeSet},

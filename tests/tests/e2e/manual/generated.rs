@@ -1,7 +1,8 @@
 //! Generates the Settings and CLI pages from the code, and compares them with the files. With `IKADA_UPDATE_DOCS` set, it rewrites the files.
 
+use super::workspace;
 use ikada_config::{Config, Flags, SETTINGS, Setting};
-use ikada_tests::process::{program, workspace};
+use ikada_tests::process::program;
 use serde_json::Value;
 use std::{collections::BTreeMap, env, fs, process::Command};
 

@@ -4,8 +4,15 @@ mod commands;
 mod generated;
 mod references;
 
-use ikada_tests::process::workspace;
-use std::{fs, path::Path};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+/// The root of the clone in which the tests run. It is read at run time, because clones may share a target directory, and `make docs` writes there.
+fn workspace() -> PathBuf {
+    env::var_os("CARGO_MANIFEST_DIR").map_or_else(ikada_tests::process::workspace, |tests| Path::new(&tests).join(".."))
+}
 
 /// Returns the repository's files below `folder`, as sorted paths relative to the root. Build output and vendored code are left out.
 fn files(folder: &str) -> Vec<String> {

@@ -1,8 +1,7 @@
 //! Checks that what the manual refers to exists, and that what refers to the manual is not left behind when a page moves.
 
-use super::{Page, files, generated::all_helps};
+use super::{Page, files, generated::all_helps, workspace};
 use ikada_config::SETTINGS;
-use ikada_tests::process::workspace;
 use regex::Regex;
 use std::{
     collections::{BTreeMap, BTreeSet},
