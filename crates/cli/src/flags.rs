@@ -177,8 +177,8 @@ mod tests {
         // Variables of this process that cargo sets; changing the environment is not safe beside other tests.
         let flag = |env: &'static str| Arg::new(env).long(env).env(env).action(ArgAction::Set);
         let full = "CARGO_PKG_NAME";
-        let empty = ["CARGO_PKG_VERSION_PRE", "CARGO_PKG_README"].into_iter().find(|n| std::env::var_os(n).is_some_and(|v| v.is_empty()));
-        let empty = empty.expect("cargo sets the pre-release part of the version, which is empty");
+        let empty = ["CARGO_PKG_LICENSE_FILE", "CARGO_PKG_README"].into_iter().find(|n| std::env::var_os(n).is_some_and(|v| v.is_empty()));
+        let empty = empty.expect("cargo sets these to empty strings, because the package names neither file");
         let command = Command::new("a").subcommand(Command::new("b").arg(flag(full)).arg(flag(empty)));
         let matches = environment(command, true).get_matches_from(["a", "b"]);
         let of = |name| matches.subcommand_matches("b").and_then(|m| m.get_one::<String>(name)).cloned();
