@@ -109,6 +109,10 @@ golden: setup ## Rewrite the golden files of Envoy's configuration. Review the d
 docs: build ## Regenerate the Settings and CLI pages of the manual.
 	IKADA_UPDATE_DOCS=1 cargo test --locked -p ikada-tests --test e2e manual::generated
 
+.PHONY: proto
+proto: ## Regenerate proto/generated from the .proto files.
+	IKADA_WRITE_PROTO=1 cargo test --locked -p ikada-protogen
+
 # Parts of `make soak`
 
 TIME ?= 300

@@ -13,7 +13,7 @@ mod unary;
 
 /// Generated from `proto/etcd/kv.proto`.
 mod kv {
-    tonic::include_proto!("etcdserverpb");
+    include!("../../../proto/generated/etcdserverpb.rs");
 }
 
 /// As in the control plane.

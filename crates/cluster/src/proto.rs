@@ -4,7 +4,7 @@ use std::fmt;
 
 mod generated {
     #![allow(clippy::all, reason = "generated")]
-    tonic::include_proto!("ikada.cluster.v1");
+    include!("../../../proto/generated/ikada.cluster.v1.rs");
 }
 
 pub(crate) use generated::*;

@@ -2,10 +2,10 @@
 
 /// Between two Ikadas.
 pub mod ikada {
-    include!(concat!(env!("OUT_DIR"), "/ikada.sync.v1.rs"));
+    include!("../../../proto/generated/ikada.sync.v1.rs");
 }
 
 /// With Kuma.
 pub mod kuma {
-    include!(concat!(env!("OUT_DIR"), "/kuma.kds.rs"));
+    include!("../../../proto/generated/kuma.kds.rs");
 }

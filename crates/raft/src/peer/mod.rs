@@ -13,7 +13,7 @@ pub(crate) mod proto {
     #![allow(clippy::all, missing_docs)]
     use std::fmt;
 
-    tonic::include_proto!("ikada.peer.v1");
+    include!("../../../../proto/generated/ikada.peer.v1.rs");
 
     // Never the contents: secrets are among them.
     impl fmt::Debug for Entry {
