@@ -49,10 +49,10 @@ impl Issuer {
     pub fn warnings(&self, before: Option<&Issuer>, now: Timestamp) -> Vec<String> {
         let now = system_time(now);
         let untimely = |(i, certificate): (usize, &CertInfo)| match certificate.not_after.duration_since(now) {
-            Err(_) => Some(format!("cert[{i}] has ended, and proxies refuse what depends on it")),
-            Ok(_) if now < certificate.not_before => Some(format!("cert[{i}] is not valid yet, and proxies refuse what depends on it")),
+            Err(_) => Some(format!("cert[{i}] has expired, so proxies reject certificates that depend on it")),
+            Ok(_) if now < certificate.not_before => Some(format!("cert[{i}] is not valid yet, so proxies reject certificates that depend on it")),
             Ok(left) if left < Duration::from_secs(NOTICE_DAYS * 86_400) => {
-                Some(format!("cert[{i}] ends within {NOTICE_DAYS} days: see `ikadactl ca status`"))
+                Some(format!("cert[{i}] expires within {NOTICE_DAYS} days: see `ikadactl ca status`"))
             }
             Ok(_) => None,
         };
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn the_dates_of_a_whole_chain_are_looked_at() {
-        for (age, said) in [(400, "cert[1] has ended"), (-2, "cert[1] is not valid yet"), (350, "cert[1] ends within 30 days")] {
+        for (age, said) in [(400, "cert[1] has expired"), (-2, "cert[1] is not valid yet"), (350, "cert[1] expires within 30 days")] {
             let root = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), system_time(Timestamp(NOW.0 - age * DAY))).unwrap();
             let own = pair();
             let found = mesh(&mut World::empty(), "provided", &json!({"inlineString": own.cert_pem + &root.cert_pem}), &own.key_pem);

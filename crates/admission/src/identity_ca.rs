@@ -59,7 +59,7 @@ pub fn check(pair: &PemPair, bundled: &Bundled) -> Result<(), String> {
     }
     let root = parse_chain(&pair.cert_pem).map_err(|e| e.to_string())?.first().is_some_and(|c| c.is_self_issued);
     if root && !bundled.makes_ca() && bundled.insecure_allow_self_signed != Some(true) {
-        return Err("the CA signed itself: give an intermediate one, or set insecureAllowSelfSigned".to_owned());
+        return Err("the CA is self-signed: use an intermediate CA, or set insecureAllowSelfSigned".to_owned());
     }
     Ok(())
 }

@@ -109,7 +109,7 @@ pub enum Refusal {
     #[error("{0}")]
     Failed(String),
     /// Others have keys made at the moment.
-    #[error("too many keys are being made, try again")]
+    #[error("too many keys are being generated; try again")]
     Busy,
 }
 
@@ -132,7 +132,7 @@ async fn blocking<T: Send + 'static>(f: impl FnOnce() -> ikada_pki::Result<T> + 
         let _turn = turn;
         f()
     };
-    let done = tokio::task::spawn_blocking(made).await.map_err(|e| Refusal::Failed(format!("a key could not be made: {e}")))?;
+    let done = tokio::task::spawn_blocking(made).await.map_err(|e| Refusal::Failed(format!("a key could not be generated: {e}")))?;
     Ok(done?)
 }
 

@@ -85,7 +85,7 @@ async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> R
             continue;
         }
         if ops.len() / 2 == MOST_CAS {
-            let reason = format!("at most {MOST_CAS} CAs are made at a time: add the rest with another write");
+            let reason = format!("at most {MOST_CAS} CAs are generated at a time: add the rest with another write");
             return Err(Refusal::Invalid(vec![Violation::new(format!("mtls.backends[{i}]"), reason)]));
         }
         let pair = builtin_pair(name, i, backend, now).await?;

@@ -64,7 +64,7 @@ async fn propose(state: &ApiState, ops: Vec<Op>) -> Result<(), ApiError> {
 /// Answers an administrator.
 pub async fn answer(state: &ApiState, route: ZoneRoute, bytes: &[u8]) -> Result<Response, ApiError> {
     if !matches!(route, ZoneRoute::Confirm | ZoneRoute::Synced | ZoneRoute::Restore) && state.options.mode == Mode::Global {
-        return Err(invalid("this is a global control plane: ask a control plane of the zone"));
+        return Err(invalid("this is a global control plane: send this request to the zone's control plane"));
     }
     if route.writes() && state.options.read_only {
         return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, TITLE, "this API is read-only (apiServer.readOnly)"));

@@ -149,7 +149,7 @@ pub fn check_page(parts: &Parts, route: &Route, known: &[String]) -> Result<(), 
         return Ok(());
     }
     Err(ApiError::denied(format!(
-        "a page in a browser asks under the name {authority:?}, which is not in this server's certificate: use localhost, an IP address or a name \
+        "a browser request uses the host name {authority:?}, which is not in this server's certificate: use localhost, an IP address or a name \
          of the certificate, or send a user token"
     )))
 }

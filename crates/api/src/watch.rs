@@ -133,14 +133,14 @@ impl Watch {
         let mut at = match from {
             Some(index) if self.reaches(index, &world).await => index,
             Some(index) => {
-                let why = format!("revision {index} is ahead of this cluster, as after a restore: this is its state anew");
+                let why = format!("revision {index} is ahead of this cluster, as after a restore: its full state follows");
                 self.resync(&why).await?
             }
             None => self.snapshot(&world).await?,
         };
         loop {
             let Some((happened, up_to)) = self.feed.after(at, &self.interest, TAKE) else {
-                let why = format!("what happened after revision {at} is not all known here any more: this is the state anew");
+                let why = format!("what happened after revision {at} is no longer fully known here: the full state follows");
                 at = self.resync(&why).await?;
                 continue;
             };

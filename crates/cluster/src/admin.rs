@@ -59,7 +59,7 @@ fn minority(status: &RaftStatus, sets: [&BTreeSet<u64>; 2], within: Duration) ->
 impl NodeContext {
     /// Carries out a call; [`CallError::NotLeader`] when this node does not lead (any more).
     pub(crate) async fn lead(&self, request: AdminRequest) -> Result<AdminResponse, CallError> {
-        let call = request.call.ok_or_else(|| ClusterError::Invalid("an unknown call; all nodes should run the same version".to_owned()))?;
+        let call = request.call.ok_or_else(|| ClusterError::Invalid("the call is unknown; all nodes should run the same version".to_owned()))?;
         let _turn = self.turn.lock().await;
         let status = self.settled().await?;
         let done = AdminResponse::default();
@@ -121,7 +121,7 @@ impl NodeContext {
         self.propose(ops).await?;
         let token = JoinToken { cluster: self.cluster(), ca_hash: sha256(&ca), id, secret };
         let addresses = status.members.iter().map(|m| m.member.address.clone()).filter(|a| !a.is_empty()).collect();
-        tracing::info!(token = %id, uses = c.uses, voter = c.voter, "a join token was made");
+        tracing::info!(token = %id, uses = c.uses, voter = c.voter, "created a join token");
         Ok(AdminResponse { token: token.text(), tokens: vec![shown(id, &record, now)], addresses, node: 0 })
     }
 
@@ -152,7 +152,7 @@ impl NodeContext {
         next.insert(c.node);
         if next.len().is_multiple_of(2) && !c.force {
             let text = format!(
-                "{} voters tolerate no more failures than {}: node {} gets its vote by itself as soon as another node has joined, or now if you force it",
+                "{} voters tolerate no more failures than {}: node {} is promoted automatically as soon as another node has joined, or now if you force it",
                 next.len(),
                 next.len().saturating_sub(1),
                 c.node
@@ -202,7 +202,7 @@ impl NodeContext {
     async fn check_removal(&self, status: &RaftStatus, id: u64, next: &BTreeSet<u64>, force: bool) -> Result<(), CallError> {
         if next.is_empty() {
             let text =
-                format!("node {id} is the only voter, nobody would be left; to give the cluster up, stop the node and delete its data directory");
+                format!("node {id} is the only voter and cannot be removed; to delete the cluster, stop the node and delete its data directory");
             return Err(ClusterError::refused(text).into());
         }
         // The change needs a majority of both sets of voters. Once it is begun without one, nothing can be committed ever again, the way back
@@ -211,7 +211,7 @@ impl NodeContext {
         while let Some((living, all)) = minority(&self.leading()?, [&voters(status), next], began.elapsed()) {
             if began.elapsed() >= ALIVE {
                 let text = format!(
-                    "without node {id} only {living} of {all} voters would answer, which is no majority: the cluster would stop for good. Let a replacement \
+                    "without node {id} only {living} of {all} voters would answer, which is not a quorum: the cluster would stop permanently. Let a replacement \
                      join first, or bring the others back; if they are lost, remove them before node {id}, or see `ikadactl cluster recover --help`"
                 );
                 return Err(ClusterError::refused(text).into());
@@ -220,7 +220,7 @@ impl NodeContext {
         }
         if next.len().is_multiple_of(2) && !force {
             let text = format!(
-                "without node {id} there are {} voters, which tolerate no more failures than {}; let another node join first, it takes the place at once, or force it",
+                "without node {id} there are {} voters, which tolerate no more failures than {}; let a replacement join first, or force the removal",
                 next.len(),
                 next.len().saturating_sub(1)
             );

@@ -43,8 +43,8 @@ impl NodeContext {
             return Ok(());
         }
         self.dir.set_tuned(wanted.as_deref())?;
-        let what = if wanted.is_some() { "other settings of replication were applied" } else { "the settings that had been applied were taken back" };
-        tracing::info!("{what}: of effect from the next start of this node on");
+        let what = if wanted.is_some() { "new replication settings were applied" } else { "the applied replication settings were reset" };
+        tracing::info!("{what}; they take effect when this node restarts");
         Ok(())
     }
 

@@ -39,7 +39,7 @@ impl NodeContext {
             }
             let pair = ikada_pki::cluster_ca(&self.cluster().to_string(), self.system_now()).map_err(identity)?;
             match self.propose(vec![records::put_ca(&pair)]).await {
-                Ok(_) => tracing::info!("the CA of the cluster was made"),
+                Ok(_) => tracing::info!("created the cluster CA"),
                 // Another node was faster; its CA is in the world.
                 Err(ProposeError::Rejected(_)) => {}
                 Err(e) => tracing::warn!("cannot store the CA of the cluster: {e}"),
@@ -73,11 +73,11 @@ impl NodeContext {
             }
             None if good => Ok(()),
             None if usable(self.tls.name()) => {
-                tracing::warn!("the certificate of this node is about to end or has ended, and the CA has not reached it yet");
+                tracing::warn!("the certificate of this node has expired or is about to, and the cluster CA has not been replicated to it yet");
                 Ok(())
             }
             None => Err(StartError::Identity(
-                "this node has no certificate, and its copy of the state has no CA to make one: empty its data directory and join again with a token"
+                "this node has no certificate, and its copy of the state has no CA to issue one: empty its data directory and join again with a token"
                     .to_owned(),
             )),
         }

@@ -98,7 +98,7 @@ fn timed<T>(message: T, within: Duration) -> Request<T> {
 pub(crate) fn to_status(e: CallError) -> Status {
     let e = match e {
         CallError::NotLeader => {
-            let mut status = Status::unavailable("this node does not lead");
+            let mut status = Status::unavailable("this node is not the leader");
             status.metadata_mut().insert(LEADER, MetadataValue::from_static("0"));
             return status;
         }
@@ -128,6 +128,6 @@ pub(crate) fn from_status(status: &Status, node: u64) -> CallError {
         Code::Aborted => ClusterError::forcible(text),
         Code::Unavailable => ClusterError::Unavailable(text),
         // It may have been carried out; the answer was lost.
-        _ => ClusterError::Unknown(format!("no answer from node {node}: {text}; look at the status before a second try")),
+        _ => ClusterError::Unknown(format!("no answer from node {node}: {text}; check `ikadactl cluster status` before you retry")),
     })
 }

@@ -223,9 +223,9 @@ fn summarize(
         }
         if !m.voter && m.wants_vote && m.reachable {
             warnings.push(match ready {
-                n if n >= MAX_VOTERS => format!("{} stays without a vote: {n} voters are enough", label(m)),
-                n if n % 2 == 1 => format!("{} gets its vote when one more node has joined: the number of voters stays odd", label(m)),
-                _ => format!("{} is going to get a vote", label(m)),
+                n if n >= MAX_VOTERS => format!("{} stays a learner: {n} voters are enough", label(m)),
+                n if n % 2 == 1 => format!("{} will be promoted when one more node joins, to keep the number of voters odd", label(m)),
+                _ => format!("{} will be promoted to voter", label(m)),
             });
         }
     }
@@ -236,7 +236,7 @@ fn summarize(
     versions.sort();
     versions.dedup();
     if versions.len() > 1 {
-        warnings.push(format!("different versions run: {versions:?}; finish the upgrade"));
+        warnings.push(format!("the nodes run different versions: {versions:?}; finish the upgrade"));
     }
     warnings.extend(further_warnings);
     let unwritable = answers.iter().filter_map(|(id, answer)| Some((*id, unwritable(answer)?))).collect();

@@ -53,7 +53,7 @@ impl NodeContext {
                     let nodes: Vec<String> = d.nodes.iter().map(u64::to_string).collect();
                     let who = if nodes.len() == 1 { "node" } else { "nodes" };
                     format!(
-                        "{who} {} had another state than the other members after entry {}: save a backup, look at versions and disks, and let it join anew",
+                        "{who} {} had a different state than the other members after entry {}: save a backup, check versions and disks, and rejoin it with an empty data directory",
                         nodes.join(", "),
                         d.index
                     )

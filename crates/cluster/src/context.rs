@@ -177,7 +177,7 @@ impl From<ProposeError> for CallError {
         CallError::Failed(match e {
             ProposeError::Unavailable(text) => ClusterError::Unavailable(text),
             ProposeError::Unknown => ClusterError::Unknown(e.to_string()),
-            ProposeError::Rejected(_) => ClusterError::refused("somebody else changed the same at the same time; try again"),
+            ProposeError::Rejected(_) => ClusterError::refused("another request made a conflicting change; try again"),
             ProposeError::TooLarge { .. } => ClusterError::Invalid(e.to_string()),
         })
     }

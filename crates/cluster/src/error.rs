@@ -20,7 +20,7 @@ pub enum ClusterError {
     /// Certainly not done: no leader, no majority, shutting down.
     #[error("{0}")]
     Unavailable(String),
-    /// It may or may not have been done; look at the status before a second try.
+    /// It may or may not have been done; check `ikadactl cluster status` before you retry.
     #[error("{0}")]
     Unknown(String),
 }

@@ -72,7 +72,7 @@ pub(crate) async fn refuse_second_cluster(
     if dir.has_keys()? {
         return Err(StartError::Expected(format!(
             "{} has the key of a node that was in a cluster, or was about to join one, and not its data: no second cluster is made. Restore the data, or \
-             join (again) with `--join HOST:PORT --join-token-file FILE`. To make a new cluster, choose an empty directory",
+             join (again) with `--join HOST:PORT --join-token-file FILE`. To create a new cluster, choose an empty directory",
             data_dir.display()
         )));
     }
@@ -80,7 +80,11 @@ pub(crate) async fn refuse_second_cluster(
         return Ok(());
     }
     let patience = patience(settings);
-    tracing::info!("{} is empty: a cluster is made unless a member of an older one calls within {} ms", data_dir.display(), patience.as_millis());
+    tracing::info!(
+        "{} is empty: creating a new cluster unless a member of an existing one connects within {} ms",
+        data_dir.display(),
+        patience.as_millis()
+    );
     match listen(socket, patience, greeting).await {
         Some((called, from)) => Err(StartError::Expected(refusal(called, from.ip(), data_dir))),
         None => Ok(()),
@@ -103,7 +107,7 @@ impl NodeContext {
         match listen(socket, patience, caller).await {
             Some((node, from)) => Err(StartError::Expected(format!(
                 "{} is an older copy of the data of node {me}: it knows no other member, and node {node} of the same cluster calls from {}. Move the directory \
-                 away and join anew: `ikadactl cluster join-token create` on another member, start this node with `--join HOST:PORT --join-token-file FILE`, \
+                 away and rejoin: `ikadactl cluster join-token create` on another member, start this node with `--join HOST:PORT --join-token-file FILE`, \
                  then `ikadactl cluster remove {me}`",
                 data_dir.display(),
                 from.ip().to_canonical(),
@@ -122,9 +126,9 @@ fn refusal(called: Called, from: IpAddr, data_dir: &Path) -> String {
         Called::Host | Called::Somebody => ("a node of its cluster".to_owned(), "OLD-ID".to_owned()),
     };
     format!(
-        "{} is empty, and a member that calls from {} takes this node for {whom}: no second cluster is made. If its disk is not mounted, mount it and start \
-         again. If it is lost, join anew: `ikadactl cluster join-token create` on another member, start this node with `--join HOST:PORT --join-token-file \
-         FILE`, then `ikadactl cluster remove {id}`. To make a new cluster all the same, stop the members of the old one first",
+        "{} is empty, and a member that connects from {} expects this node to be {whom}: no second cluster is made. If its disk is not mounted, mount it and start \
+         again. If it is lost, rejoin: `ikadactl cluster join-token create` on another member, start this node with `--join HOST:PORT --join-token-file \
+         FILE`, then `ikadactl cluster remove {id}`. To create a new cluster anyway, stop the members of the old one first",
         data_dir.display(),
         from.to_canonical()
     )

@@ -91,7 +91,7 @@ pub(crate) async fn join(
         if Instant::now() >= until {
             let all = join.addresses.join(", ");
             return Err(StartError::Join(format!(
-                "no member took this node in within {} s ({last}); check that {all} are peer ports of members",
+                "no member accepted this node within {} s ({last}); check that {all} are peer ports of members",
                 JOIN_DEADLINE.as_secs()
             )));
         }
@@ -135,7 +135,7 @@ async fn ask(wire: &dyn Wire, clock: &Arc<dyn Clock>, token: &JoinToken, key: &s
         return Err(Refusal::Final(format!("the certificate from {to} is for another node")));
     }
     let members: Vec<String> = answer.members.iter().map(|m| format!("{} ({})", m.id, m.address)).collect();
-    tracing::info!(cluster = %token.cluster, node = answer.node, members = members.join(", "), "taken into the cluster");
+    tracing::info!(cluster = %token.cluster, node = answer.node, members = members.join(", "), "joined the cluster");
     Ok(Welcome { cluster: token.cluster, node: answer.node, credentials, tuned: Some(answer.tuned).filter(|t| !t.is_empty()) })
 }
 
@@ -147,7 +147,7 @@ impl NodeContext {
     /// Takes a node in, wherever the leader is. `forwarded`: another member asks on behalf of the joiner.
     pub(crate) async fn take_in(self: &Arc<Self>, request: JoinRequest, forwarded: bool) -> Result<JoinResponse, CallError> {
         let Ok(_place) = self.joins.try_acquire() else {
-            return Err(ClusterError::Unavailable("many nodes join at the same time; try again".to_owned()).into());
+            return Err(ClusterError::Unavailable("too many nodes are joining at the same time; try again".to_owned()).into());
         };
         let until = Instant::now() + ADMIN_DEADLINE;
         let mut changed = self.store.watch_status();
@@ -221,7 +221,7 @@ impl NodeContext {
             tracing::info!("{member} joined as a learner");
         }
         let pair = records::ca(&world).ok_or_else(|| ClusterError::Unavailable("the cluster has no CA yet; try again".to_owned()))?;
-        let failed = |e: ikada_pki::Error| ClusterError::Unavailable(format!("no certificate can be made: {e}"));
+        let failed = |e: ikada_pki::Error| ClusterError::Unavailable(format!("cannot issue a certificate: {e}"));
         let ca = Ca::from_pair(&pair).map_err(failed)?;
         let name = NodeName { cluster: self.cluster(), node }.to_string();
         let certificate = ca.node_certificate(&csr, &name, self.certificate_life, self.system_now()).map_err(failed)?;

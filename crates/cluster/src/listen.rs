@@ -149,7 +149,7 @@ impl Listener {
                 Ok((io, from)) => {
                     let Some(place) = self.handshakes.take(from.ip().to_canonical(), MAX_HANDSHAKES) else {
                         if let Some(more) = self.crowd.take() {
-                            tracing::warn!(peer = %from, more, "too many connections to the peer port that have not shaken hands: further ones are closed");
+                            tracing::warn!(peer = %from, more, "the peer port has too many pending TLS handshakes; closing new connections");
                         }
                         continue;
                     };
@@ -157,7 +157,7 @@ impl Listener {
                 }
                 Err(e) => {
                     if let Some(more) = self.failures.take() {
-                        tracing::warn!(more, "cannot accept connections of peers: {e}");
+                        tracing::warn!(more, "cannot accept peer connections: {e}");
                     }
                     sleep(ACCEPT_PAUSE).await;
                 }
@@ -195,13 +195,13 @@ impl Listener {
                 }
                 return;
             }
-            Err(_) => return tracing::debug!(peer = %from, "no handshake in time"),
+            Err(_) => return tracing::debug!(peer = %from, "the TLS handshake timed out"),
         };
         match node {
             None => {
                 let Some(_place) = self.anonymous.take(from.ip().to_canonical(), MAX_ANONYMOUS) else {
                     if let Some(more) = self.crowd.take() {
-                        tracing::warn!(peer = %from, more, "too many nodes try to join at once: further ones are closed");
+                        tracing::warn!(peer = %from, more, "too many nodes are joining at once; closing new connections");
                     }
                     return;
                 };
@@ -211,7 +211,7 @@ impl Listener {
             }
             Some(node) if self.shared.knows_removed(node) => {
                 if let Some(more) = self.refusals.take() {
-                    tracing::warn!(peer = %from, more, "node {node} called, which was removed from the cluster: stop it");
+                    tracing::warn!(peer = %from, more, "node {node} was removed from the cluster and still connects: stop it");
                 }
                 let (parts, _) = Status::permission_denied(self.shared.removed_text(node)).into_http::<Body>().into_parts();
                 let refusal = Router::new().fallback(move || {

@@ -76,7 +76,9 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         }
         if let Some(join) = &o.join {
             let (dir, told) = (o.raft.data_dir.display(), join.addresses.join(", "));
-            tracing::info!("{dir} holds a member already, which joins nothing: {told} will be asked only if it does not find the others");
+            tracing::info!(
+                "{dir} already belongs to a cluster member, so this node does not join again; it uses {told} only if it cannot find its peers"
+            );
         }
     } else if let Some(j) = &o.join {
         let welcome = join::join(&*o.wire, &o.raft.clock, &dir, j, &advertise, &o.name).await?;
@@ -97,7 +99,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         && let Some(cluster) = cluster_of(&o.raft)
         && let Some(tuned) = applied_settings::tuned(&dir, cluster, &settings, profile)?
     {
-        tracing::info!("settings that were applied with `ikadactl cluster tune` take the place of the profile's");
+        tracing::info!("settings that were applied with `ikadactl cluster tune` override those of the profile");
         settings = tuned;
         o.raft.profile = Profile::Custom(settings.clone());
     }
@@ -279,7 +281,7 @@ impl ClusterNode {
         self.stop.cancel();
         self.tasks.close();
         if tokio::time::timeout(STOP_GRACE, self.tasks.wait()).await.is_err() {
-            tracing::info!(tasks = self.tasks.len(), "connections of peers did not end in time");
+            tracing::info!(tasks = self.tasks.len(), "peer connections did not close in time");
         }
         self.shared.store.shutdown().await
     }

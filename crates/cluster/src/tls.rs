@@ -204,7 +204,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         if intermediates.len() >= MAX_CHAIN {
-            return Err(other("it shows too many certificates"));
+            return Err(other("it presents too many certificates"));
         }
         let roots = match &self.trust {
             Trust::Ca(roots) => roots.clone(),
@@ -242,7 +242,7 @@ impl ServerCertVerifier for Verifier {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(other("TLS 1.2 is not spoken between nodes"))
+        Err(other("nodes require TLS 1.3"))
     }
 
     fn verify_tls13_signature(
@@ -279,9 +279,9 @@ async fn handshake(wire: &dyn Wire, client: Arc<ClientConfig>, address: &str, ca
             _ => e,
         })?;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let leaf = shown.first().ok_or_else(|| invalid("it shows no certificate"))?;
+        let leaf = shown.first().ok_or_else(|| invalid("it presents no certificate"))?;
         let name = NodeName::of_certificate(leaf).map_err(invalid)?;
-        let ca = shown.get(1).ok_or_else(|| invalid("it does not show its CA"))?.clone().into_owned();
+        let ca = shown.get(1).ok_or_else(|| invalid("it does not present its CA certificate"))?.clone().into_owned();
         Ok(Shown { name, ca, io: Box::new(stream) })
     };
     match tokio::time::timeout(CONNECT, connect).await {

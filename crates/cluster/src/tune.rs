@@ -157,7 +157,7 @@ pub(crate) async fn tune(shared: &Arc<NodeContext>, apply: bool) -> Result<TuneR
     let apply = if changes.is_empty() {
         "nothing to change here: the settings fit the cluster".to_owned()
     } else if apply {
-        "applied: every node takes the proposed values from its next start on. Restart the nodes one after another, the leader last. A node whose \
+        "applied: every node uses the proposed values after its next restart. Restart the nodes one after another, the leader last. A node whose \
          configuration has raft.profile custom keeps its own"
             .to_owned()
     } else {

@@ -44,7 +44,7 @@ const POSTGRES: &[(&str, &str)] = &[
 fn postgres_warning(origin: &str, key: &str) -> String {
     let begins = |k: &str| key.get(..k.len()).is_some_and(|start| start.eq_ignore_ascii_case(k));
     let replacement = POSTGRES.iter().find(|(k, _)| begins(k)).map_or("nothing", |(_, r)| r);
-    format!("{origin} has no effect: Ikada does not use Postgres. In its place: {replacement} (docs/operate/tuning.md)")
+    format!("{origin} has no effect: Ikada does not use Postgres. Use instead: {replacement} (docs/operate/tuning.md)")
 }
 
 /// `CONNECTION_TIMEOUT` → `connectionTimeout`.
@@ -218,8 +218,8 @@ impl Values {
             if let Some(setting) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(&key)) {
                 if let (ValueKind::Text, Value::Bool(b)) = (setting.kind, value) {
                     self.warnings.push(format!(
-                        "{key} in {origin}: without quotes this is a switch, and is read as the text {b:?}, as by former versions. To keep it, write \
-                         \"{b}\" with the quotes; another text in quotes is another value"
+                        "{key} in {origin}: without quotes this is a boolean, and is read as the string {b:?}, as in earlier versions. To keep it, write \
+                         \"{b}\" with the quotes; a different string in quotes is a different value"
                     ));
                 }
                 let value = as_meant(setting, value);

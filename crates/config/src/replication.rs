@@ -50,7 +50,7 @@ impl TokenSource {
             TokenSource::File(path) => {
                 let length = std::fs::metadata(path).with_context(|| format!("cannot read the join token in {}", path.display()))?.len();
                 if length > MAX_TOKEN {
-                    bail!("{} has {length} bytes: that is no join token", path.display());
+                    bail!("{} has {length} bytes, so it is not a join token", path.display());
                 }
                 ikada_model::text::read(path).with_context(|| format!("cannot read the join token in {}", path.display()))?
             }
@@ -109,7 +109,7 @@ fn settings(v: &Values) -> Result<(String, Settings)> {
     if profile != "custom"
         && let Some(key) = TIMES.into_iter().find(|key| !v.text(key).is_empty())
     {
-        bail!("{key}{}: own times need raft.profile \"custom\"; {profile:?} has its own", v.origin(key));
+        bail!("{key}{}: custom timings need raft.profile \"custom\"; {profile:?} has its own", v.origin(key));
     }
     let mut s = Settings::of(&base);
     let d = |key, to: &mut Duration| v.optional_duration(key).map(|own| *to = own.unwrap_or(*to));
@@ -304,7 +304,7 @@ mod tests {
         let r = load(&[("JOIN_ADDRESSES", "a:5690"), ("JOIN_TOKEN_FILE", &path)]).unwrap();
         assert_eq!(r.join.unwrap().token.unwrap().read().unwrap(), "ikada-join-y");
         std::fs::write(file.path(), "x".repeat(5000)).unwrap();
-        assert!(TokenSource::File(path.into()).read().unwrap_err().to_string().contains("no join token"));
+        assert!(TokenSource::File(path.into()).read().unwrap_err().to_string().contains("not a join token"));
         // A file that is gone harms nobody who does not join.
         assert!(load(&[("JOIN_ADDRESSES", "a:5690"), ("JOIN_TOKEN_FILE", "/nonexistent")]).is_ok());
 

@@ -118,7 +118,7 @@ impl TlsRules {
                 if !ends(|e, known| e == known) {
                     // Nobody is let in by a file that has been lying there without effect.
                     if ends(|e, known| e.eq_ignore_ascii_case(known)) {
-                        v.warnings.push(format!("{DIR}: {} is not read: only names that end in .pem or .crt, in small letters, are", file.display()));
+                        v.warnings.push(format!("{DIR}: {} is not read: only names that end in .pem or .crt, in lower case, are", file.display()));
                     }
                     continue;
                 }

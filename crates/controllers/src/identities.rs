@@ -239,13 +239,13 @@ impl Subject<'_> {
             trusts(self.world, self.identity.mesh()).filter(|(_, t)| t.trust_domain == self.domain).map(|(_, t)| t.authorities()).collect();
         if bundled.mesh_trust_creation == MeshTrustCreation::Enabled {
             let made = self.trust(&ca.cert_pem, plan);
-            conditions.push(condition("MeshTrustCreated", made.as_ref().map(|()| "MeshTrustCreated"), "proxies are told whom to accept"));
+            conditions.push(condition("MeshTrustCreated", made.as_ref().map(|()| "MeshTrustCreated"), "proxies have been sent the trust bundle"));
             made.map_err(|(_, why)| why)?;
             trusted.push_str(&ca.cert_pem);
         }
         // What was verified once ends all the same, and nothing in the world changes then.
         if let Some(end) = parse_chain(&ca.cert_pem).unwrap_or_default().iter().map(|c| c.not_after).min() {
-            let left = end.duration_since(system_time(self.now.0)).map_err(|_| "the certificate of the CA has ended")?;
+            let left = end.duration_since(system_time(self.now.0)).map_err(|_| "the certificate of the CA has expired")?;
             look_again(plan, later(self.now.0, left));
         }
         self.is_verified(&ca, trusted, memory).inspect_err(|_| look_again(plan, later(self.now.0, PATIENCE)))?;

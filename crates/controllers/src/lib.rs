@@ -175,7 +175,7 @@ async fn write(store: &dyn Replicator, ops: Vec<Op>, notes: &mut Vec<String>) ->
             Err(ProposeError::TooLarge { limit, .. }) => {
                 for op in &ops {
                     let (Op::Put(Put { key, .. }) | Op::Status { key, .. } | Op::Delete { key, .. } | Op::Require { key, .. }) = op;
-                    notes.push(format!("{key} stays as it is: what it should become does not fit into {limit} bytes"));
+                    notes.push(format!("{key} is not updated: the new version exceeds {limit} bytes"));
                 }
             }
             Err(e) => return Err(e),
@@ -203,7 +203,7 @@ impl Memory {
         let [vips, external, multi_zone] = vips::allocators(ranges, faults);
         let legacy = options.legacy_cidr.as_deref().and_then(|cidr| {
             LegacyVips::new(cidr)
-                .map_err(|e| faults.push(format!("dnsServer.CIDR: {e}. Until this is mended, legacy services get no virtual IPs")))
+                .map_err(|e| faults.push(format!("dnsServer.CIDR: {e}. Until this is fixed, legacy services get no virtual IPs")))
                 .ok()
         });
         Memory { vips, legacy, derived: Derived::new(external, multi_zone), identities: identities::Memory::default() }
@@ -349,7 +349,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
                     failed.whole(mesh);
                 }
                 Err(error) => {
-                    tracing::warn!(mesh = &*mesh, %error, "MeshServices are not written, trying again");
+                    tracing::warn!(mesh = &*mesh, %error, "cannot write MeshServices; retrying");
                     failed.whole(mesh);
                 }
             }
@@ -532,7 +532,7 @@ mod tests {
         let one = Op::Put(Put::new(Key::new(Kind::MeshService, "m", "huge"), Labels::new(), huge));
         write(&*store, vec![put(40), one, put(41)], &mut notes).await.unwrap();
         assert_eq!(store.world().list(Kind::MeshService).count(), 42, "one that fits nowhere does not hold up the others");
-        assert!(notes.len() == 1 && notes[0].starts_with("MeshService \"huge\" in mesh \"m\" stays as it is: "), "{notes:?}");
+        assert!(notes.len() == 1 && notes[0].starts_with("MeshService \"huge\" in mesh \"m\" is not updated: "), "{notes:?}");
     }
 
     /// Settings that were accepted without effect must not end what worked beside them.

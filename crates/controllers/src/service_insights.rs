@@ -40,7 +40,7 @@ pub async fn run_service_insights(store: Arc<dyn Replicator>, stop: Cancellation
         rest = REST.max(began.elapsed() * REST_FACTOR);
         for op in ops {
             if let Err(error) = store.propose(Command { id: store.new_id(), ops: vec![op] }).await {
-                tracing::warn!(%error, "a ServiceInsight is not written");
+                tracing::warn!(%error, "cannot write a ServiceInsight");
                 counted = None;
             }
         }

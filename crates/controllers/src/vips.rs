@@ -33,7 +33,7 @@ pub fn allocators<const N: usize>(ranges: [(Kind, &str, &str); N], faults: &mut 
                 allocator
             }
             Err(e) => {
-                faults.push(format!("{setting}: {e}. Until this is mended, a {kind} that has no virtual IP gets none"));
+                faults.push(format!("{setting}: {e}. Until this is fixed, a {kind} that has no virtual IP gets none"));
                 Allocator::empty()
             }
         }

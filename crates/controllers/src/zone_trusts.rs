@@ -100,7 +100,8 @@ fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) 
     let (mut all, mut objections) = (BTreeMap::new(), BTreeSet::new());
     let mut object = |mesh: &str, zone: &str, domain: &str, why: &str| {
         if objections.len() < MOST_OBJECTIONS {
-            objections.insert(format!("CAs of zone {zone:?} for the trust domain {domain:?} in mesh {mesh:?} are not passed on: {why}"));
+            objections
+                .insert(format!("CAs of zone {zone:?} for the trust domain {domain:?} in mesh {mesh:?} are not distributed to other zones: {why}"));
         }
     };
     let copied = |key: &Key| world.get(key).and_then(|r| r.view::<MeshTrust>()).map_or("", MeshTrust::authorities);
@@ -191,7 +192,7 @@ pub async fn run(store: Arc<dyn Replicator>, stop: CancellationToken) {
         said = objections;
         for op in ops {
             if let Err(error) = store.propose(Command { id: store.new_id(), ops: vec![op] }).await {
-                tracing::warn!(%error, "the MeshTrust of a zone is not copied for the others, trying again");
+                tracing::warn!(%error, "cannot copy a zone's MeshTrust for the other zones; retrying");
                 failed = true;
                 break;
             }

@@ -76,17 +76,17 @@ pub struct RunArgs {
     /// Data directory; wins over raft.dataDir and IKADA_DATA_DIR [default: ./ikada-data].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Members of the cluster to join, HOST:PORT of their peer ports; one that answers is enough. A node that has joined needs no token, and asks
-    /// there for members that have moved.
+    /// Members of the cluster to join, HOST:PORT of their peer ports; one that answers is enough. A node that has joined needs no token, and uses
+    /// these addresses to find members that have moved.
     #[arg(long, value_name = "ADDR[,ADDR]", value_delimiter = ',', help_heading = "Cluster")]
     join: Vec<String>,
-    /// Token made by `ikadactl cluster join-token create`. Other users of this machine see it while the process runs: prefer the file.
+    /// Token from `ikadactl cluster join-token create`. Other local users can see it in the process list, so prefer --join-token-file.
     #[arg(long, value_name = "TOKEN", conflicts_with = "join_token_file", help_heading = "Cluster")]
     join_token: Option<String>,
-    /// File with the token.
+    /// File that contains the join token.
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     join_token_file: Option<PathBuf>,
-    /// Fill the store verbatim from a YAML stream of resources; refused when it is not empty.
+    /// Load a YAML stream of resources verbatim into the store, which must be empty.
     #[arg(long, value_name = "FILE")]
     pub(crate) load: Option<PathBuf>,
     /// Create no default resources, run no background controller, and store dataplanes as written (no zone tag, probed inbounds stay ready).

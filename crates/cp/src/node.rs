@@ -183,7 +183,7 @@ impl Node {
                 Some(why) => Removed(why).into(),
                 None => anyhow!("this node left its cluster"),
             },
-            () = self.lost.cancelled() => anyhow!("proxies would get no changes any more: their task ended; please report it with the log"),
+            () = self.lost.cancelled() => anyhow!("the task that configures proxies has stopped; please report it with the log"),
         }
     }
 
@@ -243,7 +243,7 @@ impl Node {
         let places = Places::new(budget / 4, c.api.connections_per_address, "apiServer.connectionsPerAddress");
         let options = |name, tls, head, grace| listen::Options { name, tls, is_grpc: false, head, places: places.clone(), grace };
         if let Some(issuer) = outside.certificates.issuer(c, self.store.clone(), &self.hostname)? {
-            self.tracker.spawn(tasks.named("certificate of the servers", issuer.run(self.store.ready(), self.stop.clone())));
+            self.tracker.spawn(tasks.named("serving certificate", issuer.run(self.store.ready(), self.stop.clone())));
         }
 
         if let Some(path) = &args.load {
@@ -349,7 +349,7 @@ impl Node {
         sd_notify::notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status("serving")]).ok();
 
         let end = tokio::select! {
-            name = signals.wait() => { tracing::info!(signal = name, "stopping: open requests may end"); Ok(()) }
+            name = signals.wait() => { tracing::info!(signal = name, "stopping: waiting for open requests to finish"); Ok(()) }
             why = self.ended() => Err(why),
         };
         sd_notify::notify(&[sd_notify::NotifyState::Stopping]).ok();

@@ -53,7 +53,7 @@ pub fn bind(path: &Path) -> Result<Socket> {
         bail!("{} is too long for a socket: at most {MAX_PATH} bytes; {SETTING}", path.display());
     }
     match fs::symlink_metadata(path) {
-        Ok(m) if !m.file_type().is_socket() => bail!("cannot listen on {}: there is a file that is no socket; {SETTING}", path.display()),
+        Ok(m) if !m.file_type().is_socket() => bail!("cannot listen on {}: the path exists and is not a socket; {SETTING}", path.display()),
         Ok(_) if Probe::connect(path).is_ok() => bail!("cannot listen on {}: another process does; {SETTING}", path.display()),
         Ok(_) => fs::remove_file(path).with_context(|| format!("cannot replace {}, which a process left behind", path.display()))?,
         Err(_) => {}
@@ -170,7 +170,7 @@ mod tests {
         served.await.unwrap();
         assert!(!path.exists());
         fs::write(&path, "text").unwrap();
-        assert!(bind(&path).err().unwrap().to_string().contains("no socket"));
+        assert!(bind(&path).err().unwrap().to_string().contains("not a socket"));
         assert!(bind(&dir.path().join("missing/api.sock")).err().unwrap().to_string().contains("folder"));
         assert!(bind(&dir.path().join("a".repeat(120))).err().unwrap().to_string().contains("too long"));
     }

@@ -56,7 +56,7 @@ fn invalid(e: &str) -> String {
 fn unknown_type(fields: &Map<String, Value>, name: &str) -> String {
     let letters = |text: &str| text.trim().to_ascii_lowercase();
     let hint = if name.is_empty() && fields.contains_key("apiVersion") {
-        "; this is the form of Kubernetes: here type, mesh and name take the place of apiVersion, kind and metadata".to_owned()
+        "; this is the Kubernetes format: use type, mesh and name instead of apiVersion, kind and metadata".to_owned()
     } else if let Some(kind) = Kind::all().find(|k| letters(k.name()) == letters(name)) {
         format!("; did you mean {kind}?")
     } else {
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn mistakes_that_would_go_unseen_are_told() {
         assert_eq!(errors("type: mesh\nname: a\n"), ["failed to parse resource: invalid resource type \"mesh\"; did you mean Mesh?"]);
-        assert!(errors("apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\n")[0].contains("form of Kubernetes"));
+        assert!(errors("apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\n")[0].contains("Kubernetes format"));
         // Without quotes these are a boolean and a number, and the default mesh would take their place.
         assert_eq!(errors("type: Secret\nname: a\nmesh: no\n"), ["mesh: must be a string, not false: put it in quotes"]);
         assert_eq!(errors("type: Mesh\nname: 12\n"), ["name: must be a string, not 12: put it in quotes"]);

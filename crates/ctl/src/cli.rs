@@ -55,10 +55,10 @@ pub struct Root {
     /// Do not check the control plane's certificate
     #[arg(long, global = true, help_heading = "Control plane")]
     pub skip_verify: bool,
-    /// Longest time that one call may take, e.g. 30s or 1m
+    /// Timeout of each API call, e.g. 30s or 1m
     #[arg(long, global = true, value_parser = ikada_cli::duration, default_value = "1m", value_name = "DURATION", help_heading = "Control plane")]
     pub api_timeout: Duration,
-    /// How fresh reads have to be: as of now (linearizable), what a node in contact with its leader has (local), or whatever it has (stale)
+    /// Read consistency: linearizable (confirmed by a quorum), local (the node is in contact with the leader) or stale (any state)
     #[arg(long, global = true, value_parser = ["linearizable", "local", "stale"], value_name = "LEVEL", help_heading = "Control plane")]
     pub read: Option<String>,
     /// Configuration file [default: ~/.ikadactl/config]
@@ -81,15 +81,15 @@ pub enum Command {
     Get(Get),
     /// Delete a resource
     Delete(Delete),
-    /// Make tokens and keys
+    /// Generate tokens and keys
     Generate(Generate),
-    /// Show the CA of a mesh, and replace it while requests go on
+    /// Show the CA of a mesh, or rotate it without downtime
     Ca(Ca),
     /// Show state that the control plane has observed
     Inspect(Inspect),
     /// Administer a cluster of control planes
     Cluster(Cluster),
-    /// Let a zone join a global or leave it
+    /// Manage a zone's connection to its global
     Zone(Zone),
     /// Manage the configured control planes
     Config(Config),
@@ -133,14 +133,14 @@ pub enum Format {
 /// The flag of commands that print results.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Output {
-    /// Form of the output
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
 
 /// `apply`.
 #[derive(Debug, Args)]
-#[command(after_help = "A directory stands for its .yaml, .yml and .json files in the order of their names (not recursive).
+#[command(after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. Subdirectories are not read.
 A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
 With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.
 
@@ -159,7 +159,7 @@ pub struct Apply {
     /// Print the resources instead of sending them
     #[arg(long)]
     pub dry_run: bool,
-    /// Mesh of resources that name none
+    /// Mesh for resources that do not specify one
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
 }
@@ -176,7 +176,7 @@ pub struct Get {
     /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
-    /// Form of the output
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
     /// Show one page of this many resources (1 to 1000)
@@ -235,14 +235,14 @@ pub struct Generate {
 /// What to generate.
 #[derive(Debug, Subcommand)]
 pub enum What {
-    /// Token with which a data plane proxy identifies itself
+    /// Generate a token for a data plane proxy
     #[command(after_help = "Examples:
   ikadactl generate dataplane-token --name web-1 --mesh default --valid-for 24h > web-1.token
   ikadactl generate dataplane-token --tag kuma.io/service=web,web-admin --valid-for 720h
   ikadactl generate dataplane-token --name egress-1 --proxy-type egress --valid-for 720h
   ikadactl generate dataplane-token --name web-1 --valid-for 24h --signing-key-path key.pem --kid 1   # without the control plane")]
     DataplaneToken {
-        /// Name of the Dataplane; without it the token fits every name
+        /// Name of the Dataplane; without it the token is valid for any name
         #[arg(long, default_value = "", hide_default_value = true)]
         name: String,
         /// Mesh of the Dataplane
@@ -260,7 +260,7 @@ pub enum What {
         #[command(flatten)]
         life: Life,
     },
-    /// Token with which the control plane of a zone, its ingresses or its egresses identify themselves; made on the global, if there is one
+    /// Generate a token for a zone's control plane, ingresses or egresses. Run this on the global if there is one
     #[command(after_help = "Examples:
   ikadactl generate zone-token --zone east --scope cp --valid-for 8760h > east.token
   ikadactl generate zone-token --zone east --scope egress --valid-for 720h > zone.token")]
@@ -274,7 +274,7 @@ pub enum What {
         #[command(flatten)]
         life: Life,
     },
-    /// Token of a user of the API
+    /// Generate a token for a user of the API
     #[command(after_help = "Example:\n  ikadactl generate user-token --name jane@example.org --group team-a --valid-for 24h")]
     UserToken {
         /// Name of the user
@@ -286,22 +286,20 @@ pub enum What {
         #[command(flatten)]
         life: Life,
     },
-    /// Key that signs tokens, to be stored as a Secret
+    /// Generate a token signing key, to store as a Secret
     #[command(
         after_help = "Example:\n  echo \"type: GlobalSecret\nname: user-token-signing-key-2\ndata: $(ikadactl generate signing-key)\" | ikadactl apply -f -"
     )]
     SigningKey {
-        /// Form of the output
+        /// Output format
         #[arg(long, value_enum, default_value_t = KeyFormat::PemBase64)]
         format: KeyFormat,
     },
-    /// Key with which a control plane encrypts its data directory: a line for the file that store.encryption.keyFile names
-    #[command(
-        after_help = "The first key of the file encrypts, the others are for what was encrypted with them. To rotate: put a new line first, restart\n\
+    /// Generate a key for encryption at rest, as a line for the file in store.encryption.keyFile
+    #[command(after_help = "The first key in the file encrypts new data, and the others only decrypt. To rotate: put a new line first, restart\n\
         the node, and remove the old line afterwards, unless `ikadactl cluster status` has an alarm that names it.\n\n\
         Examples:\n  (umask 077; ikadactl generate encryption-key > /etc/ikada/encryption-keys)\n  \
-        ikadactl generate encryption-key --id 2027-01 | cat - /etc/ikada/encryption-keys > new && mv new /etc/ikada/encryption-keys"
-    )]
+        ikadactl generate encryption-key --id 2027-01 | cat - /etc/ikada/encryption-keys > new && mv new /etc/ikada/encryption-keys")]
     EncryptionKey {
         /// Id of the key: letters, digits, '-', '_', '.' [default: a random one]
         #[arg(long)]
@@ -315,10 +313,10 @@ pub struct Life {
     /// How long the token is valid, e.g. 24h
     #[arg(long, value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub valid_for: Duration,
-    /// Sign here with this key instead of asking the control plane
+    /// Sign locally with this key instead of asking the control plane
     #[arg(long, value_name = "FILE", requires = "kid")]
     pub signing_key_path: Option<PathBuf>,
-    /// Id (serial) of that key
+    /// Id (serial number) of the signing key
     #[arg(long, value_name = "ID", requires = "signing_key_path")]
     pub kid: Option<String>,
 }
@@ -344,7 +342,7 @@ pub struct Config {
 pub enum ConfigWhat {
     /// Print the configuration file
     View,
-    /// Control planes that this program knows
+    /// List, add, switch or remove control planes
     ControlPlanes {
         #[command(subcommand)]
         what: ControlPlanes,
@@ -354,19 +352,19 @@ pub enum ConfigWhat {
 /// `config control-planes …`.
 #[derive(Debug, Subcommand)]
 pub enum ControlPlanes {
-    /// Show them
+    /// List the configured control planes
     List,
-    /// Add one and make it the current one; its address is --address, its trust --ca-cert-file or --skip-verify, its token --token(-file)
+    /// Add a control plane and switch to it. It keeps --address, --ca-cert-file or --skip-verify, and --token or --token-file
     #[command(after_help = "Example:
   ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token")]
     Add {
         /// Name
         #[arg(long)]
         name: String,
-        /// Replace one of the same name
+        /// Replace a control plane of the same name
         #[arg(long)]
         overwrite: bool,
-        /// Do not ask the control plane whether it is one
+        /// Do not check that the address is a control plane
         #[arg(long)]
         skip_check: bool,
         /// Headers sent with every call (repeatable)
@@ -375,17 +373,17 @@ pub enum ControlPlanes {
         /// Kind of authentication, as in kumactl: tokens
         #[arg(long, value_name = "TYPE", value_parser = ["tokens"])]
         auth_type: Option<String>,
-        /// Its settings, as in kumactl: token=<JWT>
+        /// Authentication settings, as in kumactl: token=<JWT>
         #[arg(long, value_name = "KEY=VALUE", value_parser = ikada_cli::pairs)]
         auth_conf: Vec<Pairs>,
     },
-    /// Make another one the current one
+    /// Switch to another control plane
     Switch {
         /// Name
         #[arg(long)]
         name: String,
     },
-    /// Forget one
+    /// Remove a control plane from the configuration
     Remove {
         /// Name
         #[arg(long)]
@@ -396,7 +394,7 @@ pub enum ControlPlanes {
 /// `version`.
 #[derive(Debug, Args)]
 pub struct Version {
-    /// Show everything that the control plane tells
+    /// Show all version details of the control plane
     #[arg(short = 'a', long)]
     pub detailed: bool,
 }

@@ -32,7 +32,7 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
         What::ZoneToken { zone, scope, life } => {
             let scope: Vec<String> = Items::all(scope).map(str::to_owned).collect();
             for unknown in scope.iter().filter(|s| !["cp", "ingress", "egress"].contains(&s.as_str())) {
-                output::warn(&format!("--scope: {unknown:?} opens nothing; the scopes are cp, ingress and egress"));
+                output::warn(&format!("--scope: {unknown:?} is not a scope; the scopes are cp, ingress and egress"));
             }
             let claims = ZoneClaims { zone: zone.clone(), scope: scope.clone() };
             token(root, life, "/tokens/zone", json!({"zone": zone, "scope": scope}), &claims).await

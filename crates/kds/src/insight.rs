@@ -245,7 +245,7 @@ impl Insight {
         let [before, last] = self.subscriptions.last_chunk()?;
         let other = last["zoneInstanceId"].as_str().filter(|other| *other != instance)?;
         (is_open(last) && before["zoneInstanceId"] == instance && before["disconnectTime"] == last["connectTime"]).then(|| {
-            format!("two control planes take turns under the name {:?}: {instance} and {other}; give one another multizone.zone.name", self.key.name)
+            format!("two control planes alternate under the name {:?}: {instance} and {other}; give one another multizone.zone.name", self.key.name)
         })
     }
 

@@ -389,10 +389,10 @@ impl Intake {
     /// The record of the peer and its version, for as long as this stream is the one that may write.
     pub fn record(&self, world: &World) -> Result<(Peer, u64), LinkError> {
         let version = world.get(&Peer::key(self.sender())).map(|r| r.version);
-        let (known, version) = Peer::read(world, self.sender()).zip(version).ok_or("the zone was deleted, or has joined anew")?;
+        let (known, version) = Peer::read(world, self.sender()).zip(version).ok_or("the zone was deleted, or has rejoined")?;
         match known.session.as_str() {
             own if own == self.end.session => Ok((known, version)),
-            "" => Err("the zone has joined anew".into()),
+            "" => Err("the zone has rejoined".into()),
             _ => Err("a newer connection of this zone has taken over".into()),
         }
     }

@@ -32,7 +32,7 @@ impl Obstacle {
     pub fn describe(self, key: &Key) -> String {
         match self {
             Obstacle::NameTaken => Rejection { key: key.clone(), reason: Reason::AlreadyExists }.to_string(),
-            Obstacle::ZoneLimit => format!("{key}: the zone has used up its room on the global (docs/reference/limits.md)"),
+            Obstacle::ZoneLimit => format!("{key}: the zone has reached its storage limit on the global (docs/reference/limits.md)"),
             Obstacle::TotalLimit => {
                 format!("{key}: all zones together have used up the room on the global; raise multizone.global.kds.maxStoredBytes")
             }

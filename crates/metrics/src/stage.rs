@@ -5,7 +5,7 @@
 pub enum Stage {
     /// Commit (application on this node) → it is known whom it concerns. Once per change.
     Plan,
-    /// → the proxy is generated, waiting for its turn included.
+    /// → the proxy is generated, including the time in the queue.
     Generate,
     /// → the first response that carries it is handed to the transport.
     Send,

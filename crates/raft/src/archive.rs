@@ -44,10 +44,10 @@ const ONLY_NODE: u64 = 1;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The file is something else.
-    #[error("this is not an archive of the store (`ikadactl cluster snapshot save` makes one)")]
+    #[error("this is not a backup (`ikadactl cluster snapshot save` creates one)")]
     NotAnArchive,
     /// The file was written by a later version.
-    #[error("the archive has version {found}, this program reads up to {supported}: use the version that wrote it, or a later one")]
+    #[error("the backup has version {found}, this program reads up to {supported}: use the version that wrote it, or a later one")]
     Newer {
         /// Version of the file.
         found: u16,
@@ -55,7 +55,7 @@ pub enum ArchiveError {
         supported: u16,
     },
     /// The file is not as it was written.
-    #[error("the archive is damaged at byte {at}: {what}; nothing was restored. Use another copy")]
+    #[error("the backup is damaged at byte {at}: {what}; nothing was restored. Use another backup")]
     Damaged {
         /// Where in the file.
         at: u64,
@@ -63,10 +63,10 @@ pub enum ArchiveError {
         what: String,
     },
     /// The file cannot be read.
-    #[error("cannot read the archive: {0}")]
+    #[error("cannot read the backup: {0}")]
     Read(String),
     /// The file cannot be written.
-    #[error("cannot write the archive: {0}")]
+    #[error("cannot write the backup: {0}")]
     Write(String),
     /// The data directory.
     #[error(transparent)]
@@ -219,7 +219,7 @@ fn new_identity(options: &Options) -> Identity {
 fn first_node(options: &Options) -> Result<NodeRecord, ArchiveError> {
     match &options.start {
         Start::Create { address, name } => Ok(NodeRecord { address: address.clone(), name: name.clone(), ..NodeRecord::default() }),
-        Start::Join { .. } => Err(ArchiveError::Refused("a copy becomes a new cluster, it cannot join one".to_owned())),
+        Start::Join { .. } => Err(ArchiveError::Refused("a restored backup becomes a new cluster and cannot join one".to_owned())),
     }
 }
 

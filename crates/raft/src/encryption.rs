@@ -48,7 +48,7 @@ impl Sealed {
 pub(crate) fn reseal(dir: &DataDir, log: &FileLog, snapshots: &SnapshotStore) -> Result<(), StoreError> {
     match dir.reseal(log, snapshots) {
         Err(e @ StoreError::Full { .. }) => {
-            tracing::warn!("some data is not encrypted with the first key yet, the next start goes on with it: {e}");
+            tracing::warn!("some data is not encrypted with the first key yet, the next start continues the re-encryption: {e}");
             Ok(())
         }
         Err(e) => Err(e),

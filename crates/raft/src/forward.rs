@@ -239,7 +239,7 @@ impl RaftStore {
                 Written::Unavailable(_) | Written::Unknown => unknown = true,
                 Written::NotLeader(hint) => {
                     if let (Some(asked), None) = (asked, hint) {
-                        tracing::debug!("node {asked} does not take a write");
+                        tracing::debug!("node {asked} does not accept writes");
                     }
                 }
             }

@@ -163,7 +163,7 @@ pub struct RaftStatus {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes the membership.
-    #[error("{}", match .0 { Some(id) => format!("this node does not lead, node {id} does"), None => "there is no leader at the moment, try again".to_owned() })]
+    #[error("{}", match .0 { Some(id) => format!("this node is not the leader; node {id} is"), None => "there is no leader at the moment, try again".to_owned() })]
     NotLeader(Option<u64>),
     /// No such member.
     #[error("node {0} is not a member of the cluster")]
@@ -186,7 +186,7 @@ pub enum MembershipError {
         lag: u64,
     },
     /// A voter that does not answer would not count for a majority.
-    #[error("node {node} has not answered {}; look whether it runs and is reachable", match .since { Some(ago) => format!("for {:.1} s", ago.as_secs_f64()), None => "yet".to_owned() })]
+    #[error("node {node} has not answered {}; check that it is running and reachable", match .since { Some(ago) => format!("for {:.1} s", ago.as_secs_f64()), None => "yet".to_owned() })]
     Silent {
         /// The node.
         node: u64,

@@ -187,7 +187,7 @@ impl Peer {
                     // A heartbeat names the last entry that the node has confirmed.
                     tracing::warn!(
                         "node {} does not have entry {} any more, which it had confirmed: an older copy of its data directory was restored, or its disk \
-                         loses what it has synced. It gets everything anew. Never restore the directory of one member: let it join anew",
+                         loses what it has synced. The leader sends it the whole state again. Never restore the directory of a single member; rejoin it with an empty one",
                         self.node,
                         at.index
                     );
@@ -219,7 +219,7 @@ fn appended(answer: proto::AppendResponse, prev: Option<LogId>, last: Option<Log
         (Some(Said::Matched(_)), _) => Ok(Ok(last)),
         (Some(Said::Conflict(_)), Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
         (Some(Said::Outvoted(ballot)), _) => Ok(Err(StreamAppendError::HigherVote(convert::from_ballot(Some(ballot)).map_err(Peer::malformed)?))),
-        _ => Err(NetworkError::from_string("the peer sent an answer that makes no sense").into()),
+        _ => Err(NetworkError::from_string("the peer sent an invalid response").into()),
     }
 }
 
@@ -255,7 +255,7 @@ impl Answers<'_> {
                 answer = self.stream.message() => {
                     let Some(answer) = answer? else { return Ok(None) };
                     let Some(sent) = self.sent.lock().pop_front() else {
-                        return Err(PeerError::Broken("the peer answered what it was not asked".to_owned()));
+                        return Err(PeerError::Broken("the peer sent an unexpected response".to_owned()));
                     };
                     self.heard = Instant::now();
                     self.patience.lock().answered(sent.at, self.budget);
@@ -424,7 +424,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return Err(network(&e).into());
         }
         let answer = answer.map_err(|e| {
-            tracing::warn!("node {} does not take the snapshot at {}: {e}", self.node, stored.mark);
+            tracing::warn!("node {} rejected the snapshot at {}: {e}", self.node, stored.mark);
             self.error(e, RPCTypes::InstallSnapshot)
         })?;
         let vote = convert::from_ballot(answer.ballot).map_err(Self::malformed)?;

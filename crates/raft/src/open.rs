@@ -212,7 +212,7 @@ fn open_cache(dir: &Path, owner: Identity, keyring: Option<&Arc<Keyring>>) -> Op
             match SledState::wipe(dir).map_err(|e| e.to_string()).and_then(|()| open()) {
                 Ok(store) => Some((store, None)),
                 Err(e) => {
-                    tracing::warn!("going on without a state cache in {}: {e}", dir.display());
+                    tracing::warn!("continuing without a state cache in {}: {e}", dir.display());
                     None
                 }
             }

@@ -37,7 +37,7 @@ impl Patience {
     pub(crate) fn ran_out(&mut self, node: u64, waited: Duration) {
         if (1..DOUBLINGS).contains(&self.doublings) {
             let waited = waited.as_millis();
-            tracing::warn!("node {node} did not answer entries within {waited} ms, they are sent again: its disk, link or processor is slow");
+            tracing::warn!("node {node} did not acknowledge entries within {waited} ms, so they are sent again: its disk, network or CPU is slow");
         }
         *self = Patience { doublings: (self.doublings + 1).min(DOUBLINGS), slow: Some(Instant::now()) };
     }

@@ -94,7 +94,7 @@ impl Reads {
                 let raft = raft.clone();
                 Box::pin(async move {
                     let read = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|e| match e {
-                        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => "this node does not lead".to_owned(),
+                        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => "this node is not the leader".to_owned(),
                         RaftError::APIError(e) => e.to_string(),
                         RaftError::Fatal(e) => e.to_string(),
                     })?;
@@ -120,9 +120,9 @@ impl Reads {
                     use proto::read_index_response::Result as Said;
                     match said.result {
                         Some(Said::Index(index)) => Ok(index),
-                        Some(Said::NotLeader(_)) => Err(format!("node {leader} does not lead any more")),
+                        Some(Said::NotLeader(_)) => Err(format!("node {leader} is no longer the leader")),
                         Some(Said::Unavailable(why)) => Err(why),
-                        None => Err(format!("node {leader} sent an answer that makes no sense")),
+                        None => Err(format!("node {leader} sent an invalid response")),
                     }
                 })
             })
@@ -138,7 +138,7 @@ impl Reads {
     pub(crate) async fn linearizable(&self, store: &RaftStore, published: &Published) -> Result<Arc<World>, ProposeError> {
         let deadline = tokio::time::Instant::now() + store.deadline;
         let mut leader = self.leader.subscribe();
-        let mut why = "no majority answered in time".to_owned();
+        let mut why = "no quorum answered in time".to_owned();
         loop {
             leader.borrow_and_update();
             let round = tokio::select! {

@@ -87,7 +87,7 @@ impl fmt::Display for Derived {
         let Derived { lease, worst_failover, append_budget, tick, vote_budget, snapshot_budget, silence } = *self;
         write!(
             f,
-            "lease {}, worst failover {}, append budget {}, vote budget {}, snapshot budget {}, tick {}, silence after losing the majority {}",
+            "lease {}, worst failover {}, append budget {}, vote budget {}, snapshot budget {}, tick {}, step-down after losing the quorum {}",
             Text(lease),
             Text(worst_failover),
             Text(append_budget),

@@ -62,7 +62,7 @@ impl Standstill {
     pub(crate) fn taken_by(&self, node: u64) {
         let mut refusals = self.refusals.lock();
         if !refusals.is_empty() && refusals.remove(&node).is_some() {
-            tracing::info!("node {node} takes entries again");
+            tracing::info!("node {node} accepts entries again");
         }
     }
 
@@ -84,7 +84,7 @@ impl Standstill {
         let refusals = self.refusals.lock();
         let others = refusals.iter().filter(|(node, r)| **node != self.me && r.at.elapsed() < OVER);
         let who: Vec<String> = others.map(|(node, r)| format!("node {node} refuses it: {}", r.why)).collect();
-        let why = if who.is_empty() { "no majority of the voters has it".to_owned() } else { who.join("; ") };
+        let why = if who.is_empty() { "no quorum of the voters has it".to_owned() } else { who.join("; ") };
         Some(format!("writes have stopped: entry {} is not committed, {why}", committed.saturating_add(1)))
     }
 
@@ -111,7 +111,7 @@ mod tests {
         go_on(11);
         assert_eq!(still.alarm(), None, "it went on a second ago");
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(still.alarm().unwrap(), "writes have stopped: entry 12 is not committed, no majority of the voters has it");
+        assert_eq!(still.alarm().unwrap(), "writes have stopped: entry 12 is not committed, no quorum of the voters has it");
         still.refused_by(3, "entry 12@1: what");
         let alarm = still.alarm().unwrap();
         assert_eq!(alarm, "writes have stopped: entry 12 is not committed, node 3 refuses it: entry 12@1: what");

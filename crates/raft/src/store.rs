@@ -221,7 +221,7 @@ impl RaftStore {
         }
         let wait = self.raft.wait(Some(START_DEADLINE));
         let caught_up = |m: &RaftMetrics<TypeConfig>| m.state == ServerState::Leader && m.last_applied.map(|l| l.index) >= m.last_log_index;
-        match wait.metrics(caught_up, "leading and up to date").await {
+        match wait.metrics(caught_up, "this node is the leader and up to date").await {
             Ok(_) => {
                 self.ready.send_replace(true);
                 Ok(())
@@ -434,7 +434,7 @@ impl RaftStore {
             match tokio::time::timeout(self.lease, self.transfer_leader(None)).await {
                 Ok(Ok(to)) => tracing::info!("node {to} leads now"),
                 Ok(Err(e)) => tracing::debug!("stopping as the leader: {e}"),
-                Err(_) => tracing::debug!("stopping as the leader: nobody took over in time"),
+                Err(_) => tracing::debug!("stopping as the leader: the leadership transfer timed out"),
             }
         }
         self.closing.send_replace(true);

@@ -102,7 +102,7 @@ impl KeyType for Length {
 }
 
 fn failed(_: aws_lc_rs::error::Unspecified) -> StoreError {
-    StoreError::Invalid("the cryptographic library refuses to work".to_owned())
+    StoreError::Invalid("the cryptographic library failed".to_owned())
 }
 
 /// Derives the key of a file, and its check.

@@ -239,7 +239,7 @@ async fn a_rolling_restart_loses_no_write() {
         c.nodes[n].process.signal(Signal::SIGTERM).unwrap();
         assert!(c.nodes[n].process.wait(LIMIT).await.unwrap().success(), "{}", c.nodes[n].process.output());
         if led {
-            assert!(c.nodes[n].process.output().contains("handed the leadership over"), "{}", c.nodes[n].process.output());
+            assert!(c.nodes[n].process.output().contains("transferred leadership"), "{}", c.nodes[n].process.output());
         }
         c.nodes[n].restart().await.unwrap();
         c.healthy(3).await;

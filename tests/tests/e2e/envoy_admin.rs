@@ -64,7 +64,7 @@ async fn what_cannot_be_shown_says_why() {
     let networking = json!({"address": "127.0.0.1", "port": 10001, "admin": {"port": app.port}});
     api.apply(&json!({"type": "ZoneIngress", "name": "in", "zone": "west", "networking": networking})).await.unwrap();
     for (path, status, why) in [
-        ("/meshes/default/dataplanes/web/stats", 500, "is no Envoy"),
+        ("/meshes/default/dataplanes/web/stats", 500, "is not Envoy"),
         ("/meshes/default/dataplanes/web/clusters", 403, "cannot access envoy proxy info"),
         ("/meshes/default/dataplanes/web/xds?include_eds=perhaps", 400, "include_eds"),
         ("/zoneingresses/in/xds", 400, "resides in another zone"),

@@ -164,7 +164,7 @@ async fn over_the_protocol_of_kuma_a_stall_is_named_and_mends_itself() -> Result
     follows(&global.cp, &east.cp, "Deny").await?;
 
     let _namesake = Zone::start(&dir.path().join("second"), "east", &[(ADDRESS, &address)]).await?;
-    tells(&global.cp, "east", "namesake", "take turns").await.map(drop)
+    tells(&global.cp, "east", "namesake", "alternate").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -107,7 +107,7 @@ fn check_usable(pair: &PemPair, mesh: &str, now: Timestamp) -> Result<(), String
     ikada_pki::verify_trial_certificate(&pair.cert_pem, &pair.key_pem, mesh).map_err(|e| e.to_string())?;
     let chain = ikada_pki::parse_chain(&pair.cert_pem).map_err(|e| e.to_string())?;
     let untimely = chain.iter().find(|c| !(c.not_before..c.not_after).contains(&system_time(now)));
-    untimely.map_or(Ok(()), |c| Err(format!("the certificate of {:?} has ended, or is not valid yet", c.subject)))
+    untimely.map_or(Ok(()), |c| Err(format!("the certificate of {:?} has expired, or is not valid yet", c.subject)))
 }
 
 impl<'w> SecuredMesh<'w> {

@@ -37,7 +37,7 @@ impl From<ClusterError> for ApiError {
             ClusterError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
         };
         let forcible = matches!(e, ClusterError::Refused { forcible: true, .. });
-        let parameters = if forcible { vec![Parameter::new("force", "must be true to do it nevertheless")] } else { Vec::new() };
+        let parameters = if forcible { vec![Parameter::new("force", "must be true to do it anyway")] } else { Vec::new() };
         ApiError { parameters, ..ApiError::new(status, TITLE, e.to_string()) }
     }
 }

@@ -178,7 +178,7 @@ async fn what_is_not_known_any_more_is_said() {
         app.store.apply(vec![put(Kind::Secret, "default", "s", i)]);
     }
     let e = s.next().await;
-    assert!(e.name == "resync" && e.id.is_none() && e.data["reason"].as_str().unwrap().contains("not all known"), "{e:?}");
+    assert!(e.name == "resync" && e.id.is_none() && e.data["reason"].as_str().unwrap().contains("no longer fully known"), "{e:?}");
     assert_eq!(s.take(3).await, ["sync Mesh/default", "sync Mesh/m", "synced / id"]);
     app.store.apply(vec![delete(Kind::Mesh, "", "m")]);
     assert_eq!(s.take(1).await, ["delete Mesh/m id"]);

@@ -110,15 +110,15 @@ impl Write for Parts {
 
 /// An archive on its way to a client, as fast as the client takes it.
 async fn archive(store: Arc<RaftStore>) -> Result<Snapshot, ClusterError> {
-    let archive = store.archive().await.map_err(|e| ClusterError::Unavailable(format!("no copy can be made: {e}")))?;
+    let archive = store.archive().await.map_err(|e| ClusterError::Unavailable(format!("cannot create a backup: {e}")))?;
     let (to, bytes) = mpsc::channel(QUEUE);
     let index = archive.index();
     tokio::task::spawn_blocking(move || {
         let mut parts = Parts { to, part: Vec::with_capacity(PART) };
         match archive.write(&mut parts).map_err(|e| e.to_string()).and_then(|saved| parts.flush().map(|()| saved).map_err(|e| e.to_string())) {
-            Ok(saved) => tracing::info!(index = saved.index, resources = saved.resources, bytes = saved.bytes, "a copy of everything was handed out"),
+            Ok(saved) => tracing::info!(index = saved.index, resources = saved.resources, bytes = saved.bytes, "a backup was downloaded"),
             Err(error) => {
-                tracing::warn!(error, "a copy of everything was not handed out whole");
+                tracing::warn!(error, "a backup download did not complete");
                 // The client sees the end of the connection; what it has is not whole, and says so.
                 parts.to.blocking_send(Err(io::Error::other(error))).ok();
             }

@@ -221,7 +221,7 @@ impl Agreement {
                 if Record::read(&world, node).as_ref() != Some(&record) {
                     let ops = [record.write(node)].into_iter().chain(Identity::record_if_missing(&world, &record.identity, node)).collect();
                     if let Err(error) = self.store.propose(Command { id: self.store.new_id(), ops }).await {
-                        tracing::debug!(%error, "this process is not announced yet");
+                        tracing::debug!(%error, "this control plane instance is not registered yet");
                     }
                 }
                 sleep(REFRESH).await;

@@ -91,9 +91,9 @@ pub async fn hand_over(node: &ClusterNode) {
         return;
     }
     match tokio::time::timeout(HANDOVER, node.transfer_leader(None)).await {
-        Ok(Ok(leader)) => tracing::info!(leader, "handed the leadership over"),
-        Ok(Err(error)) => tracing::warn!(%error, "the leadership was not handed over: the others elect a leader"),
-        Err(_) => tracing::warn!("the leadership was not handed over in time: the others elect a leader"),
+        Ok(Ok(leader)) => tracing::info!(leader, "transferred leadership"),
+        Ok(Err(error)) => tracing::warn!(%error, "the leadership transfer failed; the other nodes will elect a leader"),
+        Err(_) => tracing::warn!("the leadership transfer timed out; the other nodes will elect a leader"),
     }
 }
 

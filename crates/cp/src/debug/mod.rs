@@ -71,7 +71,7 @@ impl Debug {
     pub fn new(settings: Option<DebugEndpoints>) -> Debug {
         if settings.as_ref().is_some_and(|s| s.heap) {
             match (heap::available(), heap::set_active(true)) {
-                (true, Ok(())) => tracing::info!("memory is sampled for /debug/pprof/heap"),
+                (true, Ok(())) => tracing::info!("heap profiling is on at /debug/pprof/heap"),
                 (true, Err(error)) => tracing::warn!("{error}"),
                 (false, _) => tracing::warn!("memory is not sampled: {}", heap::MISSING),
             }
@@ -89,7 +89,8 @@ impl Debug {
             );
         };
         if !peer.is_some_and(|ip| settings.allows(ip)) {
-            let text = "debug endpoints answer this machine only, and the networks of diagnostics.debugPeers (IKADA_DIAGNOSTICS_DEBUG_PEERS)\n";
+            let text =
+                "debug endpoints accept only local requests and those from the networks in diagnostics.debugPeers (IKADA_DIAGNOSTICS_DEBUG_PEERS)\n";
             return reply(StatusCode::FORBIDDEN, TEXT, text);
         }
         let parameters: HashMap<&str, &str> = query.split('&').filter_map(|p| p.split_once('=')).collect();
@@ -105,7 +106,10 @@ impl Debug {
     }
 
     fn turn(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        self.turn.clone().try_acquire_owned().map_err(|_| Refusal(StatusCode::CONFLICT, "another profile is being made; one at a time".into()))
+        self.turn
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| Refusal(StatusCode::CONFLICT, "another profile is being recorded; try again when it is done".into()))
     }
 
     async fn cpu(&self, parameters: &HashMap<&str, &str>) -> Result<Vec<u8>, Refusal> {

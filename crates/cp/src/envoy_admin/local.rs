@@ -59,7 +59,7 @@ async fn get(io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, target: &
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let response = sender.send_request(http::Request::get(target).header("host", "envoy").body(Empty::<Bytes>::new())?).await?;
     // Whoever writes a Dataplane chooses the port: what another program on this machine shows there is not passed on.
-    ensure!(response.headers().get("server").is_some_and(|server| server == "envoy"), "what answers there is no Envoy");
+    ensure!(response.headers().get("server").is_some_and(|server| server == "envoy"), "the server at that address is not Envoy");
     ensure!(response.status() == 200, "envoy response [{}]", response.status());
     let page = Limited::new(response.into_body(), MAX_PAGE).collect().await;
     Ok(page.map_err(|e| anyhow!("cannot read its answer, which may have {MAX_PAGE} bytes: {e}"))?.to_bytes())
@@ -124,8 +124,9 @@ impl LocalEnvoys {
 
     async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
         let (host, port) = self.address(proxy)?;
-        let turn =
-            tokio::time::timeout(PATIENCE, self.calls.clone().acquire_owned()).await.context("too many Envoys are being asked, try again")??;
+        let turn = tokio::time::timeout(PATIENCE, self.calls.clone().acquire_owned())
+            .await
+            .context("too many Envoy admin requests are in progress; try again")??;
         let page = tokio::time::timeout(PATIENCE, self.fetch(proxy, (&host, port), target(question))).await;
         let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {PATIENCE:?}")));
         let page = page.with_context(|| format!("cannot ask the Envoy of {:?} at {host}, port {port}", proxy.name()))?;

@@ -41,7 +41,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Heads<I> {
         }
         if read.is_pending() && this.place.stage() == Stage::Head {
             ready!(this.timer.as_mut().poll(cx));
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the head of a request took too long")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request headers")));
         }
         read
     }

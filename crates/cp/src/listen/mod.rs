@@ -151,7 +151,7 @@ where
     drop(listener);
     tasks.close();
     if timeout(options.grace, tasks.wait()).await.is_err() {
-        tracing::info!(listener = options.name, connections = tasks.len(), "connections did not end in time and are closed");
+        tracing::info!(listener = options.name, connections = tasks.len(), "closing connections that did not drain in time");
         forced.cancel();
         tasks.wait().await;
     }

@@ -97,7 +97,7 @@ impl Places {
             let Some((_, task)) = address.idle.pop_first() else {
                 if taken.said.is_none_or(|at| at.elapsed() > QUIET) {
                     taken.said = Some(Instant::now());
-                    tracing::warn!(address = %origin, connections = self.each, "has all connections that one address may have: see {}", self.setting);
+                    tracing::warn!(address = %origin, connections = self.each, "per-address connection limit reached; see {}", self.setting);
                 }
                 return None;
             };

@@ -67,7 +67,7 @@ impl Node {
         let options = self.defaults_options();
         for _ in 0..DEFAULT_ATTEMPTS {
             let world = self.store.linearizable().await.context("cannot read the store")?;
-            let missing = ensure_defaults(&options, &world, now()).await.map_err(|e| anyhow!("cannot make default resources: {e}"))?;
+            let missing = ensure_defaults(&options, &world, now()).await.map_err(|e| anyhow!("cannot create the default resources: {e}"))?;
             if missing.is_empty() {
                 return Ok(());
             }
@@ -79,6 +79,6 @@ impl Node {
                 }
             }
         }
-        Err(anyhow!("cannot make default resources: others write them at the same time"))
+        Err(anyhow!("cannot create the default resources: other nodes keep writing them"))
     }
 }

@@ -36,7 +36,7 @@ fn bind_kds(address: Option<SocketAddr>, usual_port: u16) -> Result<Option<TcpLi
     let Some(address) = address else { return Ok(None) };
     match listen::bind(address, "sync of zones", "KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT") {
         Err(e) if address.port() == usual_port => {
-            tracing::error!("this node takes no zones: {e:#}");
+            tracing::error!("KDS server not started; zones cannot connect to this node: {e:#}");
             Ok(None)
         }
         bound => bound.map(Some),

@@ -38,7 +38,7 @@ impl Node {
         let world = self.store.world();
         let some: Vec<String> = ikada_envoy::OLDER_POLICIES.iter().flat_map(|kind| world.list(*kind).take(5)).map(|r| r.key.to_string()).collect();
         if !some.is_empty() {
-            tracing::warn!("older policies act on inbounds (docs/mesh/policies.md), among them {}", some.join(", "));
+            tracing::warn!("legacy policies apply to inbounds (docs/mesh/policies.md), among them {}", some.join(", "));
         }
     }
 
@@ -59,7 +59,7 @@ impl Node {
                 let left = self.store.world().list(Kind::Dataplane).filter(|r| r.owner.as_ref().is_none_or(|o| o.kind != Kind::Zone)).count();
                 if left > 0 {
                     tracing::warn!(
-                        "{left} Dataplanes are stored here, of the time when this was a zone: a global control plane does not clean them up. To delete \
+                        "{left} Dataplanes remain from the time when this was a zone, and a global control plane does not clean them up. To delete \
                          them, start it once as a zone"
                     );
                 }

@@ -34,7 +34,7 @@ fn key() -> Key {
 /// The record and its version. Errors: it is there and cannot be read; then nobody may replace it.
 fn record(world: &World) -> Result<Option<(Record, u64)>> {
     let Some(resource) = world.get(&key()) else { return Ok(None) };
-    let record = serde_json::from_str(resource.spec.text()).map_err(|_| anyhow!("the CA of the servers cannot be read: a newer version wrote it"))?;
+    let record = serde_json::from_str(resource.spec.text()).map_err(|_| anyhow!("the serving CA cannot be read: a newer version wrote it"))?;
     Ok(Some((record, resource.version)))
 }
 
@@ -66,14 +66,14 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
         let put = Put { expect, ..Put::new(key(), Labels::new(), spec) };
         match store.propose(Command { id: store.new_id(), ops: vec![Op::Put(put)] }).await {
             Ok(_) => {
-                tracing::info!(adopted = adopt, "the CA of the servers was written");
+                tracing::info!(adopted = adopt, "stored the serving CA");
                 return Ok(record);
             }
             Err(e @ ProposeError::Rejected(_)) => lost = Some(e),
             Err(e) => return Err(e),
         }
     }
-    Err(lost.unwrap_or_else(|| ProposeError::Unavailable("others write the CA of the servers at the same time".to_owned())))
+    Err(lost.unwrap_or_else(|| ProposeError::Unavailable("other nodes keep writing the serving CA".to_owned())))
 }
 
 /// Makes the CA if there is none.
@@ -81,7 +81,7 @@ pub(super) async fn ensure(store: &dyn Replicator) -> Result<()> {
     if record(&store.world())?.is_some() {
         return Ok(());
     }
-    settle(store, false).await.map(|_| ()).context("cannot make the CA of the servers")
+    settle(store, false).await.map(|_| ()).context("cannot create the serving CA")
 }
 
 /// Has every node show a certificate of the CA, also those whose proxies were told to trust something else. Gives the CA (PEM).

@@ -112,8 +112,7 @@ impl Issuer {
         issuer.renew(SystemTime::now()).unwrap_or_else(|e| tracing::warn!("{e:#}"));
         if matches!(issuer.state.lock().source, Source::Made(_)) {
             tracing::info!(
-                "this node shows a certificate that only it has: `ikadactl cluster adopt-ca` changes to the CA of the cluster, which proxies can \
-                 trust on every node, and locks nobody out"
+                "this node serves its own self-signed certificate. Run `ikadactl cluster adopt-ca` to switch to the CA that all nodes share; existing proxies keep working"
             );
         }
         Ok(issuer)
@@ -134,12 +133,11 @@ impl Issuer {
         let (names, addresses) = self.names(earlier.as_ref());
         let right = |i: &Issued| i.ca == authority.pair.cert_pem && i.names == names && i.addresses == addresses && now < i.renew;
         if !issued.as_ref().is_some_and(right) {
-            let certificate =
-                issue(&authority.pair, earlier.as_ref(), &names, &addresses, now).context("cannot issue the certificate of the servers")?;
+            let certificate = issue(&authority.pair, earlier.as_ref(), &names, &addresses, now).context("cannot issue the serving certificate")?;
             let end = certificate.info.as_ref().map_or(now, |i| i.not_after);
             let renew = end.checked_sub(end.duration_since(now).unwrap_or_default() / 3).unwrap_or(end);
             self.shown.send_replace(Some(Arc::new(certificate)));
-            tracing::debug!(?names, ?addresses, "the servers show another certificate");
+            tracing::debug!(?names, ?addresses, "switched to a new serving certificate");
             *issued = Some(Issued { ca: authority.pair.cert_pem.clone(), names, addresses, renew });
         }
         // In use already: a full disk must not keep proxies out.

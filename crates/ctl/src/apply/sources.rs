@@ -58,7 +58,7 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
         }
         // What macOS writes beside a file on foreign disks: binary, and about that file.
         if file.file_name().is_some_and(|n| n.as_encoded_bytes().starts_with(b"._")) {
-            warn(&format!("{} is left out: it is of macOS, not yours", file.display()));
+            warn(&format!("{} is skipped: it is a macOS metadata file", file.display()));
             continue;
         }
         files.push(file);

@@ -98,7 +98,7 @@ impl MeshCa {
             }
             let why = text(&answer.json()?["detail"]);
             if began.elapsed() >= wait.timeout {
-                bail!("{why}. Both CAs stay: go on with `ikadactl ca {step}`, whose --skip-offline and --force leave these behind");
+                bail!("{why}. Both CAs stay trusted. Continue with `ikadactl ca {step}`; its --skip-offline and --force do not wait for these");
             }
             if why != said {
                 output::line(&format!("Waiting: {why}"))?;

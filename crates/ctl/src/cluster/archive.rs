@@ -122,7 +122,7 @@ pub async fn save(client: &Client, patience: Duration, file: &Path, overwrite: b
     loop {
         let part = tokio::time::timeout(patience, response.chunk()).await;
         let part = part.map_err(|_| anyhow!("the control plane sent nothing for {} s (--api-timeout)", patience.as_secs()))?;
-        let Some(part) = part.map_err(|e| anyhow!("the copy did not arrive whole: {}", client.reason(e)))? else { break };
+        let Some(part) = part.map_err(|e| anyhow!("the backup download did not complete: {}", client.reason(e)))? else { break };
         out.write_all(&part).with_context(|| format!("cannot write {}", beside.path.display()))?;
         progress.add(part.len() as u64);
     }
@@ -130,7 +130,7 @@ pub async fn save(client: &Client, patience: Duration, file: &Path, overwrite: b
     drop(progress);
     out.sync_all().with_context(|| format!("cannot write {}", beside.path.display()))?;
     drop(out);
-    let contents = check(&beside.path, file).context("what arrived is not kept")?;
+    let contents = check(&beside.path, file).context("the download was discarded")?;
     beside.keep(file, overwrite)?;
     Ok(json!({"file": file, "bytes": bytes, "index": contents.index, "resources": contents.resources, "cluster": contents.cluster.to_string(),
         "node": contents.node, "time": contents.time.to_string(), "program": contents.program}))

@@ -6,7 +6,7 @@ use std::{path::PathBuf, time::Duration};
 
 /// `cluster`.
 #[derive(Debug, Args)]
-#[command(after_help = "Every member answers; what only the leader can do is forwarded to it. Exit codes: 0 done, 1 not done, 2 wrong arguments,
+#[command(after_help = "Any member accepts these commands and forwards them to the leader. Exit codes: 0 success, 1 failure, 2 wrong arguments,
 3 `status --check` found the cluster not healthy.
 
 Examples:
@@ -27,7 +27,7 @@ pub enum What {
   ikadactl cluster status -o json | jq .health.tolerates
   until ikadactl cluster status --check > /dev/null; do sleep 1; done     # between two restarts of a rolling upgrade")]
     Status {
-        /// End with exit code 3 unless there is a leader and every member answers, without alarm and up to date
+        /// Exit with code 3 unless there is a leader and every member is reachable, up to date and free of alarms
         #[arg(long)]
         check: bool,
         #[command(flatten)]
@@ -36,54 +36,54 @@ pub enum What {
     /// List the members
     #[command(after_help = "Examples:\n  ikadactl cluster members\n  ikadactl cluster members -o yaml")]
     Members(Output),
-    /// Make, list and revoke tokens with which nodes join
+    /// Create, list and revoke join tokens
     JoinToken {
         #[command(subcommand)]
         what: JoinToken,
     },
-    /// Remove a member for good
+    /// Remove a member permanently
     #[command(
-        after_help = "A leader hands over first. The removed node stops serving; to take it back, empty its data directory and join anew: it gets another id.
-To replace a member that is dead, let the new one join first: it takes over the vote in the moment in which the dead one is removed. Without a
-replacement the number of voters becomes even, which --force allows. Nothing removes a member without which no majority would answer.
+        after_help = "A leader transfers leadership first. The removed node stops serving. To add it again, empty its data directory and join it; it gets a new id.
+To replace a failed member, let the new one join first: it becomes a voter when the failed one is removed. Without a
+replacement the number of voters becomes even, which --force allows. A removal that would lose the quorum is always rejected.
 
 Examples:
   ikadactl cluster remove 3
   ikadactl cluster remove cp-3 --force"
     )]
     Remove(Changed),
-    /// Give a learner its vote
+    /// Promote a learner to voter
     #[command(
-        after_help = "Members that want a vote get it by themselves when they have caught up and the number of voters stays odd. This is for the other cases,
-e.g. two voters for a while: --force.
+        after_help = "Learners are promoted automatically when they have caught up and the number of voters stays odd. Use this command in other cases,
+such as running with two voters for a while, which needs --force.
 
 Examples:
   ikadactl cluster promote 4
   ikadactl cluster promote cp-2 --force"
     )]
     Promote(Changed),
-    /// Hand the leadership over
-    #[command(after_help = "Before the leader's machine is serviced. A control plane that is stopped in order does it by itself.
+    /// Transfer leadership to another voter
+    #[command(after_help = "Use this before maintenance of the leader's machine. A leader that shuts down cleanly transfers leadership by itself.
 
 Examples:
   ikadactl cluster transfer-leader
   ikadactl cluster transfer-leader 2")]
     TransferLeader {
-        /// Id or name of the member that is to lead [default: the one that is best prepared]
+        /// Id or name of the new leader [default: the most up-to-date voter]
         #[arg(value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Back up and restore everything
+    /// Save or restore a backup
     Snapshot {
         #[command(subcommand)]
         what: Snapshot,
     },
-    /// Make a new cluster out of what one node has, when the majority is lost for good (offline)
+    /// Create a new cluster from one node's data after the quorum is permanently lost (offline)
     #[command(
         after_help = "The last resort: use it when more than half of the voters will never come back. The node's snapshot and whole log become a new cluster
-of this node alone. Writes that the lost majority had acknowledged and this node never got are gone; the old data is kept.
+of this node alone. Acknowledged writes that this node never received are lost; the old data is kept.
 
   1. Stop ikada-cp on every node that is left.
   2. On each of them: ikadactl cluster recover --data-dir DIR. It changes nothing and shows the last entry of the node's log. Choose the node whose
@@ -102,39 +102,37 @@ Examples:
         data_dir: PathBuf,
         #[command(flatten)]
         node: Node,
-        /// Do it; without, what the node has is shown
+        /// Perform the recovery; without this flag the command only shows the node's last log entry
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         output: Output,
     },
-    /// Measure round trips and disks, and propose or apply settings of replication
+    /// Measure round trips and disks, and propose or apply replication settings
     #[command(after_help = "Takes some seconds. Settings take effect when a node starts: restart the nodes one after another, the leader last.
 
 Examples:
   ikadactl cluster tune              # measures and proposes
-  ikadactl cluster tune --apply      # and every node takes that from its next start on
+  ikadactl cluster tune --apply      # applies the proposal at each node's next restart
   ikadactl cluster tune --reset      # back to what the configuration of each node says
   ikadactl cluster tune -o yaml")]
     Tune {
-        /// Apply the proposal to all nodes, in the place of the values of their profile
+        /// Apply the proposal to all nodes, overriding their profile
         #[arg(long, conflicts_with = "reset")]
         apply: bool,
-        /// Take back what was applied; nothing is measured
+        /// Reset the applied settings without measuring
         #[arg(long)]
         reset: bool,
         #[command(flatten)]
         output: Output,
     },
-    /// Have every node show a certificate of the cluster's one CA to proxies, and print that CA
-    #[command(
-        after_help = "For nodes whose data directory was made by a version without that CA: each shows a certificate of its own until this is done.
-Proxies that trust it go on to do so. Give the printed CA to proxies as --ca-cert-file when they are set up or restarted: it is good for every node,
+    /// Make every node serve proxies with a certificate from the cluster's shared CA, and print that CA
+    #[command(after_help = "Nodes that were created by a version without the shared CA serve their own certificates until you run this command.
+Proxies that trust those keep working. Give the printed CA to proxies as --ca-cert-file when they are set up or restarted: it is good for every node,
 also for those that join later or are restored. All nodes must run this version. Doing it again does no harm.
 
 Example:
-  ikadactl cluster adopt-ca > ca.pem"
-    )]
+  ikadactl cluster adopt-ca > ca.pem")]
     AdoptCa(Output),
 }
 
@@ -144,7 +142,7 @@ pub struct Changed {
     /// Id or name of the member
     #[arg(value_name = "NODE")]
     pub node: String,
-    /// Also where it is refused otherwise; the refusal says what it would cost
+    /// Proceed even if the number of voters becomes even
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -154,7 +152,7 @@ pub struct Changed {
 /// `cluster join-token …`.
 #[derive(Debug, Subcommand)]
 pub enum JoinToken {
-    /// Make a token; it is printed once
+    /// Create a join token; it is printed only once
     #[command(after_help = "Examples:
   ikadactl cluster join-token create > /tmp/token                 # one node, within an hour
   ikadactl cluster join-token create --uses 2 --valid-for 24h
@@ -166,7 +164,7 @@ pub enum JoinToken {
         /// How many nodes may join with it
         #[arg(long, default_value_t = 1, value_name = "N")]
         uses: u32,
-        /// Who joins with it never gets a vote
+        /// Nodes that join with this token stay learners
         #[arg(long)]
         learner: bool,
         #[command(flatten)]
@@ -175,7 +173,7 @@ pub enum JoinToken {
     /// List tokens, without their secrets
     #[command(after_help = "Example:\n  ikadactl cluster join-token list")]
     List(Output),
-    /// Make a token worthless
+    /// Revoke a join token
     #[command(after_help = "Example:\n  ikadactl cluster join-token revoke 0123456789abcdef")]
     Revoke {
         /// Id of the token, as `list` shows it
@@ -191,7 +189,7 @@ pub struct Node {
     /// HOST:PORT under which other members will reach this node; ikada-cp corrects it at its start (raft.advertise)
     #[arg(long, value_name = "HOST:PORT", default_value = "", hide_default_value = true)]
     pub advertise: String,
-    /// Name of this machine, for people
+    /// Display name of this node
     #[arg(long, default_value = "", hide_default_value = true)]
     pub name: String,
     /// File with the keys of encryption at rest, where the control plane has one (store.encryption.keyFile)
@@ -202,9 +200,9 @@ pub struct Node {
 /// `cluster snapshot …`.
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
-    /// Save a consistent copy of everything, secrets among it, from the running cluster
+    /// Save a consistent backup of the running cluster, including its secrets
     #[command(
-        after_help = "The file is written beside its place, checked, and renamed; only its owner can read it. It does not need the cluster's other files.
+        after_help = "The backup is written to a temporary file, verified and renamed. Only its owner can read it. A restore needs no other file.
 
 Examples:
   ikadactl cluster snapshot save /backup/ikada-$(date +%F).ikada
@@ -219,8 +217,9 @@ Examples:
         #[command(flatten)]
         output: Output,
     },
-    /// Make a new data directory from a saved copy (offline)
-    #[command(after_help = "The directory must be empty or absent. It becomes a new cluster, with a new id, of one node; the others join it anew:
+    /// Restore a backup into a new data directory (offline)
+    #[command(
+        after_help = "The directory must be empty or absent. It becomes a new cluster, with a new id, of one node; the other nodes then join it:
 
   1. Stop ikada-cp on every node and move the data directories away.
   2. On one: ikadactl cluster snapshot restore FILE --data-dir DIR, then start ikada-cp as before. Proxies reconnect by themselves.
@@ -230,11 +229,12 @@ The directory must belong to the user that ikada-cp runs as.
 
 Examples:
   ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/ikada-cp
-  sudo -u ikada ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/ikada-cp --advertise cp-1.example.org:5690")]
+  sudo -u ikada ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/ikada-cp --advertise cp-1.example.org:5690"
+    )]
     Restore {
-        /// File made by `snapshot save`
+        /// Backup file written by `snapshot save`
         file: PathBuf,
-        /// Data directory to make
+        /// Data directory to create
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
         #[command(flatten)]

@@ -72,7 +72,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         }
         What::Tune { reset: true, output, .. } => {
             refusable(Client::new(root)?.call(Method::DELETE, "/cluster/tune", None).await?)?;
-            let done = "taken back: from its next start on every node has the settings of its configuration\n";
+            let done = "reset: after its next restart every node uses the settings of its configuration\n";
             print(output.output, &json!({"reset": true}), |_| done.to_owned())?;
         }
         What::Tune { apply, output, .. } => {
@@ -105,13 +105,13 @@ fn refusable(answer: Answer) -> anyhow::Result<Answer> {
         return answer.ok();
     }
     let body = answer.json()?;
-    Err(anyhow!("{}; --force does it nevertheless", body["detail"].as_str().unwrap_or("refused")))
+    Err(anyhow!("{}; use --force to do it anyway", body["detail"].as_str().unwrap_or("refused")))
 }
 
 async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
     let answer = client.get(path).await?;
     if answer.status == reqwest::StatusCode::NOT_FOUND && !answer.is_absent() {
-        bail!("{} has no /cluster: that is no Ikada control plane, or one of an older version", client.address());
+        bail!("{} has no /cluster: it is not an Ikada control plane, or it runs an older version", client.address());
     }
     answer.ok()?.json()
 }

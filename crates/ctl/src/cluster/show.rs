@@ -150,7 +150,7 @@ pub fn restored(r: &Value, dir: &Path) -> String {
 pub fn remains(r: &Value, dir: &Path) -> String {
     format!(
         "{} has node {} of cluster {}: nothing was changed\n\nLast entry:     term {}, index {}\nKnown commits:  up to index {}\nResources:      {}\n\n\
-         Of several nodes that are left take the one whose last entry has the highest term, and among those the highest index. There, --yes makes \
+         If several nodes are left, choose the one whose last entry has the highest term, and among those the highest index. There, --yes makes \
          a new cluster of it alone; writes that it never got are lost\n",
         dir.display(),
         r["node"],

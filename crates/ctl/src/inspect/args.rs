@@ -15,7 +15,7 @@ pub struct Inspect {
 /// What to inspect.
 #[derive(Debug, Subcommand)]
 pub enum Inspected {
-    /// Data plane proxies with their connection and certificates
+    /// List data plane proxies with their connections and certificates
     #[command(after_help = "Examples:\n  ikadactl inspect dataplanes -m demo\n  ikadactl inspect dataplanes --tag kuma.io/service=web -o json")]
     Dataplanes {
         /// Mesh
@@ -27,11 +27,11 @@ pub enum Inspected {
         /// Only gateways
         #[arg(long)]
         gateway: bool,
-        /// Form of the output
+        /// Output format
         #[arg(short, long, value_enum, default_value_t = Format::Table)]
         output: Format,
     },
-    /// One data plane proxy: the policies that hold for it, or its configuration
+    /// Show the policies or the configuration of one data plane proxy
     #[command(after_help = DATAPLANE_EXAMPLES)]
     Dataplane {
         /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
@@ -47,11 +47,11 @@ pub enum Inspected {
         /// Show the configuration as if policies labelled kuma.io/effect=shadow were in force (config)
         #[arg(long)]
         shadow: bool,
-        /// Show what differs from the configuration in use, too (config)
+        /// Also show the difference from the active configuration (config)
         #[arg(long, value_name = "WHAT", value_parser = ["diff"], value_delimiter = ',')]
         include: Vec<String>,
     },
-    /// Policies that do nothing: they select nobody, name no destination, or lose every field to others
+    /// List policies without effect: they select no proxy, name no destination, or are overridden in every field
     #[command(after_help = "Examples:\n  ikadactl inspect idle-policies\n  ikadactl inspect idle-policies -m demo -o json")]
     IdlePolicies {
         /// Mesh
@@ -60,9 +60,9 @@ pub enum Inspected {
         #[command(flatten)]
         output: Output,
     },
-    /// Meshes with the numbers of their proxies and policies
+    /// List meshes with their numbers of proxies and policies
     Meshes(Output),
-    /// Services that are known by the tag kuma.io/service, with the numbers of their proxies
+    /// List the services of the tag kuma.io/service with their numbers of proxies
     Services {
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -70,7 +70,7 @@ pub enum Inspected {
         #[command(flatten)]
         output: Output,
     },
-    /// Zones with their connection: since when, how far behind, what was refused and why
+    /// List zones with the status, lag and rejected resources of their KDS connections
     Zones {
         /// Exit with code 3 unless every enabled zone is connected and nothing waits for an operator
         #[arg(long)]
@@ -78,26 +78,26 @@ pub enum Inspected {
         #[command(flatten)]
         output: Output,
     },
-    /// Zone ingresses with their connection
+    /// List zone ingresses with their connections
     #[command(alias = "zone-ingresses")]
     Zoneingresses(Output),
-    /// Zone egresses with their connection
+    /// List zone egresses with their connections
     Zoneegresses(Output),
-    /// The Envoy of one zone ingress
+    /// Show the Envoy state of one zone ingress
     #[command(alias = "zone-ingress")]
     Zoneingress(ZoneProxy),
-    /// The Envoy of one zone egress
+    /// Show the Envoy state of one zone egress
     Zoneegress(ZoneProxy),
-    /// The latest changes: which proxies they woke, how long each stage took until those had them, and who does not
+    /// Show the latest changes: the affected proxies, the time of each stage, and the proxies that have not ACKed
     #[command(after_help = PROPAGATION_HELP)]
     Propagation {
         /// How many changes, latest first (1 to 128)
         #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=128))]
         last: u32,
-        /// Only the change with this revision, with its slowest proxies and those that wait
+        /// Only the change with this revision, with its slowest and pending proxies
         #[arg(long, value_name = "REVISION")]
         revision: Option<u64>,
-        /// Form of the output
+        /// Output format
         #[arg(short, long, value_enum, default_value_t = Format::Table)]
         output: Format,
     },
@@ -108,33 +108,33 @@ pub enum Inspected {
 /// What of a data plane proxy is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Aspect {
-    /// Policies that hold for it
+    /// The policies that apply to the proxy
     Policies,
-    /// What its Envoy has
+    /// Envoy's configuration dump
     ConfigDump,
-    /// Statistics of its Envoy
+    /// Envoy's statistics
     Stats,
-    /// Clusters of its Envoy
+    /// Envoy's clusters
     Clusters,
-    /// What the control plane generates for it
+    /// The configuration that the control plane generates for the proxy
     Config,
 }
 
 /// What of a zone proxy is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ZonePart {
-    /// What its Envoy has
+    /// Envoy's configuration dump
     ConfigDump,
-    /// Statistics of its Envoy
+    /// Envoy's statistics
     Stats,
-    /// Clusters of its Envoy
+    /// Envoy's clusters
     Clusters,
 }
 
 /// Whether endpoints are shown.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Eds {
-    /// With the endpoints of clusters (config-dump)
+    /// Include the endpoints of clusters (config-dump)
     #[arg(long)]
     pub include_eds: bool,
 }
@@ -168,7 +168,7 @@ pub struct Holder {
     /// Mesh
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
-    /// List the proxies alone, without what of them it holds for
+    /// List only the proxies, without the inbounds and outbounds that the policy applies to
     #[arg(long)]
     pub new_api: bool,
     #[command(flatten)]
@@ -199,7 +199,7 @@ impl Subcommand for Holders {
             aliases.retain(|a| !a.is_empty() && *a != d.singular);
             aliases.sort_unstable();
             aliases.dedup();
-            let about = format!("Data plane proxies that a {} holds for", d.name);
+            let about = format!("List the data plane proxies that a {} applies to", d.name);
             command.subcommand(Holder::augment_args(Command::new(d.singular)).about(about).aliases(aliases))
         })
     }
@@ -216,12 +216,12 @@ const DATAPLANE_EXAMPLES: &str = "Examples:
   ikadactl inspect dataplane west/web-1 --type stats
   ikadactl inspect dataplane web-1 -m demo --type config --shadow --include diff";
 
-const PROPAGATION_HELP: &str = "It is about the proxies of the control plane that answers: each node of a cluster serves its own.
+const PROPAGATION_HELP: &str = "It covers only the proxies that are connected to the node that answers.
 
-WOKEN proxies are those that a change concerns. Of them some HAVE it (their last response is acknowledged), some turned out to be UNCHANGED, some LEFT
-before they had it; the others are PENDING. Times are p50/p99/max of those that have it:
-  PLAN      commit -> it is known whom the change concerns (one time per change)
-  GENERATE  -> the proxy's configuration is generated, waiting for its turn included
+WOKEN counts the proxies that a change affects. Of these, HAVE counts those that ACKed it, UNCHANGED those whose configuration stayed the same, LEFT
+those that disconnected first, and PENDING the rest. Times are p50/p99/max of the proxies that ACKed:
+  PLAN      commit -> the affected proxies are known (once per change)
+  GENERATE  -> the proxy's configuration is generated, including the time in the queue
   SEND      -> the first response that carries it is sent; waits while an earlier response is not answered
   ACK       -> everything of it is acknowledged
   TOTAL     commit -> everything of it is acknowledged

@@ -17,12 +17,12 @@ pub async fn run(client: &Client, last: u32, revision: Option<u64>, format: Form
     let last = if revision.is_some() { MOST } else { last };
     let answer = client.get(&format!("/_propagation?last={last}")).await?;
     if answer.status == StatusCode::NOT_FOUND && !answer.is_absent() {
-        bail!("{} has no /_propagation: that is no Ikada control plane, or one of an older version", client.address());
+        bail!("{} has no /_propagation: it is not an Ikada control plane, or it runs an older version", client.address());
     }
     let mut report = answer.ok()?.json()?;
     if let Some(revision) = revision {
         let Some(change) = list(&report["changes"]).iter().find(|c| c["revision"] == revision).cloned() else {
-            bail!("revision {revision} is not among the latest changes of policy state that this control plane remembers ({MOST} at most)");
+            bail!("revision {revision} is not among the latest changes of policy state that this control plane keeps ({MOST} at most)");
         };
         if let Some(report) = report.as_object_mut() {
             report.insert("changes".into(), Value::Array(vec![change]));

@@ -14,7 +14,7 @@ pub struct Zone {
 /// `zone …`.
 #[derive(Debug, Subcommand)]
 pub enum What {
-    /// Show whether this zone is a member of a global, and how its link is doing
+    /// Show whether this zone is a member of a global, and the status of its KDS connection
     #[command(after_help = "Examples:\n  ikadactl zone status\n  ikadactl zone status --check > /dev/null || echo 'the zone does not sync'")]
     Status {
         /// Exit with code 3 unless the zone is connected to its global and nothing waits for an operator
@@ -23,9 +23,9 @@ pub enum What {
         #[command(flatten)]
         output: Output,
     },
-    /// Make this running zone a member of a global
+    /// Join this running zone to a global
     Join(Join),
-    /// Make this zone stand alone, with all it has; the global need not answer
+    /// Make this zone standalone and keep its resources; the global need not be reachable
     #[command(after_help = "Example:\n  ikadactl zone leave --context west\n  ikadactl delete zone west --context global")]
     Leave(Consent),
     /// Show how the meshes, keys and policies of this zone differ from those of its global
@@ -49,7 +49,7 @@ pub enum What {
 /// The flag of commands that ask first.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Consent {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
 }
@@ -114,10 +114,10 @@ pub struct Join {
     /// Where the zone reaches the nodes of the global [default: the host of --global, with the port that the global names]
     #[arg(long, value_name = "grpcs://HOST:PORT[,…]", value_delimiter = ',')]
     pub sync_address: Vec<String>,
-    /// File with a zone token of the scope cp [default: the global makes one]
+    /// File with a zone token of the scope cp [default: the global issues one]
     #[arg(long, value_name = "FILE")]
     pub zone_token_file: Option<PathBuf>,
-    /// How long the token that the global makes is valid
+    /// Validity of the token that the global issues
     #[arg(long, value_parser = ikada_cli::duration, default_value = "8760h", value_name = "DURATION", conflicts_with = "zone_token_file")]
     pub valid_for: Duration,
     /// How long to wait for the first sync

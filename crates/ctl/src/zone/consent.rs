@@ -10,7 +10,7 @@ impl Consent {
         if self.yes {
             return Ok(());
         }
-        ensure!(stdin().is_terminal(), "nothing was changed: this needs your consent, give it with --yes");
+        ensure!(stdin().is_terminal(), "nothing was changed: this needs your confirmation; add --yes");
         ensure!(is_agreed(question)?, "nothing was changed");
         Ok(())
     }

@@ -27,7 +27,7 @@ use std::{
 /// `GET /zone`.
 pub async fn status(zone: &Client) -> Result<Value> {
     let answer = zone.get("/zone").await?;
-    ensure!(answer.status != StatusCode::NOT_FOUND, "{} has no /zone: that is no Ikada control plane, or one of an older version", zone.address());
+    ensure!(answer.status != StatusCode::NOT_FOUND, "{} has no /zone: it is not an Ikada control plane, or it runs an older version", zone.address());
     answer.ok()?.json()
 }
 
@@ -158,7 +158,7 @@ async fn first_sync(zone: &Client, global_id: &Value, patience: Duration) -> Res
         }
         if start.elapsed() > patience {
             bail!(
-                "the zone has not synced with the global yet, and goes on trying; until then its meshes cannot be written. Mend the cause and join again, \
+                "the zone has not synced with the global yet, and goes on trying; until then its meshes cannot be written. Fix the cause and join again, \
                  or undo it with `ikadactl zone leave`\n{}",
                 links(&[status])
             );
@@ -182,7 +182,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let [own, without_keys] =
         ["items", "withoutKeys"].map(|list| Vec::from_iter(export[list].as_array().into_iter().flatten().cloned().filter_map(Item::of)));
     if let Some(rotation) = own.iter().find(|item| item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)) {
-        bail!("the CA of mesh {:?} is being rotated: bring that to its end first (`ikadactl ca --help`)", rotation.mesh);
+        bail!("the CA of mesh {:?} is being rotated: finish that first (`ikadactl ca --help`)", rotation.mesh);
     }
     let global_id = get(global, "/").await?["clusterId"].clone();
     let notes = notes_on_access(args, &addresses, &get(zone, "/config").await?);
@@ -202,7 +202,9 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         plan.risks.push(format!("the {} policies that move will apply to the other zones too", policies.movable.len()));
     }
     if has_other_zones {
-        plan.risks.extend(plan.overwritten.iter().map(|secret| format!("{secret} is replaced for the other zones too: what it has signed is void")));
+        plan.risks.extend(
+            plan.overwritten.iter().map(|secret| format!("{secret} is replaced for the other zones too: tokens that it signed become invalid")),
+        );
     }
     if before["globalClusterId"] != global_id {
         plan.risks.extend(risks_of_a_newcomer(name, zone, global).await?);

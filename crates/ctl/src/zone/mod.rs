@@ -68,7 +68,7 @@ async fn leave(client: &Client, consent: Consent) -> Result<()> {
     if status["state"] == "standalone" {
         return print_status(&status, Format::Table);
     }
-    consent.ask(&format!("Zone {name:?} will hear nothing more of the global and the other zones. Leave?"))?;
+    consent.ask(&format!("Zone {name:?} will stop syncing with the global and the other zones. Leave?"))?;
     client.call(Method::POST, "/zone/leave", Some(&json!({}))).await?.ok()?;
     output::line(&format!(
         "Zone {name:?} stands alone. It keeps its meshes, keys and policies, and what it last heard of other zones; all of it can be changed here.\n\

@@ -176,7 +176,7 @@ impl Plan {
     fn write(&mut self, item: &Item, offered: &Offered<'_>) {
         let theirs = offered.get(&item.key());
         if theirs.is_none_or(|theirs| theirs.content != item.content) {
-            self.moves.push(format!("{item}{}", if theirs.is_some() { ", in the place of one that no proxy uses" } else { "" }));
+            self.moves.push(format!("{item}{}", if theirs.is_some() { ", replacing one that no proxy uses" } else { "" }));
             self.writes.push(item.clone());
             self.overwritten.extend(theirs.filter(|theirs| theirs.kind == Kind::Secret).map(ToString::to_string));
         }
@@ -256,7 +256,7 @@ impl Plan {
         let acts = |item: &&&Item| item.mesh == mesh.name && (item.kind.descriptor().policy.is_some() || item.kind == Kind::MeshIdentity);
         for theirs in offered.values().filter(acts) {
             if !parts.iter().any(|own| own.key() == theirs.key() && (!own.stays() || own.content == theirs.content)) {
-                self.risks.push(format!("the global's {theirs} will hold here too"));
+                self.risks.push(format!("the global's {theirs} will also apply here"));
             }
         }
     }

@@ -136,7 +136,7 @@ impl Receiver for BatchReceiver {
             (None, _) => return Ok(()),
             (Some(from_sender::Said::Offer(offer)), State::AwaitsOffer) => self.on_offer(&offer, world)?,
             (Some(from_sender::Said::Batch(batch)), State::Collects | State::Idle) => self.on_batch(batch)?,
-            _ => return Err("a message came out of its turn".into()),
+            _ => return Err("a message arrived out of order".into()),
         };
         Ok(())
     }

@@ -197,7 +197,7 @@ impl Sender for BatchSender {
             (Some(from_receiver::Said::Hello(hello)), State::AwaitsHello) => self.on_hello(hello, world),
             (Some(from_receiver::Said::Inventory(inventory)), State::AwaitsInventory(count)) => self.on_inventory(inventory, *count),
             (Some(from_receiver::Said::Ack(ack)), _) => self.on_ack(ack),
-            _ => return Err("a message came out of its turn".into()),
+            _ => return Err("a message arrived out of order".into()),
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ const MAX_CALLS: usize = 48;
 const LONELY_TICKS: usize = 4;
 /// The answer to a health check: an `interval` of zero.
 const NO_INTERVAL: Bytes = Bytes::from_static(&[0x0a, 0]);
-const NO_QUORUM: &str = "this node of the global has no contact with a majority of its cluster";
+const NO_QUORUM: &str = "this node of the global has no contact with a quorum of its cluster";
 
 #[derive(Clone, Copy)]
 enum Method {
@@ -151,7 +151,7 @@ impl Global {
             };
             let orphans: BTreeSet<(String, String)> = world.list(Kind::ZoneInsight).filter_map(|r| orphan(r.name())).collect();
             for (zone, id) in orphans.intersection(&suspects) {
-                let why = "the node of the global that held the link has lost it";
+                let why = "the global node that had this KDS connection has lost it";
                 self.node.edit_insight(zone, false, |insight| insight.close(id, why, now())).await.ok();
             }
             suspects = orphans;
@@ -345,7 +345,7 @@ impl Global {
             Method::Sync(protocol, direction) => {
                 let end = End { lineage: call.caller.lineage.clone(), ..node.end(direction, zone) };
                 let status = self.supervise(call, receive(node, end, protocol, wire(protocol, pipe), || (), || ())).await;
-                tracing::info!(zone, "nothing more is taken from a zone: {}", status.message());
+                tracing::info!(zone, "no more resources are accepted from a zone: {}", status.message());
                 status
             }
             Method::Admin(rpc) => {

@@ -132,7 +132,7 @@ impl Node {
 
     /// Raises the alarm for a link without progress, which the error then ends.
     pub fn stalled(&self, zone: &str, what: &str) -> LinkError {
-        let why = format!("sync has stalled: no answer to {what} for {:?}; the link is made anew", self.options.patience);
+        let why = format!("sync has stalled: no answer to {what} for {:?}; reconnecting", self.options.patience);
         tracing::error!(zone, "{why}");
         self.observe(zone, Event::Stalled);
         LinkError(why)

@@ -50,7 +50,7 @@ async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire,
             }
         }
     }
-    Err("others write the same resources again and again".into())
+    Err("other writers keep changing the same resources".into())
 }
 
 async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) -> Result<(), LinkError> {

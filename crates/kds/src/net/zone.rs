@@ -166,7 +166,7 @@ impl Zone<'_> {
             let began = Instant::now();
             let (why, was_steady) = self.round(first, CONNECT[usize::from(pause == PAUSES[1])]).await;
             if !was_steady && (why != said.0 || said.1.elapsed() > REMINDER) {
-                tracing::warn!("no link to the global; the zone goes on with what it has: {why}");
+                tracing::warn!("no KDS connection to the global; the zone keeps serving its current state: {why}");
                 said = (why.clone(), Instant::now());
             }
             self.note_offline(&why).await;
@@ -194,7 +194,7 @@ impl Zone<'_> {
                     let why = self.link(address, &access, &connection, health).await;
                     if began.elapsed() > STEADY {
                         was_steady = true;
-                        tracing::warn!(address, "the link to the global has ended: {why}");
+                        tracing::warn!(address, "the KDS connection to the global has closed: {why}");
                         why
                     } else {
                         Connection::hinted(address, why)

@@ -263,7 +263,7 @@ impl Proxies {
                 let known = written.ok_or_else(|| "its provider changes".to_owned()).and_then(|(spec, bundled)| {
                     let ca = self.configure.cas.of_identity(world, resource, spec, bundled)?;
                     let is_known = terms.ca.is_empty() || terms.ca == ca.cert_pem;
-                    is_known.then_some((ca, bundled)).ok_or_else(|| "its CA is another one, which not everybody accepts yet".to_owned())
+                    is_known.then_some((ca, bundled)).ok_or_else(|| "its CA has changed, and not all proxies trust the new one yet".to_owned())
                 });
                 let (ca, bundled) = match known {
                     Ok(known) => known,

@@ -167,7 +167,7 @@ impl Plan {
                 }
                 Ok(Err(RecvError::Lagged(missed))) => {
                     // The planner missed nothing, but what became of those changes would not be known.
-                    tracing::warn!(missed, "behind the store's changes: all proxies are regenerated, all insights written again");
+                    tracing::warn!(missed, "the planner fell behind the store; regenerating all proxies and rewriting all insights");
                     self.proxies.overrun(self.taken, last);
                     for proxy in self.proxies.all() {
                         proxy.state.lock().insight_dirty = true;

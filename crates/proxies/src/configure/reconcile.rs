@@ -185,7 +185,7 @@ impl Proxies {
             Ok(Some(snapshot)) => snapshot,
             Ok(None) => return false,
             Err(_) => {
-                tracing::error!(proxy = %proxy.id, "making endpoints panicked; this is a defect, please report it with the log. Everything is made anew");
+                tracing::error!(proxy = %proxy.id, "endpoint generation panicked; this is a defect, please report it with the log. Regenerating the whole configuration");
                 return false;
             }
         };

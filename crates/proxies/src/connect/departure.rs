@@ -101,7 +101,7 @@ impl Proxies {
                     // Changed meanwhile: look again.
                     Err(ProposeError::Rejected(_)) => tokio::time::sleep(CONFLICT_PAUSE).await,
                     Err(error) => {
-                        tracing::warn!(proxy = %id, %error, "not deregistered, trying again later");
+                        tracing::warn!(proxy = %id, %error, "cannot deregister the proxy; retrying later");
                         tokio::time::sleep(RETRY).await;
                     }
                 }

@@ -36,7 +36,7 @@ impl Session for ProxySession {
         self.proxies.rejected_before(&self.proxy)
     }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
-        tracing::debug!(proxy = %self.proxy.id, type_url, ?names, "the proxy does not have what it was believed to have");
+        tracing::debug!(proxy = %self.proxy.id, type_url, ?names, "the proxy's resource versions differ from the expected ones");
         self.proxies.on_missing(&self.proxy, type_url);
     }
     fn on_sent(&self, sent: &Sent<'_>) {
@@ -85,7 +85,7 @@ impl Session for ProxySession {
         self.proxies.tell_trust(&self.proxy);
     }
     fn on_unacknowledged(&self, late: &Unacknowledged<'_>) {
-        tracing::warn!(proxy = %self.proxy.id, type_url = late.type_url, seconds = late.age.as_secs(), "the proxy does not answer a configuration");
+        tracing::warn!(proxy = %self.proxy.id, type_url = late.type_url, seconds = late.age.as_secs(), "the proxy has not acknowledged its configuration");
         self.proxies.metrics.unacknowledged(late.type_url);
         let mut state = self.proxy.state.lock();
         state.subscription.unanswered(late.type_url, late.age);

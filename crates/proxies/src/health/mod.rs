@@ -214,13 +214,13 @@ impl Proxies {
             let dataplanes = ops.len();
             match self.store.propose(Command { id: self.store.new_id(), ops }).await {
                 Ok(_) => {
-                    tracing::debug!(dataplanes, "states of inbounds written");
+                    tracing::debug!(dataplanes, "wrote the health of inbounds");
                     return true;
                 }
                 Err(ProposeError::Rejected(_)) if attempt + 1 < CONFLICT_RETRIES => tokio::time::sleep(CONFLICT_PAUSE).await,
                 Err(ProposeError::Rejected(_)) => return false,
                 Err(error) => {
-                    tracing::debug!(%error, dataplanes, "states of inbounds not written");
+                    tracing::debug!(%error, dataplanes, "cannot write the health of inbounds");
                     return true;
                 }
             }

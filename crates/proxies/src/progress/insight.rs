@@ -481,7 +481,7 @@ impl Proxies {
                 Err(error) => {
                     todo.push(puts);
                     overtaken.extend(todo.into_iter().flatten().map(|(_, streams)| streams));
-                    tracing::warn!(%error, proxies = overtaken.len(), "insights are not written, trying again later");
+                    tracing::warn!(%error, proxies = overtaken.len(), "cannot write insights; retrying later");
                     return overtaken;
                 }
             }
@@ -591,7 +591,7 @@ impl Proxies {
                 // Rejected: somebody wrote it meanwhile, so it is looked after.
                 Ok(_) | Err(ProposeError::Rejected(_)) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "insights of a control plane that is gone are not closed, trying again later");
+                    tracing::warn!(%error, "cannot close the subscriptions of a stopped control plane; retrying later");
                     break;
                 }
             }

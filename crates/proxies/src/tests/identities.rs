@@ -63,7 +63,7 @@ async fn a_replaced_ca_issues_nothing_until_it_is_accepted() {
     b.apply(ca(&new)).await;
     assert_eq!(b.named("web").unwrap(), first, "it keeps what it has");
     let _late = b.connect_with("late", &metadata("late", json!({}))).await;
-    assert!(b.named("late").unwrap_err().contains("not everybody accepts"));
+    assert!(b.named("late").unwrap_err().contains("not all proxies trust"));
     b.apply(vec![identity("/all", &new.cert_pem)]).await;
     let second = b.named("web").unwrap();
     assert!(second.0 == first.0 && second.1 != first.1 && b.named("late").is_ok());

@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
         };
         let len = u32::from_le_bytes([a, b, c, d]) as usize;
         if len > MAX_FRAME || [z1, z2, z3] != [0; 3] {
-            return Err(self.damaged("a frame has an impossible head"));
+            return Err(self.damaged("a frame has an invalid header"));
         }
         let body = self.take(len)?;
         if body.len() < len {

@@ -153,7 +153,7 @@ async fn an_archive_that_is_not_as_it_was_written_is_refused() {
     let mut longer = good.clone();
     longer.push(0);
     assert!(refused(&longer, "longer").contains("something follows its end"));
-    assert!(refused(b"PK\x03\x04 and so on, and so on", "a zip").contains("not an archive"));
+    assert!(refused(b"PK\x03\x04 and so on, and so on", "a zip").contains("not a backup"));
     let mut newer = good.clone();
     newer[8] = 9;
     assert!(refused(&newer, "newer").contains("has version 9, this program reads up to 1"));
@@ -293,7 +293,7 @@ async fn power_loss_while_recovering_keeps_the_old_directory_or_can_go_on() {
             let e = RaftStore::open(options(&disk, "/a")).await.map(|_| ()).unwrap_err().to_string();
             assert!(e.contains("run the same command again"), "operation {stop}: {e}");
             let e = restore(&mut [].as_slice(), &options(&disk, "/a")).map(|_| ()).unwrap_err().to_string();
-            assert!(e.contains("not an archive"), "{e}");
+            assert!(e.contains("not a backup"), "{e}");
             disk.process_exit();
             recover(&options(&disk, "/a")).unwrap_or_else(|e| panic!("operation {stop}: {e}"));
             resumed += 1;

@@ -213,7 +213,7 @@ impl RaftStore {
         match to {
             Some(to) if to == metrics.id => Ok(to),
             Some(to) if metrics.membership_config.get_node(&to).is_none() => Err(MembershipError::UnknownMember(to)),
-            Some(to) if !voters.contains(&to) => Err(MembershipError::Invalid(format!("node {to} has no vote, it cannot lead"))),
+            Some(to) if !voters.contains(&to) => Err(MembershipError::Invalid(format!("node {to} is a learner and cannot become the leader"))),
             Some(to) => self.hand_over(&metrics, &BTreeSet::from([to])).await,
             None => self.hand_over(&metrics, &voters).await,
         }
@@ -248,10 +248,10 @@ impl RaftStore {
         let Some(to) = ready.max_by_key(|id| (progress(metrics, *id).and_then(|p| p.matched), std::cmp::Reverse(*id))) else {
             return Err(match others().next() {
                 Some(id) => self.check_caught_up(metrics, id).err().unwrap_or(MembershipError::Busy),
-                None => MembershipError::Invalid("there is no other voter to hand over to".to_owned()),
+                None => MembershipError::Invalid("there is no other voter to transfer leadership to".to_owned()),
             });
         };
-        tracing::info!("handing over to node {to}");
+        tracing::info!("transferring leadership to node {to}");
         self.raft.trigger().transfer_leader(to).await.map_err(|e| MembershipError::Unavailable(e.to_string()))?;
         let another = |m: &Metrics| m.current_leader.is_some_and(|leader| leader != me) && !m.state.is_leader();
         match self.raft.wait(Some(self.deadline)).metrics(another, "another leader").await {
@@ -292,7 +292,7 @@ pub(crate) async fn finish_changes(raft: RaftNode, mut closing: watch::Receiver<
             () = wait => true,
         };
         if due {
-            tracing::info!("finishing a change of the voters that was begun before");
+            tracing::info!("completing an interrupted membership change");
             if let Err(e) = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await {
                 tracing::debug!("not finished yet: {e}");
             }

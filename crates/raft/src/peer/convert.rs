@@ -31,7 +31,7 @@ pub(crate) fn check_target(target: Option<&proto::Target>, me: Identity) -> Resu
     match target {
         Some(t) if t.cluster == me.cluster.0.as_slice() && t.node == me.node => Ok(()),
         Some(t) => Err(format!("this is {me}, the request is for node {} of another cluster or under another id", t.node)),
-        None => Err("the request does not say whom it is for".to_owned()),
+        None => Err("the request does not name its destination node".to_owned()),
     }
 }
 

@@ -131,14 +131,14 @@ impl Settings {
         let four = self.heartbeat.saturating_mul(4);
         if self.election.0 < four {
             doubts.push(format!(
-                "electionMin {} is below four heartbeats ({}): two lost heartbeats make an election",
+                "electionMin {} is below four heartbeats ({}): two lost heartbeats trigger an election",
                 Text(self.election.0),
                 Text(four)
             ));
         }
         if self.election.1.saturating_sub(self.election.0) < self.election.0 / 4 {
             doubts.push(format!(
-                "electionMin {} and electionMax {} are close: nodes stand at the same time and split the votes",
+                "electionMin {} and electionMax {} are close: nodes start elections at the same time and split the votes",
                 Text(self.election.0),
                 Text(self.election.1)
             ));

@@ -63,7 +63,7 @@ impl FileLog {
         }
         // From here on nothing that was durable is touched.
         if let (Some(at), Some(segment)) = (cut, inner.segments.back()) {
-            tracing::warn!("{}: cutting an incomplete record at byte {at}, it was never acknowledged", segment.path.display());
+            tracing::warn!("{}: truncating an incomplete record at byte {at}; it was never acknowledged", segment.path.display());
             segment.file.truncate(at).map_err(|e| StoreError::io("truncate", &segment.path, e))?;
         }
         if let Some(segment) = inner.segments.back() {

@@ -193,7 +193,7 @@ fn drop_cut_settings(dir: &Path) -> Result<()> {
     let path = dir.join(SETTINGS_FILE);
     if fs::metadata(&path).is_ok_and(|m| m.len() <= CUT_SETTINGS) {
         fs::remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;
-        tracing::info!("{}: cut by a power loss, written anew; it holds sled's settings and no data", path.display());
+        tracing::info!("{}: truncated by a power loss and recreated; it holds sled's settings and no data", path.display());
     }
     Ok(())
 }
