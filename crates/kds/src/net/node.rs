@@ -177,7 +177,7 @@ impl Node {
         if self.direction == Direction::ToGlobal {
             return Ok(usize::MAX);
         }
-        if self.snapshots.borrow().position.index < self.options.store.world().index() {
+        if self.snapshots.borrow().position().index < self.options.store.world().index() {
             self.refresh().await?;
         }
         Ok((self.options.max_stored)().saturating_sub(self.snapshots.borrow().zone_bytes()))
