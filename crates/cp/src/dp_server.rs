@@ -49,7 +49,6 @@ pub struct DpServer {
     zone: String,
     identity: Identity,
     load: Load,
-    proxies: Arc<Proxies>,
     lookups: Arc<Semaphore>,
     ads: ikada_xds::Ads<ProxySource>,
     /// `None` = `dpServer.hds.enabled` is false.
@@ -74,7 +73,6 @@ impl DpServer {
             zone,
             identity,
             load: proxies.load(),
-            proxies: proxies.clone(),
             lookups: Arc::new(Semaphore::new(LOOKUPS)),
             ads: ikada_xds::service(Arc::new(ProxySource(proxies)), xds),
             hds,
