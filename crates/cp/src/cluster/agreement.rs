@@ -9,6 +9,7 @@ use super::{
 };
 use arc_swap::ArcSwap;
 use ikada_admission::zones::GlobalAccess;
+use ikada_api::auth::AnonymousAccess;
 use ikada_config::{
     Config,
     shared::{self, GLOBAL_ADDRESS, SharedValues},
@@ -44,7 +45,7 @@ type Listener = Box<dyn Fn(&Config) + Send>;
 #[derive(Default)]
 struct State {
     /// What the current configuration was computed from.
-    inputs: Option<(Vec<Member>, Identity)>,
+    inputs: Option<(Vec<Member>, Identity, bool)>,
     differences: Vec<String>,
     listeners: Vec<Listener>,
 }
@@ -157,11 +158,12 @@ impl Agreement {
         let (world, node) = (self.store.world(), self.store.node_id());
         let mut members = self.members(&world);
         members.iter_mut().filter(|member| member.id == node).for_each(|member| member.record = Some(self.record.clone()));
-        let inputs = (members, Identity::of_cluster(&world, &self.record.identity, node));
+        let is_joining = self.own.raft.join.is_some() && !instances::has_run(&world, node);
+        let inputs = (members, Identity::of_cluster(&world, &self.record.identity, node), is_joining);
         if state.inputs.as_ref() == Some(&inputs) {
             return;
         }
-        let (members, identity) = &inputs;
+        let (members, identity, _) = &inputs;
         let others: Vec<&Record> = members.iter().filter(|member| member.id != node).filter_map(|member| member.record.as_ref()).collect();
         // A node that does not belong to this zone or global does not serve, and has no say.
         let others: Vec<&Record> = others.into_iter().filter(|record| record.identity == *identity).collect();
@@ -176,6 +178,10 @@ impl Agreement {
                 }
                 config.inherit(inherited(&self.own.multizone.dialing.addresses, &others));
             }
+        }
+        // A node that is still catching up does not know yet what the others require.
+        if is_joining {
+            config.api.anonymous_access = AnonymousAccess::None;
         }
         let config = Arc::new(config);
         self.current.store(config.clone());

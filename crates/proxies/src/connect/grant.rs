@@ -74,6 +74,17 @@ impl Grant {
         ))
     }
 
+    /// Whether the stream would still be accepted after another node of the cluster has brought stricter settings.
+    pub fn check_settings(&self, requires_token: bool, uses_secrets: bool) -> Result<(), String> {
+        if requires_token && self.token_id.is_none() {
+            return Err("the cluster requires tokens now, and this stream was opened without a token check".to_owned());
+        }
+        match &self.signing_key {
+            Some(key) if !uses_secrets => Err(format!("the cluster no longer accepts tokens of the stored signing key {:?}", key.name())),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the token is still good. Its expiry does not matter, because an open stream outlives that, as in Kuma.
     pub fn check_token(&self, world: &World, revoked: &Revocations) -> Result<(), String> {
         if self.token_id.as_deref().is_some_and(|id| revoked.contains(id)) {

@@ -5,12 +5,14 @@ use ikada_config::{Config, ProxyAuth};
 use ikada_model::Mode;
 
 /// The authentication settings that apply now.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Required {
     /// The mode, which decides whose keys sign zone tokens.
     pub mode: Mode,
     /// Dataplanes must bring a token.
     pub dataplane_token: bool,
+    /// The stored signing keys of dataplane tokens count.
+    pub dataplane_token_secrets: bool,
     /// Zone ingresses and egresses must bring a token.
     pub zone_token: bool,
     /// The stored signing keys of zone tokens count.
@@ -24,6 +26,7 @@ impl Required {
         Required {
             mode: options.mode,
             dataplane_token: options.require_token,
+            dataplane_token_secrets: options.token_keys.secrets,
             zone_token: zone_proxies.require_token,
             zone_token_secrets: zone_proxies.token_keys.secrets,
         }
@@ -36,14 +39,19 @@ impl Proxies {
         *self.required.lock()
     }
 
-    /// Applies the authentication settings of this configuration from now on.
+    /// Applies the authentication settings of this configuration from now on, and closes the streams that they do not allow.
     pub fn require(&self, config: &Config) {
-        *self.required.lock() = Required {
+        let required = Required {
             mode: config.mode,
             dataplane_token: config.dp.as_ref().is_none_or(|dp| dp.dp_auth == ProxyAuth::Token),
+            dataplane_token_secrets: config.dp.as_ref().is_none_or(|dp| dp.token_keys.secrets),
             zone_token: config.zone_proxies.require_token,
             zone_token_secrets: config.zone_proxies.token_keys.secrets,
         };
-        self.connect.keys.use_secrets(config.dp.as_ref().is_none_or(|dp| dp.token_keys.secrets));
+        self.connect.keys.use_secrets(required.dataplane_token_secrets);
+        let before = std::mem::replace(&mut *self.required.lock(), required);
+        if before != required {
+            self.enforce_all_grants();
+        }
     }
 }

@@ -36,7 +36,7 @@ impl Proxies {
         changed.filter_map(|id| self.connected(&id)).for_each(|proxy| self.enforce_grant(&proxy));
     }
 
-    fn enforce_all_grants(&self) {
+    pub(crate) fn enforce_all_grants(&self) {
         self.all().iter().for_each(|proxy| self.enforce_grant(proxy));
         self.health.end_streams_where(|id, grant| self.check_grant(id, grant).err());
     }
@@ -54,6 +54,12 @@ impl Proxies {
     pub(crate) fn check_grant(&self, id: &ProxyId, grant: &Grant) -> Result<(), Status> {
         let world = self.store.world();
         let scope = if id.kind == ProxyKind::Dataplane { KeyScope::Dataplane { mesh: id.mesh.to_string() } } else { KeyScope::Zone };
+        let required = self.required();
+        match id.kind {
+            ProxyKind::Dataplane => grant.check_settings(required.dataplane_token, required.dataplane_token_secrets),
+            _ => grant.check_settings(required.zone_token, required.zone_token_secrets),
+        }
+        .map_err(refused)?;
         grant.check_token(&world, &self.connect.keys.revocations(&world, &scope)).map_err(refused)?;
         world.get(&id.key()).map_or(Ok(()), |stored| grant.check_role(stored, Some(stored))).map_err(refused)
     }

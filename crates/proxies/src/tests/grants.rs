@@ -128,6 +128,25 @@ async fn open_streams_end_when_their_grant_is_withdrawn() {
 }
 
 #[tokio::test]
+async fn open_streams_end_when_the_cluster_gets_stricter() {
+    let config = |env: &[(&str, &str)]| {
+        let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        ikada_config::Config::load(None, env, &ikada_config::Flags::default()).unwrap().0
+    };
+    let b = bench().await;
+    b.proxies.require(&config(&[("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none")]));
+    connect(&b, &resource("unchecked"), "").await.unwrap();
+    b.proxies.require(&config(&[]));
+    connect(&b, &resource("checked"), &token(&b, json!({"Mesh": "default"}))).await.unwrap();
+    assert!(b.proxy("unchecked").handle.is_ended() && !b.proxy("checked").handle.is_ended());
+
+    let valid = token(&b, json!({"Mesh": "default"}));
+    b.proxies.require(&config(&[("KUMA_DP_SERVER_AUTHN_DP_PROXY_DP_TOKEN_VALIDATOR_USE_SECRETS", "false")]));
+    assert!(b.proxy("checked").handle.is_ended());
+    assert!(connect(&b, &resource("late"), &valid).await.is_err());
+}
+
+#[tokio::test]
 async fn a_credential_is_checked_from_the_headers_alone() {
     let b = bench().await;
     for claims in [json!({"Mesh": "default", "Name": "web"}), json!({})] {
