@@ -23,6 +23,8 @@ const UNSET: &str = "unset";
 const BY_PROTOCOL: &[(Kind, &str, &[&str])] = &[
     (Kind::MeshHTTPRoute, "rules", HTTP),
     (Kind::MeshTimeout, "default.http", HTTP),
+    (Kind::MeshTimeout, "default.http.maxStreamDuration", &["http", "http2"]),
+    (Kind::MeshTimeout, "default.http.maxConnectionDuration", &["http", "http2"]),
     (Kind::MeshRetry, "default.http", &["http", "http2"]),
     (Kind::MeshRetry, "default.grpc", &["grpc"]),
     (Kind::MeshRetry, "default.tcp", &["tcp"]),
@@ -57,11 +59,16 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
         };
         // A TCP health check stands in for a disabled check of the destination's own protocol.
         let falls_back = ["default.http.disabled", "default.grpc.disabled"].iter().any(|path| field(written, path) == Some(&Value::Bool(true)));
+        let mut named: Vec<&str> = Vec::new();
         for (_, path, needed) in BY_PROTOCOL.iter().filter(|(of, path, _)| *of == kind && field(written, path).is_some()) {
             let is_tcp_check = kind == Kind::MeshHealthCheck && *path == "default.tcp";
             if needed.iter().any(|protocol| protocols.contains(protocol)) || (is_tcp_check && falls_back) {
                 continue;
             }
+            if named.iter().any(|outer| path.starts_with(outer)) {
+                continue;
+            }
+            named.push(path);
             let hint = if is_tcp_check { ". To use a TCP check for HTTP or gRPC, set http.disabled or grpc.disabled" } else { "" };
             let spoken = protocols.iter().copied().collect::<Vec<_>>().join(" or ");
             let message = format!("this applies only to the protocol {}, and the protocol of the destination is {spoken}{hint}", needed.join(" or "));

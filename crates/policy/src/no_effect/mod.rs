@@ -30,7 +30,7 @@ const MAX_WARNINGS: usize = 100;
 /// Whether [`warnings`] has checks for this kind.
 pub fn is_checked(kind: Kind) -> bool {
     let is_legacy_policy = matches!(kind, Kind::TrafficPermission | Kind::FaultInjection | Kind::RateLimit);
-    kind == Kind::Dataplane || is_legacy_policy || kind.is_target_ref_policy() || kind.descriptor().is_destination()
+    matches!(kind, Kind::Dataplane | Kind::MeshIdentity) || is_legacy_policy || kind.is_target_ref_policy() || kind.descriptor().is_destination()
 }
 
 /// One warning for each part of `resource` that has no effect in `world`. Each begins with the path of its field.
@@ -42,6 +42,7 @@ pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<String> {
         Kind::MeshService => services::mesh_service(&check),
         Kind::MeshMultiZoneService => services::multi_zone_service(&check),
         Kind::MeshExternalService => services::external_service(&check),
+        Kind::MeshIdentity => proxies::identity(&check),
         Kind::TrafficPermission | Kind::FaultInjection | Kind::RateLimit => proxies::legacy_policy(&check),
         _ => {}
     }

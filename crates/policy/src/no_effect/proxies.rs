@@ -10,7 +10,11 @@ use crate::{
     select::{labels_match, route_by_display_name, tags_match},
     spec::tags_of,
 };
-use ikada_model::{Kind, Resource, TargetRef, TargetRefKind, kind::EgressRole, kinds::external_service::ExternalService};
+use ikada_model::{
+    Kind, Resource, Tags, TargetRef, TargetRefKind, kind::EgressRole, kinds::external_service::ExternalService, policy::target_ref::ProxyType,
+};
+use serde::Deserialize;
+use serde_json::Value;
 use std::sync::Arc;
 
 /// Parts of a `rules` or `from` item that apply only to HTTP inbounds.
@@ -35,9 +39,19 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
     }
     if selected(check, spec, |_, _| true) {
         inbound_items(check, spec);
-    } else if spec.target_ref.kind != TargetRefKind::Mesh {
+        if kind == Kind::MeshPassthrough && !selected(check, spec, |proxy, _| may_be_transparent(check, proxy)) {
+            check.warn("spec", "a MeshPassthrough applies only to transparent proxies, and it selects none");
+        }
+    } else if spec.target_ref.kind != TargetRefKind::Mesh || spec.target_ref.proxy_types.as_deref() == Some(&[ProxyType::Gateway]) {
         check.warn("spec.targetRef", &why_none_is_selected(check, spec));
     }
+}
+
+/// A proxy may declare transparent proxying when it connects, so one that has never connected counts.
+fn may_be_transparent(check: &Check<'_>, proxy: &Proxy<'_>) -> bool {
+    let features = check.find(Kind::DataplaneInsight, proxy.resource.name()).and_then(|insight| field(insight.spec.value(), "metadata.features"));
+    let declares_it = |features: &Vec<Value>| features.iter().any(|feature| feature == "feature-transparent-proxy-in-dataplane-metadata");
+    proxy.dataplane.networking.transparent_proxying.is_some() || features.and_then(Value::as_array).is_none_or(declares_it)
 }
 
 /// A ZoneEgress applies some kinds by the tags of the ExternalService that is called.
@@ -79,6 +93,7 @@ fn why_none_is_selected(check: &Check<'_>, spec: &PolicySpec) -> String {
                 check.why_not_found(Kind::Dataplane, target)
             }
         }
+        TargetRefKind::Mesh => "the mesh has no gateway".to_owned(),
         TargetRefKind::MeshGateway => "builtin gateways are not supported, so it selects no proxy".to_owned(),
         TargetRefKind::MeshHTTPRoute if route_by_display_name(check.world, check.resource.mesh(), &target.name).is_none() => {
             check.why_not_found(Kind::MeshHTTPRoute, target)
@@ -122,5 +137,14 @@ pub(super) fn legacy_policy(check: &Check<'_>) {
     let destinations = legacy::destinations(check.resource).enumerate().map(|(i, tags)| ("destinations", i, tags));
     for (list, i, tags) in sources.chain(destinations).filter(|(.., tags)| tags.values().any(|value| value != "*")) {
         check.require_tags(&format!("{list}[{i}].match"), tags);
+    }
+}
+
+/// Checks the selector of a MeshIdentity.
+pub(super) fn identity(check: &Check<'_>) {
+    let path = "selector.dataplane.matchLabels";
+    let labels = field(check.resource.spec.value(), path).and_then(|labels| Tags::deserialize(labels).ok()).unwrap_or_default();
+    if !labels.is_empty() && !check.all(Kind::Dataplane).any(|dataplane| labels_match(&labels, &dataplane.labels)) {
+        check.warn(&format!("spec.{path}"), &format!("no Dataplane has the labels {}", pairs(&labels)));
     }
 }

@@ -9,23 +9,25 @@ use crate::{
     Backend,
     backend::{is_real, of_global},
     find_by_kri, resolve_backend_ref, resolve_port,
+    select::labels_match,
 };
 use ikada_model::{
-    BackendRef, Kind,
+    BackendRef, Kind, Resource, TargetRef, TargetRefKind,
     kinds::{
+        mesh_external_service::MeshExternalService,
         mesh_http_route::{FilterType, MeshHTTPRoute, Rule},
         mesh_tcp_route::MeshTCPRoute,
     },
 };
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 pub(super) fn check(check: &Check<'_>) {
     let spec = check.resource.spec.value();
     match check.resource.kind() {
         Kind::MeshHTTPRoute => {
             for (i, to) in MeshHTTPRoute::deserialize(spec).unwrap_or_default().to().iter().enumerate() {
-                to.rules.iter().enumerate().for_each(|(j, rule)| http_rule(check, &format!("spec.to[{i}].rules[{j}]"), rule));
+                to.rules.iter().enumerate().for_each(|(j, rule)| http_rule(check, &format!("spec.to[{i}].rules[{j}]"), &to.target_ref, rule));
             }
         }
         Kind::MeshTCPRoute => {
@@ -38,7 +40,7 @@ pub(super) fn check(check: &Check<'_>) {
     }
 }
 
-fn http_rule(check: &Check<'_>, path: &str, rule: &Rule) {
+fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule) {
     for (i, matcher) in rule.matches.iter().enumerate() {
         let mut seen = BTreeSet::new();
         for (j, header) in matcher.headers.iter().flatten().enumerate().filter(|(_, header)| !seen.insert(&header.name)) {
@@ -60,8 +62,21 @@ fn http_rule(check: &Check<'_>, path: &str, rule: &Rule) {
             && let Err(why) = resolve(check, &mirror.backend_ref, false)
         {
             check.warn(&format!("{path}.requestMirror.backendRef"), &format!("{why}, so no request is mirrored"));
+        } else if filter.filter_type == FilterType::UrlRewrite && filter.url_rewrite.as_ref().is_some_and(|rewrite| rewrite.hostname.is_some()) {
+            let mut targets = refs.iter().map(|r| &r.target_ref).chain(refs.is_empty().then_some(destination));
+            if targets.any(|target| is_external_by_dns(check, target)) {
+                check.warn(&format!("{path}.urlRewrite.hostname"), "the egress replaces the host with the DNS name of the external endpoint");
+            }
         }
     }
+}
+
+/// The reference means a MeshExternalService that has an endpoint with a DNS name.
+fn is_external_by_dns(check: &Check<'_>, target: &TargetRef) -> bool {
+    let is_meant = |r: &Resource| if target.labels.is_empty() { r.display_name() == target.name } else { labels_match(&target.labels, &r.labels) };
+    let services = check.all(Kind::MeshExternalService).filter(|r| is_meant(r)).filter_map(|r| r.view::<MeshExternalService>());
+    target.kind == TargetRefKind::MeshExternalService
+        && services.flat_map(|service| service.endpoints.iter().flatten()).any(|endpoint| endpoint.address.parse::<IpAddr>().is_err())
 }
 
 fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool) {

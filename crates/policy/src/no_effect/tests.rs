@@ -24,7 +24,10 @@ fn east(mesh: Value) -> World {
         all.push(of_east(Kind::MeshService, name, json!({"ports": [{"port": port, "name": "main", "appProtocol": protocol}]})));
     }
     let synced = json!({"kuma.io/origin": "global", "kuma.io/display-name": "pay"});
-    all.push(resource(Kind::MeshExternalService, "pay-8c4f", synced, json!({"match": {"port": 443, "protocol": "http"}})));
+    let pay = json!({"match": {"port": 443, "protocol": "http"}, "endpoints": [{"address": "pay.example", "port": 443}]});
+    all.push(resource(Kind::MeshExternalService, "pay-8c4f", synced, pay));
+    all.push(of_east(Kind::MeshService, "ledger", json!({"ports": [{"port": 80, "appProtocol": "grpc"}]})));
+    all.push(of_east(Kind::DataplaneInsight, "db", json!({"metadata": {"features": ["feature-embedded-dns"]}})));
     crate::testing::world(all)
 }
 
@@ -81,6 +84,10 @@ fn each_backend_that_leads_nowhere_is_named() {
 fn filters_without_effect_are_named() {
     let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"kind": "MeshService", "name": "copy", "port": 80}}});
     expect(Kind::MeshHTTPRoute, route(json!({"filters": [mirror]})), &["no request is mirrored"]);
+    let host = json!([{"type": "URLRewrite", "urlRewrite": {"hostname": "a.example"}}]);
+    expect(Kind::MeshHTTPRoute, route(json!({"filters": host})), &[]);
+    let external = json!([{"kind": "MeshExternalService", "name": "pay"}]);
+    expect(Kind::MeshHTTPRoute, route(json!({"filters": host, "backendRefs": external})), &["the egress replaces the host"]);
     let filters = json!([{"type": "URLRewrite", "urlRewrite": {}}, {"type": "RequestRedirect", "requestRedirect": {}, "urlRewrite": {}}]);
     let conf = json!({"filters": filters, "backendRefs": [service("web")]});
     expect(
@@ -115,7 +122,9 @@ fn a_name_of_another_control_plane_gets_a_hint() {
 #[test]
 fn settings_for_another_protocol_are_named() {
     expect(Kind::MeshRetry, to(service("web"), json!({"http": {}, "grpc": {}})), &["default.grpc: this applies only to the protocol grpc"]);
-    expect(Kind::MeshTimeout, to(service("db"), json!({"http": {}})), &["the protocol of the destination is tcp"]);
+    let timeouts = json!({"http": {"requestTimeout": "1s", "maxStreamDuration": "1s"}});
+    expect(Kind::MeshTimeout, to(service("db"), timeouts.clone()), &["the protocol of the destination is tcp"]);
+    expect(Kind::MeshTimeout, to(service("ledger"), timeouts), &["default.http.maxStreamDuration"]);
     expect(Kind::MeshHealthCheck, to(service("web"), json!({"tcp": {}})), &["set http.disabled"]);
     expect(Kind::MeshHealthCheck, to(service("web"), json!({"tcp": {}, "http": {"disabled": true}})), &[]);
     let fault = |name: &str| json!({"targetRef": {"kind": "Dataplane", "name": name}, "rules": [{"default": {"http": [{}]}}]});
@@ -129,6 +138,9 @@ fn selectors_of_proxies_and_clients_are_checked() {
     expect(Kind::MeshTimeout, on(json!({"kind": "Dataplane", "labels": {"app": "wbe"}})), &["no Dataplane has the labels app=wbe"]);
     expect(Kind::MeshTimeout, on(json!({"kind": "Dataplane", "name": "web", "sectionName": "81"})), &["an inbound named \"81\""]);
     expect(Kind::MeshTimeout, on(json!({"kind": "MeshSubset", "tags": {"version": "v2"}})), &["by the tags version=v2"]);
+    expect(Kind::MeshTimeout, on(json!({"kind": "Mesh", "proxyTypes": ["Gateway"]})), &["no gateway"]);
+    expect(Kind::MeshPassthrough, json!({"targetRef": {"kind": "Dataplane", "name": "db"}, "default": {}}), &["only to transparent proxies"]);
+    expect(Kind::MeshIdentity, json!({"selector": {"dataplane": {"matchLabels": {"app": "wbe"}}}}), &["app=wbe"]);
     let deny = json!({"from": [{"targetRef": service("wbe"), "default": {"action": "Deny"}}]});
     expect(Kind::MeshTrafficPermission, deny.clone(), &["from[0].targetRef: no proxy has the tags kuma.io/service=wbe"]);
     let deny = of_east(Kind::MeshTrafficPermission, "new", deny);
