@@ -184,6 +184,11 @@ fn envoy_accepts_what_policies_add_up_to() {
     };
     let world = with(&base, &retry("mesh", json!({"maxInterval": "250ms"})));
     batch.add("a base interval above another policy's maximum", &with(&world, &retry("app", json!({"baseInterval": "1s"}))));
+    let backends = vec![json!({"kind": "MeshService", "name": "web", "port": 80, "weight": i32::MAX}); 3];
+    let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": backends}});
+    let route = body(json!({"type": "MeshHTTPRoute", "spec": {"to": [{"targetRef": {"kind": "MeshService", "name": "web"}, "rules": [rule]}]}}));
+    assert!(write(&base, &route).is_err());
+    batch.add("stored weights that overflow", &with(&base, &route));
     assert_eq!(batch.rejected(), Vec::<String>::new());
 }
 

@@ -51,6 +51,8 @@ spec:
     - {type: Domain, value: "d{n}.example.com", protocol: tls}
     - {type: Domain, value: "h{n}.example.com", protocol: http}
     - {type: Domain, value: "*.w{n}.example.com", port: 8080, protocol: http}
+    - {type: Domain, value: "*.t{n}.example.com", port: 443, protocol: tls}
+    - {type: Domain, value: "*.g{n}.example.com", port: 9090, protocol: grpc}
     - {type: IP, value: 192.0.2.7, port: "#n", protocol: tcp}
     - {type: CIDR, value: 198.51.100.0/24, port: 3306, protocol: mysql}
 ---

@@ -35,7 +35,11 @@ impl Split {
     /// Cluster names and weights. The failing share goes to a cluster that no proxy has.
     pub(super) fn clusters(&self) -> Vec<(String, u32)> {
         let failing = (self.unresolved > 0).then(|| (UNRESOLVED_BACKEND.to_owned(), self.unresolved));
-        self.found.iter().map(|(destination, weight)| (destination.cluster.clone(), *weight)).chain(failing).collect()
+        let all = self.found.iter().map(|(destination, weight)| (destination.cluster.clone(), *weight)).chain(failing);
+        // Envoy rejects weights whose sum has more than 32 bits. Only a policy that was stored without that check has such.
+        let sum: u64 = all.clone().map(|(_, weight)| u64::from(weight)).sum();
+        let divisor = if sum > u64::from(u32::MAX) { u32::try_from(sum >> 30).unwrap_or(u32::MAX) } else { 1 };
+        all.map(|(name, weight)| (name, weight.div_ceil(divisor))).collect()
     }
 
     pub(super) fn into_destinations(self) -> impl Iterator<Item = Arc<Destination>> {

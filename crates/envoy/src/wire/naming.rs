@@ -75,13 +75,17 @@ pub(crate) fn self_inbound(section: &str) -> String {
     format!("self_inbound_dp_{section}")
 }
 
-/// SNI of a legacy destination: `<service>{k=v,…}` with the mesh among the tags.
+/// TLS has no room for a longer server name.
+const MAX_SNI_BYTES: usize = 255;
+
+/// SNI of a legacy destination: `<service>{k=v,…}` with the mesh among the tags. One that Envoy would reject is replaced by its hash.
 pub(crate) fn legacy_sni(tags: &BTreeMap<String, String>, mesh: &str) -> String {
     let mut all: BTreeMap<&str, &str> = tags.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
     let service = all.remove(ikada_model::labels::TAG_SERVICE).unwrap_or_default();
     all.insert("mesh", mesh);
     let list: Vec<String> = all.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    format!("{service}{{{}}}", list.join(","))
+    let sni = format!("{service}{{{}}}", list.join(","));
+    if sni.len() <= MAX_SNI_BYTES && !sni.contains('\0') { sni } else { format!("a{:016x}.subset", fnv1a64(&[&sni])) }
 }
 
 /// SNI of a real destination in its resource form: `a<16 hex>.<name>.<port>.<mesh>.<abbreviation>`, with name and mesh longer than 62
@@ -126,6 +130,8 @@ mod tests {
         assert!(resource_sni(&"n".repeat(80), 1, "m", "ms").contains(&format!(".{}x.1.", "n".repeat(62))));
         let tags = |t: &[(&str, &str)]| t.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         assert_eq!(legacy_sni(&tags(&[("kuma.io/service", "backend")]), "default"), "backend{mesh=default}");
+        let long = |version: &str| legacy_sni(&tags(&[("kuma.io/service", &"b".repeat(250)), ("version", version)]), "default");
+        assert!(long("v1").len() <= MAX_SNI_BYTES && long("v1") != long("v2"));
         let east = tags(&[("kuma.io/service", "backend"), ("kuma.io/zone", "east")]);
         assert_eq!(legacy_sni(&east, "default"), "backend{kuma.io/zone=east,mesh=default}");
     }

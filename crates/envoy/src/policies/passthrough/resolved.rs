@@ -58,7 +58,8 @@ impl Resolver {
     /// A cluster that leads to the host that [`Resolver::http_filter`] or [`Resolver::sni_filter`] has resolved.
     pub(super) fn cluster_on_demand(self, name: &str) -> ClusterItem {
         let cache = ClusterImplementationSpecifier::DnsCacheConfig(self.cache());
-        let config = ClusterConfig { cluster_implementation_specifier: Some(cache), ..Default::default() };
+        // These clusters originate no TLS. Without the flag, Envoy rejects one that has HTTP options but no SAN validation.
+        let config = ClusterConfig { cluster_implementation_specifier: Some(cache), allow_insecure_cluster_options: true, ..Default::default() };
         let kind = CustomClusterType { name: "envoy.clusters.dynamic_forward_proxy".to_owned(), typed_config: Some(pack(&config)) };
         let mut item = ClusterItem::new(name, DiscoveryType::Static, ProxyPart::System);
         item.cluster.cluster_discovery_type = Some(ClusterDiscoveryType::ClusterType(kind));
