@@ -91,4 +91,5 @@ mesh: default
 name: mesh-ingress
 networking:
   address: 192.0.2.12
+  inbound: []
   listeners: [{type: ZoneIngress, address: 192.0.2.12, port: 10003}]

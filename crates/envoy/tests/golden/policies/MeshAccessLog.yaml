@@ -7,6 +7,11 @@ spec:
     default:
       backends:
       - {type: File, file: {path: /var/log/ledger.log, format: {type: Plain, plain: "%KUMA_SOURCE_SERVICE% %BYTES_SENT%"}}}
+---
+type: MeshAccessLog
+mesh: default
+name: golden-inbound
+spec:
   rules:
   - default:
       backends:

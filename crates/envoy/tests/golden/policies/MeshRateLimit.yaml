@@ -2,6 +2,7 @@ type: MeshRateLimit
 mesh: default
 name: golden
 spec:
+  targetRef: {kind: Dataplane, labels: {app: shop}}
   rules:
   - default:
       local:
