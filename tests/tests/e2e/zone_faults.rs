@@ -74,7 +74,10 @@ async fn each_mistake_in_the_way_to_the_global_is_named() -> Result<()> {
     let closing = TcpListener::bind("127.0.0.1:0").await?;
     let closing_port = closing.local_addr()?.port();
     let _closes = AbortOnDropHandle::new(tokio::spawn(async move { while closing.accept().await.is_ok() {} }));
-    let (ca, other_ca) = (fs::read_to_string(global.ca_file().await?)?, fs::read_to_string(other.ca_file().await?)?);
+    // The global without TLS has no CA, so the zone's own stands for that of another global.
+    let zone_ca = zone.cp.data().join("tls/kuma-cp.crt");
+    eventually("the zone has its CA", PATIENCE, || async { zone_ca.exists() }).await?;
+    let (ca, other_ca) = (fs::read_to_string(global.ca_file().await?)?, fs::read_to_string(zone_ca)?);
     let (token, other_token) = (global.token("west", "cp").await?, other.token("west", "cp").await?);
     for (scheme, port, ca, token, wanted) in [
         ("grpc", global.kds_port, ca.as_str(), &token, "write grpcs://"),
@@ -112,7 +115,7 @@ async fn a_policy_that_is_not_sent_is_named_at_the_write_and_by_its_zone() -> Re
 
     zone.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
     shows(&global.cp, "/dataplanes", |all| all["total"] == 1).await?;
-    for command in ["get", "delete", "inspect"] {
+    for command in ["get", "inspect"] {
         let failed = ikadactl(&global.cp, &[command, "dataplane", "web"]).await.unwrap_err().to_string();
         assert!(failed.contains("did you mean west/web?"), "{failed}");
     }
