@@ -141,9 +141,11 @@ where
         // The message holds its share of the budget until the node is admitted, because its decoded form is kept until then.
         let _reserved = first.clone();
         let (node, first) = P::read(first).map_err(Some)?;
-        let Some(node) = node.filter(|n| !n.id.is_empty()) else {
+        let Some(mut node) = node.filter(|n| !n.id.is_empty()) else {
             return Err(Some(Status::invalid_argument("the first request of a stream must carry the node and its id")));
         };
+        // Nobody reads the list of extensions, which is nearly all of a real request. Thousands of streams may wait for their registration.
+        node.extensions = Vec::new();
         let credential = credential.map_err(Some)?;
         let handle = StreamHandle::default();
         let node_id = node.id.as_str().into();

@@ -92,7 +92,7 @@ impl Source for Fake {
         if open.credential.as_deref() == Some("bad") {
             return Err(Status::unauthenticated("authentication failed: bad token"));
         }
-        assert!(open.peer.is_some());
+        assert!(open.peer.is_some() && open.node.extensions.is_empty());
         if let Some(old) = self.active.lock().unwrap().insert(open.node.id.clone(), open.handle) {
             old.end(Status::aborted("a newer stream of this proxy took over"));
         }
@@ -210,7 +210,7 @@ pub async fn connect(address: SocketAddr) -> AggregatedDiscoveryServiceClient<to
 }
 
 pub fn node(id: &str) -> Option<Node> {
-    Some(Node { id: id.to_owned(), ..Default::default() })
+    Some(Node { id: id.to_owned(), extensions: vec![Default::default()], ..Default::default() })
 }
 
 fn detail(message: &str) -> Option<rpc::Status> {
