@@ -309,7 +309,8 @@ mod tests {
     use serde_json::{Value, json};
 
     fn violations(conf: Value) -> String {
-        let spec = decode::default_spec(Kind::MeshMetric, &json!({"default": conf}));
+        let written = json!({"default": conf});
+        let spec = decode::default_spec(Kind::MeshMetric, &written);
         decode::validate(Kind::MeshMetric, "default", "m", &Labels::new(), &spec).iter().map(ToString::to_string).collect()
     }
 
