@@ -4,6 +4,10 @@ trap 'kill -KILL $(jobs -p) 2> /dev/null || true' EXIT
 trap 'echo "failed: $BASH_COMMAND"' ERR
 declare -A control_planes
 
+# A busy test machine must not cause elections between two commands. New clusters then skip the wait that grows with these timeouts.
+export IKADA_RAFT_PROFILE=custom IKADA_RAFT_HEARTBEAT=200ms IKADA_RAFT_ELECTION_MIN=4s IKADA_RAFT_ELECTION_MAX=5s IKADA_RAFT_PROPOSAL_DEADLINE=30s
+export IKADA_RAFT_NEW_CLUSTER=true
+
 systemctl() {
   case "$*" in
     "enable --now ikada-cp" | "start ikada-cp")
