@@ -27,7 +27,7 @@ const MESH: &[&str] = &[
     "mesh/identities",
 ];
 const CLUSTER: &[&str] = &["operate/cluster", "operate/upgrade", "operate/tuning", "security/encryption", "operate/backup"];
-const ZONES: &[&str] = &["multizone/setup", "multizone/traffic"];
+const ZONES: &[&str] = &["multizone/setup", "multizone/traffic", "multizone/recovery"];
 
 /// The machine of blocks that name none.
 const LOCAL: &str = "local";

@@ -35,6 +35,11 @@ fn written_pages() -> Vec<Page> {
     Page::all("").into_iter().filter(is_written).collect()
 }
 
+/// Returns the text of the Rust files that `filter` selects.
+fn sources(filter: impl Fn(&str) -> bool) -> String {
+    files("").iter().filter(|path| path.ends_with(".rs") && filter(path)).map(|path| fs::read_to_string(workspace().join(path)).unwrap()).collect()
+}
+
 fn assert_none(what: &str, found: &[String]) {
     assert!(found.is_empty(), "{what}:\n{}", found.join("\n"));
 }
@@ -75,8 +80,7 @@ fn pages_named_in_code_and_help_exist() {
 
 #[test]
 fn source_files_and_tests_named_in_the_manual_exist() {
-    let sources = files("").into_iter().filter(|path| path.ends_with(".rs")).map(|path| fs::read_to_string(workspace().join(path)).unwrap());
-    let sources: String = sources.collect();
+    let sources = sources(|_| true);
     let mut missing = Vec::new();
     for page in written_pages().iter().filter(|page| page.path == "ARCHITECTURE.md" || page.path.starts_with("docs/")) {
         for span in page.code_spans() {
@@ -88,6 +92,15 @@ fn source_files_and_tests_named_in_the_manual_exist() {
         }
     }
     assert_none("files and tests that do not exist", &missing);
+}
+
+#[test]
+fn messages_on_the_troubleshooting_page_are_in_the_code() {
+    let code = sources(|path| path.starts_with("crates/") && path.contains("/src/"));
+    let page = Page::read("docs/operate/troubleshoot.md");
+    let first_cells = page.prose.lines().filter(|line| line.starts_with("| `")).filter_map(|row| row.split('|').nth(1));
+    let parts = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).flat_map(|message| message.split(['…', '"']));
+    assert_none("messages that no program prints", &parts.map(str::trim).filter(|part| !code.contains(part)).map(str::to_owned).collect::<Vec<_>>());
 }
 
 #[test]
