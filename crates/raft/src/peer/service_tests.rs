@@ -114,7 +114,8 @@ async fn a_snapshot_is_answered_when_the_disk_has_what_is_in_it() {
 }
 
 /// Entries that wait for a disk with space would hold up votes and heartbeats behind them, and the stop of the node.
-#[tokio::test]
+/// The clock is paused, because the node is the only voter and would elect itself again on a busy machine.
+#[tokio::test(start_paused = true)]
 async fn a_follower_with_a_full_disk_refuses_entries_and_answers_the_rest() {
     let disk = ScriptedDisk::new(1);
     let store = RaftStore::open(on_disk(&disk)).await.unwrap();
