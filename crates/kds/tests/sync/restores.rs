@@ -353,6 +353,7 @@ fn a_global_without_histories_freezes_a_zone_after_a_restore_or_a_stale_disk() {
 fn a_member_that_joins_again_still_notices_a_restore() {
     let (mut global, mut east) = (Site::global(), Site::new("east"));
     global.put([secret("retired", 1)]);
+    global.snapshot();
     let mut old = global.restored();
     global.delete(Kind::Secret, "retired");
     let mut stream = Stream::open(Ikada, &mut global, &mut east);
