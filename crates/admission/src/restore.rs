@@ -108,9 +108,11 @@ pub fn operations(settings: &Settings, world: &World, change: Change, skip_prefi
         let rest = rest.map_err(|violations| format!("{key} cannot be deleted: {}", lines(&violations)))?;
         return Ok([Op::Delete { key, expect }].into_iter().chain(rest.into_iter().skip(1)).collect());
     };
-    all.insert(labels::ORIGIN.to_owned(), "global".to_owned());
-    let unsent = stored.iter().flat_map(|r| r.labels.iter()).filter(|(label, _)| is_skipped(label, skip_prefixes));
-    all.extend(unsent.map(|(label, value)| (label.clone(), value.clone())));
+    // Sync adds these two labels. No later write could remove them, so the files that the resource came from could not be applied again.
+    all.retain(|label, value| label != labels::ORIGIN && (label != labels::DISPLAY_NAME || *value != change.name || keeps_name(kind)));
+    let is_kept = |label: &str| label == labels::ORIGIN || label == labels::DISPLAY_NAME || is_skipped(label, skip_prefixes);
+    let kept = stored.iter().flat_map(|r| r.labels.iter()).filter(|(label, _)| is_kept(label));
+    all.extend(kept.map(|(label, value)| (label.clone(), value.clone())));
     let spec = synced::check(&key, &all, spec).map_err(|why| format!("{key}: {why}"))?;
     let owner = (kind.is_mesh_scoped() && stored.is_none()).then(|| Key::new(Kind::Mesh, "", &key.mesh));
     Ok(vec![Op::Put(Put { owner, expect, ..Put::new(key, all, Json::from_value(&spec)) })])

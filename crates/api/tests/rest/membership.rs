@@ -37,10 +37,43 @@ async fn what_may_be_written_follows_the_membership() {
 #[tokio::test]
 async fn only_the_administrator_of_a_writable_zone_decides() {
     let app = App::new(ApiOptions::default());
-    for (method, path) in [("GET", "/zone/export"), ("POST", "/zone/join"), ("POST", "/zone/leave"), ("POST", "/zone/confirm")] {
+    for (method, path) in [
+        ("GET", "/zone/export"),
+        ("POST", "/zone/join"),
+        ("POST", "/zone/leave"),
+        ("POST", "/zone/confirm"),
+        ("GET", "/zone/synced"),
+        ("POST", "/zone/restore"),
+    ] {
         assert_eq!(app.request(method, path, &[("content-type", "application/json")], Vec::new(), REMOTE).await.status, 403, "{path}");
     }
     assert_eq!(post(&App::new(ApiOptions { read_only: true, ..ApiOptions::default() }), "/zone/leave", json!({})).await, 405);
     let global = App::new(ApiOptions { mode: Mode::Global, ..ApiOptions::default() });
     assert_eq!((post(&global, "/zone/leave", json!({})).await, post(&global, "/zone/confirm", json!({})).await), (400, 400));
+}
+
+#[tokio::test]
+async fn a_restore_writes_only_what_zones_have_copies_of_and_only_over_what_was_compared() {
+    let global = App::new(ApiOptions { mode: Mode::Global, ..ApiOptions::default() });
+    let id = global.get("/zone/synced").await.json()["globalClusterId"].clone();
+    let restore = |changes: Value| post(&global, "/zone/restore", json!({"globalClusterId": id, "changes": changes}));
+    let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "9s"}}]});
+    let timeout = json!({"type": "MeshTimeout", "mesh": "m", "name": "t", "labels": {"kuma.io/display-name": "t"}, "spec": spec});
+    assert_eq!(restore(json!([{"type": "Mesh", "name": "m", "spec": {}}, timeout])).await, 200);
+    assert_eq!(global.get("/meshes/m/secrets").await.json()["total"], 0, "no new keys are made");
+    assert_eq!(restore(json!([timeout])).await, 409);
+    let file = json!({"type": "MeshTimeout", "mesh": "m", "name": "t", "spec": spec});
+    assert_eq!(global.put("/meshes/m/meshtimeouts/t", &file).await.status, 200, "its file can be applied again");
+    for bad in [
+        json!({"type": "GlobalSecret", "name": "user-token-signing-key-1", "spec": {"data": "AAAA"}}),
+        json!({"type": "GlobalSecret", "name": "zone-token-signing-key-1"}),
+        json!({"type": "Config", "name": "kuma-cluster-id", "spec": {"config": "x"}}),
+        json!({"type": "Dataplane", "mesh": "m", "name": "d", "spec": {}}),
+        json!({"type": "MeshTimeout", "mesh": "m", "name": "u", "spec": {"to": 7}}),
+        json!({"type": "Nothing", "name": "n"}),
+    ] {
+        assert_eq!(restore(json!([bad])).await, 400, "{bad}");
+    }
+    assert_eq!(post(&global, "/zone/restore", json!({"globalClusterId": "other", "changes": []})).await, 409);
+    assert_eq!(post(&App::new(ApiOptions::default()), "/zone/restore", json!({"globalClusterId": "", "changes": []})).await, 400);
 }

@@ -65,7 +65,8 @@ fn row(zone: &Value) -> Vec<String> {
 fn held_back(zone: &str, held: &Value, side: &str) -> Vec<String> {
     let (count, reason, examples) = (number(&held["count"]), text(&held["reason"]), list(held, "examples"));
     let frozen = if held["frozen"] == true { "FROZEN: the zone takes no meshes, keys or policies from the global. " } else { "" };
-    let mut all = vec![format!("{frozen}{count} changes are held back {side}: {reason}")];
+    let changes = if count == 1 { "change is" } else { "changes are" };
+    let mut all = vec![format!("{frozen}{count} {changes} held back {side}: {reason}")];
     all.extend(examples.iter().map(|example| format!("  {}", text(example))));
     if held["frozen"] == true {
         all.push("to compare both sides, run against the zone: ikadactl zone diff --global GLOBAL".to_owned());
