@@ -64,7 +64,8 @@ impl fmt::Display for Round {
 pub fn rounds(seed: u64, time: Duration) -> Vec<Round> {
     let images = if seed.is_multiple_of(2) { [Image::Backup, Image::StaleDisks] } else { [Image::StaleDisks, Image::Backup] };
     if time < Duration::from_secs(90) {
-        return vec![Round(Victim::GlobalWithLoss, images[0]), Round(Victim::Zone, images[1])];
+        let global = if seed % 3 == 2 { Victim::GlobalWithoutLoss } else { Victim::GlobalWithLoss };
+        return vec![Round(global, images[0]), Round(Victim::Zone, images[1])];
     }
     [Victim::GlobalWithLoss, Victim::Zone, Victim::GlobalWithoutLoss]
         .into_iter()
@@ -216,7 +217,7 @@ impl<'a> Restores<'a> {
         self.sync_service()?;
         // Zones reconnect only after the restored global has gone on writing.
         let global = self.global.hosts.clone();
-        self.cluster.cut(|a, b| global.contains(&a) != global.contains(&b))?;
+        self.cluster.cut(|a, b| victim != Victim::Zone && global.contains(&a) != global.contains(&b))?;
         self.set_back(&site, image)?;
         if victim == Victim::Zone {
             self.floors.insert(site.name, in_image);
