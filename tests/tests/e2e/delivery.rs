@@ -41,7 +41,9 @@ async fn recovers(cp: &ControlPlane, envoy: &Path, dir: &Path, mesh: &str, featu
 
     // Envoy removes the old listener, and cannot bind the new one.
     cp.api.apply(&client(&[(silent, "web"), (to_db, "db")])).await.unwrap();
-    shows("/stats?filter=lds.update_rejected", "update_rejected: 1").await;
+    // Each retry adds to the count.
+    let has_rejected = || async { proxy.admin("/stats?filter=lds.update_rejected").await.is_ok_and(|text| !text.contains("update_rejected: 0")) };
+    eventually("Envoy rejects the listener", LIMIT, has_rejected).await.unwrap();
     cp.api.apply(&working).await.unwrap();
     reaches(to_web, "the listener is back").await;
 
