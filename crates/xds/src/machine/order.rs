@@ -47,7 +47,7 @@ impl Machine {
         let ready: Vec<_> = diff.upserts.iter().filter(|e| !cold.is_named_in(e.body())).cloned().collect();
         if ready.len() == diff.upserts.len() {
             Release::Everything
-        } else if ready.is_empty() || !diff.removals.is_empty() || diff.due || t.has_unknown_state() {
+        } else if ready.is_empty() || !diff.removals.is_empty() || diff.due || t.needs_complete_responses() {
             // A new listener may need the port of a removed one, and Envoy takes the first response for the complete set.
             Release::Nothing
         } else {

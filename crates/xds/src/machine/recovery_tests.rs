@@ -139,6 +139,28 @@ fn a_rejected_listener_is_retried_until_its_port_is_free() {
 }
 
 #[test]
+fn a_new_proxy_gets_nothing_to_ack_while_it_rejects_one_of_its_listeners() {
+    for variant in VARIANTS {
+        let mut client = Client::subscribed(variant, "");
+        client.publish(&[(LISTENER, "inbound", "i1"), (LISTENER, "outbound", "o1")]);
+        let clusters = client.receive("").unwrap();
+        client.answer(&clusters, None);
+        client.reject("inbound", "inbound: cannot bind");
+        client.publish(&[(LISTENER, "inbound", "i1"), (LISTENER, "outbound", "o2")]);
+        for _ in 0..8 {
+            client.sleep();
+            if let Some(out) = client.receive("inbound") {
+                assert!(out.resources.iter().any(|e| &**e.name() == "inbound"), "{variant:?}");
+                client.answer(&out, Some("inbound: cannot bind"));
+            }
+        }
+        assert_eq!(client.contents(LISTENER), ["o2"]);
+        client.settle();
+        assert_eq!(client.contents(LISTENER), ["i1", "o2"]);
+    }
+}
+
+#[test]
 fn a_valid_resource_of_a_response_that_was_dropped_whole_arrives_after_the_fix() {
     for variant in VARIANTS {
         let mut client = Client::synced(variant, &[(LISTENER, "inbound", "allow"), (LISTENER, "other", "o1")]);

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     resource::{Encoded, text_version},
     snapshot::{Typed, digest},
-    type_url::{absence_is_silent, legacy_wildcard},
+    type_url::{LISTENER, absence_is_silent, legacy_wildcard},
 };
 use std::{
     borrow::Cow,
@@ -39,7 +39,7 @@ pub(super) struct Pending {
 struct Rare {
     /// What is not sent again before `retry_at`: a version, or (`None`) a removal.
     rejected: BTreeMap<Arc<str>, Option<u64>>,
-    /// State of the world: a response made of this target was rejected as a whole.
+    /// A response made of this target was rejected as a whole.
     rejected_target: Option<u64>,
     retry_at: Option<Instant>,
     /// State of the world: the client has resources from an earlier stream that are not in `kept`. A response that leaves one out deletes it.
@@ -68,6 +68,8 @@ pub(super) struct TypeState {
     pub waiting_since: Option<Instant>,
     /// What is sent now was rejected before, and nothing has changed since.
     pub is_retrying: bool,
+    /// The client has ACKed a response, on this stream or before.
+    has_accepted: bool,
     /// What there is to send; `None` = to be computed.
     pub diff: Option<Diff>,
 }
@@ -85,6 +87,7 @@ impl TypeState {
             hold_until: None,
             waiting_since: None,
             is_retrying: false,
+            has_accepted: false,
             diff: None,
         }
     }
@@ -102,8 +105,10 @@ impl TypeState {
         self.rare.as_ref().is_some_and(|r| !r.rejected.is_empty() || r.rejected_target.is_some())
     }
 
-    pub fn has_unknown_state(&self) -> bool {
-        self.rare.as_ref().is_some_and(|r| r.has_unknown_state)
+    /// Whether a response must not leave out any resource that the client lacks. This also holds for the listeners of a new proxy: it counts as
+    /// ready once it has ACKed listeners, so it must not get a set that is valid only because the rejected ones are missing.
+    pub fn needs_complete_responses(&self) -> bool {
+        self.rare.as_ref().is_some_and(|r| r.has_unknown_state) || (!self.has_accepted && &*self.type_url == LISTENER)
     }
 
     /// Whether the client wants this version of a resource and has neither ACKed nor rejected it.
@@ -197,6 +202,7 @@ impl TypeState {
 
     pub fn accept(&mut self, variant: Variant, pending: &Pending) {
         self.diff = None;
+        self.has_accepted = true;
         for name in &pending.removals {
             if let Some(slot) = self.names.get_mut(name) {
                 slot.set_known(None);
@@ -229,9 +235,10 @@ impl TypeState {
         let blamed = |e: &&Arc<Encoded>| names_it(message, e.name());
         let any = pending.upserts.iter().any(|e| blamed(&e));
         let at_fault: Vec<_> = pending.upserts.iter().filter(|e| !any || blamed(e)).map(|e| (e.name().clone(), e.version())).collect();
+        let is_rejected_whole = self.needs_complete_responses() || (variant == Variant::StateOfTheWorld && !any);
         let rare = self.rare();
         rare.retry_at = Some(retry_at);
-        if variant == Variant::StateOfTheWorld && (!any || rare.has_unknown_state) {
+        if is_rejected_whole {
             rare.rejected_target = Some(pending.target);
             return at_fault;
         }
@@ -293,6 +300,7 @@ impl TypeState {
             self.names.each(initial.keys().map(|n| text(typed, n)), |s| s.set_known(initial.get(&*s.name).map(|v| text_version(v))));
             self.wildcard = star(subscribe) || (subscribe.is_empty() && legacy_wildcard(&self.type_url));
             self.due = self.wildcard && initial.is_empty();
+            self.has_accepted = !initial.is_empty();
         } else if subscribe.is_empty() && unsubscribe.is_empty() {
             return;
         } else if star(subscribe) {
@@ -429,7 +437,7 @@ impl TypeState {
             forgotten.iter().for_each(|n| {
                 rare.kept.remove(n);
             });
-            if full && rare.rejected_target == Some(whole) {
+            if rare.rejected_target == Some(whole) {
                 diff = Diff::default();
             } else {
                 rare.rejected_target = None;

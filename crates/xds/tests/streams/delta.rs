@@ -237,9 +237,13 @@ async fn wildcard_and_back() {
 #[tokio::test]
 async fn a_rejected_version_is_not_sent_again() {
     let (fake, address) = serve(options()).await;
-    fake.publish(snapshot([resource(LISTENER, "good", "1"), resource(LISTENER, "bad", "1")]));
+    fake.publish(snapshot([]));
     let mut c = DeltaClient::new(address, "m.dp").await;
     c.subscribe(LISTENER, &[]).await;
+    c.expect(LISTENER).await;
+    fake.heard("synced").await;
+    fake.journal.lock().unwrap().clear();
+    fake.publish(snapshot([resource(LISTENER, "good", "1"), resource(LISTENER, "bad", "1")]));
     let r = c.next().await;
     c.nack(&r, "Error adding/updating listener(s) bad: no filter chains").await;
     // The rest goes out again without it.

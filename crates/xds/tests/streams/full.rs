@@ -99,9 +99,11 @@ async fn resume_with_the_same_version_sends_nothing() {
 #[tokio::test]
 async fn rejections() {
     let (fake, address) = serve(options()).await;
-    fake.publish(snapshot([resource(LISTENER, "bad", "bad1"), resource(LISTENER, "good", "good1")]));
+    fake.publish(snapshot([]));
     let mut c = FullClient::new(address, "m.dp").await;
     c.request(LISTENER, &[], "", "", None).await;
+    c.expect(LISTENER, &[]).await;
+    fake.publish(snapshot([resource(LISTENER, "bad", "bad1"), resource(LISTENER, "good", "good1")]));
     let r = c.next().await;
     // Nobody is named: nothing goes out until something changes.
     c.request(LISTENER, &[], "", &r.nonce, Some("cannot decode")).await;
