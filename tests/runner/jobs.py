@@ -105,8 +105,10 @@ def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None
                 waiting.remove(job)
                 running.append(start(job, logs / f"{len(waiting)}.log", loads[job.name]))
                 continue
-            time.sleep(0.004)
-            for one in [one for one in running if one.poll()]:
+            while not (exited := [one for one in running if one.poll()]):
+                # Most tests take milliseconds, so poll quickly only while one has just started.
+                time.sleep(0.002 if time.monotonic() - running[-1].started < 0.1 else 0.02)
+            for one in exited:
                 running.remove(one)
                 on_exit(one.job)
     finally:
