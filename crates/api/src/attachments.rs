@@ -12,7 +12,7 @@ use ikada_model::{
     rest,
 };
 use ikada_policy::{
-    InboundKey, MatchOptions, SubsetRule, TypedMatch, cluster_of_tags,
+    InboundKey, MatchOptions, SubsetRule, TypedMatch, budget, cluster_of_tags,
     legacy::{Attachment, OlderPolicies},
     match_policies,
     select::selected_gateway,
@@ -160,6 +160,11 @@ pub fn rules(state: &ApiState, world: &World, user: &User, mesh: &str, name: &st
     if by_clients > MAX_RULES {
         let detail = format!("policies make {by_clients} rules for it, which is too much for this form (at most {MAX_RULES}): see _rules");
         return Err(ApiError::new(http::StatusCode::PAYLOAD_TOO_LARGE, title::GET, detail));
+    }
+    // This form repeats the confs for each inbound.
+    let confs = matched.iter().flat_map(|(_, t)| t.from.values()).flat_map(|r| r.subsets.iter());
+    if budget::run(budget::Limits::PROXY, || confs.for_each(|rule| budget::copy(&rule.conf))).is_err() {
+        return Err(ApiError::new(http::StatusCode::PAYLOAD_TOO_LARGE, title::GET, "its rules are too large for this form: see _rules"));
     }
     for (kind, t) in matched.iter() {
         inbound_rules(kind, t, n, &mut items);

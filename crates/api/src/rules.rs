@@ -128,7 +128,7 @@ impl<'a> Entry<'a> {
             warnings: &t.warnings,
         };
         let lists = entry.from_rules.len() + entry.inbound_rules.len() + entry.to_resource_rules.len() + entry.to_rules.len();
-        (lists > 0 || entry.proxy_rule.is_some()).then_some(entry)
+        (lists > 0 || entry.proxy_rule.is_some() || t.is_too_large).then_some(entry)
     }
 }
 
@@ -256,5 +256,12 @@ mod tests {
         assert_eq!(answer["rules"][0]["inboundRules"][99]["rules"][7]["match"], Value::Null);
         // As everything else is written.
         assert_eq!(pieces.concat(), body::pretty(&answer).unwrap());
+    }
+
+    #[test]
+    fn a_kind_whose_rules_are_too_large_is_listed_with_its_warning() {
+        let left_out = TypedMatch { is_too_large: true, warnings: vec!["too large".to_owned()], ..TypedMatch::default() };
+        let (dp, texts) = (Dataplane::default(), Texts::new());
+        assert_eq!(Entry::new(Kind::MeshAccessLog, &left_out, &dp, false, &texts).unwrap().warnings, ["too large"]);
     }
 }

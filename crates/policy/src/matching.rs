@@ -18,7 +18,7 @@ use ikada_world::World;
 use serde_json::Value;
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -85,7 +85,7 @@ pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> 
         });
         spent.extend(attempt.as_ref().map(|(_, cost)| *cost));
         let rules = attempt.map(|(rules, _)| rules).unwrap_or_else(|exceeded| {
-            let mut bare = TypedMatch { single: None, ..match_with(world, proxy, policies(), options, &NoRules) };
+            let mut bare = TypedMatch { single: None, is_too_large: true, ..match_with(world, proxy, policies(), options, &NoRules) };
             bare.warnings.push(format!("the {kind} rules of this proxy are not shown: they need {}", exceeded.limit));
             bare
         });
@@ -94,15 +94,21 @@ pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> 
     matched
 }
 
-/// Rules share their confs, but whoever shows them writes each conf out once per rule.
+/// Rules share their confs, but whoever shows them writes each conf out once per rule. A list that several inbounds share is written once.
 fn charge_display(rules: &TypedMatch) {
     let by_tags = |rules: &[SubsetRule]| rules.iter().for_each(|rule| budget::copy(&rule.conf));
     for to in [&rules.to].into_iter().chain(rules.gateway.by_listener.values()).chain(rules.gateway.by_listener_and_hostname.values()) {
         by_tags(&to.subset);
         to.resource.values().flat_map(|rule| &rule.conf).for_each(|conf| budget::copy(conf));
     }
-    rules.from.values().for_each(|from| by_tags(&from.subsets));
-    rules.inbound.values().flat_map(|rules| rules.iter()).for_each(|rule| budget::copy(&rule.conf));
+    distinct(&rules.from).for_each(|from| by_tags(&from.subsets));
+    distinct(&rules.inbound).flatten().for_each(|rule| budget::copy(&rule.conf));
+}
+
+/// The rules of the inbounds. Shared ones come once.
+fn distinct<T>(by_inbound: &BTreeMap<InboundKey, Arc<T>>) -> impl Iterator<Item = &T> {
+    let mut seen = HashSet::new();
+    by_inbound.values().filter(move |rules| seen.insert(Arc::as_ptr(*rules).addr())).map(|rules| &**rules)
 }
 
 /// Builds no rules.

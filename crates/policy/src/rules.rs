@@ -185,6 +185,8 @@ pub struct TypedMatch {
     pub single: Option<SubsetRule>,
     /// Texts for people: references that could not be resolved.
     pub warnings: Vec<String>,
+    /// The rules were left out because they are too large to show. A warning says so.
+    pub is_too_large: bool,
 }
 
 static NOTHING: LazyLock<TypedMatch> = LazyLock::new(TypedMatch::default);

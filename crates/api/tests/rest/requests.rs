@@ -554,7 +554,7 @@ async fn large_bodies_hold_nobody_up() {
             let body = format!(
                 r#"{{"type":"Dataplane","mesh":"default","name":"d{n}","networking":{{"address":"10.0.0.1","inbound":[{fields}{{"port":1}}]}}}}"#
             );
-            tokio::spawn(async move { app.send("PUT", &format!("/meshes/default/dataplanes/d{n}"), Some(body.as_bytes())).await.status })
+            tokio::spawn(async move { app.send("PUT", &format!("/meshes/default/dataplanes/d{n}"), Some(body.as_bytes())).await })
         })
         .collect();
     // Each of them keeps a processor busy for long; two threads serve, and both stay free.
@@ -569,7 +569,9 @@ async fn large_bodies_hold_nobody_up() {
     }
     assert!(meanwhile > 1, "{meanwhile}");
     for write in writes {
-        assert!(matches!(write.await.unwrap(), 200 | 201 | 503));
+        // With the zone tag on each inbound, they are larger than a resource may be.
+        let answer = write.await.unwrap();
+        assert!(answer.status == 400 && answer.json().to_string().contains("split it into several"), "{}", answer.status);
     }
 }
 
@@ -610,7 +612,9 @@ async fn envoy_resources_in_specs_have_to_be_some() {
     };
     let put = async |body: &Value| app.put("/meshes/default/meshproxypatches/p", body).await;
     assert_eq!(put(&patch("Add", "name: a\nconnectTimeout: 250ms\ntype: STATIC")).await.status, 201);
-    assert_eq!(put(&patch("Patch", "connectTimeout: 0s")).await.status, 200);
+    // A patch need not be complete, but the values that it sets have to be valid.
+    assert_eq!(put(&patch("Patch", "connectTimeout: 1s")).await.status, 200);
+    assert_eq!(put(&patch("Patch", "connectTimeout: 0s")).await.status, 400);
     for (operation, value, why) in [
         ("Add", "name: a\nconnectTimeout: 0s", "invalid Cluster.ConnectTimeout: value must be greater than 0s"),
         ("Patch", "type: NOTHING", "unknown value \"\\\"NOTHING\\\"\" for enum envoy.config.cluster.v3.Cluster.DiscoveryType"),

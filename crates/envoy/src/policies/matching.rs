@@ -79,8 +79,7 @@ fn renamed(matched: &TypedMatch, name: impl Fn(&InboundKey) -> InboundKey) -> Ty
         from: keys(&matched.from, &name),
         inbound: keys(&matched.inbound, &name),
         single: matched.single.clone(),
-        gateway: Default::default(),
-        warnings: Vec::new(),
+        ..TypedMatch::default()
     }
 }
 
