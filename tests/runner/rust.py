@@ -41,6 +41,12 @@ def affected(files: list[str]) -> list[str]:
     return sorted(found)
 
 
+def cargo_variables(folder: Path) -> dict[str, str]:
+    """Returns those variables of `cargo test` that tests read, for the package in this folder."""
+    package = next(package for package in metadata()["packages"] if Path(package["manifest_path"]).parent == folder)
+    return {"CARGO_MANIFEST_DIR": str(folder), "CARGO_PKG_NAME": package["name"], "CARGO_PKG_LICENSE_FILE": package["license_file"] or ""}
+
+
 @dataclass
 class Test:
     program: Path
@@ -54,7 +60,7 @@ class Test:
     def job(self) -> Job:
         command = [str(self.program), "--exact", self.name, "--include-ignored", "--nocapture"]
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
-        return Job(f"{self.suite} {self.name}", command, self.folder, {"CARGO_MANIFEST_DIR": str(self.folder)}, estimate, proof=" 1 passed;")
+        return Job(f"{self.suite} {self.name}", command, self.folder, cargo_variables(self.folder), estimate, proof=" 1 passed;")
 
 
 def ask(program: Path, *arguments: str) -> str:

@@ -62,37 +62,6 @@ impl Case {
         let docs = self.documents(field)?;
         docs.iter().map(|d| from_value_verbatim(d).map_err(anyhow::Error::msg)).collect::<Result<_>>().context(self.field("id").to_owned())
     }
-    /// What it expects.
-    pub fn expected(&self) -> Result<Value> {
-        let text = self.text("expect")?;
-        let what = || format!("{}/{}", self.dir.display(), self.field("expect"));
-        if self.field("expect").ends_with(".json") { serde_json::from_str(&text).with_context(what) } else { yaml::parse(&text).with_context(what) }
-    }
-}
-
-/// Cases of a suite, by name.
-pub fn suite(corpus: &Path, suite: &str) -> Result<Vec<Case>> {
-    let dir = corpus.join(suite);
-    let mut dirs: Vec<PathBuf> =
-        fs::read_dir(&dir).with_context(|| format!("no suite {}", dir.display()))?.map(|e| Ok(e?.path())).collect::<Result<_>>()?;
-    dirs.retain(|d| d.join("case.yaml").is_file());
-    dirs.sort();
-    dirs.iter().map(|d| Case::load(d)).collect()
-}
-
-/// Names of all suites.
-pub fn suites(corpus: &Path) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for e in fs::read_dir(corpus).with_context(|| format!("cannot read {}", corpus.display()))? {
-        let e = e?;
-        if e.path().is_dir()
-            && let Ok(name) = e.file_name().into_string()
-        {
-            names.push(name);
-        }
-    }
-    names.sort();
-    Ok(names)
 }
 
 /// A world of resources as they are; a later one with the same key replaces an earlier one.

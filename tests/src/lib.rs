@@ -2,7 +2,6 @@
 
 pub mod apps;
 pub mod collector;
-pub mod compare;
 pub mod corpus;
 pub mod demo;
 pub mod functions;

@@ -96,6 +96,6 @@ mod tests {
         assert!(missing.contains("there is no Secret"), "{missing}");
         assert_eq!(said_after(vec![put(Kind::Secret, "m", "other", json!({}))], 0), "");
         assert_eq!(said_after(Vec::new(), 1), missing);
-        assert!(said_after(Vec::new(), 11 * 365 * 24).contains("has ended"));
+        assert!(said_after(Vec::new(), 11 * 365 * 24).contains("has expired"));
     }
 }

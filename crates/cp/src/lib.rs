@@ -19,5 +19,10 @@ mod node;
 mod socket;
 mod tls;
 
+/// The tests of heap profiles need the allocator that `main.rs` gives the program.
+#[cfg(all(test, feature = "jemalloc"))]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 pub use command::{RunArgs, main};
 pub use node::run_until;

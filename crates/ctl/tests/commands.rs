@@ -266,7 +266,7 @@ async fn a_tour() {
     let (ok, out, err) = run("apply -f policies").await;
     assert!(!ok && out == "resource type=\"MeshTimeout\" mesh=\"default\" name=\"first\" Created\n", "{out}{err}");
     assert!(
-        err.contains("._a.yaml is left out") && err.contains("1 of 2 resources have been applied: MeshTimeout \"first\" in mesh \"default\". "),
+        err.contains("._a.yaml is skipped") && err.contains("1 of 2 resources have been applied: MeshTimeout \"first\" in mesh \"default\". "),
         "{err}"
     );
 

@@ -305,8 +305,9 @@ async fn a_registration_is_judged_like_any_other_write() {
     // An inbound without tags is valid over REST, too.
     b.connect_with("plain", &with("plain", &|d| drop(d["networking"]["inbound"][0].as_object_mut().unwrap().remove("tags")))).await;
     assert_eq!(b.dataplane("plain").unwrap().owner.as_ref().map(|o| o.name.to_string()).as_deref(), Some("default"));
-    // Labels that a client could not write are no reason to turn a proxy away.
-    b.connect_with("odd", &with("odd", &|d| d["labels"] = json!({"kuma.io/workload": "1 app"}))).await;
+    // A label that REST rejects is rejected here too.
+    let odd = b.try_connect(&b.proxies, "odd", &with("odd", &|d| d["labels"] = json!({"kuma.io/workload": "1 app"})), false).await.err().unwrap();
+    assert!(odd.message().contains("labels[\"kuma.io/workload\"]"), "{}", odd.message());
     let rules = json!({"dataplaneProxy": {"requirements": [{"tags": {"env": "prod"}}]}});
     b.apply(vec![Op::Put(Put::new(Key::new(Kind::Mesh, "", "default"), Labels::new(), Json::from_value(&json!({"constraints": rules}))))]).await;
     let refused = b.try_connect(&b.proxies, "dev", &with("dev", &|_| {}), false).await.err().unwrap();

@@ -2,7 +2,6 @@
 
 mod cluster;
 mod cluster_settings;
-mod corpus_functions;
 mod delivery;
 mod envoy_admin;
 mod examples;

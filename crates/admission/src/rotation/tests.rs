@@ -91,7 +91,7 @@ async fn a_ca_that_nobody_would_accept_never_issues() {
     let hour = Duration::from_secs(3600);
     let [good, ended] = [0, 2].map(|age| ikada_pki::builtin_ca("m", 0, hour, system_time(NOW) - hour * age).unwrap());
     let start = |cert: &str, key: &str| json!({"step": "start", "provided": {"cert": cert, "key": key}});
-    assert!(global.ask(start(&ended.cert_pem, &ended.key_pem)).await.unwrap_err().contains("has ended"));
+    assert!(global.ask(start(&ended.cert_pem, &ended.key_pem)).await.unwrap_err().contains("has expired"));
     assert!(global.ask(start(&good.cert_pem, &ended.key_pem)).await.unwrap_err().contains("does not match"));
     for name in ["ca", "", "a/b"] {
         assert!(global.ask(json!({"step": "start", "name": name})).await.unwrap_err().starts_with("name"), "{name}");

@@ -98,7 +98,7 @@ async fn a_leader_is_removed_and_a_learner_takes_its_vote() {
     let leader = nodes[0].status().await.unwrap().leader.unwrap();
     let (gone, rest): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|n| n.store().node_id() == leader);
     let e = rest[0].remove(leader, false).await.unwrap_err();
-    assert!(matches!(&e, ClusterError::Refused { message, forcible: true } if message.contains("another node join first")), "{e:?}");
+    assert!(matches!(&e, ClusterError::Refused { message, forcible: true } if message.contains("a replacement join first")), "{e:?}");
     assert!(matches!(rest[0].remove(9999, false).await, Err(ClusterError::NotFound(_))));
     let made = token(&rest[1], 1).await;
     let d = lab.join("d", &made).await;

@@ -33,7 +33,7 @@ pub fn reason(s: &RaftStatus, contact: Contact) -> String {
         // A leader that a majority does not answer, or one that is not heard any more.
         Some(leader) if silent.is_some() => format!(
             "no contact with {} for {} s: {} of {voters} voters have to reach each other (`ikadactl cluster status` shows who does not answer)",
-            if leader == s.node { "a majority".to_owned() } else { format!("node {leader}, the leader,") },
+            if leader == s.node { "a quorum".to_owned() } else { format!("node {leader}, the leader,") },
             silent.unwrap_or_default().as_secs(),
             voters / 2 + 1
         ),
@@ -126,10 +126,10 @@ mod tests {
         assert!(now(status(3, None, 10)).contains("2 of 3 voters"));
         assert!(now(status(5, None, 10)).contains("3 of 5 voters"));
         assert_eq!(now(status(3, Some(1), 4)), "catching up with node 1: entry 4 of 10");
-        assert_eq!(now(status(3, Some(1), 10)), "waiting for a heartbeat from the leader, node 1, the leader");
+        assert_eq!(now(status(3, Some(1), 10)), "waiting for a heartbeat from the leader, node 1");
         let silent = Contact { leader: Some(1), since: Some(Duration::from_secs(7)), lease: Duration::from_secs(1) };
-        assert!(reason(&status(3, Some(1), 10), silent).starts_with("no word from node 1, the leader, for 7 s: 2 of 3 voters"));
-        assert!(reason(&status(3, Some(2), 10), silent).starts_with("no word from a majority for 7 s"));
+        assert!(reason(&status(3, Some(1), 10), silent).starts_with("no contact with node 1, the leader, for 7 s: 2 of 3 voters"));
+        assert!(reason(&status(3, Some(2), 10), silent).starts_with("no contact with a quorum for 7 s"));
     }
 
     #[tokio::test]

@@ -9,7 +9,9 @@ use ikada_world::Op;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
 
-const SEEDS: u64 = 60;
+/// Seeds of `make test`, and of `make soak`, which are enough for every kind of policy to change a proxy.
+const FEW_SEEDS: u64 = 12;
+const MANY_SEEDS: u64 = 300;
 const STEPS: u64 = 100;
 
 fn number(name: &str) -> Option<u64> {
@@ -129,7 +131,7 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
         if let Some(difference) = node.difference() {
             panic!(
                 "a proxy that should have been woken was not, after step {step} of seed {seed}:\n{difference}\n\
-                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_STEPS={step} cargo test -p ikada-plan --test planner"
+                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-plan equals_full"
             );
         }
     }
@@ -137,12 +139,19 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
 
 #[test]
 fn incremental_equals_full() {
+    let first = number("IKADA_SEED").unwrap_or(0);
+    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS));
+}
+
+#[test]
+#[ignore = "soak"]
+fn many_seeds_exercise_every_kind_of_policy() {
+    compare(0..MANY_SEEDS);
+}
+
+fn compare(seeds: std::ops::Range<u64>) {
     let steps = number("IKADA_STEPS").unwrap_or(STEPS);
-    let seeds = match number("IKADA_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("IKADA_SEEDS").unwrap_or(SEEDS),
-    };
-    let many = seeds.end - seeds.start > 1;
+    let many = seeds.end - seeds.start >= MANY_SEEDS;
     let mut precision = BTreeMap::new();
     for seed in seeds {
         run(seed, steps, &mut precision);

@@ -159,7 +159,7 @@ async fn an_archive_that_is_not_as_it_was_written_is_refused() {
     assert!(refused(&newer, "newer").contains("has version 9, this program reads up to 1"));
     let mut huge = good[..16].to_vec();
     huge.extend([0xff, 0xff, 0xff, 0x7f, 1, 0, 0, 0, 0, 0, 0, 0]);
-    assert!(refused(&huge, "huge").contains("impossible head"));
+    assert!(refused(&huge, "huge").contains("invalid header"));
 }
 
 /// The bytes of version 1. A failure means that archives of earlier versions cannot be read any more.

@@ -83,7 +83,7 @@ async fn what_would_break_the_cluster_is_refused() {
     assert_eq!(store.set_voters(set(&[1, id]), true).await, Err(MembershipError::Silent { node: id, since: None }));
     assert_eq!(store.set_voters(set(&[1]), false).await, Ok(()));
     assert!(store.transfer_leader(None).await.unwrap_err().to_string().contains("no other voter"));
-    assert!(store.transfer_leader(Some(id)).await.unwrap_err().to_string().contains("has no vote"));
+    assert!(store.transfer_leader(Some(id)).await.unwrap_err().to_string().contains("is a learner"));
     assert_eq!(store.transfer_leader(Some(1)).await, Ok(1));
     assert_eq!(store.remove_member(1).await, Err(MembershipError::NoVoters));
     assert_eq!(store.remove_member(9999).await, Err(MembershipError::UnknownMember(9999)));
