@@ -14,7 +14,7 @@ DURATIONS = Path(__file__).with_name("durations.json")
 # Faster tests are not recorded. They are assumed to keep one core busy.
 RECORDED_FROM = 1.0
 # Even a test that only waits needs some CPU at the moment when it acts.
-LEAST_LOAD = 0.2
+LEAST_LOAD = 0.3
 
 
 @dataclass
