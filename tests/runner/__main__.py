@@ -8,6 +8,7 @@ soak         Many simulation seeds, long chaos, slow tests and the benchmarks.
 
 import argparse
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -28,6 +29,8 @@ WORKSPACE = ["--workspace"]
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
 OTHER_TIER = {rust.NEEDS_SHARED: "they run in `make conformance`", rust.SOAK: "they run in `make soak`"}
+# Settings of the caller's shell that would change what the programs under test do.
+FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
 BENCHMARKS = ["bench-store", "bench-xds", "bench-policies", "bench-zones"]
 
 
@@ -72,8 +75,8 @@ class Run:
     def lint(self, selection: list[str]) -> None:
         with self.report.phase("lint"):
             sh("cargo", "fmt", "--all", "--check")
-            sh(TOOLS / "ruff", "format", "--check", "--quiet")
-            sh(TOOLS / "ruff", "check", "--quiet")
+            sh(TOOLS / "ruff", "format", "--check", "--quiet", "--no-cache")
+            sh(TOOLS / "ruff", "check", "--quiet", "--no-cache")
             sh(TOOLS / "mypy", "--strict", "--no-error-summary", f"--cache-dir={rust.programs('mypy')}", "tests/runner")
             sh("make", "--no-print-directory", "check-features")
             if selection:
@@ -112,7 +115,10 @@ class Run:
             self.report.skipped[f"their names lack {self.only!r}"] += [job.name for job in todo if self.only not in job.name]
         with self.report.phase(phase), tempfile.TemporaryDirectory(prefix="ikada-tests-") as logs:
             print(f"Running {len(chosen)} tests on {self.cores:g} cores with IKADA_SEED={seed()}.", flush=True)
-            os.environ.update(IKADA_SEED=str(seed()), IKADA_BIN_DIR=str(rust.programs()))
+            for name in [name for name in os.environ if FOREIGN_VARIABLE.fullmatch(name)]:
+                del os.environ[name]
+            first = str(seed())
+            os.environ.update(IKADA_BIN_DIR=str(rust.programs()), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1")
             jobs.run(chosen, self.cores, Path(logs), self.report.add)
 
     def check(self) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import glob
 import importlib.util
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -23,7 +24,6 @@ ROOT_PROGRAMS = {
     "ip": "iproute2",
     "nft": "nftables",
     "iptables": "iptables",
-    "curl": "curl",
     "setpriv": "util-linux",
     "unshare": "util-linux",
     "mkfs.ext4": "e2fsprogs",
@@ -47,12 +47,13 @@ def can_install() -> bool:
     return os.geteuid() == 0 and shutil.which("apt-get") is not None
 
 
-def install(packages: list[str]) -> None:
+def install(packages: list[str]) -> bool:
     print(f"Installing system packages with apt-get: {' '.join(packages)}", flush=True)
     env = dict(os.environ, DEBIAN_FRONTEND="noninteractive")
-    for arguments in (["update"], ["install", "--yes", "--no-install-recommends", *packages]):
-        if subprocess.run(["apt-get", "-qq", *arguments], check=False, env=env, stdout=subprocess.DEVNULL).returncode:
-            sys.exit(f"apt-get {arguments[0]} failed. Install these packages yourself: {' '.join(packages)}")
+    # One broken source fails the update, and the packages may be available all the same.
+    subprocess.run(["apt-get", "-qq", "update"], check=False, env=env, stdout=subprocess.DEVNULL)
+    command = ["apt-get", "-qq", "install", "--yes", "--no-install-recommends", *packages]
+    return subprocess.run(command, check=False, env=env, stdout=subprocess.DEVNULL).returncode == 0
 
 
 def shared(name: str) -> Path:
@@ -69,20 +70,20 @@ def missing_packages() -> list[str]:
     return sorted(packages)
 
 
-def root_obstacle() -> str | None:
+def root_obstacle(will_install: bool = False) -> str | None:
     """Returns why the tests that create network namespaces cannot run, or None if they can."""
     if os.geteuid() != 0:
         return "they need root"
     if output("unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "true") is None:
         return "this machine does not allow network namespaces"
     # Chaos runs without libfaketime, and then reports that it does not move clocks.
-    if not can_install() and (packages := [package for package in missing_packages() if package != "libfaketime"]):
+    if not will_install and (packages := [package for package in missing_packages() if package != "libfaketime"]):
         return f"they need the packages {', '.join(packages)}"
     return None
 
 
-def chaos_obstacle() -> str | None:
-    return root_obstacle() or (None if Path("/dev/loop-control").exists() else "this machine has no loop devices")
+def chaos_obstacle(will_install: bool = False) -> str | None:
+    return root_obstacle(will_install) or (None if Path("/dev/loop-control").exists() else "this machine has no loop devices")
 
 
 def problems(target: str) -> list[str]:
@@ -99,6 +100,13 @@ def problems(target: str) -> list[str]:
         found.append("rustfmt or clippy is missing. Run `rustup component add rustfmt clippy`.")
     if not shutil.which("cc"):
         found.append("A C compiler is missing. Install gcc or clang.")
+    if (platform.system(), platform.machine()) not in (("Linux", "x86_64"), ("Linux", "aarch64")):
+        found.append("The demo and the tests run on Linux only. `cargo build` builds the programs alone.")
+    if target == "test" and not shutil.which("curl") and not can_install():
+        found.append("curl is missing, and the commands of the manual use it. Install it.")
+    for folder in (ROOT, ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")):
+        if folder.exists() and not os.access(folder, os.W_OK):
+            found.append(f"This user cannot write to {folder}. Run `sudo chown -R $USER {folder}`.")
     if target == "conformance" and (missing := [str(shared(name)) for name in ("conformance", "live", "recorded") if not shared(name).is_dir()]):
         found.append(
             f"`make conformance` needs Kuma's test data and recordings, which are not in the repository. These folders are missing: {', '.join(missing)}. "
@@ -109,15 +117,16 @@ def problems(target: str) -> list[str]:
 
 def main(target: str) -> None:
     if target == "packages":
-        if can_install() and not root_obstacle() and (packages := missing_packages()):
-            install(packages)
+        packages = ([] if root_obstacle(will_install=True) else missing_packages()) + ([] if shutil.which("curl") else ["curl"])
+        if can_install() and packages and not install(packages):
+            print("apt-get failed. The tests that need these packages will be skipped or fail.", flush=True)
         return
     if found := problems(target):
         sys.exit("\n".join(found))
-    if target == "test" and (why := chaos_obstacle()):
+    if target == "test" and (why := chaos_obstacle(can_install())):
         print(f"Some tests will be skipped, because {why}.", flush=True)
-    if not importlib.util.find_spec("ensurepip"):
-        install(["python3-venv"])
+    if not importlib.util.find_spec("ensurepip") and not install(["python3-venv"]):
+        sys.exit("apt-get failed. Install the package python3-venv.")
 
 
 if __name__ == "__main__":
