@@ -567,7 +567,7 @@ mod tests {
             let v = Values::load(None, env(&[(&format!("KUMA_STORE_POSTGRES_{name}"), "x")])).unwrap();
             assert_eq!(v.warnings.len(), 1);
             let warning = &v.warnings[0];
-            assert!(POSTGRES.iter().any(|(_, r)| warning.contains(r)) && !warning.contains("place: nothing ("), "{warning}");
+            assert!(POSTGRES.iter().any(|(_, r)| warning.contains(r)) && !warning.contains("instead: nothing ("), "{warning}");
         }
         // What a warning names must exist.
         for (_, replacement) in POSTGRES {

@@ -91,7 +91,9 @@ mod tests {
     #[tokio::test]
     async fn localhost_finds_a_proxy_on_either_loopback_address() {
         use crate::readiness::{Readiness, bind, serve};
-        for ip in ["127.0.0.1", "::1"] {
+        // Containers often have no IPv6.
+        let addresses: &[&str] = if std::net::TcpListener::bind("[::1]:0").is_ok() { &["127.0.0.1", "::1"] } else { &["127.0.0.1"] };
+        for ip in addresses {
             let listener = bind((ip.parse::<IpAddr>().unwrap(), 0).into()).await.unwrap();
             let url = format!("http://LocalHost:{}/ready", listener.local_addr().unwrap().port());
             tokio::spawn(serve(listener, Readiness::new(None, None)));
