@@ -53,13 +53,13 @@ const RUN_EXAMPLES: &str = "Examples:
     ikada-cp run --config-file /etc/ikada/cp.yaml --data-dir /var/lib/ikada
   Settings from the environment, with Kuma's names or IKADA_ in place of KUMA_:
     KUMA_API_SERVER_HTTP_PORT=6681 KUMA_DP_SERVER_PORT=6678 ikada-cp run
-  A second and a third node: make a token on a member, give it and the member's peer port to the new one:
+  A second and a third node: create a join token on a member, and start each new node with it and a member's peer address:
     ikadactl cluster join-token create --uses 2
     ikada-cp run --join cp-1.example.org:5690 --join-token ikada-join-...
     ikada-cp run --join cp-1.example.org:5690,cp-2.example.org:5690 --join-token-file /etc/ikada/join-token
-  A node that follows and never votes, for a site that only reads:
+  A learner, which replicates the log and does not vote:
     IKADA_RAFT_LEARNER=true ikada-cp run --join cp-1.example.org:5690 --join-token ikada-join-...
-  An immutable set-up from a file of resources, without background controllers:
+  A node that serves the resources of a file, without background controllers:
     ikada-cp run --data-dir \"$(mktemp -d)\" --load mesh.yaml --api-only";
 
 /// Exit code of a node that was removed from its cluster: a supervisor need not start it again.
@@ -70,10 +70,10 @@ const LAST_WRITES: Duration = Duration::from_secs(10);
 /// Arguments of `run`.
 #[derive(Parser)]
 pub struct RunArgs {
-    /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). KUMA_… and IKADA_… variables win over it.
+    /// Configuration file (YAML, Kuma's structure; `raft:` in place of `store.postgres:`). KUMA_… and IKADA_… variables override it.
     #[arg(short, long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub(crate) config_file: Option<PathBuf>,
-    /// Data directory; wins over raft.dataDir and IKADA_DATA_DIR [default: ./ikada-data].
+    /// Data directory; overrides raft.dataDir and IKADA_DATA_DIR [default: ./ikada-data].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Members of the cluster to join, HOST:PORT of their peer ports; one that answers is enough. A node that has joined needs no token, and uses

@@ -6,7 +6,7 @@ use ikada_cli::{Items, Pairs};
 use ikada_model::Kind;
 use std::{path::PathBuf, time::Duration};
 
-/// Talks to an Ikada (or Kuma) control plane.
+/// Manage an Ikada (or Kuma) control plane.
 #[derive(Debug, Parser)]
 #[command(name = "ikadactl", version, disable_version_flag = true, disable_help_subcommand = true, after_help = ROOT_EXAMPLES)]
 pub struct Cli {
@@ -32,7 +32,7 @@ const ROOT_EXAMPLES: &str = "Examples:
 /// Flags of every command.
 #[derive(Debug, Args)]
 pub struct Root {
-    /// Address of the control plane's API; wins over the configuration file [default: http://localhost:5681]
+    /// Address of the control plane's API; overrides the configuration file [default: http://localhost:5681]
     #[arg(long, global = true, env = "IKADA_API_URL", value_name = "URL", help_heading = "Control plane")]
     pub address: Option<String>,
     /// User token
@@ -64,7 +64,7 @@ pub struct Root {
     /// Configuration file [default: ~/.ikadactl/config]
     #[arg(long, global = true, env = "IKADACTL_CONFIG", value_name = "FILE", help_heading = "Control plane")]
     pub config_file: Option<PathBuf>,
-    /// Name of the configured control plane to talk to [default: the current one]
+    /// Name of the configured control plane to use [default: the current one]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Control plane")]
     pub context: Option<String>,
     /// Do not read the configuration file
@@ -171,7 +171,7 @@ pub struct Get {
     /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone; without it all resources of the type are listed
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone; without it all resources of the type are listed
     pub name: Option<String>,
     /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
@@ -187,7 +187,7 @@ pub struct Get {
     pub offset: Option<String>,
 }
 
-const GET_HELP: &str = "Without --size and --offset a list is complete: further pages are fetched as long as there are any.
+const GET_HELP: &str = "Without --size and --offset the command fetches all pages.
 
 Examples:
   ikadactl get meshes
@@ -218,7 +218,7 @@ pub struct Delete {
     /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
     #[arg(value_name = "TYPE")]
     pub kind: String,
-    /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
     pub name: String,
     /// Mesh of the resource
     #[arg(short, long, default_value = "default")]
@@ -354,7 +354,7 @@ pub enum ConfigWhat {
 pub enum ControlPlanes {
     /// List the configured control planes
     List,
-    /// Add a control plane and switch to it. It keeps --address, --ca-cert-file or --skip-verify, and --token or --token-file
+    /// Add a control plane and switch to it. The entry stores --address, --ca-cert-file or --skip-verify, and --token or --token-file
     #[command(after_help = "Example:
   ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token")]
     Add {

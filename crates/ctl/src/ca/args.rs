@@ -8,7 +8,7 @@ use std::{path::PathBuf, time::Duration};
 #[derive(Debug, Args)]
 #[command(
     after_help = "A rotation has three steps: start, switch, finish. Each waits until all proxies have acknowledged the previous one, so no request fails.
-With several zones, talk to the global control plane.
+With several zones, run these commands against the global control plane.
 
 Examples:
   ikadactl ca status

@@ -88,7 +88,7 @@ of this node alone. Acknowledged writes that this node never received are lost; 
   1. Stop ikada-cp on every node that is left.
   2. On each of them: ikadactl cluster recover --data-dir DIR. It changes nothing and shows the last entry of the node's log. Choose the node whose
      last entry has the highest term, and among those the one with the highest index: it has every acknowledged write that any of them has.
-     What a node had applied or knew to be committed does not count.
+     Do not choose by the applied or committed index, which can be behind an acknowledged write.
   3. On that one: ikadactl cluster recover --data-dir DIR --yes, then start ikada-cp as before.
   4. On every other node: move its data directory away and start it with --join and a new token.
 
@@ -109,12 +109,13 @@ Examples:
         output: Output,
     },
     /// Measure round trips and disks, and propose or apply replication settings
-    #[command(after_help = "Takes some seconds. Settings take effect when a node starts: restart the nodes one after another, the leader last.
+    #[command(after_help = "The measurement takes a few seconds. Applied settings take effect when a node starts, so restart the nodes one at a time, the leader last.
+If the timeouts get shorter, transfer leadership to the first node that you restarted.
 
 Examples:
   ikadactl cluster tune              # measures and proposes
   ikadactl cluster tune --apply      # applies the proposal at each node's next restart
-  ikadactl cluster tune --reset      # back to what the configuration of each node says
+  ikadactl cluster tune --reset      # returns to the values in each node's configuration
   ikadactl cluster tune -o yaml")]
     Tune {
         /// Apply the proposal to all nodes, overriding their profile
@@ -128,8 +129,8 @@ Examples:
     },
     /// Make every node serve proxies with a certificate from the cluster's shared CA, and print that CA
     #[command(after_help = "Nodes that were created by a version without the shared CA serve their own certificates until you run this command.
-Proxies that trust those keep working. Give the printed CA to proxies as --ca-cert-file when they are set up or restarted: it is good for every node,
-also for those that join later or are restored. All nodes must run this version. Doing it again does no harm.
+Proxies that trust those keep working. Give the printed CA to proxies as --ca-cert-file when they are set up or restarted: it verifies every node,
+including those that join later or are restored. All nodes must run this version. The command is safe to repeat.
 
 Example:
   ikadactl cluster adopt-ca > ca.pem")]
@@ -186,13 +187,13 @@ pub enum JoinToken {
 /// Where the node of a new directory is reached.
 #[derive(Debug, Args)]
 pub struct Node {
-    /// HOST:PORT under which other members will reach this node; ikada-cp corrects it at its start (raft.advertise)
+    /// Address at which other members reach this node; ikada-cp replaces it with raft.advertise when it starts
     #[arg(long, value_name = "HOST:PORT", default_value = "", hide_default_value = true)]
     pub advertise: String,
     /// Display name of this node
     #[arg(long, default_value = "", hide_default_value = true)]
     pub name: String,
-    /// File with the keys of encryption at rest, where the control plane has one (store.encryption.keyFile)
+    /// Key file for encryption at rest, if the control plane uses one (store.encryption.keyFile)
     #[arg(long, value_name = "FILE", env = "IKADA_STORE_ENCRYPTION_KEY_FILE")]
     pub encryption_key_file: Option<PathBuf>,
 }

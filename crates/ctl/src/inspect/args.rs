@@ -21,7 +21,7 @@ pub enum Inspected {
         /// Mesh
         #[arg(short, long, default_value = "default")]
         mesh: String,
-        /// Only proxies with this tag; the value may be a part of the tag's (repeatable)
+        /// Only proxies with this tag; VALUE matches any part of the tag's value (repeatable)
         #[arg(long, value_name = "TAG=VALUE[,TAG=VALUE]", value_parser = ikada_cli::pairs)]
         tag: Vec<Pairs>,
         /// Only gateways
@@ -34,7 +34,7 @@ pub enum Inspected {
     /// Show the policies or the configuration of one data plane proxy
     #[command(after_help = DATAPLANE_EXAMPLES)]
     Dataplane {
-        /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
+        /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
         name: String,
         /// Mesh
         #[arg(short, long, default_value = "default")]
@@ -142,7 +142,7 @@ pub struct Eds {
 /// A zone ingress or egress.
 #[derive(Debug, Args)]
 pub struct ZoneProxy {
-    /// Name, or ZONE/NAME or ZONE/NAMESPACE/NAME as it is called in its zone
+    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
     pub name: String,
     /// What to show
     #[arg(long = "type", value_enum, default_value_t = ZonePart::ConfigDump, value_name = "WHAT")]

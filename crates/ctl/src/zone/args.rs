@@ -31,13 +31,13 @@ pub enum What {
     /// Show how the meshes, keys and policies of this zone differ from those of its global
     #[command(after_help = "Example:\n  ikadactl zone diff --context west --global prod")]
     Diff(GlobalApi),
-    /// Restore the meshes, keys and policies of a global that has lost data from this frozen zone
+    /// Copy the meshes, keys and policies of this frozen zone back to a global that has lost data
     RestoreGlobal(RestoreGlobal),
-    /// Accept the other side as it is: end the freeze of a zone with the global's state, or move a zone's name to a new cluster
+    /// Unfreeze a zone by accepting the global's state, or move a zone's name to a new cluster
     #[command(after_help = "Examples:
   ikadactl zone confirm west --context global   # west was set up again with an empty disk: the new cluster gets the name
-  ikadactl zone confirm --context west          # the global was restored: west goes back to its meshes, keys and policies
-  ikadactl zone confirm east --context global   # the global was restored, and east is a Kuma: all Kumas get its state")]
+  ikadactl zone confirm --context west          # the global was restored: west accepts the global's older meshes, keys and policies
+  ikadactl zone confirm east --context global   # the global was restored, and east runs Kuma: all Kuma zones get the global's state")]
     Confirm {
         /// The zone; needed on a global
         zone: Option<String>,
@@ -71,7 +71,7 @@ pub struct GlobalApi {
 /// `zone restore-global`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Talks to a frozen zone (--address, --context) and to its global, as the administrator of both. It shows the differences, asks, and then
+    after_help = "The command needs administrator access to a frozen zone (--address, --context) and its global. It shows the differences, asks, and then
 makes the meshes, keys and policies of the global equal to the zone's copies. That ends the freeze. If several zones are frozen, use the one that
 synced last.
 
@@ -98,10 +98,10 @@ pub struct RestoreGlobal {
 /// `zone join`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Talks to the zone (--address, --context) and to the global, as the administrator of both. The zone first tests address, CA and token;
-if that fails, nothing is changed. Meshes that the global lacks move there with
-their CAs and signing keys. Whatever would be replaced or deleted is listed first and needs your consent. No restart is needed; where the zone's
-configuration has multizone.zone.globalAddress, a CA or a token, those count. Running it again does no harm and renews the token.
+    after_help = "The command needs administrator access to the zone (--address, --context) and the global. The zone first tests the address, CA and
+token. If that fails, nothing is changed. Meshes that the global lacks move there with their CAs and signing keys. The command lists what it
+would replace or delete, and asks for confirmation. No restart is needed. An address (multizone.zone.globalAddress), CA or token in the zone's
+configuration overrides the one that the join stores. The command is safe to repeat, and repeating it renews the token.
 
 Examples:
   ikadactl zone join --context west --global prod --dry-run
@@ -111,7 +111,7 @@ Examples:
 pub struct Join {
     #[command(flatten)]
     pub api: GlobalApi,
-    /// Where the zone reaches the nodes of the global [default: the host of --global, with the port that the global names]
+    /// Where the zone reaches the nodes of the global [default: the host of --global, with the global's KDS port]
     #[arg(long, value_name = "grpcs://HOST:PORT[,…]", value_delimiter = ',')]
     pub sync_address: Vec<String>,
     /// File with a zone token of the scope cp [default: the global issues one]
