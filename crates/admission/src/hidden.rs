@@ -7,7 +7,10 @@ use ikada_model::{
 };
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
 
 /// What stands for a key. Its digest tells the keys of a resource apart, wherever they are moved, and tells nothing about them: they have too many
 /// bits to be guessed.
@@ -34,7 +37,7 @@ type Keys = BTreeMap<(String, String), String>;
 /// Puts the stored keys in the place of their stand-ins.
 ///
 /// # Errors
-/// A stand-in of a key that is not stored here.
+/// A stand-in of a key that is not stored here, or in a place where the key would be shown.
 pub fn restore(spec: &mut Value, stored: Option<Value>) -> Result<(), Vec<Violation>> {
     let mut keys = Keys::new();
     if let Some(mut stored) = stored {
@@ -42,18 +45,27 @@ pub fn restore(spec: &mut Value, stored: Option<Value>) -> Result<(), Vec<Violat
             keys.insert((field(path), stand_in(key)), key.clone());
         });
     }
-    let mut unknown = Vec::new();
-    replace(spec, &mut String::new(), &keys, &mut unknown);
+    let (mut restored, mut unknown) = (BTreeSet::new(), Vec::new());
+    replace(spec, &mut String::new(), &keys, &mut restored, &mut unknown);
+    // The `value` of a JSON Patch operation is secret because of its `path`, which the writer may have changed.
+    hidden::visit(spec, &mut |path, _, _| {
+        restored.remove(path);
+    });
+    let shown = "this text stands for a key that the control plane does not show, and the key would be shown in this place: give the value itself";
+    unknown.extend(restored.iter().map(|path| Violation::new(path.as_str(), shown)));
     if unknown.is_empty() { Ok(()) } else { Err(unknown) }
 }
 
-fn replace(value: &mut Value, path: &mut String, keys: &Keys, unknown: &mut Vec<Violation>) {
+fn replace(value: &mut Value, path: &mut String, keys: &Keys, restored: &mut BTreeSet<String>, unknown: &mut Vec<Violation>) {
     let len = path.len();
     match value {
         Value::String(text) => {
             let Some(mark) = hidden::as_stand_in(text) else { return };
             match keys.get(&(field(path), mark)) {
-                Some(key) => key.clone_into(text),
+                Some(key) => {
+                    key.clone_into(text);
+                    restored.insert(path.clone());
+                }
                 None => unknown.push(Violation::new(
                     path.as_str(),
                     "this text stands for a key that the control plane does not show, and no such key is stored in this resource: give the key, or \
@@ -64,7 +76,7 @@ fn replace(value: &mut Value, path: &mut String, keys: &Keys, unknown: &mut Vec<
         Value::Array(items) => {
             for (i, item) in items.iter_mut().enumerate() {
                 path.push_str(&format!("[{i}]"));
-                replace(item, path, keys, unknown);
+                replace(item, path, keys, restored, unknown);
                 path.truncate(len);
             }
         }
@@ -74,7 +86,7 @@ fn replace(value: &mut Value, path: &mut String, keys: &Keys, unknown: &mut Vec<
                     path.push('.');
                 }
                 path.push_str(name);
-                replace(item, path, keys, unknown);
+                replace(item, path, keys, restored, unknown);
                 path.truncate(len);
             }
         }
@@ -97,6 +109,19 @@ mod tests {
         let mut value = stored.clone();
         hide(Kind::Mesh, &stored.to_string(), &mut value);
         value
+    }
+
+    #[test]
+    fn a_stand_in_cannot_move_its_key_to_a_place_that_is_shown() {
+        for (path, value, moved) in
+            [("/password/inlineString", json!("hunter2"), "/altStatName"), ("/privateKey", json!({"inlineBytes": "MHcC"}), "/certificateChain")]
+        {
+            let stored = json!({"jsonPatches": [{"op": "add", "path": path, "value": value}]});
+            let mut read = shown(&stored);
+            restore(&mut read.clone(), Some(stored.clone())).unwrap();
+            read["jsonPatches"][0]["path"] = moved.into();
+            assert!(restore(&mut read, Some(stored)).unwrap_err()[0].field.starts_with("jsonPatches[0].value"));
+        }
     }
 
     #[test]
