@@ -57,7 +57,11 @@ pub(crate) fn check(key: &Key, spec: &Value) -> Result<(), Violation> {
 
 /// The warnings for the writer of a list that passed [`check`].
 pub fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
-    let Ok(Some(scope)) = scope_of(key) else { return Vec::new() };
+    let Ok(Some(scope)) = scope_of(key) else {
+        let is_misnamed = matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("token") && key.name.contains("revo");
+        let lists = format!("user-token-revocations, zone-token-revocations and {DATAPLANE_LIST}-<mesh>");
+        return Vec::from_iter(is_misnamed.then(|| format!("{} revokes nothing: revoked tokens are read only from {lists}", key.name)));
+    };
     let mut warnings = Vec::new();
     if let KeyScope::Dataplane { mesh } = &scope
         && world.mesh(mesh).is_none()

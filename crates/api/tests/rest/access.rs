@@ -103,6 +103,10 @@ async fn a_revocation_takes_effect_or_the_answer_says_why_not() {
         let answer = app.put(&format!("/meshes/default/secrets/{name}"), &secret).await;
         assert!(answer.status == 400 && answer.text.contains("revokes nothing"), "{name}: {}", answer.text);
     }
+    for name in ["user-token-revocation", "zone-ingress-token-revocations", "revoked-tokens"] {
+        let misnamed = app.put(&format!("/global-secrets/{name}"), &list(name, "")).await;
+        assert!(misnamed.json()["warnings"].to_string().contains("revokes nothing"), "{}", misnamed.text);
+    }
     let no_mesh = app.put("/global-secrets/dataplane-token-revocations-typo", &list("dataplane-token-revocations-typo", "")).await;
     assert!(no_mesh.json()["warnings"][0].as_str().unwrap().contains("there is no mesh"), "{}", no_mesh.text);
 }

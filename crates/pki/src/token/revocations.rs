@@ -35,6 +35,13 @@ fn uuid_in(entry: &str) -> Option<Uuid> {
     runs.find_map(|run| Uuid::try_parse(run.trim_matches('-')).ok())
 }
 
+/// How many tokens and ids an entry has. Token files end without a new line, so `cat` joins them into one entry.
+fn count_in(entry: &str) -> usize {
+    // A signature can begin like a payload, but no dot follows it.
+    let tokens = entry.rsplit_once('.').map_or(0, |(signed, _)| signed.matches(".eyJ").count());
+    tokens + entry.as_bytes().windows(36).filter(|text| Uuid::try_parse_ascii(text).is_ok()).count()
+}
+
 impl RevocationEntry {
     fn read(entry: &str) -> RevocationEntry {
         // Every token begins with `{"` in base64.
@@ -91,6 +98,9 @@ impl Revocations {
         let text = std::str::from_utf8(data).map_err(|_| format!("is no text in UTF-8: {HOW}"))?;
         let is_id_character = |c: char| c.is_ascii_alphanumeric() || "-_.:/+=@~".contains(c);
         for (entry, number) in split(text).zip(1..) {
+            if count_in(entry) > 1 {
+                return Err(format!("entry {number} has several tokens or ids without a separator: {HOW}"));
+            }
             let is_plain = entry.chars().all(is_id_character);
             match RevocationEntry::read(entry) {
                 RevocationEntry::Token { id: None, .. } => return Err(format!("entry {number} is a token without a readable id: {HOW}")),

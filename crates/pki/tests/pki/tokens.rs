@@ -139,6 +139,9 @@ fn an_id_revokes_its_token_in_every_form() {
         assert_eq!(Revocations::check(form.as_bytes()).is_ok(), forms.contains(form), "{form}");
     }
     assert!(Revocations::check(&id.as_bytes()[1..]).unwrap_err().contains("not a complete id"));
+    for joined in [format!("{token}{token}"), format!("{token}{id}"), format!("{id}{id}"), format!("{id}/{id}")] {
+        assert!(Revocations::check(joined.as_bytes()).unwrap_err().contains("without a separator"), "{joined}");
+    }
     for damaged in [&token[..100], &format!("\"{token}\"")] {
         let why = Revocations::check(damaged.as_bytes()).unwrap_err();
         assert!(why.starts_with("entry 1 ") && !why.contains("eyJ"), "{why}");
