@@ -14,6 +14,8 @@ use ikada_model::hidden::{self, Position};
 
 /// A larger body is searched off the threads that serve requests, in bytes.
 const LARGE_BODY: usize = 256 << 10;
+/// How a validation error ends the label of a key's PEM block, as in `block 2 (EC PRIVATE KEY)`.
+const PEM_LABEL: &str = "PRIVATE KEY)";
 
 /// Redacts a response of JSON or of server-sent events. Other content types are Envoy's statistics and tokens that the caller asked for.
 pub async fn response(response: Response) -> Response {
@@ -112,7 +114,12 @@ impl Redactor {
             Some(object) if object.field.as_deref() == Some("path") => object.patched = Some(object.position.patched(&text)),
             _ => {}
         }
-        let form = self.next_position().secret_form(&text)?;
+        let position = self.next_position();
+        let form = position.secret_form(&text)?;
+        // A message may name the label of a PEM block without quoting the block.
+        if !text.contains("BEGIN") && !text.contains("END") && text.contains(PEM_LABEL) {
+            position.secret_form(&text.replace(PEM_LABEL, ")"))?;
+        }
         Some(format!("\"{}\"", hidden::write(&stand_in(&text), form)))
     }
 }
@@ -122,6 +129,14 @@ mod tests {
     use super::*;
     use ikada_model::Kind;
     use serde_json::json;
+
+    #[test]
+    fn an_error_that_only_names_a_key_stays_readable() {
+        let is_hidden = |body: serde_json::Value| String::from_utf8_lossy(&whole(body.to_string().into())).contains(hidden::MARK);
+        assert!(!is_hidden(json!({"reason": "block 2 (EC PRIVATE KEY) is not a certificate"})));
+        assert!(is_hidden(json!({"reason": "block 2 (EC PRIVATE KEY) is -----BEGIN EC PRIVATE KEY-----MHcC"})));
+        assert!(is_hidden(json!({"password": {"inlineString": "(PRIVATE KEY)"}})));
+    }
 
     /// A PUT restores the stand-ins that it finds by a walk over the stored tree, so both must find the same secrets.
     #[test]
