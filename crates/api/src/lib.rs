@@ -43,7 +43,7 @@ pub use consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ};
 pub use error::{ApiError, Parameter};
 pub use headers::{IDEMPOTENCY_KEY, REVISION};
 pub use insights::service_insight;
-pub use origin::OverSocket;
+pub use origin::{OverSocket, is_forwarded};
 pub use probe::GlobalProber;
 pub use redact::whole as redact_json;
 pub use route::EnvoyPage;

@@ -20,6 +20,11 @@ fn tells_of_a_proxy(name: &str) -> bool {
         || ["-ip", "clientip", "socketip"].iter().any(|end| name.ends_with(end))
 }
 
+/// Whether a proxy has passed this request on.
+pub fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| tells_of_a_proxy(name.as_str()))
+}
+
 /// `localhost` or a name below it; a trailing dot is tolerated.
 fn is_localhost_name(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
@@ -96,7 +101,7 @@ fn from_own_page(authority: &str, headers: &HeaderMap) -> bool {
 /// through a proxy nor from a page of somebody else.
 pub fn is_local(parts: &Parts) -> bool {
     let headers = &parts.headers;
-    if headers.keys().any(|name| tells_of_a_proxy(name.as_str())) {
+    if is_forwarded(headers) {
         return false;
     }
     if let Some(socket) = parts.extensions.get::<OverSocket>() {

@@ -8,11 +8,13 @@ use crate::{
 use http::{Request, StatusCode};
 use ikada_config::DebugEndpoints;
 use ikada_metrics::Metrics;
+use ikada_model::forwarding;
 use ikada_proxies::Proxies;
 use ikada_raft::RaftStore;
 use ikada_world::Replicator;
 use std::{
     collections::HashMap,
+    net::IpAddr,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -48,6 +50,13 @@ fn json(value: &impl serde::Serialize) -> Reply {
         Ok(body) => reply(StatusCode::OK, "application/json", ikada_api::redact_json(body.into())),
         Err(e) => reply(StatusCode::INTERNAL_SERVER_ERROR, "text/plain; charset=utf-8", e.to_string()),
     }
+}
+
+/// The address by which a request may use the debug endpoints. A sidecar's HTTP inbound connects from a loopback address on behalf of other
+/// machines, so such a request counts as forwarded traffic.
+fn source<B>(request: &Request<B>) -> Option<IpAddr> {
+    let peer = request.extensions().get::<Peer>()?.address.ip();
+    Some(if forwarding::is_local_peer(peer) && ikada_api::is_forwarded(request.headers()) { forwarding::SOURCE_V4.into() } else { peer })
 }
 
 impl Diagnostics {
@@ -116,7 +125,7 @@ impl Diagnostics {
             "/propagation" => self.propagation(request.uri().query().unwrap_or("")).await,
             path => match path.strip_prefix("/debug/pprof").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
                 Some(rest) => {
-                    let peer = request.extensions().get::<Peer>().map(|p| p.address.ip());
+                    let peer = source(&request);
                     let known = || self.proxies.get().map(|p| p.lines()).unwrap_or_default();
                     self.debug.answer(rest, request.uri().query().unwrap_or(""), peer, known).await
                 }
@@ -146,5 +155,20 @@ impl Diagnostics {
             Some(Err(e)) => return bad(format!("wait: {e}\n")),
         };
         json(&proxies.wait_synced(revision, wait).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_forwarded_request_is_not_local_for_the_debug_endpoints() {
+        let diagnostics = Diagnostics::new("default", Some(DebugEndpoints { heap: false, peers: Vec::new() }));
+        for (header, status) in [("accept", StatusCode::OK), ("x-forwarded-proto", StatusCode::FORBIDDEN)] {
+            let peer = Peer { address: "127.0.0.1:40000".parse().unwrap(), tls: false };
+            let request = Request::get("/debug/pprof/").header(header, "http").extension(peer).body(()).unwrap();
+            assert_eq!(diagnostics.clone().handle(request).await.status(), status, "{header}");
+        }
     }
 }
