@@ -257,7 +257,8 @@ pub(crate) fn kri_of_ref(policy: &Resource, kind: Kind, name: &str, namespace: &
 /// A MeshHTTPRoute by display name; the first by stored name when several have it.
 pub fn route_by_display_name<'a>(world: &'a World, mesh: &str, name: &str) -> Option<&'a Arc<Resource>> {
     let direct = world.find(Kind::MeshHTTPRoute, mesh, name).filter(|r| r.display_name() == name);
-    direct.or_else(|| world.list_in(Kind::MeshHTTPRoute, mesh).find(|r| r.display_name() == name))
+    // Another zone must not decide what a policy selects by giving its own route the name of this one.
+    direct.or_else(|| world.list_in(Kind::MeshHTTPRoute, mesh).filter(|r| r.display_name() == name).min_by_key(|r| producer_zone(r).is_some()))
 }
 
 #[cfg(test)]

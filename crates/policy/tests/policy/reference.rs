@@ -135,6 +135,15 @@ fn a_producer_policy_of_another_zone_applies_only_to_services_of_that_zone() {
 }
 
 #[test]
+fn a_producer_route_of_another_zone_does_not_replace_the_route_that_a_policy_names() {
+    let producer = [GLOBAL, (labels::ZONE, "east"), (labels::DISPLAY_NAME, "r"), (labels::POLICY_ROLE, "producer")];
+    let of_east = resource(Kind::MeshHTTPRoute, "r-1", &producer, json!({"targetRef": {"kind": "MeshSubset", "tags": {"no": "proxy"}}}));
+    let of_global = resource(Kind::MeshHTTPRoute, "r-2", &[GLOBAL, (labels::DISPLAY_NAME, "r")], json!({"targetRef": {"kind": "Mesh"}}));
+    let policy = resource(Kind::MeshTimeout, "p", &[GLOBAL], json!({"targetRef": {"kind": "MeshHTTPRoute", "name": "r"}}));
+    assert!(!selection(&world(&[of_east, of_global]), &dataplane(&[ZONE, (labels::ZONE, "west")]), &policy).is_empty());
+}
+
+#[test]
 fn policies_of_other_zones_and_namespaces_do_not_act_here() {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {}}]});
     let policy = |l: &[(&str, &str)]| resource(Kind::MeshTimeout, "p", l, spec.clone());
