@@ -155,7 +155,9 @@ impl Hold {
             Direction::ToZone => {
                 let is_set_back = source.diverged || (is_other_cluster && source.lost_change.is_none());
                 let cause = if is_other_cluster { HoldReason::Restored } else { HoldReason::StaleDisk };
-                next.hold = if source.lost_change.unwrap_or(is_set_back || was_frozen.is_some()) {
+                // A machine that was set back with its memory keeps its history. Only times showed that loss, and the stored position has the new times now.
+                let is_same_loss = was_frozen == Some(HoldReason::StaleDisk) && !is_set_back;
+                next.hold = if is_same_loss || source.lost_change.unwrap_or(is_set_back || was_frozen.is_some()) {
                     was_frozen.or(Some(cause))
                 } else {
                     (is_set_back || known.hold.is_some()).then_some(HoldReason::AwaitingZones)
@@ -238,8 +240,10 @@ impl Hold {
 
     /// What the command after a review does with the state of the global. `known`: the record before the review.
     pub fn applying(&self, known: &Peer, deletes: bool) -> Applying {
-        let is_first = self.is_first_sync == Some(true) && !self.is_judged;
-        match (self.is_frozen(), is_first || known.hold.is_some_and(HoldReason::freezes), deletes) {
+        // A loss that leaves both sides equal freezes nothing, but the zone has to forget the lost change.
+        let has_lost_change = self.source.as_ref().is_some_and(|source| source.lost_change == Some(true));
+        let starts_over = !self.is_judged && (self.is_first_sync == Some(true) || has_lost_change);
+        match (self.is_frozen(), starts_over || known.hold.is_some_and(HoldReason::freezes), deletes) {
             (true, ..) => Applying::Nothing,
             (_, true, _) => Applying::Everything,
             (.., true) => Applying::Deletions,

@@ -139,8 +139,9 @@ impl Tracker {
         let later = |mark: &Option<Mark>| Some(before.iter().fold(mark.as_ref()?, |a, b| if b.index > a.index { b } else { a }).clone());
         let last_change = match applying {
             Applying::Nothing => before.clone(),
-            Applying::Writes => later(&reached.last_change),
-            Applying::Deletions => later(&reached.last_change_bound),
+            Applying::Writes if before.is_some() => later(&reached.last_change),
+            // An earlier version stored no last change, so the zone may have applied any deletion.
+            Applying::Writes | Applying::Deletions => later(&reached.last_change_bound),
             Applying::Everything => reached.last_change_bound.clone(),
         };
         let last_change = last_change.map(|mark| Mark { history: shortened(&mark.history), ..mark });

@@ -6,7 +6,8 @@ use ikada_kds::{
     Catalog, Direction,
     Protocol::{Ikada, Kuma},
 };
-use ikada_model::Kind;
+use ikada_model::{Json, Kind};
+use ikada_world::Op;
 use serde_json::{Value, json};
 
 /// The two ways back to an earlier state.
@@ -70,7 +71,44 @@ fn a_machine_that_is_set_back_with_its_memory_is_noticed() {
         global.put([policy("deny", 1)]);
         Stream::open(Ikada, &mut global, &mut east);
         (0..writes).for_each(|n| old.put([secret(&format!("s{n}"), n)]));
-        assert!(Stream::open(Ikada, &mut old, &mut east).is_frozen());
+        for _link in 0..3 {
+            assert!(Stream::open(Ikada, &mut old, &mut east).is_frozen() && east.names(Kind::MeshTimeout) == ["deny"]);
+            old.restart();
+        }
+        assert!(east.confirm(GLOBAL));
+        assert!(Stream::open(Ikada, &mut old, &mut east).held() == 0 && east.names(Kind::MeshTimeout).is_empty());
+    }
+}
+
+#[test]
+fn a_loss_that_leaves_both_sides_equal_does_not_freeze_a_later_link() {
+    for set_back in SETBACKS {
+        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        global.put([policy("p", 11)]);
+        let mut old = set_back(&global);
+        (1..=11).for_each(|seconds| global.put([policy("p", seconds)]));
+        Stream::open(Ikada, &mut global, &mut east);
+        assert_eq!(Stream::open(Ikada, &mut old, &mut east).held(), 0);
+        old.put([policy("p", 22)]);
+        assert!(Stream::open(Ikada, &mut old, &mut east).held() == 0 && has(&east, Kind::MeshTimeout, "22s"));
+    }
+}
+
+#[test]
+fn a_deletion_that_the_zone_applied_before_its_upgrade_is_not_undone() {
+    for set_back in SETBACKS {
+        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        global.put([policy("allow", 1)]);
+        let mut old = set_back(&global);
+        global.delete(Kind::MeshTimeout, "allow");
+        global.restart();
+        Stream::open(Ikada, &mut global, &mut east);
+        let mut stored = east.world.status_overlay(&Peer::key(None)).unwrap().parsed();
+        stored.as_object_mut().unwrap().retain(|field, _| field == "index" || field == "newest");
+        assert!(east.apply(vec![Op::Status { key: Peer::key(None), status: Json::from_value(&stored) }]));
+
+        assert_eq!(Stream::open(Ikada, &mut global, &mut east).held(), 0);
+        assert!(Stream::open(Ikada, &mut old, &mut east).is_frozen() && east.names(Kind::MeshTimeout).is_empty());
     }
 }
 
