@@ -79,13 +79,15 @@ impl OwnPolicies {
     /// Writes them on the global, and deletes them in the zone when all copies have arrived. At no time is a policy missing in the zone.
     pub async fn move_to(&self, global: &Client, zone: &Client, wait: Duration) -> Result<()> {
         const AGAIN: &str = "the zone is a member and has kept its own; join again with --move-policies";
+        let mut earlier_copies = Vec::new();
         for policy in &self.movable {
+            earlier_copies.push(copy_of(zone, policy).await?);
             let answer = global.call(Method::PUT, &item(policy.kind, &policy.mesh, &policy.name), Some(&policy.for_global())).await?;
             answer.ok().with_context(|| format!("the global does not take {policy}; {AGAIN}"))?;
         }
         let start = Instant::now();
-        for policy in &self.movable {
-            while !has_arrived(zone, policy).await? {
+        for (policy, before) in self.movable.iter().zip(&earlier_copies) {
+            while !has_arrived(policy.spec(), before.as_ref(), copy_of(zone, policy).await?.as_ref()) {
                 ensure!(start.elapsed() < wait, "{policy} has not come back from the global; {AGAIN}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -100,11 +102,17 @@ impl OwnPolicies {
     }
 }
 
-async fn has_arrived(zone: &Client, policy: &Item) -> Result<bool> {
+/// A frozen zone may keep an older copy of the same name, which must not take the place of its own policy.
+fn has_arrived(own: &Value, before: Option<&Value>, copy: Option<&Value>) -> bool {
+    copy.is_some_and(|copy| copy == own || Some(copy) != before)
+}
+
+/// The spec of the zone's copy of the global's policy with this name.
+async fn copy_of(zone: &Client, policy: &Item) -> Result<Option<Value>> {
     let of_global = encode(&format!("filter[labels.{}]", labels::ORIGIN));
     let (_, items) = all_items(zone, &format!("{}?{of_global}=global", collection(policy.kind, &policy.mesh))).await?;
     let mut copies = items.iter().filter_map(|item| Item::of(serde_json::from_str(item.get()).ok()?));
-    Ok(copies.any(|copy| copy.key() == policy.key()))
+    Ok(copies.find(|copy| copy.key() == policy.key()).map(|copy| copy.spec().clone()))
 }
 
 #[cfg(test)]
@@ -114,6 +122,13 @@ mod tests {
 
     fn policy(kind: &str, name: &str, origin: &str, spec: Value) -> Item {
         Item::of(json!({"type": kind, "mesh": "m", "name": name, "labels": {labels::ORIGIN: origin}, "spec": spec})).unwrap()
+    }
+
+    #[test]
+    fn an_older_copy_of_the_same_name_does_not_count_as_the_moved_policy() {
+        let (deny, allow) = (&json!("Deny"), &json!("Allow"));
+        assert!(!has_arrived(deny, None, None) && !has_arrived(deny, Some(allow), Some(allow)));
+        assert!([None, Some(allow), Some(deny)].into_iter().all(|before| has_arrived(deny, before, Some(deny))));
     }
 
     #[test]
