@@ -91,8 +91,6 @@ pub enum Event {
     Behind(usize, Duration),
     /// So many changes are held back here.
     Held(u64),
-    /// Whether the zone takes nothing that is written on the global.
-    Frozen(bool),
 }
 
 /// What a receiver does not do as it is told.

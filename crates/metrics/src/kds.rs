@@ -36,7 +36,6 @@ pub struct KdsMetrics {
     behind: Family<Labels<1>, Gauge>,
     lag: Family<Labels<1>, Gauge<f64, AtomicU64>>,
     held: Family<Labels<1>, Gauge>,
-    frozen: Family<Labels<1>, Gauge>,
     zones: Mutex<BTreeSet<String>>,
 }
 
@@ -57,7 +56,6 @@ impl KdsMetrics {
             behind: Family::default(),
             lag: Family::default(),
             held: Family::default(),
-            frozen: Family::default(),
             zones: Mutex::default(),
         };
         registry.register("kds_delta_responses_sent", "Messages with resources of a kind, sent to other control planes", m.responses.clone());
@@ -74,7 +72,6 @@ impl KdsMetrics {
         registry.register("ikada_kds_behind_resources", "Resources that the other side has not acknowledged", m.behind.clone());
         registry.register("ikada_kds_lag_seconds", "How long the oldest message has waited for its answer", m.lag.clone());
         registry.register("ikada_kds_held_deletions", "Changes of the other side that are held back here", m.held.clone());
-        registry.register("ikada_kds_frozen", "1 while a zone takes no meshes, keys or policies because the global has lost data", m.frozen.clone());
         m
     }
 
@@ -110,7 +107,6 @@ impl KdsMetrics {
                     self.behind.remove(&of_zone);
                     self.lag.remove(&of_zone);
                     self.held.remove(&of_zone);
-                    self.frozen.remove(&of_zone);
                 }
             }
             Event::Stalled => _ = self.stalls.get_or_create(&of_zone).inc(),
@@ -121,7 +117,6 @@ impl KdsMetrics {
                 self.behind.get_or_create(&of_zone).set(number(resources));
                 self.lag.get_or_create(&of_zone).set(lag.as_secs_f64());
             }
-            Event::Frozen(is_frozen) => _ = self.frozen.get_or_create(&of_zone).set(is_frozen.into()),
             Event::Held(count) => _ = self.held.get_or_create(&of_zone).set(i64::try_from(count).unwrap_or(i64::MAX)),
         }
     }

@@ -18,6 +18,7 @@ const UNSYNCED: [(&str, &str); 3] = [("refused", "refusedCount"), ("refused_by_p
 pub struct ZoneMetrics {
     connected: Family<[(&'static str, String); 1], Gauge>,
     disconnected_at: Family<[(&'static str, String); 1], Gauge>,
+    frozen: Family<[(&'static str, String); 1], Gauge>,
     unsynced: Family<[(&'static str, String); 2], Gauge>,
 }
 
@@ -27,6 +28,7 @@ impl ZoneMetrics {
         registry.register("ikada_zone_connected", "1 while the zone has a KDS connection to its global, otherwise 0", m.connected.clone());
         registry.register("ikada_zone_disconnect_timestamp_seconds", "When an offline zone lost its last KDS connection", m.disconnected_at.clone());
         registry.register("ikada_zone_unsynced_resources", "Resources that were refused on either side, or are not sent", m.unsynced.clone());
+        registry.register("ikada_kds_frozen", "1 while a zone takes no meshes, keys or policies because the global has lost data", m.frozen.clone());
         m
     }
 
@@ -39,6 +41,7 @@ impl ZoneMetrics {
         };
         self.connected.clear();
         self.disconnected_at.clear();
+        self.frozen.clear();
         self.unsynced.clear();
         for name in names {
             let insight = world.find(Kind::ZoneInsight, "", name).map_or(&Value::Null, |insight| insight.spec.value());
@@ -46,11 +49,14 @@ impl ZoneMetrics {
             let is_connected = has_quorum && last.is_some_and(|last| last["disconnectTime"].is_null());
             let zone = [("zone_name", name.to_owned())];
             self.connected.get_or_create(&zone).set(is_connected.into());
+            let sync = &insight["sync"];
+            let is_frozen = sync["held"]["frozen"] == true || sync["heldByPeer"]["frozen"] == true || sync["withheld"].is_string();
+            self.frozen.get_or_create(&zone).set(is_frozen.into());
             if let Some(at) = last.and_then(|last| Timestamp::parse(last["disconnectTime"].as_str()?).ok()) {
                 self.disconnected_at.get_or_create(&zone).set(at.seconds());
             }
             for (reason, field) in UNSYNCED {
-                let count = insight["sync"][field].as_u64().map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
+                let count = sync[field].as_u64().map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
                 self.unsynced.get_or_create(&[("zone_name", name.to_owned()), ("reason", reason.to_owned())]).set(count);
             }
         }

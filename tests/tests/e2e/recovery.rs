@@ -59,6 +59,10 @@ async fn a_global_is_restored_from_a_frozen_zone_with_its_meshes_keys_and_polici
     }
     tokio::try_join!(has_frozen_metric(&east.cp, " 1"), has_frozen_metric(&global.cp, " 1"))?;
     assert!(east.cp.process.output().contains("zone is frozen") && ikadactl(&east.cp, &["zone", "status"]).await?.contains("FROZEN"));
+    global.cp.process.kill();
+    syncs(&east.cp, "east", |sync| sync["error"].is_string()).await?;
+    has_frozen_metric(&east.cp, " 1").await?;
+    global.cp.restart().await?;
     // The files of a repository are applied again, which makes new keys.
     let answer = global.cp.api.request("PUT", "/meshes/shop", Some(&shop)).await?;
     assert!(answer.text.contains("frozen zones will not get this change: east, west"), "{answer:?}");

@@ -67,9 +67,6 @@ async fn tell(node: &Node, end: &End, report: &Report, before: Option<&Report>) 
         Some(held) => tracing::warn!(zone, count = held.count, "changes from the {sender} are held back: {}", held.reason),
         None => tracing::info!(zone, "changes from the {sender} are no longer held back"),
     }
-    if end.direction == Direction::ToZone {
-        node.observe(zone, Event::Frozen(report.held.as_ref().is_some_and(|held| held.frozen)));
-    }
     node.observe(zone, Event::Held(report.held.as_ref().map_or(0, |held| held.count)));
     node.edit_insight(zone, false, |insight| insight.note_report(report, "")).await
 }

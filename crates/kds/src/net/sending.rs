@@ -10,7 +10,6 @@ use crate::{
     insight::{self, Counts, Insight},
     machine::{End, Event, Introduction, LinkError, Progress, Report},
     protocol::Protocol,
-    rules::Direction,
 };
 use ikada_model::Timestamp;
 use parking_lot::Mutex;
@@ -182,9 +181,6 @@ impl<'a> Sending<'a> {
             let Ledger { counts, progress, since, stepped, largest } = self.ledger.lock().clone();
             let lag = since.map_or(Duration::ZERO, |(since, _)| since.elapsed());
             node.observe(zone, Event::Behind(progress.behind, lag));
-            if self.end.direction == Direction::ToZone {
-                node.observe(zone, Event::Frozen(progress.is_withheld || progress.report.held.as_ref().is_some_and(|held| held.frozen)));
-            }
             let limit = node.options.patience + transfer_time(largest);
             if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit) {
                 return Err(node.stalled(zone, &what));
