@@ -109,14 +109,16 @@ Examples:
         output: Output,
     },
     /// Measure round trips and disks, and propose or apply replication settings
-    #[command(after_help = "The measurement takes a few seconds. Applied settings take effect when a node starts, so restart the nodes one at a time, the leader last.
+    #[command(
+        after_help = "The measurement takes a few seconds. Applied settings take effect when a node starts, so restart the nodes one at a time, the leader last.
 If the timeouts get shorter, transfer leadership to the first node that you restarted.
 
 Examples:
   ikadactl cluster tune              # measures and proposes
   ikadactl cluster tune --apply      # applies the proposal at each node's next restart
   ikadactl cluster tune --reset      # returns to the values in each node's configuration
-  ikadactl cluster tune -o yaml")]
+  ikadactl cluster tune -o yaml"
+    )]
     Tune {
         /// Apply the proposal to all nodes, overriding their profile
         #[arg(long, conflicts_with = "reset")]
