@@ -4,6 +4,7 @@ use crate::{
     auth::{Action, User},
     error::{ApiError, title},
     inspect::find,
+    inspection_budget::charged,
     state::ApiState,
 };
 use ikada_model::{
@@ -26,7 +27,9 @@ use std::{
 };
 
 fn listed(items: Vec<Value>) -> Value {
-    json!({"total": items.len(), "items": items})
+    let mut out = json!({"total": items.len()});
+    out["items"] = Value::Array(items);
+    out
 }
 
 /// The proxy, unless it is one whose policies are not matched yet.
@@ -46,7 +49,7 @@ pub fn of_dataplane(state: &ApiState, world: &World, user: &User, mesh: &str, na
     let of_older = OlderPolicies::KINDS.into_iter().flat_map(|kind| older.attached(kind, r.view().unwrap_or(&unset)));
     let mut all: BTreeMap<Attachment, BTreeMap<&str, Vec<_>>> = BTreeMap::new();
     for (at, policy) in matched.iter().flat_map(|(_, t)| &t.policies).map(|policy| (Attachment::WHOLE, &**policy)).chain(of_older) {
-        all.entry(at).or_default().entry(policy.kind().name()).or_default().push(rest::meta(policy));
+        all.entry(at).or_default().entry(policy.kind().name()).or_default().push(charged(Value::Object(rest::meta(policy))));
     }
     let item = |(at, policies): (Attachment, _)| json!({"type": at.part, "name": at.name, "service": at.service, "matchedPolicies": policies});
     let mut out = listed(all.into_iter().map(item).collect());
@@ -117,7 +120,7 @@ fn entry(kind: Kind, what: &str, place: &RuleSubject<'_>, rule: &SubsetRule) -> 
         v["tags"] = json!(tags);
         v["service"] = tags.get(ikada_model::labels::TAG_SERVICE).map_or("", String::as_str).into();
     }
-    v
+    charged(v)
 }
 
 /// Rules by clients, one entry each.

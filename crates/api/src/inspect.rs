@@ -3,6 +3,7 @@
 use crate::{
     auth::{Action, User},
     error::{ApiError, title},
+    inspection_budget::charged,
     list::{Page, Query},
     read::require_mesh,
     route::InspectedPart,
@@ -16,7 +17,7 @@ use std::sync::Arc;
 
 /// `Meta` of inspection: no times, labels always.
 pub(crate) fn meta(r: &Resource) -> Value {
-    json!({"type": r.kind().name(), "mesh": r.mesh(), "name": r.name(), "labels": r.labels})
+    charged(json!({"type": r.kind().name(), "mesh": r.mesh(), "name": r.name(), "labels": r.labels}))
 }
 
 pub(crate) fn find<'a>(

@@ -20,6 +20,7 @@ mod gui;
 mod headers;
 mod insights;
 mod inspect;
+mod inspection_budget;
 mod interest;
 mod list;
 mod membership;

@@ -160,6 +160,15 @@ async fn written(
     tokio::task::spawn_blocking(move || answer(&state, &world, &user)).await.map_err(|e| ApiError::internal(title::GET, e))?
 }
 
+/// The same of an answer that shows the policies of one proxy, within a budget.
+async fn inspected(
+    (state, world, user): (&ApiState, Arc<World>, &User),
+    answer: impl FnOnce(&ApiState, &World, &User) -> Result<Response, ApiError> + Send + 'static,
+) -> Result<Response, ApiError> {
+    let (state, user) = (state.clone(), user.clone());
+    crate::inspection_budget::run(move || answer(&state, &world, &user)).await
+}
+
 /// A request that reads the world: at its level, and after what it waits for. Also an error says at which revision it is true.
 async fn read(
     state: &ApiState,
@@ -222,19 +231,25 @@ async fn show(state: &ApiState, parts: &Parts, user: &User, query: Query, route:
         Route::Effect(kind, mesh, name) => {
             computed(on, move |state, world, user| crate::effect::of_policy(state, world, user, (kind, &mesh, &name))).await
         }
-        Route::Matched { mesh, name } => computed(on, move |state, world, user| attachments::of_dataplane(state, world, user, &mesh, &name)).await,
-        Route::MatchedRules { mesh, name } => computed(on, move |state, world, user| attachments::rules(state, world, user, &mesh, &name)).await,
+        Route::Matched { mesh, name } => {
+            inspected(on, move |state, world, user| Ok(body::json(StatusCode::OK, &attachments::of_dataplane(state, world, user, &mesh, &name)?)))
+                .await
+        }
+        Route::MatchedRules { mesh, name } => {
+            inspected(on, move |state, world, user| Ok(body::json(StatusCode::OK, &attachments::rules(state, world, user, &mesh, &name)?))).await
+        }
         Route::Attached { kind: Kind::MeshGateway, mesh, name } => {
             computed(on, move |state, world, user| attachments::of_gateway(state, world, user, &mesh, &name)).await
         }
         Route::Attached { kind, mesh, name } => {
             computed(on, move |state, world, user| attachments::of_policy(state, world, user, (kind, &mesh, &name))).await
         }
-        Route::Rules { kind, mesh, name } => written(on, move |state, world, user| rules::answer(state, world, user, (kind, &mesh, &name))).await,
+        Route::Rules { kind, mesh, name } => inspected(on, move |state, world, user| rules::answer(state, world, user, (kind, &mesh, &name))).await,
         Route::GlobalInsight => computed(on, |_, world, _| Ok(global_insight::overview(world))).await,
         Route::GlobalResources => computed(on, |_, world, _| Ok(global_insight::resources(world))).await,
         Route::DataplanePolicies { mesh, name, part } => {
-            computed(on, move |state, world, user| inspect::policies(state, world, user, (&mesh, &name), &part)).await
+            inspected(on, move |state, world, user| Ok(body::json(StatusCode::OK, &inspect::policies(state, world, user, (&mesh, &name), &part)?)))
+                .await
         }
         Route::Layout { mesh, name } => computed(on, move |state, world, user| destinations::layout(state, world, user, &mesh, &name)).await,
         Route::Hostnames { segment, mesh, name } => Ok(body::json(StatusCode::OK, &destinations::hostnames(state, &world, &segment, &mesh, &name)?)),

@@ -8,6 +8,7 @@ use crate::{
     body,
     error::{ApiError, title},
     inspect::{find, meta},
+    inspection_budget::ChargedText,
     state::ApiState,
 };
 use axum::{body::Body, response::Response};
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use ikada_model::{Dataplane, Json, Key, Kind, Mesh, Resource, kinds::mesh_gateway::MeshGateway, mesh::MeshServicesMode};
 use ikada_policy::{
-    InboundKey, InboundRule, MatchOptions, Matched, RuleOrigin, SubsetRule, TypedMatch, http_route::matches_hash, match_proxy, select::Proxy,
+    InboundKey, InboundRule, MatchOptions, Matched, RuleOrigin, SubsetRule, TypedMatch, budget, http_route::matches_hash, match_proxy, select::Proxy,
 };
 use ikada_world::World;
 use serde::Serialize;
@@ -60,7 +61,7 @@ struct Each<'a, T>(&'a [T], fn(&T) -> Value);
 
 impl<T> Serialize for Each<'_, T> {
     fn serialize<S: serde::Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.collect_seq(self.0.iter().map(self.1))
+        s.collect_seq(self.0.iter().map(|item| budget::temporary(|| self.1(item))))
     }
 }
 
@@ -68,7 +69,9 @@ impl<T> Serialize for Each<'_, T> {
 fn write_lists<'a, T: 'a>(texts: &mut Texts, lists: impl Iterator<Item = &'a [T]>, show: fn(&T) -> Value) -> serde_json::Result<()> {
     for list in lists.filter(|l| !l.is_empty()) {
         if let std::collections::hash_map::Entry::Vacant(place) = texts.entry(list.as_ptr().addr()) {
-            let text = String::from_utf8(body::pretty(&Each(list, show))?).map_err(serde::ser::Error::custom)?;
+            let mut text = ChargedText::default();
+            body::pretty_to(&mut text, &Each(list, show))?;
+            let text = String::from_utf8(text.0).map_err(serde::ser::Error::custom)?;
             place.insert(text.trim_end().replace('\n', INDENT).into());
         }
     }

@@ -335,3 +335,18 @@ async fn a_gateway_has_rules_without_proxies() {
     let answer = app.get("/meshes/m/meshgateways/gone/_rules").await;
     assert_eq!((answer.status, &answer.json()["title"]), (404, &json!("Could not retrieve MeshGateway")));
 }
+
+#[tokio::test]
+async fn an_answer_that_repeats_a_conf_for_each_outbound_is_bounded() {
+    let app = mesh_with_a_proxy("Disabled").await;
+    let http = json!({"retriableRequestHeaders": [{"name": "a", "type": "Exact", "value": "x".repeat(500_000)}]});
+    let retry = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": http}}]});
+    app.store("/meshes/m/meshretries/r", &json!({"type": "MeshRetry", "mesh": "m", "name": "r", "spec": retry})).await;
+    let outbound: Vec<Value> = (0..600).map(|n| json!({"port": 2000 + n, "tags": {"kuma.io/service": format!("s{n}")}})).collect();
+    let networking = json!({"address": "10.0.0.3", "inbound": [{"port": 80, "tags": {"kuma.io/service": "web"}}], "outbound": outbound});
+    app.store("/meshes/m/dataplanes/wide", &json!({"type": "Dataplane", "mesh": "m", "name": "wide", "networking": networking})).await;
+    let answer = app.get("/meshes/m/dataplanes/wide/rules").await;
+    assert!(answer.status == 413 && answer.text.contains("more than 256 MiB"), "{} {:.200}", answer.status, answer.text);
+    assert_eq!(app.get("/meshes/m/dataplanes/wide/_rules").await.status, 200);
+    assert_eq!(app.get("/meshes/m/dataplanes/web/rules").await.status, 200);
+}
