@@ -1,7 +1,7 @@
 //! How an egress takes traffic for services outside of the mesh, and the clusters by which it calls them.
 
 use crate::{
-    destination::{SidecarView, endpoints::lb_endpoint, failover},
+    destination::{SidecarView, endpoints::lb_endpoint},
     egress::{credentials::Credentials, standby::Standby, tls},
     wire::{
         hcm::{http, known_internal, manager, prefix_route, tcp_proxy, to_cluster},
@@ -90,7 +90,7 @@ pub(crate) fn of_mesh_external_service(proxy: &SidecarView<'_>, name: &str, reso
     });
     let mut item = cluster(proxy, name, servers, more);
     if Standby::of(resource).is_some() {
-        failover::eject_unreachable(&mut item);
+        Standby::edit_cluster(&mut item);
     }
     item
 }

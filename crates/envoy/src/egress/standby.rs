@@ -5,12 +5,20 @@
 //! servers, MySQL for one, block a client that connects and hangs up.
 
 use crate::{
-    destination::failover::FAILURES,
-    wire::{encode::pack, proto::u32v, resources::Chain},
+    destination::failover::{self, FAILURES},
+    wire::{
+        encode::pack,
+        proto::u32v,
+        resources::{Chain, ClusterItem},
+    },
 };
 use envoy_types::pb::{
     envoy::{
         config::{
+            cluster::v3::{
+                CircuitBreakers,
+                circuit_breakers::{Thresholds, thresholds::RetryBudget},
+            },
             core::v3::BackoffStrategy,
             route::v3::{
                 RetryPolicy,
@@ -46,6 +54,16 @@ impl Standby {
         }
         let widest = counts.values().copied().max().filter(|_| counts.len() > 1)?;
         Some(Standby { skipped: (counts.values().sum::<u32>() - 1).min(MAX_SKIPPED), widest: widest.min(MAX_SKIPPED) })
+    }
+
+    /// Ejects endpoints that cannot be reached, and lets every waiting request move on to the next one.
+    pub(crate) fn edit_cluster(item: &mut ClusterItem) {
+        failover::eject_unreachable(item);
+        // All requests that wait for a dead endpoint fail at once, and `maxRetries` would let three of them retry. A budget overrides that limit.
+        // The limits of requests still hold, and the egress retries nothing else.
+        let retry_budget = Some(RetryBudget { min_retry_concurrency: u32v(u32::MAX), ..Default::default() });
+        let thresholds = vec![Thresholds { retry_budget, ..Default::default() }];
+        item.cluster.circuit_breakers = Some(CircuitBreakers { thresholds, ..Default::default() });
     }
 
     /// Retries only connection attempts, so a server never sees a request twice.
