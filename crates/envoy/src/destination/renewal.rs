@@ -10,11 +10,17 @@ use crate::{
 
 /// Each new connection costs a TLS handshake between the zones.
 const REQUESTS_PER_CONNECTION: u32 = 50;
+/// A replaced connection counts against `maxConnections` until its last stream ends. Below this limit, a few long streams would block all requests.
+const MIN_CONNECTIONS: u32 = 100;
 
 /// Limits the requests per connection if some instances of an HTTP destination are behind a zone ingress.
 pub(crate) fn renew_connections(mesh_view: &MeshView<'_>, destination: &Destination, item: &mut ClusterItem) {
     // An egress decrypts and picks an endpoint per request.
     if !destination.protocol.is_http() || destination.is_external(mesh_view) {
+        return;
+    }
+    let mut thresholds = item.cluster.circuit_breakers.iter().flat_map(|breakers| &breakers.thresholds);
+    if thresholds.any(|limits| limits.max_connections.is_some_and(|max| max.value < MIN_CONNECTIONS)) {
         return;
     }
     let crosses_zones = match &destination.target {

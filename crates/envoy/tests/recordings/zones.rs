@@ -178,8 +178,25 @@ fn only_http_clusters_that_cross_zones_renew_their_connections() {
         options["commonHttpProtocolOptions"]["maxRequestsPerConnection"].as_u64()
     };
     assert_eq!([WEST, EVERYWHERE, "web"].map(|cluster| limit(&w, cluster)), [Some(50), Some(50), None], "the tag has no protocol");
+    for (connections, expected) in [(2, None), (100, Some(50))] {
+        let conf = json!({"connectionLimits": {"maxConnections": connections}});
+        w.put(&in_mesh("MeshCircuitBreaker", &json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]})));
+        assert_eq!(limit(&w, WEST), expected, "with at most {connections} connections");
+    }
     ["web-west", "web-north"].into_iter().for_each(|name| w.delete(ikada_model::Kind::MeshService, name));
     assert_eq!(limit(&w, EVERYWHERE), None);
+}
+
+#[test]
+fn a_limit_of_retries_does_not_keep_requests_from_the_standby() {
+    let mut w = east();
+    let endpoints = [0, 1].map(|priority| json!({"address": "10.7.0.1", "port": 80 + priority, "priority": priority}));
+    w.put_in_zone(&in_mesh("MeshExternalService", &json!({"match": {"port": 80, "protocol": "http"}, "endpoints": endpoints})), "east");
+    let conf = json!({"connectionLimits": {"maxRetries": 3}});
+    w.put(&in_mesh("MeshCircuitBreaker", &json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]})));
+    let thresholds = of(&w, "out")[CLUSTER]["default_web__east_extsvc_80"]["circuitBreakers"]["thresholds"].take();
+    assert_eq!(thresholds.as_array().map(Vec::len), Some(1), "Envoy reads only the first: {thresholds}");
+    assert_eq!(thresholds[0]["retryBudget"]["minRetryConcurrency"], u32::MAX);
 }
 
 /// A MeshExternalService `pay` of the global, as a zone stores it, and a client that names it without a port.
