@@ -1,7 +1,7 @@
 //! Checks the `to` items of a policy: the destination must exist and speak a protocol to which the settings apply.
 
 use super::{Check, no_port, not_found, pairs};
-use crate::{PolicySpec, resolve_target_ref, select::tags_match};
+use crate::{PolicySpec, resolve_target_ref, select::tags_match, spec::is_shadow};
 use ikada_model::{
     Dataplane, Kind, MeshService, Mode, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{
@@ -57,6 +57,13 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
                 continue;
             }
         };
+        if kind == Kind::MeshTCPRoute
+            && protocols.iter().all(|protocol| HTTP.contains(protocol))
+            && let Some(route) = http_route_to(check, &item.target_ref)
+        {
+            let message = format!("MeshHTTPRoute {:?} has the same destination and takes precedence, so this has no effect", route.display_name());
+            check.warn(&format!("spec.to[{i}]"), &message);
+        }
         // A TCP health check stands in for a disabled check of the destination's own protocol.
         let falls_back = ["default.http.disabled", "default.grpc.disabled"].iter().any(|path| field(written, path) == Some(&Value::Bool(true)));
         let mut named: Vec<&str> = Vec::new();
@@ -75,6 +82,14 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
             check.warn(&format!("spec.to[{i}].{path}"), &message);
         }
     }
+}
+
+/// A MeshHTTPRoute of the same zone that selects every proxy and names this destination in the same way.
+fn http_route_to<'a>(check: &Check<'a>, target: &TargetRef) -> Option<&'a Arc<Resource>> {
+    let is_active = |route: &Resource| route.zone() == check.resource.zone() && !is_shadow(route);
+    let selects_all = |top: &Value| top.is_null() || (top["kind"] == "Mesh" && top["proxyTypes"].is_null());
+    let mut routes = check.all(Kind::MeshHTTPRoute).filter(|route| is_active(route) && selects_all(&route.spec.value()["targetRef"]));
+    routes.find(|route| route.view::<PolicySpec>().is_some_and(|spec| spec.to.iter().any(|item| item.target_ref == *target)))
 }
 
 /// The protocols of the destinations that a `to` item selects. Empty if they are not known. The error says why it selects nothing.

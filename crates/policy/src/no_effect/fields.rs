@@ -15,6 +15,23 @@ const CHOSEN_BY_TYPE: &[&[&str]] = &[
     &["tcp", "file", "zipkin", "datadog", "prometheus", "openTelemetry"],
     &["plain", "json"],
 ];
+/// The origins that generated resources have, for `match.origin` of a MeshProxyPatch.
+pub const PATCH_ORIGINS: &[&str] = &[
+    "admin",
+    "direct-access",
+    "dns",
+    "dynamic-config",
+    "egress",
+    "inbound",
+    "ingress",
+    "mesh-proxy-patch",
+    "meshpassthrough",
+    "outbound",
+    "probe",
+    "prometheus",
+    "proxy-template-modifications",
+    "transparent",
+];
 /// Fields that hold the user's own keys.
 const FREE_FORM: &[&str] = &["labels", "tags", "body", "jsonPatches"];
 
@@ -30,6 +47,7 @@ fn walk(check: &Check<'_>, path: &str, name: &str, value: &Value) {
             not_chosen(check, path, value);
             match (check.resource.kind(), name) {
                 (Kind::MeshPassthrough, "default") => passthrough(check, path, value),
+                (Kind::MeshProxyPatch, "match") => patch_origin(check, path, value),
                 (Kind::MeshRetry, "http" | "grpc") => retry(check, path, value),
                 (Kind::MeshCircuitBreaker, "outlierDetection") => outlier_detection(check, path, value),
                 (Kind::MeshLoadBalancingStrategy, "default") => hash_policies(check, path, value),
@@ -60,6 +78,14 @@ fn passthrough(check: &Check<'_>, path: &str, conf: &Value) {
         && conf.pointer("/appendMatch/0").is_some()
     {
         check.warn(&format!("{path}.appendMatch"), &format!("passthroughMode is {mode}, and the matches count only if it is Matched"));
+    }
+}
+
+fn patch_origin(check: &Check<'_>, path: &str, matcher: &Value) {
+    if let Some(origin) = matcher["origin"].as_str().filter(|origin| !origin.is_empty() && !PATCH_ORIGINS.contains(origin)) {
+        let message =
+            format!("no resource has the origin {origin:?}, so nothing is changed. Match by name, or use one of {}", PATCH_ORIGINS.join(", "));
+        check.warn(&format!("{path}.origin"), &message);
     }
 }
 

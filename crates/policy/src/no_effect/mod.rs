@@ -12,6 +12,8 @@ mod services;
 #[cfg(test)]
 mod tests;
 
+pub use fields::PATCH_ORIGINS;
+
 use crate::PolicySpec;
 use ikada_model::{Kind, Mesh, Mode, Resource, Tags};
 use ikada_world::World;

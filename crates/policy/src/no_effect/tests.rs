@@ -81,6 +81,26 @@ fn each_backend_that_leads_nowhere_is_named() {
 }
 
 #[test]
+fn a_tcp_route_that_an_http_route_overrides_is_named() {
+    let tcp = of_east(Kind::MeshTCPRoute, "new", route(json!({})));
+    for (top, expected) in
+        [(json!({"kind": "Mesh"}), Some("MeshHTTPRoute \"paths\" has the same")), (json!({"kind": "Dataplane", "name": "db"}), None)]
+    {
+        let mut http = route(json!({}));
+        http["targetRef"] = top;
+        let web = of_east(Kind::MeshService, "web", json!({"ports": [{"port": 80, "appProtocol": "http"}]}));
+        let all = vec![resource(Kind::Mesh, "m", json!({}), json!({})), web, of_east(Kind::MeshHTTPRoute, "paths", http)];
+        assert_warns(&warnings(&crate::testing::world(all), STANDALONE, &tcp), expected.as_slice());
+    }
+}
+
+#[test]
+fn an_unknown_origin_of_a_patch_is_named() {
+    let modifications = ["outbound", "outbond"].map(|origin| json!({"cluster": {"operation": "Remove", "match": {"origin": origin}}}));
+    expect(Kind::MeshProxyPatch, json!({"default": {"appendModifications": modifications}}), &["[1].cluster.match.origin: no resource has"]);
+}
+
+#[test]
 fn filters_without_effect_are_named() {
     let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"kind": "MeshService", "name": "copy", "port": 80}}});
     expect(Kind::MeshHTTPRoute, route(json!({"filters": [mirror]})), &["no request is mirrored"]);

@@ -62,6 +62,7 @@ impl Origins {
                 all.entry((r.type_url, r.name.clone())).or_insert(origin);
             }
         }
+        debug_assert!(all.values().all(|origin| ikada_policy::no_effect::PATCH_ORIGINS.contains(origin)), "a write would warn about this origin");
         Ok(Origins(all))
     }
 
