@@ -1,4 +1,4 @@
-"""Applies tests/exceptions.yaml, the list of deliberate differences from Kuma, to an expected result. tests/src/exceptions.rs does the same in Rust."""
+"""Applies tests/exceptions.yaml, the list of deliberate differences from Kuma, to an expected result. ikada-testkit does the same in Rust."""
 
 import pathlib
 import re

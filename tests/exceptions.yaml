@@ -1,5 +1,5 @@
 # Where Ikada's output differs on purpose from the corpus or from a recording of Kuma. The runners in Rust and in Python read this file.
-# The manual's table of differences from Kuma has a row for each entry.
+# The manual's table of differences from Kuma has a row for each difference, which may take several entries.
 #
 #   name    a short name, which the runners print
 #   reason  why Ikada differs
@@ -58,12 +58,25 @@
 - name: identity-status
   reason: A MeshIdentity has its own messages, one more condition and `status.inUse`. With a generated CA it is active without `insecureAllowSelfSigned`.
   cases: [differences/08-*, differences/31-*]
-  paths: [status/conditions, status/inUse]
+  paths: [status/conditions]
+
+- name: identity-in-use
+  reason: The status of a MeshIdentity also says what is in use.
+  cases: [differences/08-*, differences/31-*]
+  paths: [status/inUse]
+  kuma: null
 
 - name: otel-relay-defaults
   reason: The configuration for the sidecar's OpenTelemetry relay has its defaults written out.
   cases: [differences/25-*]
-  paths: [directResponse/body/inlineString]
+  paths: [routes/3/directResponse/body/inlineString]
+  ikada: '{"backends":[{"endpoint":"192.0.2.9:4317","envPolicy":{"allowSignalOverrides":true,"mode":"Optional","precedence":"EnvFirst"},"logs":{"enabled":true},"metrics":{"enabled":true,"refreshInterval":"1m0s"},"name":"collector","socketPath":"/run/dp/kuma-otel-collector.sock","traces":{"enabled":true},"useHTTP":false}]}'
+
+- name: metrics-without-backends
+  reason: The same configuration has `[]` for `null`.
+  cases: [differences/25-*]
+  paths: [routes/1/directResponse/body/inlineString]
+  ikada: '{"observability":{"metrics":{"applications":null,"backends":[],"extraLabels":{"dataplane":"app","kuma.proxy_role":"sidecar","kuma_io_protocol":"http","kuma_io_protocols":",http,","kuma_io_service":"app","kuma_io_services":",app,","kuma_io_zone":"default","kuma_io_zones":",default,","mesh":"m47","service":"app","zone":"default"}}}}'
 
 - name: service-without-proxies
   reason: A MeshService that selects no proxy is not ready for TLS.
@@ -75,39 +88,145 @@
 - name: trust-needs-exclusive-mesh
   reason: A MeshTrust has no effect unless `meshServices.mode` is `Exclusive`.
   cases: [differences/32-*]
-  paths: [combinedValidationContext, "mesh_ca:secret:*", system_trust_bundle]
+  paths: [validationContextSdsSecretConfig/name]
+  kuma: system_trust_bundle
+  ikada: mesh_ca:secret:m20
+
+- name: no-trust-bundle
+  reason: Such a mesh has no trust bundle.
+  cases: [differences/32-*]
+  paths: ["*.Secret/system_trust_bundle"]
+  ikada: null
+
+- name: mesh-ca-without-trust
+  reason: Its proxies get the CA of the mesh instead.
+  cases: [differences/32-*]
+  paths: ["*.Secret/mesh_ca:secret:m20"]
+  kuma: null
+  ikada: {name: 'mesh_ca:secret:m20', validationContext: {trustedCa: {inlineBytes: MASKED}}}
+
+- name: server-name-without-trust
+  reason: Its clients check the server's name.
+  cases: [differences/32-*]
+  paths: ["*.Cluster/store/*/matchTypedSubjectAltNames"]
+  kuma: null
+  ikada: [{matcher: {exact: 'spiffe://m20/store'}, sanType: URI}]
+
+- name: client-name-without-trust
+  reason: Its servers check that the client belongs to the mesh.
+  cases: [differences/32-*]
+  paths: ["*.Listener/*/matchTypedSubjectAltNames"]
+  kuma: null
+  ikada: [{matcher: {prefix: 'spiffe://m20/'}, sanType: URI}]
 
 - name: passthrough-timeout
   reason: HTTP requests that a MeshPassthrough allows have no timeout of 15 seconds.
   cases: [differences/33-*]
-  paths: [routeConfig/validateClusters, route/timeout]
+  paths: [route/timeout]
   kuma: null
+  ikada: 0s
+
+- name: passthrough-routes-before-clusters
+  reason: As for every other route, Envoy accepts the listener of a MeshPassthrough before it has the clusters.
+  cases: [differences/33-*]
+  paths: [routeConfig/validateClusters]
+  kuma: null
+  ikada: false
 
 - name: passthrough-inspects-only-where-needed
   reason: A MeshPassthrough with only HTTP matches needs no inspector, so servers that speak first are not blocked.
   cases: [differences/33-*]
-  paths: ["outbound:passthrough:ipv4/listenerFilters", filterChainMatch/applicationProtocols]
+  paths: ["outbound:passthrough:ipv4/listenerFilters"]
+  ikada:
+    - name: envoy.filters.listener.original_dst
+      typedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.listener.original_dst.v3.OriginalDst}
+
+- name: passthrough-matches-no-alpn
+  reason: Without the HTTP inspector, its chain matches no application protocol.
+  cases: [differences/33-*]
+  paths: [filterChainMatch/applicationProtocols]
+  kuma: [http/1.1, h2c]
+  ikada: null
 
 - name: permission-denials
   reason: A client that `from` denies is denied. Kuma's principals allow it.
   cases: [differences/34-*]
   paths: [MeshTrafficPermission/principals]
+  ikada:
+    - andIds:
+        ids:
+        - orIds:
+            ids:
+            - {any: true}
+            - authenticated:
+                principalName: {exact: 'kuma://team/a'}
+        - notId:
+            authenticated:
+              principalName: {exact: 'kuma://team/b'}
 
 - name: permission-rules-and-from
   reason: Denials in `from` stay in force beside `rules`.
   cases: [differences/35-*]
   paths: [filterChains/0/filters]
+  ikada:
+    - name: envoy.filters.network.rbac
+      typedConfig:
+        '@type': type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        rules:
+          action: DENY
+          policies:
+            MeshTrafficPermission:
+              permissions:
+              - {any: true}
+              principals:
+              - authenticated:
+                  principalName: {exact: 'kuma://team/b'}
+        statPrefix: inbound_192_0_2_1_7000.
+    - name: envoy.filters.network.rbac
+      typedConfig:
+        '@type': type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+        matcher:
+          matcherList:
+            matchers:
+            - onMatch:
+                action:
+                  name: envoy.filters.rbac.action
+                  typedConfig: {'@type': type.googleapis.com/envoy.config.rbac.v3.Action, name: kri_mtp_m67_default__new_}
+              predicate:
+                singlePredicate:
+                  input:
+                    name: envoy.matching.inputs.uri_san
+                    typedConfig: {'@type': type.googleapis.com/envoy.extensions.matching.common_inputs.ssl.v3.UriSanInput}
+                  valueMatch: {prefix: 'spiffe://m67'}
+          onNoMatch:
+            action:
+              name: envoy.filters.rbac.action
+              typedConfig: {'@type': type.googleapis.com/envoy.config.rbac.v3.Action, action: DENY, name: default}
+        statPrefix: inbound_192_0_2_1_7000.
+    - name: envoy.filters.network.tcp_proxy
+      typedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy, cluster: 'localhost:7000', idleTimeout: 3600s,
+        statPrefix: localhost_7000}
 
 - name: server-names-are-checked
-  reason: A client checks the name of the server also with a MeshTrust, and accepts no server for a service without endpoints.
-  cases: [differences/36-*, differences/49-*]
+  reason: A client checks the name of the server also with a MeshTrust.
+  cases: [differences/36-*]
   paths: [matchTypedSubjectAltNames]
+  kuma: null
+  ikada: [{matcher: {exact: 'spiffe://m63/store'}, sanType: URI}]
+
+- name: no-server-without-endpoints
+  reason: A client accepts no server for a MeshMultiZoneService without endpoints.
+  cases: [differences/49-*]
+  paths: [matchTypedSubjectAltNames]
+  kuma: [{matcher: {prefix: 'spiffe://m27/'}, sanType: URI}]
+  ikada: [{matcher: {exact: 'spiffe://m27/'}, sanType: URI}]
 
 - name: tls-versions-on-all-outbounds
   reason: The versions of a MeshTLS also apply to a delegated gateway and to connections to the egress.
   cases: [differences/37-*, differences/38-*]
   paths: [commonTlsContext/tlsParams]
   kuma: null
+  ikada: {tlsMaximumProtocolVersion: TLSv1_3, tlsMinimumProtocolVersion: TLSv1_3}
 
 - name: no-ipv6-listener-without-ipv6
   reason: A proxy without IPv6 would reject a listener on `::`.
@@ -117,19 +236,49 @@
 
 - name: port-by-name-or-number
   reason: A port is the same whether a reference gives its name or its number. It has one cluster and gets the policies of its `sectionName`.
-  cases: [differences/40-*, differences/41-*]
-  paths: [connectTimeout, "*.Cluster/kri_msvc_*", "*.ClusterLoadAssignment/kri_msvc_*", route/cluster]
+  cases: [differences/40-*]
+  paths: [connectTimeout]
+  kuma: 5s
+  ikada: 3s
+
+- name: route-to-port-by-name
+  reason: With unified naming, a backendRef that gives the number leads to the cluster with the name of the port.
+  cases: [differences/41-*]
+  paths: [route/cluster]
+  kuma: kri_msvc_m12_default__store_7001
+  ikada: kri_msvc_m12_default__store_web
+
+- name: cluster-of-port-by-name
+  reason: That cluster and its endpoints exist.
+  cases: [differences/41-*]
+  paths: ["*.Cluster*/kri_msvc_*_store_web"]
+  kuma: null
+
+- name: no-cluster-of-port-by-number
+  reason: None is named by the number.
+  cases: [differences/41-*]
+  paths: ["*.Cluster*/kri_msvc_*_store_7001"]
+  ikada: null
 
 - name: subset-clusters-get-policies
   reason: The cluster of a backendRef with tags gets the policies of the mesh.
   cases: [differences/42-*]
   paths: [thresholds/0/maxConnections]
   kuma: null
+  ikada: 9
 
 - name: mirror-cluster
   reason: A mirror to a MeshService uses the cluster of that service.
   cases: [differences/43-*]
-  paths: ["*.Cluster/store", "*.ClusterLoadAssignment/store", requestMirrorPolicies/0/cluster]
+  paths: [requestMirrorPolicies/0/cluster]
+  kuma: store
+  ikada: m22_store__default_msvc_7001
+
+- name: no-legacy-mirror-cluster
+  reason: The mirror gets no cluster with the legacy name.
+  cases: [differences/43-*]
+  paths: ["*.Cluster/store", "*.ClusterLoadAssignment/store"]
+  ikada: null
 
 - name: route-kri-in-logs
   reason: The KRI of a route keeps the underscore of its section.
@@ -143,6 +292,7 @@
   cases: [differences/45-*]
   paths: [textFormatSource/inlineString]
   kuma: "tcp\n"
+  ikada: "[%START_TIME%] %RESPONSE_FLAGS% m23 192.0.2.1(app)->%UPSTREAM_HOST%(external) took %DURATION%ms, sent %BYTES_SENT% bytes, received: %BYTES_RECEIVED% bytes\n"
 
 - name: otel-log-body
   reason: A body that is not an AnyValue is logged as its JSON text.
@@ -159,7 +309,20 @@
 - name: multi-zone-service-stays-in-its-mesh
   reason: A MeshMultiZoneService selects no MeshService of another mesh.
   cases: [differences/48-*]
-  paths: [status/conditions, status/meshServices]
+  paths: [status/meshServices]
+  ikada: null
+
+- name: multi-zone-service-matches-nothing
+  reason: Its condition says so.
+  cases: [differences/48-*]
+  paths: [status/conditions/0/status]
+  kuma: 'True'
+  ikada: 'False'
+
+- name: multi-zone-service-condition-text
+  reason: The reason and the message follow the condition.
+  cases: [differences/48-*]
+  paths: [status/conditions/0/reason, status/conditions/0/message]
 
 - name: external-service-needs-mtls
   reason: Without mTLS a MeshExternalService has no endpoints, because the egress needs mTLS.
@@ -170,7 +333,20 @@
 - name: external-service-secret-missing
   reason: When a Secret of a MeshExternalService is missing, the client's cluster is unchanged and the egress rejects the connection.
   cases: [differences/51-*]
-  paths: [matchTypedSubjectAltNames, typedExtensionProtocolOptions, endpoints]
+  paths: [endpoints]
+  kuma: null
+
+- name: egress-name-with-secret-missing
+  reason: The client still accepts only the egress.
+  cases: [differences/51-*]
+  paths: [matchTypedSubjectAltNames]
+  ikada: [{matcher: {exact: 'spiffe://m65/zone-egress'}, sanType: URI}]
+
+- name: protocol-with-secret-missing
+  reason: The client still speaks the service's protocol.
+  cases: [differences/51-*]
+  paths: [typedExtensionProtocolOptions]
+  ikada: null
 
 - name: identity-and-zone-egress
   reason: A proxy with a MeshIdentity keeps the cluster of a MeshExternalService behind a ZoneEgress.
