@@ -32,6 +32,10 @@ const MANAGED_BY: &str = "meshservice-generator";
 /// Inbound port that stands for "no port".
 pub const NO_PORT: u32 = 49151;
 
+/// A Dataplane with more inbounds gives a MeshService one of its identities and not all. Otherwise each of its services would list all the
+/// others, and one Dataplane would take gigabytes. One is enough, because the certificate has them all.
+const MAX_INBOUNDS_NAMED: usize = 128;
+
 /// What the functions here need beside the world.
 pub struct Context<'a> {
     /// Own zone.
@@ -161,7 +165,10 @@ fn members(world: &World, zone: &str, (mesh, of_mesh): (&str, &Mesh), spec: &Mes
         let Some(dp) = r.view::<Dataplane>() else { continue };
         let Some(inbounds) = spec.selector.inbounds(r).filter(|all| !all.is_empty()) else { continue };
         m.total += 1;
-        m.identities.extend(dp.identities(&r.labels));
+        match inbounds.iter().find_map(|i| i.service()).filter(|_| dp.networking.inbound.len() > MAX_INBOUNDS_NAMED) {
+            Some(service) => m.identities.extend([service.to_owned()]),
+            None => m.identities.extend(dp.identities(&r.labels)),
+        }
         if identities {
             m.spiffe_ids.extend(names_of(world, r, zone));
         }
@@ -492,6 +499,19 @@ mod tests {
         let web = w.find(Kind::MeshService, "m", "web").unwrap();
         assert_eq!(w.status_of(web)["tls"]["status"], "Ready");
         assert_eq!(web.spec.value()["identities"][1], json!({"type": "SpiffeID", "value": "spiffe://t/all"}));
+    }
+
+    #[test]
+    fn the_services_of_a_wide_dataplane_do_not_list_each_other() {
+        let identities = |services: usize| {
+            let inbound: Vec<Value> = (1..=services).map(|n| json!({"port": n, "tags": {"kuma.io/service": format!("s{n}")}})).collect();
+            let wide = put(Kind::Dataplane, "m", "wide", json!({"networking": {"address": "127.0.0.1", "inbound": inbound}}));
+            let w = apply(&World::empty(), vec![put(Kind::Mesh, "", "m", json!({"meshServices": {"mode": "Exclusive"}})), wide]);
+            let w = apply(&w, whole(&w, &cx(2_000_000), &mut Allocator::new("241.0.0.0/8").unwrap()).ops);
+            w.find(Kind::MeshService, "m", "s2").unwrap().spec.value()["identities"].clone()
+        };
+        assert_eq!(identities(3).as_array().unwrap().len(), 3);
+        assert_eq!(identities(MAX_INBOUNDS_NAMED + 1), json!([{"type": "ServiceTag", "value": "s2"}]));
     }
 
     #[test]
