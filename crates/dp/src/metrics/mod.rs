@@ -36,6 +36,8 @@ use tokio::{net::UnixListener, sync::Semaphore, time::MissedTickBehavior};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Scrapes at a time, for Prometheus and collectors together; each has all metrics in memory.
 const MAX_SCRAPES: usize = 4;
+/// Bytes that the labels of the proxy may take on all series of one scrape together.
+const MAX_LABEL_BYTES: usize = 256 << 20;
 const SCOPE: &str = "otel_scope_name";
 
 /// `/meshmetric` of the dynamic configuration.
@@ -110,7 +112,13 @@ impl Metrics {
         let conf = &document.observability.metrics;
         let query = if conf.sidecar.include_unused { "" } else { "&usedonly" };
         let wanted = Wanted { applications: conf.applications.as_deref().unwrap_or_default(), query, selection: Some(&conf.sidecar), timeout, slot };
-        Some((self.scraper.scrape(&wanted).await, conf.extra_labels.clone().unwrap_or_default()))
+        let (scopes, mut labels) = (self.scraper.scrape(&wanted).await, conf.extra_labels.clone().unwrap_or_default());
+        let series = scopes.iter().flat_map(|scope| scope.families.values()).map(|family| family.samples.len()).sum();
+        if shorten(&mut labels, series) {
+            let limit = MAX_LABEL_BYTES >> 20;
+            self.scraper.complaint.make(format_args!("the longest tags of the Dataplane are left out: on {series} series they exceed {limit} MiB"));
+        }
+        Some((scopes, labels))
     }
 
     /// Answers Envoy until dropped.
@@ -193,6 +201,20 @@ impl Metrics {
     }
 }
 
+/// Removes the longest labels until the rest can be repeated on this many series. Returns whether it removed any.
+fn shorten(labels: &mut Labels, series: usize) -> bool {
+    let size = |(name, value): &(String, String)| name.len() + value.len() + 4;
+    let (count, mut room) = (labels.len(), MAX_LABEL_BYTES / series.max(1));
+    let mut all: Vec<_> = std::mem::take(labels).into_iter().collect();
+    all.sort_by_key(size);
+    for label in all {
+        let Some(left) = room.checked_sub(size(&label)) else { break };
+        room = left;
+        labels.insert(label.0, label.1);
+    }
+    labels.len() < count
+}
+
 /// Whether an `Accept-Encoding` header lists gzip with a quality above zero.
 fn accepts_gzip(header: &str) -> bool {
     header.to_ascii_lowercase().split(',').any(|item| {
@@ -231,6 +253,15 @@ fn merged(scopes: Vec<Scope>) -> Families {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn labels_are_bounded_over_all_series() {
+        let all = Labels::from([("a".to_owned(), "x".repeat(1 << 20)), ("mesh".to_owned(), "default".to_owned())]);
+        let mut labels = all.clone();
+        assert!(!shorten(&mut labels, 200) && labels == all);
+        assert!(shorten(&mut labels, 5000));
+        assert_eq!(labels.into_keys().collect::<Vec<_>>(), ["mesh"]);
+    }
 
     #[test]
     fn two_applications_may_have_the_same_metric() {
