@@ -53,6 +53,13 @@
   kuma: "30000"
   ikada: "10000"
 
+- name: percent-is-escaped
+  reason: A `%` that starts no command is doubled. Kuma leaves it single, and Envoy then rejects the listener.
+  cases: [envoyconfig-sidecars/meshaccesslog.outbound*]
+  paths: [jsonFormat/Destination]
+  kuma: "%test-server%"
+  ikada: "%%test-server%%"
+
 # Recorded differences in which Ikada keeps its behaviour.
 
 - name: identity-status
