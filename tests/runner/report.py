@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import re
 import resource
 import time
 import tomllib
@@ -43,6 +44,9 @@ class Report:
 
     def add(self, job: Job) -> None:
         self.jobs.append(job)
+        # A test reports an optional part that it left out with such a line.
+        for part in set(re.findall(r"SKIPPED: (.*)", job.output)):
+            self.skipped[f"a part of the test did not run ({part})"].append(job.name)
         if job.failure or job.show_output:
             print("\n".join(job.output.splitlines()[-LAST_LINES:]))
         print(f"{'FAILED' if job.failure else 'ok':6} {job.wall:6.1f} s  {job.name}", flush=True)

@@ -32,9 +32,9 @@ const POSTGRES: &[(&str, &str)] = &[
     ("maxConnectionIdleTime", "raft.heartbeat, which raft.profile sets; connections between members are permanent"),
     ("maxConnectionLifetime", "raft.heartbeat, which raft.profile sets; connections between members are permanent"),
     ("healthCheckInterval", "raft.heartbeat, which raft.profile sets"),
-    ("minOpenConnections", "nothing to size: one connection per peer, a bounded queue of proposals, raft.proposalDeadline for what waits in it"),
-    ("maxOpenConnections", "nothing to size: one connection per peer, a bounded queue of proposals, raft.proposalDeadline for what waits in it"),
-    ("maxIdleConnections", "nothing to size: one connection per peer, a bounded queue of proposals, raft.proposalDeadline for what waits in it"),
+    ("minOpenConnections", "raft.proposalDeadline, which limits how long a write waits; there is no pool, only one connection per peer"),
+    ("maxOpenConnections", "raft.proposalDeadline, which limits how long a write waits; there is no pool, only one connection per peer"),
+    ("maxIdleConnections", "raft.proposalDeadline, which limits how long a write waits; there is no pool, only one connection per peer"),
     ("maxListQueryElements", "nothing: lists are read from memory"),
     ("tls", "mutual TLS between the members of the cluster, whose CA the first one makes"),
     ("tolerateNewerDBVersions", "the format of the data directory: nodes of two versions work together, and newer data is refused by an older one"),
@@ -552,7 +552,7 @@ mod tests {
         let f = file("store: {type: postgres, postgres: {maxOpenConnections: 50}}\n");
         let v = Values::load(Some(f.path()), env(&[("KUMA_STORE_POSTGRES_CONNECTION_TIMEOUT", "5")])).unwrap();
         assert_eq!(v.warnings.len(), 2, "{:?}", v.warnings);
-        assert!(v.warnings.iter().any(|w| w.contains("store.postgres.maxOpenConnections") && w.contains("queue of proposals")));
+        assert!(v.warnings.iter().any(|w| w.contains("store.postgres.maxOpenConnections") && w.contains("there is no pool")));
         assert!(v.warnings.iter().any(|w| w.contains("KUMA_STORE_POSTGRES_CONNECTION_TIMEOUT") && w.contains("raft.electionMin")));
     }
 

@@ -163,12 +163,14 @@ fn examine(
             Err(("PartiallyReady", format!("waits for a MeshTrust of the global control plane with the CA of {}", subject.pattern())))
         }
         // No names and counts of proxies: each of them would be a write, and a plan of the mesh.
-        Ok(false) => Err(("PartiallyReady", format!("proxies are being told to accept {}; when all do, certificates follow", subject.pattern()))),
+        Ok(false) => Err((
+            "PartiallyReady",
+            format!("the trust bundle for {} is being sent to the proxies; certificates are issued once all have ACKed it", subject.pattern()),
+        )),
         Err(why) => Err((failure, why)),
     };
     let message = if mesh.mtls_enabled() {
-        "proxies have the identity, but for those that it cannot name, as they lack a label or a token that is bound to their workload: the CA of the mesh \
-         vouches for them"
+        "proxies have the identity, except those that lack a label or a token that is bound to their workload; they keep certificates of the mesh's CA"
     } else {
         "proxies have the identity"
     };

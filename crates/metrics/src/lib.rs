@@ -178,12 +178,8 @@ impl Metrics {
         registry.register("xds_generation", "Milliseconds to generate the configuration of one proxy", m.generation.clone());
         registry.register("xds_generation_errors", "Configurations that could not be generated", m.generation_errors.clone());
         // The library adds _total.
-        registry.register("xds_dataplane_config_regenerated", "Configurations that became other ones", m.regenerated.clone());
-        registry.register(
-            "xds_snapshot_resources",
-            "Resources of a type in the configuration of one proxy, when it became another one",
-            m.snapshot.clone(),
-        );
+        registry.register("xds_dataplane_config_regenerated", "Configurations that changed", m.regenerated.clone());
+        registry.register("xds_snapshot_resources", "Resources of a type in the configuration of one proxy, when it changed", m.snapshot.clone());
         registry.register(
             "xds_delivery",
             "Milliseconds from a new configuration until all of it was acknowledged, or some of it rejected",
@@ -195,10 +191,10 @@ impl Metrics {
         registry.register("xds_requests_received", "Answers of proxies to responses", m.requests.clone());
         registry.register("xds_responses_unacknowledged", "Responses that a proxy had not answered for a minute", m.unacknowledged.clone());
         registry.register("xds_streams_dropped", "Proxies that were disconnected because they read too slowly or never answered", m.dropped.clone());
-        registry.register("xds_client_versions", "Connected proxies by the version of kuma-dp that they tell", m.clients.clone());
+        registry.register("xds_client_versions", "Connected proxies by their reported version of kuma-dp", m.clients.clone());
         registry.register(
             "xds_cert_expiration_timestamp_seconds",
-            "When the first workload certificate of a connected proxy ends",
+            "When the first workload certificate of a connected proxy expires",
             m.expirations.clone(),
         );
         registry.register("cert_generation", "Workload certificates issued", m.certificates.clone());
@@ -208,15 +204,11 @@ impl Metrics {
             m.certificates_kept.clone(),
         );
         registry.register("cert_generation_failure", "Workload certificates that could not be issued", m.certificate_failures.clone());
-        registry.register("ikada_change_proxies", "Proxies that a change of policy state concerned", m.woken.clone());
+        registry.register("ikada_change_proxies", "Proxies that a change of policy state affected", m.woken.clone());
         let help =
             "Seconds that a change of policy state takes: commit to plan, to generation, to the first response, to the acknowledgement; in total";
         registry.register("ikada_propagation_seconds", help, propagation);
-        registry.register(
-            "ikada_proxies_waiting",
-            "Proxies that do not have the latest change that concerns them, by what they wait for",
-            m.waiting.clone(),
-        );
+        registry.register("ikada_proxies_waiting", "Proxies that have not ACKed the latest change that affects them, by stage", m.waiting.clone());
         registry.register("ikada_xds_resources", "Different resources that the configurations of connected proxies consist of", m.interned.clone());
         registry.register("ikada_log_lines_lost", "Log lines that could not be written", lost_lines::LostLines);
         m.raft.register(&mut registry);

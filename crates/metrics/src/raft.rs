@@ -64,14 +64,14 @@ impl RaftMetrics {
         all.register("raft_term", "Term of Raft", self.term.clone());
         all.register("raft_leader", "Id of the leader; 0 = none is known", self.leader.clone());
         all.register("raft_role", "1 for what this node is: leader, follower, candidate or learner", self.role.clone());
-        all.register("raft_voters", "Members with a vote", self.voters.clone());
-        all.register("raft_learners", "Members without a vote", self.learners.clone());
+        all.register("raft_voters", "Voters", self.voters.clone());
+        all.register("raft_learners", "Learners", self.learners.clone());
         all.register("raft_last_log_index", "Last entry in the log of this node", self.last_log.clone());
-        all.register("raft_committed_index", "Last entry that this node knows a majority to have", self.committed.clone());
+        all.register("raft_committed_index", "Last entry that this node knows to be committed", self.committed.clone());
         all.register("raft_applied_index", "Last entry that this node has applied", self.applied.clone());
         all.register("raft_snapshot_index", "Entry of the newest snapshot; 0 = none", self.snapshot.clone());
         all.register("raft_alarms", "Alarms of this node, as /ready and the cluster's status show them", self.alarms.clone());
-        all.register("raft_quorum_ack_age_seconds", "On the leader: since a majority answered it; elsewhere 0", self.quorum.clone());
+        all.register("raft_quorum_ack_age_seconds", "On the leader: seconds since a quorum answered it; elsewhere 0", self.quorum.clone());
         all.register("raft_peer_lag_entries", "On the leader: entries that a member is behind", self.lag.clone());
         all.register("raft_peer_contact_age_seconds", "On the leader: since a member answered it", self.contact.clone());
         all.register("raft_fsync_seconds", "Syncs of the log in the last minutes, by quantile; 1 = the slowest", self.fsync.clone());

@@ -55,11 +55,9 @@ pub fn cautions(world: &World, key: &Key, spec: &Json) -> Vec<String> {
         let policy = Resource::new(key.clone(), spec.clone());
         let own: Vec<&Tags> = destinations(&policy).take(COMPARED).collect();
         let rival = world.list_in(key.kind, &key.mesh).find(|other| other.key != *key && destinations(other).any(|a| own.iter().any(|b| tie(a, b))));
-        all.extend(
-            rival.map(|r| {
-                format!("destinations: {:?} may fit an inbound as well as this one, and then only the younger in each zone counts", r.name())
-            }),
-        );
+        all.extend(rival.map(|r| {
+            format!("destinations: {:?} may match an inbound as closely as this policy, and then only the newer one applies in each zone", r.name())
+        }));
     }
     all
 }

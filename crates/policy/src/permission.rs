@@ -29,8 +29,7 @@ pub(crate) fn on_inbound(inbound: &InboundKey, from: &ClientRules, rules: &[Inbo
     let of_rules = names(rules.iter().map(|r| &r.origin.policy))?;
     let of_from = names(from.policies.iter().filter(|p| p.view::<PolicySpec>().is_some_and(|s| !s.from.is_empty())))?;
     Some(format!(
-        "inbound {inbound}: 'rules' of {of_rules} decide who gets in; whom 'from' of {of_from} denies stays out, and whom it allows needs 'rules' that \
-         allow it"
+        "inbound {inbound}: 'rules' of {of_rules} decide which clients are allowed. A client that 'from' of {of_from} denies is denied, and a client that it allows must also be allowed by 'rules'"
     ))
 }
 
@@ -42,12 +41,12 @@ pub fn with_other_form(world: &World, policy: &Resource) -> Option<String> {
     if spec.rules.is_empty() {
         let rules = others(|s| !s.rules.is_empty())?;
         return Some(format!(
-            "on inbounds that 'rules' of {rules} apply to as well, this policy only denies: whom it allows needs 'rules' that allow it"
+            "on inbounds that 'rules' of {rules} apply to as well, this policy only denies: a client that it allows must also be allowed by 'rules'"
         ));
     }
     let from = others(|s| !s.from.is_empty())?;
     Some(format!(
-        "on inbounds that 'from' of {from} applies to as well, whom that denies stays out, and whom that allows needs 'rules' that allow it: rewrite it \
+        "on inbounds that 'from' of {from} applies to as well, a client that it denies is denied, and a client that it allows must also be allowed by 'rules': rewrite it \
          as 'rules'"
     ))
 }

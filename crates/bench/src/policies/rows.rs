@@ -113,7 +113,7 @@ pub fn changes() -> Result<Vec<Row>> {
     mesh.policy("MeshTimeout", "one", to_service(0, json!({"http": {"requestTimeout": "7s"}})))?;
     mesh.commit()?;
     let anew = made_anew(&before, &fleet.generate(&mesh.world, one)?);
-    let what = "a policy about one service: listeners, clusters and endpoints of a client that are made anew";
+    let what = "a policy about one service: listeners, clusters and endpoints of a client that are regenerated";
     rows.push(row(what, anew.to_string(), "its listener and its cluster", anew <= 2));
     for (what, conf) in [("cluster", json!({"connectionTimeout": "7s"})), ("listener and cluster", json!({"http": {"requestTimeout": "9s"}}))] {
         mesh.policy("MeshTimeout", "all", json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}))?;

@@ -131,17 +131,17 @@ pub async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> R
     let is_withheld = shown["zoneInsight"]["sync"]["withheld"].is_string();
     let (mut effects, mut request) = (Vec::new(), json!({"zone": zone, "held": held}));
     if is_withheld {
-        consent.ask("Take this control plane as it is? Every Kuma that is linked to it deletes what is missing here.")?;
+        consent.ask("Accept the state of this control plane? Every connected Kuma control plane deletes the resources that are missing here.")?;
         request["release"] = true.into();
-        effects.push("every Kuma is sent what this control plane has");
+        effects.push("connected Kuma control planes receive the state of this one");
     }
     if held["claimant"].is_string() {
         consent
             .ask(&format!("Move the name {name} to the cluster that asks for it? Its resources replace the {} of the former one.", held["count"]))?;
         effects.push("the name belongs to the new cluster, and the former one is refused");
     } else if !is_withheld || !held.is_null() {
-        consent.ask("Take the other side as it is? What it lacks is deleted here, and a global's meshes, keys and policies replace the zone's.")?;
-        effects.push("what the other side no longer has is deleted here, and its versions are taken");
+        consent.ask("Accept the state of the other side? Resources that it lacks are deleted here, and a global's meshes, keys and policies replace the zone's.")?;
+        effects.push("the held deletions and changes are applied");
     }
     client.call(Method::POST, "/zone/confirm", Some(&request)).await?.ok()?;
     output::line(&format!("Confirmed: {}.", effects.join("; ")))
