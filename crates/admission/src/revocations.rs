@@ -1,10 +1,11 @@
 //! Checks the Secrets that list revoked tokens. A write either revokes what it names, is rejected, or is answered with a warning.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{Key, Kind, Violation};
+use ikada_model::{Json, Key, Kind, Resource, Violation};
 use ikada_pki::token::{KeyScope, RevocationEntry, Revocations};
 use ikada_world::World;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 const DATAPLANE_LIST: &str = "dataplane-token-revocations";
 /// The most warnings about the entries of one list.
@@ -53,6 +54,23 @@ pub(crate) fn check(key: &Key, spec: &Value) -> Result<(), Violation> {
         }
     }
     Ok(())
+}
+
+/// The spec of the list `own` with the entries of `other` appended that it lacks. It is `None` if `own` is no revocation list, lacks nothing,
+/// or would become too large.
+pub fn merged(own: &Resource, other: &Json) -> Option<Json> {
+    scope_of(&own.key).ok()??;
+    let (mut all, added) = (data(&own.spec.parsed()), data(&other.parsed()));
+    let entries = |list: &[u8]| -> BTreeSet<Vec<u8>> {
+        list.split(|byte| *byte == b',' || byte.is_ascii_whitespace()).filter(|entry| !entry.is_empty()).map(<[u8]>::to_vec).collect()
+    };
+    let (known, before) = (entries(&all), all.len());
+    for entry in entries(&added).difference(&known) {
+        all.push(b',');
+        all.extend(entry);
+    }
+    let spec = (all.len() > before).then(|| crate::secrets::spec(&all))?;
+    (crate::limits::size(&own.key, &own.labels, &spec, None) <= crate::limits::MAX_SYNCED_BYTES).then_some(spec)
 }
 
 /// The warnings for the writer of a list that passed [`check`].

@@ -14,7 +14,7 @@ use crate::{
     unsynced::{Obstacle, Unsynced},
 };
 use ikada_admission::{
-    history, synced,
+    history, revocations, synced,
     zones::{self, Membership, Peer},
 };
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
@@ -240,6 +240,12 @@ impl Intake {
             }
     }
 
+    /// A zone's own list of revoked tokens keeps its name, so it takes the entries of the global's list. Gives its new spec.
+    fn merged(&self, world: &World, item: &Item) -> Option<Json> {
+        let own = world.get(&item.key).filter(|stored| self.sender().is_none() && !self.may_replace(stored, item))?;
+        revocations::merged(own, &item.spec)
+    }
+
     fn claim(&self, world: &World) -> Result<Vec<Op>, LinkError> {
         let mut claim = Peer { session: self.end.session.clone(), ..Peer::read(world, self.sender()).unwrap_or_default() };
         if self.sender().is_some() && !self.end.lineage.is_empty() {
@@ -256,7 +262,7 @@ impl Intake {
         let (mut hold, mut queue) = (std::mem::replace(&mut self.hold, Hold::new(self.end.direction)), std::mem::take(&mut self.queue));
         let mut next = hold.judge(world, known, &Peer::key(self.sender()));
         let would_change = |key: &Key, item: &Option<Item>| match (world.get(key), item) {
-            (Some(stored), Some(item)) => self.may_replace(stored, item) && !item.is_stored_as(stored),
+            (Some(stored), Some(item)) => self.may_replace(stored, item) && !item.is_stored_as(stored) || self.merged(world, item).is_some(),
             (Some(stored), None) => self.owns(stored),
             (None, item) => item.is_some(),
         };
@@ -288,7 +294,8 @@ impl Intake {
         let free = self.unsynced.deferred().filter(|(key, deferred)| {
             let stored = world.get(key).map(|r| &**r);
             let is_name_free = stored.is_none_or(|r| deferred.item.as_ref().map_or_else(|| self.owns(r), |item| self.may_replace(r, item)));
-            is_name_free && self.reserve(&mut budget, deferred.size, key.kind, stored).is_ok()
+            let can_merge = || deferred.item.as_ref().is_some_and(|item| self.merged(world, item).is_some());
+            (is_name_free || can_merge()) && self.reserve(&mut budget, deferred.size, key.kind, stored).is_ok()
         });
         let free: Vec<(Key, bool)> = free.map(|(key, deferred)| (key.clone(), deferred.item.is_some())).collect();
         for (key, _) in free.iter().filter(|(_, is_kept)| *is_kept) {
@@ -310,8 +317,10 @@ impl Intake {
 
     fn write(&mut self, world: &World, item: &Item) -> Option<Op> {
         let (key, stored) = (&item.key, world.get(&item.key));
-        if stored.is_some_and(|r| !self.may_replace(r, item)) {
-            return self.defer(item, Obstacle::NameTaken);
+        if let Some(own) = stored.filter(|r| !self.may_replace(r, item)) {
+            self.defer(item, Obstacle::NameTaken);
+            let spec = self.merged(world, item)?;
+            return Some(Op::Put(Put { expect: Expect::Version(own.version), ..Put::new(key.clone(), own.labels.clone(), spec) }));
         }
         // An earlier plan, whose command lost a race, may have deferred it.
         self.unsynced.forget(key);
@@ -367,7 +376,8 @@ impl Intake {
                     ops.push(copies::detach(own));
                 }
             }
-            let size = item.as_ref().map_or_else(|| key_size(key), Item::size);
+            let merged = item.as_ref().and_then(|item| self.merged(world, item)).map_or(0, |spec| spec.text().len());
+            let size = item.as_ref().map_or_else(|| key_size(key), Item::size) + merged;
             if !ops.is_empty() && bytes + size > MAX_COMMAND {
                 break;
             }

@@ -1,6 +1,7 @@
 //! Resources that do not reach the other side are counted, explained and retried.
 
 use crate::site::{PROTOCOLS, Site, Stream, dataplane, policy, secret};
+use ikada_admission::secrets;
 use ikada_kds::{
     Protocol::{Ikada, Kuma},
     kuma::codec,
@@ -37,6 +38,29 @@ fn every_blocked_secret_is_counted_and_arrives_when_its_name_is_free() {
         global.delete(Kind::Secret, "s0");
         stream.settle(&mut global, &mut zone).unwrap();
         assert_eq!(stream.receiver.report().refused_count, 0);
+    }
+}
+
+#[test]
+fn a_revocation_on_the_global_reaches_a_zone_that_has_its_own_list() {
+    const NAME: &str = "dataplane-token-revocations-default";
+    let list = |origin: &str, ids: &str| json!({"type": "Secret", "name": NAME, "labels": {"kuma.io/origin": origin}, "data": secrets::spec(ids.as_bytes()).parsed()["data"]});
+    let revoked = |zone: &Site| String::from_utf8(secrets::data(zone.world.find(Kind::Secret, "default", NAME).unwrap()).unwrap()).unwrap();
+    for protocol in PROTOCOLS {
+        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        zone.put([list("zone", "own")]);
+        global.put([list("global", "a")]);
+        let mut stream = Stream::open(protocol, &mut global, &mut zone);
+        assert_eq!(revoked(&zone), "own,a");
+        global.put([list("global", "a\nb")]);
+        stream.settle(&mut global, &mut zone).unwrap();
+        assert_eq!(revoked(&zone), "own,a,b");
+        zone.put([list("zone", "other")]);
+        stream.settle(&mut global, &mut zone).unwrap();
+        assert_eq!(revoked(&zone), "other,a,b");
+        zone.delete(Kind::Secret, NAME);
+        stream.settle(&mut global, &mut zone).unwrap();
+        assert_eq!((revoked(&zone).as_str(), stream.receiver.report().refused_count), ("a\nb", 0));
     }
 }
 
