@@ -52,14 +52,12 @@ async fn what_is_refused() {
     let expected = if cfg!(feature = "jemalloc") { StatusCode::CONFLICT } else { StatusCode::NOT_IMPLEMENTED };
     assert_eq!(status, expected, "{}", String::from_utf8_lossy(&text));
     // One at a time; a client that goes away makes room.
-    let first = async { tokio::time::timeout(Duration::from_millis(200), get(&d, "/profile", "seconds=300")).await };
-    let second = async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        get(&d, "/profile", "seconds=1").await.0
-    };
-    let (first, second) = tokio::join!(first, second);
-    assert!(first.is_err());
-    assert_eq!(second, StatusCode::CONFLICT);
+    let mut first = Box::pin(get(&d, "/profile", "seconds=300"));
+    while d.turn.available_permits() > 0 {
+        assert!(tokio::time::timeout(Duration::from_millis(10), &mut first).await.is_err());
+    }
+    assert_eq!(get(&d, "/profile", "seconds=1").await.0, StatusCode::CONFLICT);
+    drop(first);
     assert_eq!(d.turn.available_permits(), 1);
 }
 
