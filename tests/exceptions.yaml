@@ -56,9 +56,16 @@
 - name: percent-is-escaped
   reason: A `%` that starts no command is doubled. Kuma leaves it single, and Envoy then rejects the listener.
   cases: [envoyconfig-sidecars/meshaccesslog.outbound*]
-  paths: [jsonFormat/Destination]
+  paths: [jsonFormat/Destination, jsonFormat/Source]
   kuma: "%test-server%"
   ikada: "%%test-server%%"
+
+- name: percent-is-escaped-in-source
+  reason: The same holds for the client's name in that log format.
+  cases: [envoyconfig-sidecars/meshaccesslog.outbound*]
+  paths: [jsonFormat/Source]
+  kuma: "%demo-client%"
+  ikada: "%%demo-client%%"
 
 # Recorded differences in which Ikada keeps its behaviour.
 
