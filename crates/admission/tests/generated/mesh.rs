@@ -112,7 +112,7 @@ pub fn mesh(size: usize) -> World {
 /// The configuration of `proxy`.
 pub fn generate(world: &World, budget: Budget, memo: &Memo) -> Result<Vec<Generated>, GenerateError> {
     let dataplane = world.find(Kind::Dataplane, "default", "proxy").unwrap();
-    let metadata = ProxyMetadata::from_json(&json!({"workdir": "/tmp", "dataplane.dns.port": "15054"}));
+    let metadata = ProxyMetadata::from_json(&json!({"workdir": ".", "dataplane.dns.port": "15054"}));
     let (settings, secrets) = (Settings { budget, ..Settings::default() }, ProxySecrets::dummy());
     generate_shared(&ProxyContext { world, dataplane, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false }, memo)
 }

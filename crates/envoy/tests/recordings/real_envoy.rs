@@ -217,7 +217,7 @@ fn envoy_accepts_logs_traces_metrics_and_identities() {
         let prometheus = json!({"port": 5670, "path": "/m", "tls": {"mode": "ActiveMTLSBackend"}});
         let metrics = json!([{"type": "Prometheus", "prometheus": prometheus}, otel("otel:4317")]);
         w.put(&json!({"type": "MeshMetric", "mesh": "default", "name": "m", "spec": {"default": {"backends": metrics}}}));
-        let metadata = json!({"features": ["feature-spire", "feature-strict-inbound-ports"], "workdir": "/tmp"});
+        let metadata = json!({"features": ["feature-spire", "feature-strict-inbound-ports"], "workdir": dir.path()});
         let file = dir.path().join(format!("{i}.json"));
         accepts(&envoy, &file, &w.world(), &metadata);
         // Everything that was asked for is there.
@@ -245,7 +245,7 @@ fn envoy_accepts_everything() {
     {
         let mut w = world(mode);
         permission(&mut w, language);
-        let metadata = json!({"features": features, "dataplane.dns.port": dns.to_string(), "workdir": "/tmp"});
+        let metadata = json!({"features": features, "dataplane.dns.port": dns.to_string(), "workdir": dir.path()});
         accepts(&envoy, &dir.path().join(format!("{i}.json")), &w.world(), &metadata);
     }
 }
