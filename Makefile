@@ -174,9 +174,14 @@ bench-zones: setup ## Measure a global and its zones; writes target/bench/zones.
 	@$(TARGET)/release/bench-zones $(ARGS)
 
 .PHONY: bench-xds
-bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; writes target/bench/xds.json. Options in ARGS, e.g. ARGS="--only peer" or ARGS="--sizes 1000".
+bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; writes target/bench/xds.json. KUMA_CP=FILE also runs that kuma-cp. Options in ARGS, e.g. ARGS="--only peer".
 	cargo build --release --locked -p ikada-cp -p ikada-bench
-	@$(TARGET)/release/bench-xds $(ARGS)
+	@$(TARGET)/release/bench-xds $(if $(KUMA_CP),--kuma-cp '$(KUMA_CP)') $(ARGS)
+
+NEW ?= HEAD
+.PHONY: bench-compare
+bench-compare: ## Build the commits BASE= and NEW=HEAD alike, and print the ratios of their latency, CPU and memory. Options in ARGS, e.g. ARGS="--runs 3".
+	@crates/bench/compare.sh '$(BASE)' '$(NEW)' $(ARGS)
 
 .PHONY: bench-policies
 bench-policies: ## Measure matching of policies and generation; writes target/bench/policies.json. Options in ARGS, e.g. ARGS="--only matching".

@@ -81,7 +81,7 @@ class Run:
             for program in ("tests/runner", "tests/deploy", "tests/openapi", "packaging"):
                 sh(TOOLS / "mypy", "--strict", "--no-error-summary", f"--cache-dir={rust.programs('mypy')}/{program}", program)
             if shutil.which("shellcheck"):
-                sh("shellcheck", *sorted(path.relative_to(ROOT) for path in (ROOT / "packaging").rglob("*.sh")))
+                sh("shellcheck", *sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh")))
             else:
                 self.skip(["shellcheck"], "shellcheck is not installed")
             sh(TOOLS.parent / "oidc/node_modules/.bin/oxlint", "--deny-warnings", "tests/oidc")

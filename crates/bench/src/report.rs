@@ -78,8 +78,12 @@ pub fn spread(values: &[f64], digits: usize) -> String {
 
 /// The rows as a table in Markdown.
 pub fn table(rows: &[Row]) -> String {
-    let line =
-        |r: &Row| format!("| {} | {} | {} | {} | {} | {} |\n", r.what, r.ours, r.peer, r.ratio, r.target, if r.met { "yes" } else { "**no**" });
+    let verdict = |r: &Row| match r.met {
+        true if r.target.starts_with("none") => "",
+        true => "yes",
+        false => "**no**",
+    };
+    let line = |r: &Row| format!("| {} | {} | {} | {} | {} | {} |\n", r.what, r.ours, r.peer, r.ratio, r.target, verdict(r));
     format!("| what | ours | peer | ratio | target | met |\n|---|---|---|---|---|---|\n{}", rows.iter().map(line).collect::<String>())
 }
 

@@ -66,7 +66,7 @@ enum Action {
 struct RunArgs {
     /// The scenario.
     scenario: PathBuf,
-    /// DP server of the control plane, `host:port`.
+    /// DP server of the control plane, `host:port`. Separate several nodes with commas.
     #[arg(long, default_value = "127.0.0.1:5678")]
     cp_address: String,
     /// REST API of the control plane.

@@ -134,11 +134,11 @@ impl Proxy {
 pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
     let mut client = Client::new(shared.variant, shared.warming);
     let mut backoff = BASE_BACKOFF;
-    loop {
+    for attempt in 0.. {
         while !proxy.wanted.load(Ordering::Acquire) {
             proxy.wake.notified().await;
         }
-        let ended = session(&shared, &proxy, n, &mut client).await;
+        let ended = session(&shared, &proxy, n, attempt, &mut client).await;
         let was_configured = proxy.configured.load(Ordering::Acquire);
         proxy.set(&shared, false);
         if !proxy.wanted.load(Ordering::Acquire) {
@@ -177,9 +177,9 @@ impl Drop for Open<'_> {
 }
 
 /// One connection with one stream. Ends without an error only when the proxy is not wanted any more.
-async fn session(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Client) -> Result<()> {
+async fn session(shared: &FleetState, proxy: &Proxy, n: usize, attempt: usize, client: &mut Client) -> Result<()> {
     let (send, mut connection) = tokio::select! {
-        opened = shared.transport(n).connect(n) => opened?,
+        opened = shared.transport(n).connect(n, attempt) => opened?,
         () = unwanted(proxy) => return Ok(()),
     };
     // Connection and stream are driven by one task; a paused proxy does not even read from its socket.

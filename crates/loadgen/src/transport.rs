@@ -32,15 +32,20 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// To `host:port`, of which the certificate is checked with a PEM bundle, or not at all.
+    /// To `host:port`, or to several nodes that are separated by commas. Their certificates are checked for the first host with a PEM bundle, or
+    /// not at all.
     ///
     /// # Errors
     /// The address cannot be resolved, the bundle cannot be used.
-    pub async fn new(address: &str, ca: Option<&str>) -> Result<Transport> {
-        let addresses: Vec<SocketAddr> = tokio::net::lookup_host(address).await.with_context(|| format!("cannot resolve {address}"))?.collect();
-        if addresses.is_empty() {
-            bail!("{address} has no address");
+    pub async fn new(nodes: &str, ca: Option<&str>) -> Result<Transport> {
+        let mut addresses: Vec<SocketAddr> = Vec::new();
+        for node in nodes.split(',') {
+            addresses.extend(tokio::net::lookup_host(node).await.with_context(|| format!("cannot resolve {node}"))?);
         }
+        if addresses.is_empty() {
+            bail!("{nodes} has no address");
+        }
+        let address = nodes.split(',').next().unwrap_or(nodes);
         let host = address.rsplit_once(':').map_or(address, |(h, _)| h).trim_matches(['[', ']']);
         let server = ServerName::try_from(host.to_owned()).with_context(|| format!("{host} is not a host name"))?;
         let mut config = client_config(ca.map_or(Trust::Anything, Trust::Bundle)).context("the CA certificate cannot be used")?;
@@ -55,16 +60,16 @@ impl Transport {
         &self.authority
     }
 
-    /// A connection of its own for proxy `n`.
+    /// A connection of its own for proxy `n`. Each `attempt` goes to the next address, as with `ikada-dp`.
     ///
     /// # Errors
     /// Nobody answers, or not with TLS and HTTP/2.
-    pub async fn connect(&self, n: usize) -> Result<Http2> {
-        tokio::time::timeout(TIMEOUT, self.open(n)).await.context("no connection in time")?
+    pub async fn connect(&self, n: usize, attempt: usize) -> Result<Http2> {
+        tokio::time::timeout(TIMEOUT, self.open(n, attempt)).await.context("no connection in time")?
     }
 
-    async fn open(&self, n: usize) -> Result<Http2> {
-        let address = self.addresses[n % self.addresses.len()];
+    async fn open(&self, n: usize, attempt: usize) -> Result<Http2> {
+        let address = self.addresses[(n + attempt) % self.addresses.len()];
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         if address.ip() == IpAddr::V4(Ipv4Addr::LOCALHOST) {
             // The kernel chooses the port when it knows the destination, so that ports of closed connections are not in the way.

@@ -3,16 +3,25 @@
 //! Each scenario starts a real `ikada-cp` with its data on the disk; the proxies are those of the load generator, in this process. CPU seconds and
 //! memory are of the control plane's process alone; times include what the generator takes of the same cores.
 
+mod bed;
+mod compare;
+mod figures;
+mod instructions;
 mod peer;
 mod scenarios;
+mod spread;
+mod writers;
 
 /// As in the control plane.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Parser;
-use ikada_bench::report::{self, Row, group};
+use ikada_bench::{
+    control_plane::Program,
+    report::{self, Row, group},
+};
 use std::path::PathBuf;
 
 /// Measures the delivery of configuration to proxies; prints a table and writes target/bench/xds.json.
@@ -34,6 +43,21 @@ pub struct Args {
     /// Times that an endpoint is added and removed, and that a policy on one service changes.
     #[arg(long, default_value_t = 30)]
     changes: usize,
+    /// Run this kuma-cp in turn with Ikada in the group peer, instead of showing Kuma's recorded figures.
+    #[arg(long, value_name = "FILE", conflicts_with = "base")]
+    kuma_cp: Option<PathBuf>,
+    /// Compare with this ikada-cp instead, in the groups peer, full, writers and instructions. Writes target/bench/compare.json.
+    #[arg(long, value_name = "FILE")]
+    base: Option<PathBuf>,
+    /// The ikada-cp that is compared with --base. Default: the one beside this program.
+    #[arg(long, value_name = "FILE", requires = "base")]
+    new: Option<PathBuf>,
+    /// How often each program of a comparison is measured. The table has the medians.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    runs: u8,
+    /// Number of sidecars in the group spread.
+    #[arg(long, default_value_t = 5000)]
+    spread: usize,
     /// Write the table into the section of this document that has a place for it (docs/reference/benchmarks.md).
     #[arg(long)]
     docs: Option<PathBuf>,
@@ -59,6 +83,18 @@ enum Group {
     Full,
     /// Transparent proxying with and without reachable services.
     Reachable,
+    /// Three voters and two learners, before and after a rolling restart.
+    Spread,
+    /// With --base: 64 clients write to three nodes.
+    Writers,
+    /// With --base: instructions that valgrind counts in a small mesh.
+    Instructions,
+}
+
+impl Args {
+    fn wants(&self, group: Group) -> bool {
+        self.only.is_empty() || self.only.contains(&group)
+    }
 }
 
 async fn run(args: &Args) -> Result<()> {
@@ -68,25 +104,36 @@ async fn run(args: &Args) -> Result<()> {
     let target = ikada_tests::process::workspace().join("target/bench");
     let dir = args.dir.clone().unwrap_or_else(|| target.join("xds-data"));
     std::fs::remove_dir_all(&dir).ok();
+    if let Some(base) = &args.base {
+        let rows = compare::run(base, args, &dir).await?;
+        report::publish(&rows, &target.join("compare.json"))?;
+        ensure!(rows.iter().all(|row| row.met), "a group could not be measured");
+        return Ok(());
+    }
+    if let Some(path) = &args.kuma_cp {
+        Program::at(path)?.version()?;
+    }
     let mut rows = Vec::new();
-    let wanted = |g: Group| args.only.is_empty() || args.only.contains(&g);
-    if wanted(Group::Peer) {
-        for measured in &peer::MEASURED {
-            let name = format!("peer {}", measured.sidecars);
-            group(&mut rows, &name, peer::TARGET, &dir, |d| async move { peer::run(measured, args, &d).await }).await;
+    if args.wants(Group::Peer) {
+        for recording in &peer::RECORDINGS {
+            let name = format!("peer {}", recording.size.sidecars);
+            group(&mut rows, &name, peer::TARGET, &dir, |d| async move { peer::run(recording, args, &d).await }).await;
         }
     }
     let mut sizes = args.sizes.clone();
     sizes.sort_unstable();
     let largest = sizes.last().copied();
     for size in sizes {
-        if wanted(if Some(size) == largest { Group::Full } else { Group::Scale }) {
+        if args.wants(if Some(size) == largest { Group::Full } else { Group::Scale }) {
             let name = format!("sidecars {size}");
             group(&mut rows, &name, "see docs/reference/benchmarks.md", &dir, |d| async move { scenarios::sidecars(size, args, &d).await }).await;
         }
     }
-    if wanted(Group::Reachable) {
+    if args.wants(Group::Reachable) {
         group(&mut rows, "reachable", "all configured ≤ 60 s", &dir, |d| async move { scenarios::reachable(&d).await }).await;
+    }
+    if args.wants(Group::Spread) {
+        group(&mut rows, "spread", spread::TARGET, &dir, |d| async move { spread::run(args.spread, &d).await }).await;
     }
     report::publish(&rows, &target.join("xds.json"))?;
     document(args, &rows)
