@@ -1,0 +1,94 @@
+// The typed client. `make` generates schema.d.ts from `ikada-cp openapi`.
+
+import createClient from "openapi-fetch";
+import { config } from "../config";
+import { connection } from "../live/connection";
+import type { components, paths } from "./schema";
+
+export type Schemas = components["schemas"];
+
+/** The fields that every resource has. */
+export interface Resource {
+  type: string;
+  name: string;
+  mesh?: string;
+  labels?: Record<string, string>;
+  creationTime?: string;
+  modificationTime?: string;
+  kri?: string;
+  spec?: unknown;
+  status?: unknown;
+}
+
+export interface List<T> {
+  items: T[];
+  total: number;
+}
+
+/** A failed request. The status is 0 if the control plane did not answer. */
+export class ApiError extends Error {
+  readonly status: number;
+  readonly title: string;
+  /** The fields that were rejected. */
+  readonly fields: Schemas["Parameter"][];
+
+  constructor(status: number, body: unknown) {
+    const { title, detail, invalid_parameters } = (typeof body === "object" && body ? body : {}) as Partial<Schemas["ErrorBody"]>;
+    super(detail || `The request failed with status ${status}.`);
+    this.status = status;
+    this.title = title ?? "The request failed";
+    this.fields = invalid_parameters ?? [];
+  }
+}
+
+export const apiUrl = config.apiUrl.replace(/\/+$/, "");
+
+/** It receives `unauthorized` when a request finds that the session has ended. */
+export const sessionEvents = new EventTarget();
+
+/** Every request goes through here. Without a quorum, reads show what the node has. */
+export async function send(request: Request): Promise<Response> {
+  const isRead = request.method === "GET";
+  if (!isRead) request.headers.set("X-Requested-With", "ikada-gui");
+  if (isRead && connection.get().state === "no-quorum") request.headers.set("Ikada-Read", "stale");
+  const response = await fetch(request).catch((error: unknown) => {
+    throw request.signal.aborted ? error : new ApiError(0, { title: "No answer", detail: "The control plane cannot be reached." });
+  });
+  if (response.status === 401) sessionEvents.dispatchEvent(new Event("unauthorized"));
+  return response;
+}
+
+export const api = createClient<paths>({ baseUrl: apiUrl, fetch: send });
+
+/** Gives the body of a response or throws an ApiError: `await ok(api.POST("/_batch", { body }))`. */
+export async function ok<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
+  const { data, error, response } = await call;
+  if (!response.ok) throw new ApiError(response.status, error);
+  return data as T;
+}
+
+export type Query = Record<string, string | number | boolean | readonly string[] | undefined>;
+
+/** Leaves out empty values, and gives "" or "?a=b". */
+export function queryString(query: Query = {}): string {
+  const params = new URLSearchParams();
+  for (const [key, value] of Object.entries(query)) {
+    for (const one of [value].flat()) if (one !== undefined && one !== "") params.append(key, String(one));
+  }
+  return params.size ? `?${params}` : "";
+}
+
+/** A request for a path that depends on a kind, which the typed client cannot express. It throws an ApiError. */
+export async function request(path: string, query?: Query, init?: RequestInit): Promise<Response> {
+  const response = await send(new Request(apiUrl + path + queryString(query), init));
+  if (!response.ok) throw new ApiError(response.status, await response.json().catch(() => undefined));
+  return response;
+}
+
+export async function getJson<T>(path: string, query?: Query, signal?: AbortSignal): Promise<T> {
+  return (await request(path, query, { signal })).json();
+}
+
+export async function getText(path: string, query?: Query, signal?: AbortSignal): Promise<string> {
+  return (await request(path, query, { signal })).text();
+}

@@ -1,0 +1,29 @@
+import "./styles/tokens.css";
+import "./styles/base.css";
+import "./styles/components.css";
+import "./styles/shell.css";
+import { QueryClientProvider } from "@tanstack/react-query";
+import { createRoot } from "react-dom/client";
+import { createBrowserRouter } from "react-router";
+import { RouterProvider } from "react-router/dom";
+import { config } from "./config";
+import { routes as inventory } from "./inventory/routes";
+import { queryClient } from "./live/hooks";
+import { routes as map } from "./map/routes";
+import { routes as policies } from "./policies/routes";
+import { Crashed, NotFound } from "./shell/Problems";
+import { Shell } from "./shell/Shell";
+import { routes as system } from "./system/routes";
+import { Loading } from "./ui";
+
+const pages = [...system, ...inventory, ...policies, ...map, { path: "*", Component: NotFound }];
+const router = createBrowserRouter(
+  [{ Component: Shell, ErrorBoundary: Crashed, children: [{ ErrorBoundary: Crashed, HydrateFallback: Loading, children: pages }] }],
+  { basename: config.baseGuiPath || "/" },
+);
+
+createRoot(document.getElementById("root") ?? document.body).render(
+  <QueryClientProvider client={queryClient}>
+    <RouterProvider router={router} />
+  </QueryClientProvider>,
+);

@@ -1,0 +1,33 @@
+import { useMemo } from "react";
+import type { Schemas } from "../api/client";
+import { useGet } from "../live/hooks";
+
+export type Verb = keyof Schemas["TypePermissions"];
+export type Action = "ADMINISTER_CLUSTER" | "INSPECT" | "VIEW_CONFIG_DUMP" | "VIEW_STATS" | "VIEW_CLUSTERS" | "VIEW_CONTROL_PLANE_METADATA";
+
+export interface Can {
+  /** Whether the answers have arrived. Until then, all are false. */
+  ready: boolean;
+  user?: Schemas["Principal"];
+  /** Whether the user may do this with at least some resources of the type. */
+  type(verb: Verb, type: string): boolean;
+  /** Whether the user may do this with all of them. */
+  all(verb: Verb, type: string): boolean;
+  /** Whether the user may do this. Without a mesh, it must be allowed in all meshes. */
+  action(action: Action): boolean;
+}
+
+/** What the user may do in a mesh, or everywhere. */
+export function useCan(mesh?: string): Can {
+  const { data, isPending } = useGet("/auth/permissions", { query: { mesh } }, { watch: ["AccessRole", "AccessRoleBinding"], poll: 60_000 });
+  return useMemo(
+    () => ({
+      ready: !isPending,
+      user: data?.user,
+      type: (verb, type) => (data?.types[type]?.[verb] ?? "no") !== "no",
+      all: (verb, type) => data?.types[type]?.[verb] === "yes",
+      action: (action) => data?.actions[action] === "yes",
+    }),
+    [data, isPending],
+  );
+}
