@@ -19,6 +19,7 @@ pub mod inspection;
 pub mod overview;
 pub mod propagation;
 pub mod rules;
+pub mod service_map;
 pub mod system;
 pub mod tokens;
 pub mod zone;

@@ -31,7 +31,8 @@ pub async fn unknown_page(_: Call) -> Result<Prepared<AdminPage>, ApiError> {
 pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, ApiError> {
     let (state, key) = (&call.state, &call.target.key());
     let json = page == EnvoyPage::ConfigDump || call.query.get("format") == Some("json");
-    let question = EnvoyQuestion { page, json, endpoints: call.flag("include_eds", false)?, used_only: call.flag("usedonly", true)? };
+    let (endpoints, used_only) = (call.flag("include_eds", false)?, call.flag("usedonly", true)?);
+    let question = EnvoyQuestion { page, json, endpoints, used_only, traffic_only: false };
     // As this node has it: people look at Envoys also when the cluster has no leader.
     let proxy = state.replicator.world().get(key).cloned().ok_or_else(|| ApiError::not_found(TITLE))?;
     let on_global = state.options.mode == Mode::Global;

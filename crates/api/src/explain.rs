@@ -8,6 +8,7 @@ use crate::{
     read::require_mesh,
     reply::{Json, RequestBody, Unparsed},
     rollback,
+    state::ApiState,
 };
 use http::StatusCode;
 use ikada_api_types::{
@@ -24,14 +25,19 @@ use tokio::sync::Semaphore;
 /// Each answer generates the configuration of many proxies, so only this many are computed at a time.
 static RUNNING: Semaphore = Semaphore::const_new(2);
 
+/// An explainer with the settings of this node.
+pub(crate) fn explainer(state: &ApiState) -> Explainer {
+    let is_global = state.options.mode == Mode::Global;
+    Explainer { settings: state.inspector.settings(), settle: state.settle.clone(), is_global, ..Explainer::default() }
+}
+
 /// Computes an answer away from the threads that serve requests.
 async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
     let permit = RUNNING.acquire().await;
     let work = move || {
         // The permit lasts as long as the work, even if the client has gone.
         let _permit = permit;
-        let (state, is_global) = (&call.state, call.state.options.mode == Mode::Global);
-        answer(&call, &Explainer { settings: state.inspector.settings(), settle: state.settle.clone(), is_global, ..Explainer::default() })
+        answer(&call, &explainer(&call.state))
     };
     tokio::task::spawn_blocking(work).await.map_err(|e| ApiError::internal(title::GET, e))
 }
@@ -111,5 +117,6 @@ fn question(call: &Call) -> Result<Question, ApiError> {
     }
     let request = Request { method, path, headers: headers.collect::<Result<_, _>>()? };
     let (mesh, zone) = (call.target.mesh().to_owned(), text("zone").unwrap_or_default());
-    Ok(Question { mesh, zone, client: required("client")?, service: required("service")?, port, request })
+    let service_zone = text("serviceZone").unwrap_or_default();
+    Ok(Question { mesh, zone, client: required("client")?, service: required("service")?, service_zone, port, request })
 }

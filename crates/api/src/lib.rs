@@ -57,6 +57,7 @@ mod rollout;
 mod route;
 mod router;
 mod rules;
+mod service_map;
 mod state;
 mod system;
 mod tokens;

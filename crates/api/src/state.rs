@@ -236,6 +236,13 @@ pub struct EnvoyQuestion {
     pub endpoints: bool,
     /// Only statistics that were ever written.
     pub used_only: bool,
+    /// Only the statistics that `ikada_traffic::ProxyStats` reads. A Kuma zone or an older Ikada zone ignores this, and sends all.
+    pub traffic_only: bool,
+}
+
+impl EnvoyQuestion {
+    /// Asks for the statistics that say which services a proxy calls.
+    pub const TRAFFIC: EnvoyQuestion = EnvoyQuestion { page: EnvoyPage::Stats, json: false, endpoints: false, used_only: true, traffic_only: true };
 }
 
 /// Reaches the admin interface of Envoys. `cp` implements it.
@@ -297,6 +304,7 @@ pub struct ApiState {
     /// Shared by everything of the process that takes bodies.
     pub load: Load,
     pub(crate) turns: Arc<Turns>,
+    pub(crate) maps: Arc<crate::service_map::ServiceMaps>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) stop: CancellationToken,
 }
@@ -320,6 +328,7 @@ impl ApiState {
             rollouts: None,
             load: Load::default(),
             turns,
+            maps: Arc::default(),
             feed,
             stop,
         }

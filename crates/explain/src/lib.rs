@@ -8,12 +8,14 @@ mod matchers;
 mod permission;
 mod rbac;
 mod route;
+mod verdicts;
 mod why;
 mod zone;
 
 pub use ikada_envoy::Settings;
 pub use impact::Scope;
 pub use matchers::Request;
+pub use verdicts::Permissions;
 pub use why::{Question, WhyError};
 
 use ikada_world::World;

@@ -5,10 +5,7 @@ use crate::{
     rbac::{self, Caller, Decision},
     zone::{Zone, listeners, read},
 };
-use ikada_api_types::{
-    batch::ResourceId,
-    explain::{PermissionDecision, Verdict},
-};
+use ikada_api_types::explain::{PermissionDecision, Verdict};
 use ikada_envoy::Generated;
 use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
 use ikada_policy::{ClientRules, InboundKey, MatchOptions, Proxy, match_kind};
@@ -82,7 +79,7 @@ fn of_chain(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, chain: &V
         (Verdict::Denied, None) => "No permission allows the client. Add it to a MeshTrafficPermission that selects the service.".to_owned(),
         (_, None) => "An RBAC filter has a condition that cannot be evaluated without a real request.".to_owned(),
     };
-    PermissionDecision { policy: policy.as_ref().map(ResourceId::from), ..plain(server, decision.verdict, reason) }
+    PermissionDecision { policy: policy.as_ref().map(|key| zone.stored_id(key)), ..plain(server, decision.verdict, reason) }
 }
 
 /// Envoy's rules are named after a policy's KRI, after a TrafficPermission, or, for all `from` items together, after the kind.

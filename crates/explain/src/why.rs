@@ -11,9 +11,10 @@ use ikada_api_types::{
     batch::ResourceId,
     explain::{CallBackend, CallPath, PermissionDecision, Verdict, Why},
 };
-use ikada_envoy::{GenerateError, Generated};
+use ikada_envoy::{GenerateError, Generated, type_urls};
 use ikada_model::{Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE};
 use ikada_policy::{MatchOptions, ToRules, legacy, match_policies, resource::ports};
+use ikada_traffic::{Destination, Destinations};
 use ikada_world::World;
 use serde_json::Value;
 use std::{
@@ -40,10 +41,23 @@ pub struct Question {
     pub zone: String,
     /// The name of the destination.
     pub service: String,
+    /// The zone of the destination, if it is a MeshService. Any zone will do if it is empty.
+    pub service_zone: String,
     /// One of the destination's ports.
     pub port: Option<u32>,
     /// The request, for HTTP services.
     pub request: Request,
+}
+
+impl Question {
+    fn no_client(&self) -> WhyError {
+        WhyError::NoClient { mesh: self.mesh.clone(), name: self.client.clone() }
+    }
+
+    /// Whether a resource is the destination. That of a zone without a global may lack the zone's label.
+    fn names(&self, kri: &Kri) -> bool {
+        kri.name == self.service && (self.service_zone.is_empty() || kri.zone.is_empty() || kri.zone == self.service_zone)
+    }
 }
 
 /// Why a question has no answer.
@@ -95,22 +109,28 @@ struct Investigation<'a> {
 impl Explainer {
     /// Follows a call from a client to a service.
     pub fn why(&self, world: &World, question: &Question) -> Result<Why, WhyError> {
-        let no_client = || WhyError::NoClient { mesh: question.mesh.clone(), name: question.client.clone() };
-        let stored = self.client(world, question).ok_or_else(no_client)?;
-        let zone = self.zone(world, self.zone_of(stored));
-        let client = zone.world.get(&self.key_in_zone(stored)).ok_or_else(no_client)?;
+        let stored = self.client(world, question).ok_or_else(|| question.no_client())?;
+        self.why_in(world, &self.zone(world, self.zone_of(stored)), stored, question)
+    }
+
+    /// Follows a call from the client `stored`, which runs in `zone`.
+    pub(crate) fn why_in(&self, world: &World, zone: &Zone, stored: &Resource, question: &Question) -> Result<Why, WhyError> {
+        let client = zone.world.get(&self.key_in_zone(stored)).ok_or_else(|| question.no_client())?;
         let (resources, identities) = (zone.generate(client)?, zone.identities(client));
         let investigation = Investigation {
             explainer: self,
             world,
             question,
-            zone: &zone,
+            zone,
             client,
             identities: &identities,
             resources: &resources,
             others: RefCell::default(),
         };
         let mut calls: Vec<_> = investigation.outbounds().take(MAX_CALLS).map(|outbound| investigation.follow(&outbound)).collect();
+        if calls.is_empty() {
+            calls = investigation.behind_routes();
+        }
         if calls.is_empty() {
             calls.push(investigation.without_outbound()?);
         }
@@ -131,7 +151,7 @@ impl Investigation<'_> {
         named.filter_map(read).filter(|listener| listener["trafficDirection"] == "OUTBOUND").filter_map(move |listener| {
             let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
             let kri = tags["kuma.io/unified-name"].as_str().and_then(|name| name.parse::<Kri>().ok());
-            let is_named = kri.as_ref().map_or(tags[TAG_SERVICE] == **service, |kri| kri.name == *service);
+            let is_named = kri.as_ref().map_or(tags[TAG_SERVICE] == **service, |kri| self.question.names(kri));
             let has_port =
                 port.is_none_or(|port| u64::from(port) == port_of(&listener) || kri.as_ref().is_some_and(|kri| self.port(kri) == Some(port)));
             (is_named && has_port).then_some(Outbound { listener, kri })
@@ -148,30 +168,63 @@ impl Investigation<'_> {
         Caller { identities: self.identities, server_name, request: Some(&self.question.request) }
     }
 
-    fn follow(&self, outbound: &Outbound) -> CallPath {
-        let destination = outbound.kri.as_ref().map_or(self.question.service.clone(), |kri| {
+    fn describe(&self, kri: Option<&Kri>) -> String {
+        kri.map_or(self.question.service.clone(), |kri| {
             let zone = if kri.zone.is_empty() { String::new() } else { format!(" in zone {}", kri.zone) };
             format!("{} {}:{}{zone}", kri.kind, kri.name, self.port(kri).map_or(kri.section.clone(), |port| port.to_string()))
-        });
-        let mut call = unreachable(destination, "No route matches the request.");
+        })
+    }
+
+    fn follow(&self, outbound: &Outbound) -> CallPath {
+        let mut call = unreachable(self.describe(outbound.kri.as_ref()), "No route matches the request.");
         call.listener = Some(route::address(&outbound.listener["address"]));
         let Some(mut routed) = route::follow(&outbound.listener, &self.question.request) else { return call };
         (routed.route.policy, call.policies) = self.policies(outbound, &routed.name);
-        for (cluster, weight) in routed.clusters.iter().take(MAX_BACKENDS) {
+        self.follow_clusters(&mut call, &routed.clusters, outbound.kri.as_ref().and_then(|kri| self.port(kri)));
+        if routed.route.response.is_some() {
+            (call.verdict, call.reason) = (Verdict::Unreachable, "The client's proxy answers the request itself.".to_owned());
+        }
+        CallPath { route: Some(routed.route), ..call }
+    }
+
+    /// The calls that have no listener of their own: a gateway's routes lead to the service, or a route of another service does.
+    fn behind_routes(&self) -> Vec<CallPath> {
+        let Question { mesh, service, port, .. } = self.question;
+        let resources = DESTINATION_KINDS.into_iter().flat_map(|kind| self.zone.world.list_in(kind, mesh)).map(|resource| &**resource);
+        let destinations = Destinations::new([service.as_str()], resources.filter(|resource| self.question.names(&Kri::of(resource))));
+        let mut clusters: BTreeMap<&Destination, Vec<(String, u64)>> = BTreeMap::new();
+        for cluster in self.resources.iter().filter(|resource| resource.type_url == type_urls::CLUSTER) {
+            if let Some(destination) = destinations.of_cluster(&cluster.name).first() {
+                clusters.entry(destination).or_default().push((cluster.name.to_string(), 1));
+            }
+        }
+        let calls = clusters.into_iter().filter_map(|(destination, clusters)| {
+            let (kri, number) = match destination {
+                Destination::Service(_) => (None, None),
+                Destination::Resource { port: number, .. } if port.is_some_and(|port| port != *number) => return None,
+                Destination::Resource { kri, port } => (Some(kri.clone().with_section(port.to_string())), Some(*port)),
+            };
+            let mut call = unreachable(self.describe(kri.as_ref()), "");
+            self.follow_clusters(&mut call, &clusters, number);
+            Some(call)
+        });
+        calls.take(MAX_CALLS).collect()
+    }
+
+    /// Adds the backends of some weighted clusters, and the verdict of their proxies.
+    fn follow_clusters(&self, call: &mut CallPath, clusters: &[(String, u64)], port: Option<u32>) {
+        for (cluster, weight) in clusters.iter().take(MAX_BACKENDS) {
             let (mut backend, server_name) = route::backend(self.resources, cluster, *weight);
             backend.endpoints.truncate(MAX_ENDPOINTS);
-            let port = outbound.kri.as_ref().and_then(|kri| self.port(kri));
             self.decisions(&mut backend, port, self.caller(server_name.as_deref())).into_iter().for_each(|d| combine(&mut call.permissions, d));
             call.backends.push(backend);
         }
         let verdicts: BTreeSet<Verdict> = call.permissions.iter().map(|decision| decision.verdict).filter(|v| *v != Verdict::Unknown).collect();
         (call.verdict, call.reason) = match (verdicts.len(), call.permissions.iter().min_by_key(|decision| decision.verdict)) {
-            _ if routed.route.response.is_some() => (Verdict::Unreachable, "The client's proxy answers the request itself.".to_owned()),
             (_, None) => (Verdict::Unreachable, "The destination has no healthy endpoint.".to_owned()),
             (0 | 1, Some(decision)) => (decision.verdict, decision.reason.clone()),
             _ => (Verdict::Depends, "The instances of the service decide differently.".to_owned()),
         };
-        CallPath { route: Some(routed.route), ..call }
     }
 
     /// The permission is still of interest, because it is what the user needs next.
@@ -186,14 +239,8 @@ impl Investigation<'_> {
         if permissions.is_empty() && !exists {
             return Err(WhyError::NoService { mesh: mesh.clone(), name: service.clone(), port: *port });
         }
-        if self.client.view::<Dataplane>().is_some_and(|dataplane| dataplane.is_builtin_gateway()) {
-            let (verdict, reason) = match permissions.first() {
-                Some(first) if permissions.iter().all(|decision| decision.verdict == Verdict::Denied) => (Verdict::Denied, first.reason.clone()),
-                _ => (Verdict::Depends, "The routes of a builtin gateway decide which services it calls, and they are not followed.".to_owned()),
-            };
-            return Ok(CallPath { verdict, permissions, ..unreachable(service.clone(), &reason) });
-        }
         let reason = match self.client.view::<Dataplane>() {
+            Some(dataplane) if dataplane.is_builtin_gateway() => "No route of the gateway leads to the service.",
             Some(dataplane) if dataplane.networking.transparent_proxying.is_some() => {
                 "The client has no listener for the service. Check its reachableBackends or reachableServices, and the mesh's meshServices.mode."
             }
@@ -343,7 +390,7 @@ impl Investigation<'_> {
         }
         let mut seen = BTreeSet::new();
         all.retain(|policy| seen.insert(policy.key.clone()));
-        (route.map(|policy| ResourceId::from(&policy.key)), all.iter().map(|policy| ResourceId::from(&policy.key)).collect())
+        (route.map(|policy| self.zone.stored_id(&policy.key)), all.iter().map(|policy| self.zone.stored_id(&policy.key)).collect())
     }
 }
 
@@ -368,7 +415,7 @@ fn unreachable(destination: String, reason: &str) -> CallPath {
 
 /// Adds a decision to an equal one, or else to the list.
 fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision) {
-    match all.iter_mut().find(|known| (known.verdict, &known.reason) == (new.verdict, &new.reason)) {
+    match all.iter_mut().find(|known| (known.verdict, &known.reason, &known.policy) == (new.verdict, &new.reason, &new.policy)) {
         Some(known) => {
             known.proxies.extend(new.proxies);
             known.proxies.sort();

@@ -1,6 +1,7 @@
 //! One zone's resources, and the configuration that its proxies get from them.
 
 use crate::{Explainer, Settle};
+use ikada_api_types::batch::ResourceId;
 use ikada_envoy::{GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared, json, type_urls};
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Mesh, ProxyId, Resource,
@@ -10,7 +11,10 @@ use ikada_model::{
 use ikada_policy::identity::{Selected, shown_identity};
 use ikada_world::{World, record::ResourceRecordV1};
 use serde_json::Value;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The readiness port that is assumed for a proxy that has never connected.
 const READINESS_PORT: u32 = 9902;
@@ -21,6 +25,8 @@ pub(crate) struct Zone {
     pub(crate) world: World,
     settings: Settings,
     memo: Memo,
+    /// On a global, the keys of the policies that have another name there than in the zone.
+    stored_keys: BTreeMap<Key, Key>,
 }
 
 impl Explainer {
@@ -41,8 +47,9 @@ impl Explainer {
 
     pub(crate) fn zone(&self, world: &World, name: &str) -> Zone {
         let settings = Settings { zone: name.to_owned(), ..(*self.settings).clone() };
-        let world = if self.is_global { (self.settle)(as_seen_by(world, name), name) } else { world.clone() };
-        Zone { world, settings, memo: Memo::default() }
+        let mut stored_keys = BTreeMap::new();
+        let world = if self.is_global { (self.settle)(as_seen_by(world, name, &mut stored_keys), name) } else { world.clone() };
+        Zone { world, settings, memo: Memo::default(), stored_keys }
     }
 }
 
@@ -66,9 +73,12 @@ fn is_sent(global: &World, resource: &Resource) -> bool {
 }
 
 /// What a zone has of the global's resources: its own under their original names, and what the global sends it.
-fn as_seen_by(global: &World, zone: &str) -> World {
+fn as_seen_by(global: &World, zone: &str, stored_keys: &mut BTreeMap<Key, Key>) -> World {
     let mut world = World::empty().at(global.index(), global.revision(), global.status_revision());
-    let mut restore = |is_status, resource: &Resource| {
+    let mut restore = |is_status, resource: &Resource, stored: &Key| {
+        if resource.kind().descriptor().policy.is_some() && resource.key != *stored {
+            stored_keys.insert(resource.key.clone(), stored.clone());
+        }
         // These records were read from a world, so they are valid.
         let _ = world.restore_resource(&ResourceRecordV1::new(is_status, resource));
     };
@@ -88,7 +98,7 @@ fn as_seen_by(global: &World, zone: &str) -> World {
             if matches!(resource.kind(), Kind::ZoneIngress | Kind::ZoneEgress) {
                 own.spec = without(&own.spec, "zone");
             }
-            restore(is_status, &own);
+            restore(is_status, &own, &resource.key);
         } else if !is_status && is_sent(global, resource) {
             // The origin tells a zone's controllers and its order of policies that the resource is not the zone's.
             let mut labels = Labels::clone(&resource.labels);
@@ -101,7 +111,7 @@ fn as_seen_by(global: &World, zone: &str) -> World {
                 // Each zone gives the services of other zones its own virtual IPs and host names.
                 synced.status = Json::default();
             }
-            restore(false, &synced);
+            restore(false, &synced, &resource.key);
         }
     }
     world
@@ -123,6 +133,11 @@ fn without(json: &Json, field: &str) -> Json {
 impl Zone {
     pub(crate) fn name(&self) -> &str {
         &self.settings.zone
+    }
+
+    /// A policy of the zone, by the name under which this control plane serves it.
+    pub(crate) fn stored_id(&self, policy: &Key) -> ResourceId {
+        ResourceId::from(self.stored_keys.get(policy).unwrap_or(policy))
     }
 
     /// Adds what the zone's controllers would derive from its resources.

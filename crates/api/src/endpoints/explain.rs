@@ -1,4 +1,4 @@
-//! Previews of changes, and explanations of calls.
+//! Previews of changes, explanations of calls, and the service map.
 
 use crate::{
     batch,
@@ -6,6 +6,7 @@ use crate::{
     explain,
     interest::Watches,
     permission::Permission,
+    service_map,
 };
 
 pub(super) fn rows() -> Vec<Endpoint> {
@@ -22,10 +23,22 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 Param::text("service", "The name of the destination.").required(),
                 Param::new("port", Values::Number(0, 65535), "One port of the destination. The default is all."),
                 Param::text("zone", "On a global, the zone of the client."),
+                Param::text("serviceZone", "The zone of the MeshService, if several zones have one of that name. The default is all."),
                 Param::text("method", "The method of the request. The default is GET."),
                 Param::text("path", "The path and query of the request. The default is `/`."),
                 Param::text("header", "A header of the request, as NAME:VALUE. It can be repeated."),
             ])
             .doc("explainCall", "Says whether a call is allowed and by which policy, which route, timeout and retries apply, and where it goes."),
+        Endpoint::get("/meshes/{mesh}/_service-map", Permission::All(explain::permission), service_map::answer)
+            .dialing_out()
+            .query(&[
+                Param::text("service", "Limits the map to this service, its callers and the services that it calls."),
+                Param::flag("declared", "Adds the outbounds that were never called. A service without statistics always has them."),
+            ])
+            .doc(
+                "getServiceMap",
+                "Gets the services of a mesh and the calls between them, with their rates and permissions. The node reads Envoy's statistics \
+                 while this is polled, and computes a new map every 5 seconds.",
+            ),
     ]
 }

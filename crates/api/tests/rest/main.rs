@@ -12,6 +12,7 @@ mod membership;
 mod openapi;
 mod rbac;
 mod requests;
+mod service_map;
 mod socket;
 mod walk;
 mod watch;

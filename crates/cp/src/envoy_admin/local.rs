@@ -11,9 +11,10 @@ use ikada_model::{Kind, Resource};
 use ikada_pki::{Ca, PemPair, certificates_der, private_key_der};
 use ikada_world::{Replicator, World};
 use parking_lot::Mutex;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use std::{
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, SystemTime},
 };
 use tokio::{
@@ -41,10 +42,15 @@ pub struct LocalEnvoys {
     calls: Arc<Semaphore>,
 }
 
+/// The page with only the statistics of traffic. For a proxy that can reach 1,000 services, the whole page has megabytes.
+static TRAFFIC_PAGE: LazyLock<String> =
+    LazyLock::new(|| format!("/stats?usedonly=&filter={}", utf8_percent_encode(ikada_traffic::FILTER, NON_ALPHANUMERIC)));
+
 fn target(question: EnvoyQuestion) -> &'static str {
     match (question.page, question.json, question.used_only) {
         (EnvoyPage::ConfigDump, ..) if question.endpoints => "/config_dump?include_eds=true",
         (EnvoyPage::ConfigDump, ..) => "/config_dump",
+        (EnvoyPage::Stats, ..) if question.traffic_only => TRAFFIC_PAGE.as_str(),
         (EnvoyPage::Stats, true, true) => "/stats?format=json&usedonly=",
         (EnvoyPage::Stats, true, false) => "/stats?format=json",
         (EnvoyPage::Stats, false, true) => "/stats?usedonly=",

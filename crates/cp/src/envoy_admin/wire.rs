@@ -28,6 +28,9 @@ pub struct AdminRequest {
     pub endpoints_or_json: bool,
     #[prost(bool, tag = "6")]
     pub used_only: bool,
+    /// Kuma's message lacks this field, so its zones skip it.
+    #[prost(bool, tag = "1000")]
+    pub traffic_only: bool,
 }
 
 impl AdminRequest {
@@ -37,6 +40,7 @@ impl AdminRequest {
             id: uuid::Uuid::new_v4().to_string(),
             endpoints_or_json: if question.page == EnvoyPage::ConfigDump { question.endpoints } else { question.json },
             used_only: question.page == EnvoyPage::Stats && question.used_only,
+            traffic_only: question.traffic_only,
             ..AdminRequest::default()
         }
     }
@@ -44,7 +48,8 @@ impl AdminRequest {
     /// What it asks when it comes on the stream of a page.
     pub fn question(&self, page: EnvoyPage) -> EnvoyQuestion {
         let dump = page == EnvoyPage::ConfigDump;
-        EnvoyQuestion { page, json: dump || self.endpoints_or_json, endpoints: dump && self.endpoints_or_json, used_only: self.used_only }
+        let (json, endpoints) = (dump || self.endpoints_or_json, dump && self.endpoints_or_json);
+        EnvoyQuestion { page, json, endpoints, used_only: self.used_only, traffic_only: self.traffic_only }
     }
 }
 

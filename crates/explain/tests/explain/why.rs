@@ -168,3 +168,35 @@ fn a_global_gives_clients_the_names_of_a_mesh_identity() {
     let allow = json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://shop/all"}}]}}]});
     assert_eq!(call_on_global(&with(&world, [policy("MeshTrafficPermission", "by-id", allow)]), "backend").verdict, Verdict::Allowed);
 }
+
+#[test]
+fn a_global_names_a_zones_policy_as_it_stores_it() {
+    let world = with(&two_zones(), [synced(permission("backend", &[("web", "Deny")]), "west")]);
+    let why = Explainer { is_global: true, ..Explainer::default() }.why(&world, &question("web", "backend")).unwrap();
+    assert_eq!(why.calls[0].permissions[0].policy.as_ref().unwrap().name, "backend-of-west");
+}
+
+#[test]
+fn a_gateway_is_followed_to_the_services_of_its_routes() {
+    let tags = json!({"kuma.io/service": "edge"});
+    let proxy = json!({"type": "Dataplane", "name": "edge-1", "networking": {"address": "10.0.0.9", "gateway": {"type": "BUILTIN", "tags": tags}}});
+    let gateway =
+        json!({"type": "MeshGateway", "name": "edge", "selectors": [{"match": tags}], "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}]}});
+    let backends = json!({"backendRefs": [{"kind": "MeshService", "name": "backend"}]});
+    let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": backends});
+    let route = json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [{"targetRef": {"kind": "Mesh"}, "rules": [rule]}]});
+    let world = with(&shop(true), [proxy, gateway, policy("MeshHTTPRoute", "edge", route)]);
+    assert_eq!(decision(&world, "edge"), (Verdict::Denied, None));
+    assert_eq!(decision(&with(&world, [permission("edge", &[("edge", "Allow")])]), "edge"), (Verdict::Allowed, Some("edge".into())));
+    assert_eq!(call(&world, &question("edge", "cron")).reason, "No route of the gateway leads to the service.");
+}
+
+#[test]
+fn many_calls_are_evaluated_across_zones() {
+    let verdict = |world: &World| {
+        let [client, server] = ["web-1-of-east", "backend-1-of-west"].map(|name| world.find(ikada_model::Kind::Dataplane, "default", name).unwrap());
+        Explainer { is_global: true, ..Explainer::default() }.permissions(world).of_inbound(client, server, 0)
+    };
+    assert_eq!(verdict(&two_zones()), Verdict::Denied);
+    assert_eq!(verdict(&with(&two_zones(), [permission("backend", &[("web", "Allow")])])), Verdict::Allowed);
+}

@@ -1,0 +1,73 @@
+//! The verdicts of many calls in one world, without their reasons. Each zone and each server's configuration is computed once.
+
+use crate::{
+    Explainer, Question,
+    permission::{self, listener_of},
+    rbac::Caller,
+    zone::Zone,
+};
+use ikada_api_types::explain::Verdict;
+use ikada_model::{Dataplane, Key, Resource};
+use ikada_world::World;
+use serde_json::Value;
+use std::{
+    collections::HashMap,
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+/// Evaluates the permissions of one world.
+pub struct Permissions<'a> {
+    explainer: &'a Explainer,
+    world: &'a World,
+    zones: HashMap<String, Rc<Zone>>,
+    identities: HashMap<Key, Vec<String>>,
+    /// The listeners of inbounds, by their proxy and position. It is `None` if the proxy's configuration cannot be generated.
+    listeners: HashMap<(Key, usize), Option<Value>>,
+    setup_time: Duration,
+}
+
+impl Explainer {
+    /// Prepares to evaluate many calls.
+    pub fn permissions<'a>(&'a self, world: &'a World) -> Permissions<'a> {
+        let (zones, identities, listeners, setup_time) = Default::default();
+        Permissions { explainer: self, world, zones, identities, listeners, setup_time }
+    }
+}
+
+impl Permissions<'_> {
+    /// The time that went into computing zones so far. It is spent once, however many calls are evaluated.
+    pub fn setup_time(&self) -> Duration {
+        self.setup_time
+    }
+
+    fn zone_of(&mut self, proxy: &Resource) -> Rc<Zone> {
+        let (name, started) = (self.explainer.zone_of(proxy), Instant::now());
+        let zone = self.zones.entry(name.to_owned()).or_insert_with(|| Rc::new(self.explainer.zone(self.world, name)));
+        self.setup_time += started.elapsed();
+        Rc::clone(zone)
+    }
+
+    /// What the inbound at this position of a server decides about a client.
+    pub fn of_inbound(&mut self, client: &Resource, server: &Resource, inbound: usize) -> Verdict {
+        let (explainer, client_zone, server_zone) = (self.explainer, self.zone_of(client), self.zone_of(server));
+        let identities = self.identities.entry(client.key.clone()).or_insert_with(|| {
+            client_zone.world.get(&explainer.key_in_zone(client)).map(|client| client_zone.identities(client)).unwrap_or_default()
+        });
+        let listener = self.listeners.entry((server.key.clone(), inbound)).or_insert_with(|| {
+            let server = server_zone.world.get(&explainer.key_in_zone(server))?;
+            listener_of(&server_zone.generate(server).ok()?, server.view::<Dataplane>()?.networking.inbound.get(inbound)?)
+        });
+        let caller = Caller { identities: identities.as_slice(), server_name: None, request: None };
+        listener.as_ref().map_or(Verdict::Unknown, |listener| permission::verdict(listener, caller))
+    }
+
+    /// The verdict that [`Explainer::why`] gives. This is for external services, about which an egress may decide.
+    pub fn of_call(&mut self, client: &Resource, service: &str) -> Verdict {
+        let zone = self.zone_of(client);
+        let question =
+            Question { mesh: client.mesh().to_owned(), client: client.name().to_owned(), service: service.to_owned(), ..Default::default() };
+        let why = self.explainer.why_in(self.world, &zone, client, &question);
+        why.ok().and_then(|why| why.calls.first().map(|call| call.verdict)).unwrap_or(Verdict::Unknown)
+    }
+}

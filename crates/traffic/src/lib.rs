@@ -1,0 +1,20 @@
+//! Works out who calls which service, from Envoy's statistics. It only computes: `ikada-api` fetches the statistics.
+//!
+//! [`ProxyStats`] is one reading of one proxy, and a [`Meter`] turns a proxy's readings into rates. [`Destinations`] says which service a
+//! cluster leads to. A [`Directory`] has the services of a mesh, and [`Graph`] adds the calls between them.
+
+mod destinations;
+mod directory;
+mod graph;
+mod latency;
+mod meter;
+mod sample;
+mod stats;
+
+pub use destinations::{Destination, Destinations};
+pub use directory::{Directory, Proxy, Target};
+pub use graph::{Graph, Route};
+pub use latency::Quantiles;
+pub use meter::Meter;
+pub use sample::sample;
+pub use stats::{ClusterStats, Counters, FILTER, ProxyStats};
