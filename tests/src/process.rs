@@ -320,6 +320,11 @@ impl Dataplane {
     }
     /// The same with a given token.
     pub async fn start_with_token(cp: &ControlPlane, envoy: &Path, dir: &Path, name: &str, yaml: &str, token_text: &str) -> Result<Dataplane> {
+        Self::start_on_nodes(&[cp], envoy, dir, name, yaml, token_text).await
+    }
+    /// The same for a proxy that knows several nodes of a cluster.
+    pub async fn start_on_nodes(nodes: &[&ControlPlane], envoy: &Path, dir: &Path, name: &str, yaml: &str, token_text: &str) -> Result<Dataplane> {
+        let addresses: Vec<String> = nodes.iter().map(|cp| format!("https://localhost:{}", cp.dp_port)).collect();
         let workdir = dir.join(name);
         fs::create_dir_all(&workdir)?;
         let (resource, token) = (dir.join(format!("{name}.yaml")), dir.join(format!("{name}.token")));
@@ -328,7 +333,7 @@ impl Dataplane {
         let mut command = Command::new(program("ikada-dp")?);
         command
             .arg("run")
-            .args(["--cp-address", &format!("https://localhost:{}", cp.dp_port), "--skip-verify", "--dns-enabled=false"])
+            .args(["--cp-address", &addresses.join(","), "--skip-verify", "--dns-enabled=false"])
             .args(["--concurrency", "1", "--drain-time", "1s"])
             .arg("--dataplane-file")
             .arg(&resource)

@@ -79,6 +79,8 @@ pub struct DpServer {
     pub read_header_timeout: Duration,
     /// How many connections one address may have; `None` = nearly all.
     pub connections_per_address: Option<usize>,
+    /// The length of a round of rebalancing. Zero turns it off.
+    pub rebalance_interval: Duration,
     /// How long open connections may take to end at shutdown.
     pub graceful_shutdown_timeout: Duration,
     /// Pause of a type after a rejected response.
@@ -177,6 +179,15 @@ fn per_address(v: &Values, key: &str) -> Result<Option<usize>> {
     }
 }
 
+fn rebalance_interval(v: &Values) -> Result<Duration> {
+    let key = "dpServer.rebalanceInterval";
+    let interval = v.duration(key)?;
+    if !interval.is_zero() && interval < Duration::from_secs(1) {
+        bail!("{key}{}: must be at least 1s, or 0s to turn rebalancing off", v.origin(key));
+    }
+    Ok(interval)
+}
+
 fn address(v: &Values, interface: &str, port: &str) -> Result<SocketAddr> {
     let text = v.text(interface);
     let Ok(ip) = text.parse::<IpAddr>() else { bail!("{interface}{}: {text:?} is not an IP address", v.origin(interface)) };
@@ -232,6 +243,7 @@ impl DpServer {
             token_keys: TokenKeys::read(v, "dpServer.authn.dpProxy.dpToken", true)?,
             read_header_timeout: v.duration("dpServer.readHeaderTimeout")?,
             connections_per_address: per_address(v, "dpServer.connectionsPerAddress")?,
+            rebalance_interval: rebalance_interval(v)?,
             graceful_shutdown_timeout: v.duration("dpServer.gracefulShutdownTimeout")?,
             nack_backoff: v.duration("xdsServer.nackBackoff")?,
             dp_auth: auth(v, "dpServer.authn.dpProxy.type", "dpToken")?,

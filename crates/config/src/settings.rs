@@ -158,6 +158,8 @@ pub static SETTINGS: &[Setting] = &[
         "Private key for `dpServer.tlsCertFile`."),
     active("dpServer.readHeaderTimeout", "DP_SERVER_READ_HEADER_TIMEOUT", Duration, "5s",
         "Time that a proxy may take to send its request headers."),
+    active("dpServer.rebalanceInterval", "DP_SERVER_REBALANCE_INTERVAL", Duration, "10s",
+        "How often a node with more than its share of proxies releases up to a tenth of them. With 0s it never does."),
     active("dpServer.connectionsPerAddress", "DP_SERVER_CONNECTIONS_PER_ADDRESS", Int, "",
         "Maximum number of proxy connections from one IP address or IPv6 /64. If empty, it is 90% of all that the open-file limit allows."),
     active("dpServer.gracefulShutdownTimeout", "DP_SERVER_GRACEFUL_SHUTDOWN_TIMEOUT", Duration, "10s",

@@ -348,6 +348,7 @@ impl Node {
             let mut o = options("dp-server", Some(identity.server(&dp.tls_rules)?), dp.read_header_timeout, dp.graceful_shutdown_timeout);
             o.timeouts = None;
             o.places = Places::new(budget / 4 * 3, dp.connections_per_address, "dpServer.connectionsPerAddress");
+            self.run_rebalancing(diagnostics, &proxies, o.places.clone(), dp.rebalance_interval);
             let served = listen::serve(l, o, handler, self.stop.clone());
             self.tracker.spawn(tasks.named("listener dp-server", shown(Some(identity), self.stop.clone(), served)));
         }

@@ -88,6 +88,8 @@ pub struct Proxy {
     shared_metadata: Arc<connect::metadata::SharedMetadata>,
     /// Where it calls from.
     peer: Option<IpAddr>,
+    /// The port from which it calls.
+    peer_port: u16,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     /// The dataplane came with the stream, so it leaves with it.
     registered: bool,

@@ -27,6 +27,7 @@ mod operations;
 mod own_fields;
 mod policies;
 mod probes;
+mod rebalance;
 mod recordings;
 mod recovery;
 mod resilience;

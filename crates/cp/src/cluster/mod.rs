@@ -6,6 +6,7 @@ mod enrollment;
 mod identity;
 mod instances;
 mod readiness;
+mod rebalance;
 mod rollout;
 
 pub use admin::Admin;
@@ -14,6 +15,7 @@ pub use enrollment::Enrollments;
 pub use identity::{Identity, Step};
 pub use instances::Instances;
 pub use readiness::{Readiness, reason, watch};
+pub use rebalance::Rebalancer;
 pub use rollout::Rollouts;
 
 use crate::listen;

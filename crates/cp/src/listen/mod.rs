@@ -134,7 +134,7 @@ where
             Ok((stream, address)) => {
                 // IPv4 clients of an IPv6 socket are IPv4 clients.
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-                let Some(place) = options.places.admit(address.ip(), permit) else { continue };
+                let Some(place) = options.places.admit(address, permit) else { continue };
                 let served = place.clone();
                 let (options, handler, stop, forced, handshakes) =
                     (options.clone(), handler.clone(), stop.clone(), forced.clone(), handshakes.clone());

@@ -4,7 +4,7 @@
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},
-    net::{IpAddr, Ipv6Addr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -28,6 +28,8 @@ pub struct Places {
 #[derive(Default)]
 struct Taken {
     of: HashMap<IpAddr, Address>,
+    /// The task of each connection, by the client's address.
+    tasks: HashMap<SocketAddr, AbortHandle>,
     next: u64,
     said: Option<Instant>,
 }
@@ -69,6 +71,7 @@ struct State {
 /// The place of one connection, free when this is dropped.
 pub struct Place {
     places: Arc<Places>,
+    client: SocketAddr,
     origin: IpAddr,
     state: Mutex<State>,
     _of_all: OwnedSemaphorePermit,
@@ -89,8 +92,8 @@ impl Places {
 
     /// The place for a connection from there. Where its address has as many as it may, the one that has been without a request for longest ends
     /// for it; `None` when there is none such.
-    pub fn admit(self: &Arc<Self>, ip: IpAddr, of_all: OwnedSemaphorePermit) -> Option<Arc<Place>> {
-        let origin = origin(ip);
+    pub fn admit(self: &Arc<Self>, client: SocketAddr, of_all: OwnedSemaphorePermit) -> Option<Arc<Place>> {
+        let origin = origin(client.ip());
         let taken = &mut *self.taken.lock();
         let address = taken.of.entry(origin).or_default();
         if address.open >= self.each {
@@ -105,13 +108,20 @@ impl Places {
         }
         address.open += 1;
         let state = Mutex::new(State { stage: Stage::Head, number: 0, task: None });
-        Some(Arc::new(Place { places: self.clone(), origin, state, _of_all: of_all }))
+        Some(Arc::new(Place { places: self.clone(), client, origin, state, _of_all: of_all }))
+    }
+
+    /// Closes the connection of a client at once, with all its streams.
+    pub fn close(&self, client: SocketAddr) {
+        let task = self.taken.lock().tasks.remove(&client);
+        task.iter().for_each(AbortHandle::abort);
     }
 }
 
 impl Place {
     /// The task that serves the connection.
     pub fn served_by(&self, task: AbortHandle) {
+        self.places.taken.lock().tasks.insert(self.client, task.clone());
         let mut state = self.state.lock();
         state.task = Some(task);
         if state.stage != Stage::Request {
@@ -157,6 +167,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let number = self.state.lock().number;
         let taken = &mut *self.places.taken.lock();
+        taken.tasks.remove(&self.client);
         if let Some(address) = taken.of.get_mut(&self.origin) {
             address.idle.remove(&number);
             address.open -= 1;
@@ -172,7 +183,7 @@ mod tests {
     use super::*;
 
     async fn connect(places: &Arc<Places>, ip: &str) -> Option<(Arc<Place>, tokio::task::JoinHandle<()>)> {
-        let place = places.admit(ip.parse().unwrap(), places.room().await.unwrap())?;
+        let place = places.admit(SocketAddr::new(ip.parse().unwrap(), 1), places.room().await.unwrap())?;
         let task = tokio::spawn(std::future::pending());
         place.served_by(task.abort_handle());
         Some((place, task))
@@ -203,6 +214,7 @@ mod tests {
         assert!(connect(&places, "10.0.0.1").await.is_none());
         drop((mine, newest));
         assert!(places.taken.lock().of.is_empty());
+        assert!(places.taken.lock().tasks.is_empty());
         assert_eq!(places.all.available_permits(), 10);
     }
 

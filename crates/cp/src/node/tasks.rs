@@ -2,12 +2,19 @@
 //! `/debug/pprof/goroutine` shows it.
 
 use super::Node;
-use crate::{backup::Backups, check::Checks, cluster::Instances, debug::Tasks, diagnostics::Diagnostics};
+use crate::{
+    backup::Backups,
+    check::Checks,
+    cluster::{Instances, Rebalancer},
+    debug::Tasks,
+    diagnostics::Diagnostics,
+    listen::Places,
+};
 use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
 use ikada_model::{Kind, Mode};
 use ikada_proxies::Proxies;
 use ikada_world::Replicator;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 impl Node {
@@ -32,6 +39,16 @@ impl Node {
         if self.config.bootstrap.hds_enabled {
             self.tracker.spawn(tasks.named("health discovery", proxies.clone().run_health(self.stop.clone())));
         }
+    }
+
+    /// Every node with a DP server tells the others how many proxies it has, and releases some if that is more than its share.
+    pub(super) fn run_rebalancing(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, connections: Arc<Places>, interval: Duration) {
+        let (cluster, proxies, instance) = (self.cluster.clone(), proxies.clone(), self.agreement.instance().to_owned());
+        let rebalancer = Arc::new(Rebalancer { cluster, proxies, connections, readiness: diagnostics.readiness.subscribe(), instance });
+        let stop = self.stop.clone();
+        self.tracker.spawn(diagnostics.debug.tasks.named("rebalancing", async move {
+            stop.run_until_cancelled(rebalancer.run(interval)).await;
+        }));
     }
 
     /// Every node writes its own backups and answers checks, also while it waits for its cluster. `serving` is cancelled when that wait ends.

@@ -61,7 +61,7 @@ impl Proxies {
         self.gone(proxy.id.clone());
         self.progress.insight_wake.notify_one();
         if proxy.registered && !self.stopping.load(Ordering::Relaxed) {
-            let delay = self.options.insights.deregistration_delay;
+            let delay = self.deregistration_delay(&proxy);
             self.deregister(proxy.id.clone(), delay);
         }
     }

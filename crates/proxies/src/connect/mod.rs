@@ -6,6 +6,7 @@ pub(crate) mod departure;
 pub(crate) mod enrollment;
 pub(crate) mod grant;
 pub(crate) mod metadata;
+pub(crate) mod moving;
 pub(crate) mod namesake;
 pub(crate) mod open;
 pub(crate) mod registration;
@@ -27,6 +28,7 @@ pub(crate) struct Connect {
     pub(super) admission: admission::Admission,
     /// Streams that ended and whose last insight is not written yet.
     pub(super) departed: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
+    pub(super) moves: Mutex<moving::Moves>,
 }
 
 impl Connect {
@@ -37,6 +39,7 @@ impl Connect {
             registrations: Arc::default(),
             admission: admission::Admission::default(),
             departed: Mutex::default(),
+            moves: Mutex::default(),
         }
     }
 }

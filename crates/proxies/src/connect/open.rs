@@ -275,6 +275,7 @@ impl Proxies {
             handle: open.handle,
             shared_metadata: said,
             peer: open.peer.map(|p| p.ip().to_canonical()),
+            peer_port: open.peer.map_or(0, |p| p.port()),
             snapshot: watch::channel(None).0,
             registered,
             is_bound: grant.is_bound,

@@ -1,0 +1,62 @@
+//! Chooses the proxies that this node releases so that they connect to another node.
+//!
+//! xDS cannot redirect a client. A released proxy dials again, and one that knows only this node comes back.
+
+use crate::{Proxies, Proxy, ProxyId};
+use std::{collections::HashMap, net::SocketAddr, time::Duration};
+
+/// A proxy that came back this often stays. A load balancer in front of three nodes returns one proxy in 27 that often.
+const ATTEMPTS: u8 = 3;
+/// The shortest time for which the Dataplane of a released proxy is kept. Envoy's backoff reaches 30 s when it dials a node that is down.
+const RETURN: Duration = Duration::from_secs(120);
+
+/// The proxies that were released.
+#[derive(Default)]
+pub(crate) struct Moves {
+    attempts: HashMap<ProxyId, u8>,
+    /// The stream of each proxy in the last round.
+    last_round: HashMap<ProxyId, u64>,
+}
+
+impl Proxies {
+    /// The number of connected proxies.
+    pub fn count(&self) -> usize {
+        self.table.lock().len()
+    }
+
+    /// Starts a round, and returns the addresses of up to `wanted` proxies whose connections the caller is to close. Proxies that were never
+    /// released come first. One that waits for its first configuration is left alone.
+    pub fn release(&self, wanted: usize) -> Vec<SocketAddr> {
+        let mut candidates = self.all();
+        candidates.retain(|proxy| proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended());
+        let mut moves = self.connect.moves.lock();
+        let attempts = |proxy: &Proxy| moves.attempts.get(&proxy.id).copied().unwrap_or(0);
+        candidates.retain(|proxy| attempts(proxy) < ATTEMPTS);
+        candidates.sort_by_cached_key(|proxy| attempts(proxy));
+        candidates.truncate(wanted);
+        moves.last_round = candidates.iter().map(|proxy| (proxy.id.clone(), proxy.stream_id)).collect();
+        for proxy in &candidates {
+            *moves.attempts.entry(proxy.id.clone()).or_default() += 1;
+        }
+        candidates.iter().filter_map(|proxy| Some(SocketAddr::new(proxy.peer?, proxy.peer_port))).collect()
+    }
+
+    /// Ends a round. It forgets the proxies that are elsewhere, so the record is never larger than the table of connected proxies.
+    pub fn end_release(&self) {
+        let table = self.table.lock();
+        let mut moves = self.connect.moves.lock();
+        moves.last_round.clear();
+        moves.attempts.retain(|id, _| table.contains_key(id));
+    }
+
+    /// Makes all proxies candidates again, because the nodes that they can reach have changed.
+    pub fn forget_releases(&self) {
+        self.connect.moves.lock().attempts = HashMap::new();
+    }
+
+    /// How long the Dataplane of a proxy outlives its stream. A released proxy is known to run, so it gets more time to find a node.
+    pub(super) fn deregistration_delay(&self, proxy: &Proxy) -> Duration {
+        let delay = self.options.insights.deregistration_delay;
+        if self.connect.moves.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id) { delay.max(RETURN) } else { delay }
+    }
+}
