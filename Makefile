@@ -1,4 +1,5 @@
 # Start with `make demo` and `make test`. Both do all the set-up on a Linux machine with Rust, a C compiler, Python 3.11 and make.
+# The GUI and the tests also need Node.js 20.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -39,7 +40,7 @@ $(VENV)/.done: tests/requirements.txt $(shell test -x $(VENV)/bin/python -a -x $
 	@touch $@
 
 .PHONY: test-tools
-test-tools: can-test $(VENV)/.tools ## Install linters, a telemetry collector and an OIDC provider into .venv. As root, also install firewall tools with apt-get.
+test-tools: can-test $(VENV)/.tools gui ## Install linters, a telemetry collector and an OIDC provider into .venv. As root, also install firewall tools with apt-get.
 	@$(PYTHON) tests/runner/prerequisites.py packages
 
 $(VENV)/.tools: tests/requirements-tools.txt $(VENV)/.done $(VENV)/oidc/.done
@@ -53,10 +54,34 @@ $(VENV)/oidc/.done: tests/oidc/package-lock.json $(VENV)/.done
 	npm ci --prefix $(@D) --loglevel error
 	@touch $@
 
+# The GUI, which ikada-cp embeds
+
+GUI := crates/gui
+GUI_SOURCES := $(shell find $(addprefix $(GUI)/,src build public index.html vite.config.ts tsconfig.json) -type f ! -name schema.d.ts ! -name '*.test.ts')
+
+$(GUI)/node_modules/.done: $(GUI)/package-lock.json
+	npm ci --prefix $(GUI) --loglevel error
+	@touch $@
+
+$(GUI)/dist/.done: $(GUI)/node_modules/.done $(GUI_SOURCES)
+	npm run --prefix $(GUI) --silent build -- --logLevel warn
+	@touch $@
+
+.PHONY: gui
+gui: can-gui $(GUI)/dist/.done ## Build the GUI, which the next build of ikada-cp embeds. Needs Node.js.
+
+.PHONY: gui-if-possible
+gui-if-possible:
+	@if $(PYTHON) tests/runner/prerequisites.py gui; then $(MAKE) --no-print-directory -s gui; else echo "ikada-cp is built without a new GUI."; fi
+
+.PHONY: gui-preview
+gui-preview: gui ## Serve the GUI of the working tree for the control plane at IKADA_API=http://127.0.0.1:5681, without a Rust build.
+	npm run --prefix $(GUI) --silent preview
+
 # Programs
 
 .PHONY: build
-build: ## Build all programs.
+build: gui-if-possible ## Build all programs.
 	cargo build --workspace --locked
 
 PROGRAMS := -p ikada-cp -p ikada-dp -p ikadactl -p ikada-tests
@@ -64,7 +89,7 @@ PROGRAMS := -p ikada-cp -p ikada-dp -p ikadactl -p ikada-tests
 DEMO := $(PROGRAMS) --no-default-features
 
 .PHONY: programs
-programs:
+programs: gui-if-possible
 	cargo build $(DEMO) --locked
 
 .PHONY: demo
@@ -81,7 +106,7 @@ ARCH ?= $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
 TRIPLE = $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))-unknown-linux-gnu
 .PHONY: packages
 packages: ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", FROM=directory of built programs.
-	$(if $(FROM),,packaging/compile.sh $(TRIPLE))
+	$(if $(FROM),@$(MAKE) --no-print-directory gui,packaging/compile.sh $(TRIPLE))
 	@$(PYTHON) packaging --programs $(or $(FROM),$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS))
 
 # The four tiers of tests. ONLY=text runs the tests whose names contain that text. RECORD=1 updates the times that order the queue.
@@ -89,7 +114,7 @@ packages: ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Op
 TIER = $(RUNNER) $@ $(if $(ONLY),--only '$(ONLY)') $(if $(RECORD),--record)
 
 .PHONY: check
-check: can-test $(VENV)/.tools ## Lint and quickly test the changed crates and their dependents. BASE=commit says what to compare with.
+check: can-test $(VENV)/.tools gui ## Lint and quickly test the changed crates and their dependents. BASE=commit says what to compare with.
 	@$(TIER) $(if $(BASE),--base '$(BASE)')
 
 .PHONY: test
@@ -105,7 +130,7 @@ soak: test-tools ## Run the slow tests, long chaos, thousands of simulation seed
 	@$(TIER)
 
 .PHONY: lint
-lint: can-test $(VENV)/.tools ## Check formatting, lints and types.
+lint: can-test $(VENV)/.tools gui ## Check formatting, lints and types.
 	@$(TIER)
 
 .PHONY: check-features
@@ -113,8 +138,9 @@ check-features:
 	@$(VENV)/bin/python tests/runner/workspace_hack.py check $(DEMO)
 
 .PHONY: fmt
-fmt: can-test $(VENV)/.tools ## Format Rust and Python, and update crates/workspace-hack.
+fmt: can-test $(VENV)/.tools $(GUI)/node_modules/.done ## Format Rust, Python and TypeScript, and update crates/workspace-hack.
 	cargo fmt --all
+	@npm run --prefix $(GUI) --silent fmt
 	@$(VENV)/bin/ruff format --quiet
 	@$(VENV)/bin/ruff check --fix --quiet
 	@$(VENV)/bin/python tests/runner/workspace_hack.py write
@@ -195,4 +221,4 @@ bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS
 
 .PHONY: clean
 clean: ## Remove what was built and installed in this clone.
-	rm -rf target $(VENV)
+	rm -rf target $(VENV) $(GUI)/node_modules $(GUI)/dist/{site,.done}

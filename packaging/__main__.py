@@ -16,6 +16,7 @@ from pathlib import Path
 import archives
 import deb
 import dependencies
+import gui
 import oci
 import payload
 import rpm
@@ -61,6 +62,7 @@ def main() -> None:
     os.umask(0o022)
     with tempfile.TemporaryDirectory(prefix="ikada-packages-") as work:
         release = Release.of(options.programs.resolve(), ARCHITECTURES[options.arch], Path(work), options.compression)
+        gui.require_embedded(release)
         crates = dependencies.read(release)
         packages = payload.collect(release, crates)
         files = [dependencies.write_sbom(release, crates)]

@@ -23,4 +23,5 @@ if [[ $triple == aarch64-* ]]; then
   [[ $(uname -m) == aarch64 ]] || export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 fi
 
+make --no-print-directory gui
 exec cargo build --locked --profile dist --target "$triple" -p ikada-cp -p ikada-dp -p ikadactl

@@ -1,4 +1,4 @@
-"""Lists the crates that are linked into the programs, for the SBOM and for the notices that their licences require."""
+"""Lists the crates and npm packages that are in the programs, for the SBOM and for the notices that their licences require."""
 
 import json
 import re
@@ -9,7 +9,9 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
+import gui
 from release import PROGRAMS, ROOT, Release, output
 
 NOTICE = re.compile(r"(?i)(licen[cs]e|copying|notice|copyright).*")
@@ -26,10 +28,22 @@ class Crate:
     # The SHA-256 of its archive on crates.io. The crates of this repository have none.
     checksum: str | None
     needs: set[str] = field(default_factory=set)
+    # It is an npm package of the GUI, and its checksum is a SHA-512.
+    is_npm: bool = False
 
     @property
     def reference(self) -> str:
-        return f"{self.name}@{self.version}"
+        return f"{'npm:' if self.is_npm else ''}{self.name}@{self.version}"
+
+
+def add_gui(crates: dict[str, Crate]) -> None:
+    """Adds the npm packages as dependencies of the crate that embeds them."""
+    bundled = [(Crate(one.name, one.version, one.licence, one.directory, one.checksum, is_npm=True), one.needs) for one in gui.packages()]
+    embedding = next(crate for crate in crates.values() if crate.name == "ikada-gui")
+    for package, needs in bundled:
+        package.needs = {other.reference for other, _ in bundled if other.name in needs}
+        crates[package.reference] = package
+        embedding.needs.add(package.reference)
 
 
 def read(release: Release) -> dict[str, Crate]:
@@ -52,6 +66,7 @@ def read(release: Release) -> dict[str, Crate]:
         if path:
             path[-1].needs.add(crate.reference)
         path.append(crate)
+    add_gui(crates)
     return dict(sorted(crates.items()))
 
 
@@ -66,8 +81,12 @@ def notices(crates: dict[str, Crate], program: str) -> str:
     for crate in (crates[reference] for reference in sorted(linked)):
         if crate.checksum or "vendor" in crate.directory.parts:
             files = [file for pattern in NOTICE_PATTERNS for file in sorted(crate.directory.glob(pattern)) if NOTICE.fullmatch(file.name)]
-            texts = [file.read_text(errors="replace").strip() for file in files if file.is_file() and file.suffix != ".rs"]
-            for text in texts or ["These crates name their licences and include no text of them."]:
+            texts = [
+                file.read_text(errors="replace").strip()
+                for file in files
+                if file.is_file() and file.suffix not in (".rs", ".js", ".mjs", ".ts", ".map")
+            ]
+            for text in texts or ["These packages name their licences and include no text of them."]:
                 users[text].append(f"{crate.name} {crate.version} ({crate.licence})")
     sections = ("\n".join(["=" * 78, *dict.fromkeys(names), "", text, ""]) for text, names in users.items())
     return f"{program} contains the following software of others.\n\n" + "\n".join(sections)
@@ -79,8 +98,8 @@ def component(crate: Crate) -> dict[str, Any]:
     if crate.licence:
         found["licenses"] = [{"expression": crate.licence}]
     if crate.checksum:
-        found["purl"] = f"pkg:cargo/{crate.name}@{crate.version.replace('+', '%2B')}"
-        found["hashes"] = [{"alg": "SHA-256", "content": crate.checksum}]
+        found["purl"] = f"pkg:{'npm' if crate.is_npm else 'cargo'}/{quote(crate.name)}@{quote(crate.version)}"
+        found["hashes"] = [{"alg": "SHA-512" if crate.is_npm else "SHA-256", "content": crate.checksum}]
     return found
 
 

@@ -49,6 +49,7 @@ def formats(bed: Bed) -> None:
         sbom = json.loads(next(out.glob("*.cdx.json")).read_text())
         components = {component["name"]: component for component in sbom["components"]}
         expect({*PROGRAMS, "openraft", "aws-lc-sys"} <= set(components) and "proptest" not in components, "the SBOM lists other crates")
+        expect({"react", "@codemirror/view"} <= set(components) and "vite" not in components, "the SBOM lists other libraries of the GUI")
         expect(all("licenses" in component for component in components.values()), "the SBOM has a crate without a licence")
         known = {component["bom-ref"] for component in sbom["components"]}
         expect(all(set(entry["dependsOn"]) <= known for entry in sbom["dependencies"]), "the SBOM refers to a crate that it does not list")

@@ -26,6 +26,7 @@ from prerequisites import ROOT
 from report import Report
 
 TOOLS = Path(sys.executable).parent
+GUI = ROOT / "crates/gui"
 WORKSPACE = ["--workspace"]
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
@@ -85,6 +86,7 @@ class Run:
             else:
                 self.skip(["shellcheck"], "shellcheck is not installed")
             sh(TOOLS.parent / "oidc/node_modules/.bin/oxlint", "--deny-warnings", "tests/oidc")
+            sh("npm", "run", "--prefix", GUI.relative_to(ROOT), "--silent", "lint")
             sh("make", "--no-print-directory", "check-features")
             if selection:
                 sh("cargo", "clippy", "--locked", "--lib", "--bins", "--tests", *selection, "--", "-D", "warnings")
@@ -131,6 +133,13 @@ class Run:
         command = [sys.executable, "tests/openapi", length]
         return [Job(f"openapi {length}", command, ROOT, estimate=(seconds, seconds), timeout=seconds * 10 + 600)]
 
+    def gui(self) -> list[Job]:
+        """The type check generates the client from the built ikada-cp, so it cannot be part of the lint phase."""
+        return [
+            Job("gui types", ["npm", "run", "--silent", "types"], GUI, estimate=(25, 30)),
+            Job("gui unit tests", ["npm", "run", "--silent", "test"], GUI, estimate=(4, 5), proof=" passed"),
+        ]
+
     def queue(self, todo: list[Job], phase: str = "tests") -> None:
         chosen = [job for job in todo if self.only in job.name]
         if len(chosen) < len(todo):
@@ -157,11 +166,11 @@ class Run:
                 self.report.skipped[f"they start programs or take over {QUICK} s, and run in `make test`"].append(job.name)
             else:
                 quick.append(job)
-        self.queue(quick)
+        self.queue(quick + (self.gui() if "ikada-cp" in packages else []))
 
     def test(self) -> None:
         self.lint(WORKSPACE)
-        self.queue(self.everyday(self.build(WORKSPACE)) + self.chaos(30) + self.deploy() + self.openapi("short", 60))
+        self.queue(self.everyday(self.build(WORKSPACE)) + self.chaos(30) + self.deploy() + self.openapi("short", 60) + self.gui())
 
     def conformance(self) -> None:
         tests = [test.job() for test in self.build(WORKSPACE) if test.reason == rust.NEEDS_SHARED]

@@ -1,6 +1,6 @@
 """Finds what a make target needs and this machine lacks, before anything is built.
 
-Usage: prerequisites.py demo|test|conformance|packages|soak-packages
+Usage: prerequisites.py demo|gui|test|conformance|packages|soak-packages
 
 It runs before the virtual environment exists, so it must parse on an old Python and may use only the standard library.
 """
@@ -115,8 +115,14 @@ def deploy_obstacle(will_install: bool = False) -> str | None:
     return f"they need the packages {', '.join(packages)}" if not will_install and (packages := lacking(DEPLOY_PROGRAMS)) else None
 
 
+def node_problems() -> list[str]:
+    if version(output("node", "--version") or "0") >= NODE and shutil.which("npm"):
+        return []
+    return [f"The GUI and the tests need Node.js {NODE[0]}.{NODE[1]} or later with npm. Install it from https://nodejs.org."]
+
+
 def problems(target: str) -> list[str]:
-    found = []
+    found = node_problems() if target == "test" else []
     if sys.version_info[:2] < PYTHON:
         found.append(f"Python {PYTHON[0]}.{PYTHON[1]} or later is needed, and this is {sys.version.split()[0]}. Run make with PYTHON=python3.11.")
     if not importlib.util.find_spec("ensurepip") and not can_install():
@@ -131,10 +137,6 @@ def problems(target: str) -> list[str]:
         found.append("A C compiler is missing. Install gcc or clang.")
     if (platform.system(), platform.machine()) not in (("Linux", "x86_64"), ("Linux", "aarch64")):
         found.append("The demo and the tests run on Linux only. `cargo build` builds the programs alone.")
-    if target == "test" and (version(output("node", "--version") or "0") < NODE or not shutil.which("npm")):
-        found.append(
-            f"Node.js {NODE[0]}.{NODE[1]} or later with npm is needed for the OIDC provider of the login tests. Install it from https://nodejs.org."
-        )
     if target == "test" and not shutil.which("curl") and not can_install():
         found.append("curl is missing, and the commands of the manual use it. Install it.")
     for folder in (ROOT, ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")):
@@ -149,6 +151,8 @@ def problems(target: str) -> list[str]:
 
 
 def main(target: str) -> None:
+    if target == "gui":
+        sys.exit("\n".join(node_problems()) or None)
     if target in ("packages", "soak-packages"):
         packages = [] if root_obstacle(will_install=True) else missing_packages()
         packages += [] if deploy_obstacle(will_install=True) else lacking(DEPLOY_PROGRAMS)

@@ -10,7 +10,6 @@ use crate::{
     credential::Credential,
     error::ApiError,
     guard::Guarded,
-    gui,
     headers::REVISION,
     interest::{Interest, Watches},
     list::Query,
@@ -58,12 +57,6 @@ pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
 async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     let replicator = state.replicator.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    // The GUI is outside of the pipeline: no authentication, no other methods than reading.
-    if matches!(method, Method::GET | Method::HEAD)
-        && let Some(page) = gui::answer(&state.options, &path)
-    {
-        return page;
-    }
     // A read, which may wait for long, ends with its client.
     let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), !method.is_safe()).await;
     if !response.headers().contains_key(REVISION) {

@@ -12,6 +12,7 @@ use crate::{
     list::Query,
     read::render,
     reply::{Content, Describe, Prepared, Schemas},
+    watch_summary::Summary,
 };
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -51,7 +52,7 @@ struct Event<'a> {
 struct Ended;
 
 /// What is asked for: `kinds` (types or paths, separated by commas; all that the user may read) and `mesh`.
-fn wanted(caller: &Caller, query: &Query) -> Result<Interest, ApiError> {
+fn wanted(caller: &Caller, query: &Query, is_summary: bool) -> Result<Interest, ApiError> {
     let mesh = query.get("mesh").filter(|m| !m.is_empty());
     let named: Vec<&str> = query.all("kinds").flat_map(|k| k.split(',')).map(str::trim).filter(|k| !k.is_empty()).collect();
     let about_mesh = |kind: Kind| kind.is_mesh_scoped() || matches!(kind, Kind::Mesh | Kind::MeshInsight);
@@ -61,8 +62,9 @@ fn wanted(caller: &Caller, query: &Query) -> Result<Interest, ApiError> {
         let may = |kind: &Kind| shown(*kind) && caller.may(Action::list(*kind, mesh)) && (mesh.is_none() || about_mesh(*kind));
         // A caller who may list nothing is refused.
         caller.require(Action::list(Kind::all().find(may).unwrap_or(Kind::Mesh), mesh))?;
-        // This puts the reading of secrets into the audit log.
-        Kind::all().filter(|kind| kind.descriptor().admin_only && may(kind)).try_for_each(|kind| caller.require(Action::list(kind, mesh)))?;
+        // This puts the reading of secrets into the audit log. A summary shows neither their names nor their content.
+        let mut secrets = Kind::all().filter(|kind| !is_summary && kind.descriptor().admin_only && may(kind));
+        secrets.try_for_each(|kind| caller.require(Action::list(kind, mesh)))?;
         return Ok(Interest::new(Kind::all().filter(may), mesh));
     }
     let mut kinds = Vec::new();
@@ -92,7 +94,8 @@ impl Describe for Events {
 /// The stream of events. `Last-Event-ID` goes before `index`: browsers come back with the address of their first request.
 pub async fn answer(call: Call) -> Result<Prepared<Events>, ApiError> {
     let (state, headers, reading) = (&*call.state, &call.parts.headers, &call.reading);
-    let interest = Arc::new(wanted(&call.caller, &call.query)?);
+    let is_summary = call.flag("summary", false)?;
+    let interest = Arc::new(wanted(&call.caller, &call.query, is_summary)?);
     let bad_id = || ApiError::bad_request("bad request: Last-Event-ID must be the id of an event of this API");
     let last = headers.get("last-event-id").map(|v| v.to_str().ok().and_then(revision).ok_or_else(bad_id)).transpose()?;
     let from = last.or(reading.index).filter(|index| *index > 0);
@@ -114,9 +117,18 @@ pub async fn answer(call: Call) -> Result<Prepared<Events>, ApiError> {
         piece: String::new(),
         next_beat: Instant::now(),
     };
+    let stream = async move {
+        if is_summary {
+            let Watch { caller, replicator, feed, interest, heartbeat, out, .. } = watch;
+            drop(world);
+            Summary { caller, replicator, feed, interest, heartbeat, send_timeout: PATIENCE, out }.run(index).await
+        } else {
+            watch.run(from, world).await.ok()
+        }
+    };
     tokio::spawn(async move {
         tokio::select! {
-            _ = watch.run(from, world) => {}
+            _ = stream => {}
             () = out.closed() => {}
             () = stop.cancelled() => {}
             () = tokio::time::sleep(LIFETIME) => {}

@@ -2,6 +2,7 @@
 
 mod access;
 mod defaults;
+mod gui;
 mod identity;
 mod outside;
 mod tasks;
@@ -417,6 +418,9 @@ impl Node {
             data = %absolute(&c.data_dir).display(),
             "serving"
         );
+        if c.api.gui.enabled && !ikada_gui::is_built() {
+            tracing::info!("This program was built without the GUI. To get it, install the packages, or run `make gui` before you build.");
+        }
         if let Some(hint) = crate::first_steps::first_proxy(c) {
             tracing::info!("{hint}");
         }
@@ -494,6 +498,9 @@ fn absolute(path: &std::path::Path) -> PathBuf {
 }
 
 async fn api_request(state: Arc<ApiState>, request: Request<Incoming>) -> Reply {
+    if let Some(reply) = gui::reply(&state.options, &request) {
+        return reply;
+    }
     let mut request = request.map(axum::body::Body::new);
     if let Some(peer) = request.extensions().get::<Peer>().copied() {
         request.extensions_mut().insert(ConnectInfo(peer.address));

@@ -16,7 +16,7 @@ export function preview(): Plugin {
   async function settings(): Promise<string> {
     const page = await (await fetch(`${api}/gui/`)).text();
     const theirs: object = JSON.parse(CONFIG.exec(page)?.[1] ?? "{}");
-    return JSON.stringify({ ...theirs, apiUrl: "/", baseGuiPath: "/gui" }).replaceAll("<", "\\u003c");
+    return JSON.stringify({ ...theirs, apiUrl: "/" }).replaceAll("<", "\\u003c");
   }
 
   return {

@@ -6,7 +6,7 @@ import { QueryClientProvider } from "@tanstack/react-query";
 import { createRoot } from "react-dom/client";
 import { createBrowserRouter } from "react-router";
 import { RouterProvider } from "react-router/dom";
-import { config } from "./config";
+import { basePath } from "./config";
 import { routes as inventory } from "./inventory/routes";
 import { queryClient } from "./live/hooks";
 import { routes as map } from "./map/routes";
@@ -19,7 +19,7 @@ import { Loading } from "./ui";
 const pages = [...system, ...inventory, ...policies, ...map, { path: "*", Component: NotFound }];
 const router = createBrowserRouter(
   [{ Component: Shell, ErrorBoundary: Crashed, children: [{ ErrorBoundary: Crashed, HydrateFallback: Loading, children: pages }] }],
-  { basename: config.baseGuiPath || "/" },
+  { basename: basePath || "/" },
 );
 
 createRoot(document.getElementById("root") ?? document.body).render(

@@ -7,7 +7,7 @@ use crate::{
     insights,
     interest::Watches,
     permission::Permission,
-    read, watch, write,
+    read, search, watch, write,
 };
 use ikada_model::{Kind, Kri};
 
@@ -145,6 +145,9 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .confidential(|target| target.param("kri").parse::<Kri>().is_ok_and(|kri| kri.kind.descriptor().admin_only))
             .query(FORMAT)
             .doc("getByKri", "Gets the resource with a Kuma resource identifier."),
+        Endpoint::view("/_search", Permission::PerItem(None), Watches::Mesh, search::answer)
+            .query(&[Param::text("q", "Words that must each be in the name or the type, or be the mesh or a label as `key=value`.").required()])
+            .doc("search", "Finds resources of all kinds except secrets. It returns the 30 best matches that the caller may read."),
         Endpoint::get("/_watch", Permission::PerItem(None), watch::answer)
             .watching(Watches::Stream)
             .confidential(|_| true)
@@ -155,10 +158,14 @@ pub(super) fn rows() -> Vec<Endpoint> {
                     "The types or paths of the kinds, separated by commas. The default is all that the caller may list.",
                 ),
                 Param::text("mesh", "Watches only this mesh."),
+                Param::flag("summary", "Sends no resources, and says at most twice a second which kinds have changed. It ignores `index`."),
                 Param::number("index", "Starts after this revision. Without it, the stream starts with every resource."),
             ])
             .headers(&[Param::number("Last-Event-ID", "Resumes after this event. It takes precedence over `index`.")])
-            .doc("watch", "Streams changes as server-sent events. The events are sync, synced, put, delete and resync."),
+            .doc(
+                "watch",
+                "Streams changes as server-sent events. The events are sync, synced, put, delete and resync, and in a summary changed and status.",
+            ),
     ]);
     rows.extend(old_overviews());
     rows

@@ -121,9 +121,7 @@ async fn links_and_the_gui_use_the_root_urls() {
     assert_eq!(app.get("/api/global-secrets?size=1").await.json()["next"], "https://mesh.example.com/cp/global-secrets?offset=1&size=1");
     assert_eq!(app.get("/api/").await.json()["gui"], "https://mesh.example.com/console");
     assert!(app.get("/api/openapi.json").await.text.starts_with(r#"{"servers":[{"url":"https://mesh.example.com/cp"}],"#));
-    assert_eq!(app.get("/gui").await.header("location"), "/console/");
-    let page = app.get("/gui/").await.text;
-    assert!(page.contains("<base href=\"/console/\">") && page.contains("\"apiUrl\":\"https://mesh.example.com/cp\""), "{page}");
+    assert_eq!(app.state.options.gui.public_path(), "/console");
 }
 
 #[tokio::test]

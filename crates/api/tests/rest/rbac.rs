@@ -185,6 +185,43 @@ async fn a_watch_follows_what_a_user_may_read() {
 }
 
 #[tokio::test]
+async fn a_summary_of_changes_names_only_meshes_that_a_user_may_read() {
+    let team = Team::start().await;
+    let mut request = Request::get("/_watch?summary=true").header("host", HOST).header("authorization", &team.bearer).body(Body::empty()).unwrap();
+    request.extensions_mut().insert(ConnectInfo(REMOTE.parse::<SocketAddr>().unwrap()));
+    let mut body = team.app.router.clone().oneshot(request).await.unwrap().into_body();
+    let mut elsewhere = policy("other", Some("web"));
+    elsewhere["mesh"] = json!("canary-mesh");
+    for resource in [elsewhere, policy("last", Some("web"))] {
+        team.app.store(&path(&resource), &resource).await;
+    }
+    let mut text = String::new();
+    while !text.contains("\"default\"") {
+        let frame = tokio::time::timeout(Duration::from_secs(30), body.frame()).await.unwrap().unwrap().unwrap();
+        text.push_str(std::str::from_utf8(frame.data_ref().unwrap()).unwrap());
+    }
+    assert!(!text.contains("canary"), "{text}");
+}
+
+#[tokio::test]
+async fn a_search_ranks_matches_and_finds_only_what_a_user_may_read() {
+    let team = Team::start().await;
+    let names = |answer: Answer| -> Vec<String> {
+        let items = answer.json()["items"].as_array().unwrap().clone();
+        items.iter().map(|hit| format!("{} {}", hit["type"].as_str().unwrap(), hit["name"].as_str().unwrap())).collect()
+    };
+    let all = ["Mesh canary-mesh", "MeshTimeout canary-policy", "ServiceInsight canary-service", "Dataplane canary-proxy"];
+    assert_eq!(names(team.app.get("/_search?q=Canary").await), all);
+    assert_eq!(names(team.app.get("/_search?q=timeout+default+canary").await), ["MeshTimeout canary-policy"]);
+    assert_eq!(names(team.app.get("/_search?q=app%3Dweb").await), ["Dataplane web"]);
+    assert_eq!(team.app.get("/_search?q=signing-key").await.json()["total"], 0);
+    assert_eq!(team.app.get("/_search?q=+").await.status, 400);
+
+    assert_eq!(team.send("GET", "/_search?q=canary", Value::Null).await.json(), json!({"items": [], "total": 0}));
+    assert_eq!(names(team.send("GET", "/_search?q=web", Value::Null).await), ["Dataplane web", "MeshTimeout web"]);
+}
+
+#[tokio::test]
 async fn no_kind_of_write_locks_out_every_administrator() {
     let app = Team::start().await.app;
     let post = async |path: &str, body: Value| app.send("POST", path, Some(body.to_string().as_bytes())).await;

@@ -248,6 +248,32 @@ async fn streams_end_with_the_node_its_contact_and_their_client() {
     while s.raw().await.is_some() {}
 }
 
+#[tokio::test]
+async fn a_summary_coalesces_changes_and_reports_the_quorum() {
+    let app = App::new(ApiOptions::default());
+    app.store.apply(vec![put(Kind::Mesh, "", "default", 0)]);
+    let mut s = Stream::open(&app, "/_watch?summary=true", None).await;
+    assert_eq!(s.raw().await.unwrap().name, "synced", "the current state is not sent");
+    assert_eq!(s.raw().await.unwrap().data, json!({"quorum": true}));
+
+    let last = (0..200).map(|n| app.store.apply(vec![put(Kind::MeshRetry, "default", &format!("r{n}"), 0)])).max().unwrap();
+    let mut events = 0;
+    loop {
+        let event = s.raw().await.unwrap();
+        if event.name == "changed" {
+            events += 1;
+            assert_eq!(event.data["changes"], json!([{"type": "MeshRetry", "mesh": "default"}]));
+        }
+        if event.data["revision"] == last {
+            break;
+        }
+    }
+    assert!(events < 10, "200 changes took {events} events");
+
+    *app.store.contact.lock().unwrap() = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    while s.raw().await.unwrap().data != json!({"quorum": false}) {}
+}
+
 /// Repeatable random numbers (splitmix64).
 struct Random(u64);
 

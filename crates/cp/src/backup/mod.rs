@@ -70,6 +70,12 @@ impl Backups {
         self.status.lock().clone()
     }
 
+    /// The time and the size in bytes of the newest verified backup.
+    pub fn newest(&self) -> Option<(Timestamp, u64)> {
+        let (seconds, bytes) = (self.metrics.last_success.get(), self.metrics.bytes.get());
+        (seconds > 0).then(|| (Timestamp(seconds.saturating_mul(1_000_000_000)), bytes.unsigned_abs()))
+    }
+
     /// Writes backups until `stop`. `serving` is cancelled once the node has caught up and created its default resources.
     pub async fn run(self: Arc<Self>, serving: CancellationToken, stop: CancellationToken) {
         let schedule = async {

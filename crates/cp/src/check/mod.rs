@@ -8,12 +8,16 @@ mod cluster;
 mod node;
 mod policies;
 mod proxies;
+mod storage;
 mod zones;
 
 use crate::{backup::Backups, cluster::Agreement, tls::Identity};
 use async_trait::async_trait;
 use ikada_admission::now;
-use ikada_api_types::check::{CheckReport, Finding, Severity, Topic};
+use ikada_api_types::{
+    check::{CheckReport, Finding, Severity, Topic},
+    storage::NodeStorage,
+};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_model::Timestamp;
 use ikada_proxies::Proxies;
@@ -85,7 +89,11 @@ impl Validity {
 #[async_trait]
 impl Relay for Checks {
     async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
-        (question == QUESTION).then(|| serde_json::to_vec(&self.node_report()).ok()).flatten()
+        match question {
+            QUESTION => serde_json::to_vec(&self.node_report()).ok(),
+            storage::QUESTION => serde_json::to_vec(&self.own_storage()).ok(),
+            _ => None,
+        }
     }
 }
 
@@ -120,6 +128,10 @@ impl ikada_api::Checker for Checks {
         let mut report = CheckReport::new(now().to_string(), stale);
         Topic::ALL.into_iter().for_each(|topic| report.add(topic, &findings));
         report
+    }
+
+    async fn storage(&self) -> Vec<NodeStorage> {
+        self.storage_of_members().await
     }
 }
 

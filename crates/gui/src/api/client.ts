@@ -1,7 +1,7 @@
-// The typed client. `make` generates schema.d.ts from `ikada-cp openapi`.
+// The typed client. `npm run client` generates schema.d.ts from `ikada-cp openapi`.
 
 import createClient from "openapi-fetch";
-import { config } from "../config";
+import { apiUrl } from "../config";
 import { connection } from "../live/connection";
 import type { components, paths } from "./schema";
 
@@ -40,8 +40,6 @@ export class ApiError extends Error {
     this.fields = invalid_parameters ?? [];
   }
 }
-
-export const apiUrl = config.apiUrl.replace(/\/+$/, "");
 
 /** It receives `unauthorized` when a request finds that the session has ended. */
 export const sessionEvents = new EventTarget();
