@@ -11,14 +11,14 @@ import { routes as inventory } from "./inventory/routes";
 import { queryClient } from "./live/hooks";
 import { routes as map } from "./map/routes";
 import { routes as policies } from "./policies/routes";
+import { App } from "./shell/App";
 import { Crashed, NotFound } from "./shell/Problems";
-import { Shell } from "./shell/Shell";
 import { routes as system } from "./system/routes";
 import { Loading } from "./ui";
 
 const pages = [...system, ...inventory, ...policies, ...map, { path: "*", Component: NotFound }];
 const router = createBrowserRouter(
-  [{ Component: Shell, ErrorBoundary: Crashed, children: [{ ErrorBoundary: Crashed, HydrateFallback: Loading, children: pages }] }],
+  [{ Component: App, ErrorBoundary: Crashed, children: [{ ErrorBoundary: Crashed, HydrateFallback: Loading, children: pages }] }],
   { basename: basePath || "/" },
 );
 

@@ -41,7 +41,7 @@ export class ApiError extends Error {
   }
 }
 
-/** It receives `unauthorized` when a request finds that the session has ended. */
+/** It receives `refused` when a request gets 401 or 403, which may mean that the session has ended. */
 export const sessionEvents = new EventTarget();
 
 /** Every request goes through here. Without a quorum, reads show what the node has. */
@@ -52,7 +52,8 @@ export async function send(request: Request): Promise<Response> {
   const response = await fetch(request).catch((error: unknown) => {
     throw request.signal.aborted ? error : new ApiError(0, { title: "No answer", detail: "The control plane cannot be reached." });
   });
-  if (response.status === 401) sessionEvents.dispatchEvent(new Event("unauthorized"));
+  const isRefused = response.status === 401 || response.status === 403;
+  if (isRefused && !request.url.endsWith("/who-am-i")) sessionEvents.dispatchEvent(new Event("refused"));
   return response;
 }
 

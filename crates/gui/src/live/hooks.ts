@@ -37,6 +37,8 @@ export function useLive<T>(key: readonly unknown[], read: (signal: AbortSignal) 
     queryFn: ({ signal }) => read(signal),
     meta: { watch: live.watch, mesh: live.mesh },
     refetchInterval: live.poll,
+    // Several components of a page may ask for the same.
+    staleTime: live.poll ?? 1000,
     enabled: live.enabled,
     placeholderData: live.keepPrevious ? keepPreviousData : undefined,
   });

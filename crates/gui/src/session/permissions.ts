@@ -9,6 +9,8 @@ export interface Can {
   /** Whether the answers have arrived. Until then, all are false. */
   ready: boolean;
   user?: Schemas["Principal"];
+  /** The types that the user may read, as a text that changes when they do. */
+  readable: string;
   /** Whether the user may do this with at least some resources of the type. */
   type(verb: Verb, type: string): boolean;
   /** Whether the user may do this with all of them. */
@@ -24,6 +26,9 @@ export function useCan(mesh?: string): Can {
     () => ({
       ready: !isPending,
       user: data?.user,
+      readable: Object.keys(data?.types ?? {})
+        .filter((type) => data?.types[type]?.read !== "no")
+        .join(),
       type: (verb, type) => (data?.types[type]?.[verb] ?? "no") !== "no",
       all: (verb, type) => data?.types[type]?.[verb] === "yes",
       action: (action) => data?.actions[action] === "yes",

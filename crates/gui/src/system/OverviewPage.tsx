@@ -1,0 +1,157 @@
+import { Box } from "lucide-react";
+import { Link } from "react-router";
+import { api, ok, type Schemas } from "../api/client";
+import { config } from "../config";
+import { count, plural } from "../format";
+import { meshLink } from "../links";
+import { useGet, useLive } from "../live/hooks";
+import { useCan } from "../session/permissions";
+import { Card, type Column, Empty, Forbidden, Loaded, Page, ResourceLink, Stat, Status, Table, Time } from "../ui";
+import { Findings, Verdict } from "./Findings";
+import { type Link as KdsLink, linksOf } from "./kds";
+import { Meter } from "./Meter";
+import { RecentChanges } from "./RecentChanges";
+import { useCluster, useZones } from "./reads";
+import "./system.css";
+
+const SHOWN = 8;
+const COUNTED = ["*", "DataplaneInsight", "ZoneInsight", "ZoneIngressInsight", "ZoneEgressInsight"];
+
+export function OverviewPage() {
+  const can = useCan();
+  const isAdmin = can.action("ADMINISTER_CLUSTER");
+  const cluster = useCluster(5000);
+  const zones = useZones();
+  const links = linksOf(zones.query.data?.items ?? []);
+  const totals = useGet("/global-insight", {}, { watch: COUNTED, enabled: can.action("INSPECT") });
+  // The checks read every policy and insight. They run seldom, and at once when a member or a zone changes its state.
+  const trigger = [cluster.data?.health.summary, links.map(({ name, state }) => name + state)];
+  const report = useLive(["check", trigger], (signal) => ok(api.GET("/_check", { signal })), {
+    poll: 30_000,
+    keepPrevious: true,
+    enabled: isAdmin && !cluster.isLoading && !zones.query.isLoading,
+  });
+  const seesMeshes = can.type("read", "Mesh");
+  const seesChanges = can.readable !== "";
+  return (
+    <Page title="Overview" badges={report.data && <Verdict report={report.data} />}>
+      {(cluster.data || totals.data) && (
+        <div className="stats">
+          {cluster.data && <ClusterStat cluster={cluster.data} />}
+          {totals.data && <Totals totals={totals.data} />}
+        </div>
+      )}
+      {totals.data && proxiesOf(totals.data).total === 0 && (
+        <FirstSteps needsZone={config.mode === "global" && !totals.data.zones.controlPlanes.total} />
+      )}
+      {!isAdmin && !seesChanges && (
+        <Card>
+          <Forbidden>Your roles allow you to read nothing. Ask an administrator to bind a role to your name or to one of your groups.</Forbidden>
+        </Card>
+      )}
+      <div className="columns">
+        {(isAdmin || zones.enabled || seesMeshes) && (
+          <div className="stack">
+            {isAdmin && <Findings query={report} />}
+            {zones.enabled && links.length > 0 && (
+              <Card title="Zones" actions={<Link to="/zones">All zones</Link>} flush>
+                <Table label="Zones" columns={ZONE_COLUMNS} rows={links.slice(0, SHOWN)} rowKey={({ name }) => name} />
+              </Card>
+            )}
+            {seesMeshes && <Meshes />}
+          </div>
+        )}
+        {seesChanges && <RecentChanges />}
+      </div>
+    </Page>
+  );
+}
+
+function ClusterStat({ cluster: { health, members } }: { cluster: Schemas["ClusterStatus"] }) {
+  const down = members.filter(({ reachable }) => !reachable).length;
+  const problem = down ? `${count(down)} unreachable` : "Degraded";
+  const note = health.healthy ? "Healthy" : health.writable ? problem : "Accepts no writes";
+  return (
+    <Stat label="Nodes" value={count(members.length)} note={note} tone={health.healthy ? "ok" : health.writable ? "warn" : "bad"} to="/cluster" />
+  );
+}
+
+function proxiesOf({ dataplanes }: Schemas["GlobalInsight"]) {
+  const groups = [dataplanes.standard, dataplanes.gatewayBuiltin, dataplanes.gatewayDelegated];
+  return { total: groups.reduce((sum, { total = 0 }) => sum + total, 0), online: groups.reduce((sum, { online = 0 }) => sum + online, 0) };
+}
+
+function OnlineStat({ label, total = 0, online = 0, to }: { label: string; total?: number; online?: number; to?: string }) {
+  const note = total === online ? "All online" : `${count(total - online)} not online`;
+  return (
+    <Stat label={label} value={count(total)} note={total ? note : "None yet"} tone={total ? (total === online ? "ok" : "warn") : undefined} to={to} />
+  );
+}
+
+function Totals({ totals }: { totals: Schemas["GlobalInsight"] }) {
+  const { zones, services, meshes, policies, resources } = totals;
+  const stored = (type: string) => resources[type]?.total ?? 0;
+  const external = (services.external.total ?? 0) + stored("MeshExternalService");
+  // A mesh that is moving to MeshServices has each service in both forms.
+  const internal = Math.max(services.internal.total ?? 0, stored("MeshService")) + stored("MeshMultiZoneService");
+  const [ingresses, egresses] = [zones.zoneIngresses, zones.zoneEgresses];
+  const zoneProxies = { total: (ingresses.total ?? 0) + (egresses.total ?? 0), online: (ingresses.online ?? 0) + (egresses.online ?? 0) };
+  return (
+    <>
+      {config.mode === "global" && <OnlineStat label="Zones" {...zones.controlPlanes} to="/zones" />}
+      {zoneProxies.total > 0 && <OnlineStat label="Zone proxies" {...zoneProxies} to="/zone-proxies" />}
+      <OnlineStat label="Proxies" {...proxiesOf(totals)} to="/meshes" />
+      <Stat label="Services" value={count(internal + external)} note={`${count(external)} external`} to="/meshes" />
+      <Stat label="Policies" value={count(policies.total ?? 0)} note={`in ${plural(meshes.total ?? 0, "mesh", "meshes")}`} to="/meshes" />
+    </>
+  );
+}
+
+function FirstSteps({ needsZone }: { needsZone: boolean }) {
+  return (
+    <Card>
+      {needsZone ? (
+        <Empty title="Add the first zone" icon={<Box />} command="ikadactl enroll --zone east">
+          Proxies connect to zones. This command prints the one that starts a zone's control plane.
+        </Empty>
+      ) : (
+        <Empty title="Add the first proxy" icon={<Box />} command="ikadactl enroll web --port 8080">
+          Run this {config.mode === "global" && "in a zone "}with your service's name and port. It prints the command that starts the proxy on the
+          service's machine.
+        </Empty>
+      )}
+    </Card>
+  );
+}
+
+const ZONE_COLUMNS: Column<KdsLink>[] = [
+  { header: "Name", cell: ({ name }) => <ResourceLink to={{ type: "Zone", name }} /> },
+  { header: "Status", cell: ({ tone, state }) => <Status tone={tone}>{state}</Status> },
+  { header: "Since", cell: ({ since }) => <Time value={since} /> },
+];
+
+const MESH_COLUMNS: Column<Schemas["MeshInsight"]>[] = [
+  { header: "Name", cell: ({ name }) => <ResourceLink to={{ type: "Mesh", name }} /> },
+  {
+    header: "Proxies online",
+    cell: ({ name, dataplanes: { online = 0, total = 0 } = {} }) => (
+      <Link className="nowrap" to={meshLink(name, "data-planes")}>
+        <Meter share={online / total} tone={online === total ? "ok" : "warn"} />
+        {count(online)} of {count(total)}
+      </Link>
+    ),
+  },
+  { header: "Policies", numeric: true, cell: ({ policies = {} }) => count(Object.values(policies).reduce((sum, { total = 0 }) => sum + total, 0)) },
+];
+
+function Meshes() {
+  const meshes = useGet("/mesh-insights", { query: { size: SHOWN } }, { watch: COUNTED });
+  const empty = <Empty title="There is no mesh" command={`printf 'type: Mesh\\nname: default' | ikadactl apply -f -`} />;
+  return (
+    <Card title="Meshes" actions={<Link to="/meshes">All meshes</Link>} flush>
+      <Loaded query={meshes}>
+        {({ items }) => <Table label="Meshes" columns={MESH_COLUMNS} rows={items} rowKey={({ name }) => name} empty={empty} />}
+      </Loaded>
+    </Card>
+  );
+}
