@@ -51,12 +51,11 @@ export class Bed {
   async node(port: number, { apiServer = {}, raft = {}, ...settings }: { apiServer?: object; raft?: object; [section: string]: unknown }) {
     const diagnostics = await freePort();
     const all = {
-      dataDir: `data-${port}`,
       apiServer: { http: { interface: "127.0.0.1", port }, https: { enabled: false }, ...apiServer },
       dpServer: { port: await freePort() },
       diagnostics: { serverPort: diagnostics },
       monitoringAssignmentServer: { enabled: false },
-      raft: { listen: `127.0.0.1:${await freePort()}`, ...raft },
+      raft: { dataDir: `data-${port}`, newCluster: !("join" in raft), listen: `127.0.0.1:${await freePort()}`, ...raft },
       ...settings,
     };
     const args = ["run", "--config-file", this.file(`${port}.yaml`, JSON.stringify(all))];
@@ -97,7 +96,11 @@ export class Bed {
 
 /** Sends JSON to a node as its administrator, and returns the body of the response. */
 export async function admin(port: number, method: string, path: string, body?: object): Promise<string> {
-  const response = await fetch(`http://127.0.0.1:${port}${path}`, { method, headers: { "content-type": "application/json" }, body: JSON.stringify(body) });
+  const response = await fetch(`http://127.0.0.1:${port}${path}`, {
+    method,
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify(body),
+  });
   const text = await response.text();
   expect(response.ok, `${method} ${path}: ${text}`).toBe(true);
   return text;
