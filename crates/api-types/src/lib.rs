@@ -10,6 +10,7 @@ pub mod check;
 pub mod cluster;
 pub mod cluster_status;
 pub mod common;
+pub mod effective;
 pub mod enrollment;
 pub mod explain;
 pub mod history;

@@ -32,7 +32,7 @@ pub(crate) fn explainer(state: &ApiState) -> Explainer {
 }
 
 /// Computes an answer away from the threads that serve requests.
-async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
+pub(crate) async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
     let permit = RUNNING.acquire().await;
     let work = move || {
         // The permit lasts as long as the work, even if the client has gone.

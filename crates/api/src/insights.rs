@@ -21,6 +21,7 @@ use ikada_model::{
     rest,
 };
 use ikada_world::World;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -240,6 +241,32 @@ pub fn services(world: &World, mesh: &Resource) -> Option<BTreeMap<String, Servi
     Some(each.flatten().map(|(name, v)| (name.clone(), Service::of_stored(v))).collect())
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Program {
+    version: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Versions {
+    kuma_dp: Program,
+    envoy: Program,
+}
+
+/// The versions of a proxy's latest stream. Building the tree of each insight would take most of the time of a large mesh's insight.
+fn last_versions(insight: &Resource) -> Option<Versions> {
+    #[derive(Deserialize)]
+    struct Stream {
+        version: Option<Versions>,
+    }
+    #[derive(Deserialize)]
+    struct Streams {
+        subscriptions: Vec<Stream>,
+    }
+    serde_json::from_str::<Streams>(insight.spec.text()).ok()?.subscriptions.pop()?.version
+}
+
 fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
     let name = mesh.name();
     let mut m = meta(mesh, Kind::MeshInsight, name);
@@ -258,16 +285,16 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
             Some(GatewayType::Delegated) => &[1, 3],
         };
         by_type.iter_mut().enumerate().filter(|(i, _)| types.contains(i)).for_each(|(_, t)| t.add(Some(state)));
-        let said = insight.map(|i| i.spec.parsed()).unwrap_or_default();
-        let version = |of: &str| said["subscriptions"].as_array()?.last()?.pointer(&format!("/version/{of}/version"))?.as_str().map(str::to_owned);
-        for (all, of) in [(&mut sidecars, "kumaDp"), (&mut envoys, "envoy")] {
-            all.entry(version(of).unwrap_or_else(|| "unknown".to_owned())).or_default().add(Some(state));
+        let Versions { kuma_dp, envoy } = insight.and_then(|i| last_versions(i)).unwrap_or_default();
+        for (all, program) in [(&mut sidecars, kuma_dp), (&mut envoys, envoy)] {
+            all.entry(program.version.unwrap_or_else(|| "unknown".to_owned())).or_default().add(Some(state));
         }
-        if let Some(backend) = said.pointer("/mTLS/issuedBackend").and_then(Value::as_str).filter(|b| !b.is_empty()) {
-            issued.entry(backend.to_owned()).or_default().add(Some(state));
+        let Some(certificate) = insight.and_then(|i| i.view::<DataplaneInsight>()?.mtls.as_ref()) else { continue };
+        if !certificate.issued_backend.is_empty() {
+            issued.entry(certificate.issued_backend.to_string()).or_default().add(Some(state));
         }
-        for backend in said.pointer("/mTLS/supportedBackends").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
-            supported.entry(backend.to_owned()).or_default().add(Some(state));
+        for backend in &certificate.supported_backends {
+            supported.entry(backend.to_string()).or_default().add(Some(state));
         }
     }
     let shown = |all: &BTreeMap<String, Proxies>| all.iter().map(|(k, p)| (k.clone(), p.shown())).collect::<Map<_, _>>();

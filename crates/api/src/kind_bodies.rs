@@ -27,6 +27,14 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
     let properties = &mut schema["properties"];
     match kind {
         Kind::ServiceInsight => return schemas.inline::<ServiceInsight>(),
+        Kind::MeshService => {
+            // The model's struct has only the part of the status that generation reads.
+            for (like, field) in
+                [(Kind::Workload, "dataplaneProxies"), (Kind::MeshExternalService, "addresses"), (Kind::MeshExternalService, "hostnameGenerators")]
+            {
+                properties["status"]["properties"][field] = like.json_schema()["properties"]["status"]["properties"][field].take();
+            }
+        }
         Kind::ZoneInsight => properties["sync"] = schemas.of::<ZoneSync>(),
         Kind::DataplaneInsight | Kind::ZoneIngressInsight | Kind::ZoneEgressInsight => {
             properties["lastError"] = json!({"type": "string", "description": "Why the proxy does not have its current configuration."});

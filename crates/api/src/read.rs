@@ -8,6 +8,7 @@ use crate::{
     kind_bodies::{OneOverview, OneResource, OverviewPage, ResourcePage},
     kubernetes,
     list::{Filter, Page, Query},
+    proxy_filter::ProxyFilter,
     reply::Prepared,
     state::ApiState,
     write::etag,
@@ -136,16 +137,22 @@ fn stored_name(state: &ApiState, world: &World, kri: &Kri) -> String {
 
 /// `GET …/{kind}`
 pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiError> {
-    page_of(call, world, crate::versions::requested_list(call, world)?.as_deref(), render).map(Into::into)
+    page_of(call, world, crate::versions::requested_list(call, world)?.as_deref(), &ProxyFilter::default(), render).map(Into::into)
 }
 
 /// `GET …/{kind}/_overview`
 pub fn overviews(call: &Call, world: &World) -> Result<Prepared<OverviewPage>, ApiError> {
-    page_of(call, world, None, render_overview).map(Into::into)
+    page_of(call, world, None, &ProxyFilter::parse(call, world)?, render_overview).map(Into::into)
 }
 
 /// A page of the resources that match the query and that the caller may read. `earlier` takes the place of the stored resources.
-fn page_of(call: &Call, world: &World, earlier: Option<&[Arc<Resource>]>, show: fn(&World, &Resource) -> Ordered) -> Result<Response, ApiError> {
+fn page_of(
+    call: &Call,
+    world: &World,
+    earlier: Option<&[Arc<Resource>]>,
+    proxies: &ProxyFilter<'_>,
+    show: fn(&World, &Resource) -> Ordered,
+) -> Result<Response, ApiError> {
     let (kind, mesh) = (call.target.kind, call.target.one_mesh());
     if let Some(mesh) = mesh.filter(|_| earlier.is_none_or(<[_]>::is_empty)) {
         require_mesh(world, kind, mesh)?;
@@ -153,10 +160,10 @@ fn page_of(call: &Call, world: &World, earlier: Option<&[Arc<Resource>]>, show: 
     let page = Page::parse(&call.query)?;
     let filter = Filter::parse(kind, &call.query, &call.template())?;
     let reads_all = call.caller.reads_all(kind, mesh);
-    let is_shown = |r: &Resource| filter.accepts(r) && (reads_all || call.caller.sees(r));
+    let is_shown = |r: &Resource| filter.accepts(r) && proxies.accepts(world, r) && (reads_all || call.caller.sees(r));
     let (total, shown) = match (earlier, mesh) {
         (Some(earlier), _) => page.of(earlier.iter().filter(|r| is_shown(r))),
-        (None, mesh) if filter.is_empty() && reads_all => world.page(kind, mesh, page.offset, page.size),
+        (None, mesh) if filter.is_empty() && proxies.is_empty() && reads_all => world.page(kind, mesh, page.offset, page.size),
         (None, Some(mesh)) => page.of(world.list_in(kind, mesh).filter(|r| is_shown(r))),
         (None, None) => page.of(world.list(kind).filter(|r| is_shown(r))),
     };

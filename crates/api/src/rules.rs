@@ -202,7 +202,7 @@ fn write(resource: Value, matched: &Matched, dp: &Dataplane, exclusive: bool) ->
 }
 
 /// A proxy that a MeshGateway would choose: gateways have rules also while none of theirs is there. `None` without a selector.
-fn proxy_of(gateway: &Resource) -> Option<Resource> {
+pub(crate) fn proxy_of(gateway: &Resource) -> Option<Resource> {
     let tags = &gateway.view::<MeshGateway>()?.selectors.first()?.tags;
     let spec = json!({"networking": {"address": "127.0.0.1", "gateway": {"type": "BUILTIN", "tags": tags}}});
     let mut proxy = Resource::new(Key::new(Kind::Dataplane, gateway.mesh(), gateway.name()), Json::from_value(&spec));

@@ -36,6 +36,16 @@ pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, 
     budget::within(context, || Ok(matching::matched(&view(context, memo, &own_mesh)?.mesh_view, context.dataplane, &options)))
 }
 
+/// Does some work with the view of a Dataplane, within the budget of a generation.
+pub(crate) fn with_view<T>(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    work: impl FnOnce(&ProxyView<'_>) -> Result<T, GenerateError>,
+) -> Result<T, GenerateError> {
+    let own_mesh = MeshOfProxy::of(context)?;
+    budget::within(context, || work(&view(context, memo, &own_mesh)?))
+}
+
 /// What came out of a generation, and what the next one of the same proxy can make use of.
 pub struct Generation {
     /// Everything that the proxy gets, or why it cannot be made.

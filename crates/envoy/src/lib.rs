@@ -15,6 +15,7 @@
 //! - `view`: a mesh and a proxy as all of the above see them.
 //! - `memo`: caches results that proxies share, and tracks the inputs of each.
 //! - `wire`: builds and encodes Envoy's messages.
+//! - `ports`: lists the inbounds and outbounds of a proxy and the confs that apply to each, for people.
 //! - `native`: validates Envoy resources that users write.
 //! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy that is being written.
 
@@ -33,6 +34,7 @@ mod memo;
 pub mod native;
 mod parts;
 mod policies;
+pub mod ports;
 mod sidecar;
 pub mod trial;
 mod versions;
@@ -44,7 +46,7 @@ mod zone_proxy;
 pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls};
 pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
-pub use gateway::listener_flaw;
+pub use gateway::{listener_flaw, route_kind, virtual_hosts};
 pub use generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared};
 pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};

@@ -3,6 +3,9 @@
 //! Both generate the proxies' Envoy configuration and read the answer from it, so they account for every policy and patch without repeating its
 //! rules. Policy matching only names the policy that is responsible.
 
+mod effective;
+mod envoy_names;
+mod gateway;
 mod impact;
 mod matchers;
 mod permission;
@@ -12,6 +15,8 @@ mod verdicts;
 mod why;
 mod zone;
 
+pub use effective::EffectiveError;
+pub use gateway::gateway_routes;
 pub use ikada_envoy::Settings;
 pub use impact::Scope;
 pub use matchers::Request;

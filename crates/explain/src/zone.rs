@@ -154,6 +154,11 @@ impl Zone {
 
     /// The configuration of a proxy, with placeholders for keys.
     pub(crate) fn generate(&self, proxy: &Resource) -> Result<Vec<Generated>, GenerateError> {
+        self.with_context(proxy, generate_shared)
+    }
+
+    /// Does some work with the inputs of a proxy's generation.
+    pub(crate) fn with_context<T>(&self, proxy: &Resource, work: impl FnOnce(&ProxyContext<'_>, &Memo) -> T) -> T {
         let insight = ProxyId::of(&proxy.key).and_then(|id| self.world.get(&id.insight()));
         let mut metadata = ProxyMetadata::from_json(&insight.map_or(Value::Null, |i| i.spec.parsed()["metadata"].take()));
         if metadata.readiness_port == 0 && self.settings.readiness_port == 0 {
@@ -164,10 +169,7 @@ impl Zone {
             secrets.meshes = self.world.list(Kind::Mesh).map(|mesh| (mesh.name().to_owned(), secrets.clone())).collect();
         }
         let (world, settings) = (&self.world, &self.settings);
-        generate_shared(
-            &ProxyContext { world, dataplane: proxy, metadata: &metadata, settings, secrets: &secrets, include_shadow: false },
-            &self.memo,
-        )
+        work(&ProxyContext { world, dataplane: proxy, metadata: &metadata, settings, secrets: &secrets, include_shadow: false }, &self.memo)
     }
 
     /// The names in a Dataplane's certificate. There are none without mTLS.

@@ -18,6 +18,7 @@ pub mod merge;
 pub mod no_effect;
 pub mod order;
 pub mod permission;
+pub mod provenance;
 pub mod resource;
 pub mod rules;
 pub mod select;

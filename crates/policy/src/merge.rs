@@ -22,6 +22,11 @@ pub fn merge(confs: &[Arc<Value>]) -> Arc<Value> {
     }
 }
 
+/// Whether the lists under this key are concatenated.
+pub(crate) fn is_appended(key: &str) -> bool {
+    key.starts_with("append")
+}
+
 /// RFC 7396 in place, with the rule of `append` keys.
 fn patch(target: &mut Value, patch_with: &Value) {
     let Value::Object(p) = patch_with else {
@@ -37,7 +42,7 @@ fn patch(target: &mut Value, patch_with: &Value) {
             Value::Null => {
                 t.remove(k);
             }
-            Value::Array(more) if k.starts_with("append") => match t.get_mut(k) {
+            Value::Array(more) if is_appended(k) => match t.get_mut(k) {
                 Some(Value::Array(have)) => have.extend(more.iter().cloned()),
                 _ => {
                     t.insert(k.clone(), v.clone());

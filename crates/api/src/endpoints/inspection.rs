@@ -4,7 +4,7 @@ use super::resources::PAGE;
 use crate::{
     attachments,
     auth::Action,
-    destinations, effect,
+    destinations, effect, effective,
     endpoint::{Cost, Endpoint, Param, Values},
     envoy_admin,
     error::title,
@@ -87,6 +87,16 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .doc("getProxyConfig", "Gets the Envoy configuration that the control plane generates for a proxy."),
         Endpoint::view("/meshes/{mesh}/dataplanes/{name}/_layout", Get, Watches::Mesh, destinations::layout)
             .doc("getLayout", "Gets the inbounds, zone listeners and destinations of a proxy."),
+        Endpoint::get("/meshes/{mesh}/dataplanes/{name}/_ports", Get, effective::ports)
+            .watching(Watches::Mesh)
+            .doc("getProxyPorts", "Lists the inbounds and outbounds of a proxy, with their Envoy clusters and the prefixes of their statistics."),
+        Endpoint::get("/meshes/{mesh}/dataplanes/{name}/_effective", Get, effective::configuration)
+            .watching(Watches::Mesh)
+            .query(&[Param::text("port", "The name of an inbound or outbound, as `_ports` gives it. The default is the proxy as a whole.")])
+            .doc("getEffectiveConfig", "Gets the values that configure a proxy or one of its ports, each with its policy, Mesh or default."),
+        Endpoint::view("/meshes/{mesh}/meshgateways/{name}/_routes", Get, Watches::Mesh, effective::gateway_routes)
+            .cost(Cost::Budgeted)
+            .doc("getGatewayRoutes", "Lists the listeners of a builtin gateway with their routes, in the order in which they match."),
         Endpoint::view("/meshes/{mesh}/{kind}/{name}/_resources/dataplanes", Get, Watches::Mesh, inspect::dataplanes)
             .kinds(|kind| kind == Kind::MeshService || kind.descriptor().policy.is_some())
             .query(PAGE)

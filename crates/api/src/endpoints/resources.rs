@@ -21,6 +21,17 @@ const FILTERS: &[Param] = &[
     Param::new("tag", Values::Texts, "Lists only the Dataplanes or ExternalServices with this `key:value`. A part of the value is enough."),
     Param::new("gateway", Values::OneOf(&["true", "false", "builtin", "delegated"]), "Lists only the Dataplanes that are such gateways."),
 ];
+const PROXY_FILTERS: &[Param] = &[
+    Param::new(
+        "status",
+        Values::OneOf(&["online", "degraded", "offline", "failing"]),
+        "Lists only the Dataplanes in this state. A failing one is connected and does not have its current configuration.",
+    ),
+    Param::text("service", "Lists only the Dataplanes with exactly this `kuma.io/service`."),
+    Param::text("meshService", "Lists only the Dataplanes that the MeshService with this name selects."),
+    Param::text("meshGateway", "Lists only the Dataplanes that serve the MeshGateway with this name."),
+    Param::flag("zoneProxy", "Lists only the Dataplanes that have zone listeners."),
+];
 const SERVICE_TYPE: Param =
     Param::text("type", "Lists only the services of these types, separated by commas: internal, external, gateway_builtin, gateway_delegated.");
 const FORMAT: &[Param] = &[
@@ -61,7 +72,7 @@ fn counted_list(path: &'static str) -> Endpoint {
 }
 
 fn overview_list(path: &'static str) -> Endpoint {
-    list(Endpoint::view(path, Permission::List, Watches::Overviews, read::overviews)).cost(Cost::Small)
+    list(Endpoint::view(path, Permission::List, Watches::Overviews, read::overviews)).query(PROXY_FILTERS)
 }
 
 fn overview(path: &'static str) -> Endpoint {

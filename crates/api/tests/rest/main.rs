@@ -10,6 +10,7 @@ mod inspect;
 mod live;
 mod membership;
 mod openapi;
+mod proxy_lists;
 mod rbac;
 mod requests;
 mod service_map;

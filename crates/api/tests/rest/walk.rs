@@ -219,9 +219,18 @@ async fn no_response_shows_a_key_to_a_caller_who_may_not_read_secrets() {
     }
     assert!(leaks.is_empty(), "{}", leaks.join("\n"));
     // The same requests do reach the keys.
-    for id in
-        ["get{Kind}", "list{Kind}", "getByKri", "watch", "getRules", "getProxyPolicies", "getProxyConfig", "getDataplaneConfigDump", "exportZone"]
-    {
+    for id in [
+        "get{Kind}",
+        "list{Kind}",
+        "getByKri",
+        "watch",
+        "getRules",
+        "getProxyPolicies",
+        "getEffectiveConfig",
+        "getProxyConfig",
+        "getDataplaneConfigDump",
+        "exportZone",
+    ] {
         assert!(shown_to_admin.contains(id), "{id} is not among {shown_to_admin:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Where the routes of a gateway lead. A destination has one cluster for each set of listener tags, because policies select listeners by them.
 
 use super::{
-    Reached,
+    Reached, RoutedBackend,
     chains::{BUFFER_BYTES, edge_http2},
     legacy::{self, ClusterPolicies, Legacy},
 };
@@ -211,6 +211,14 @@ impl Backend {
             reached.endpoints.push(Made { destination, spread: made.spread, trace });
         }
         Ok(())
+    }
+
+    pub(super) fn routed(&self, proxy: &ProxyView<'_>) -> RoutedBackend {
+        let destination = match &self.goal {
+            Goal::Tags { tags, .. } => Destination::legacy(proxy, tags.clone()),
+            Goal::Port(destination) => destination.clone(),
+        };
+        RoutedBackend { cluster: self.name.clone(), listener: self.listener.clone(), protocol: self.protocol(&destination), destination }
     }
 
     fn servers(&self) -> &[Arc<Resource>] {

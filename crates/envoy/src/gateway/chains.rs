@@ -3,7 +3,8 @@
 use super::{
     backends::Backends,
     certificates::{Certificates, terminates},
-    legacy, mesh_routes, routes,
+    legacy, routes,
+    table::{route_kind, virtual_hosts},
 };
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -46,7 +47,7 @@ use envoy_types::pb::{
 use ikada_model::{Kind, Resource, Tags};
 use ikada_policy::{
     Matched, budget,
-    gateway::{Host, Listener, Port, hostname, hosts_of_gateway_routes},
+    gateway::{Host, Listener, Port, hostname},
 };
 use std::sync::Arc;
 
@@ -96,17 +97,13 @@ impl Builder<'_, '_> {
 
     fn chains(&mut self, gateway: &Resource, port: &Port<'_>, name: &str) -> Result<Vec<Chain>, Refusal> {
         let proxy = self.proxy;
-        let newer = if port.is_http() { Kind::MeshHTTPRoute } else { Kind::MeshTCPRoute };
-        let kind = if mesh_routes::has_any(self.matched.of(newer)) { newer } else { Kind::MeshGatewayRoute };
-        let older: Vec<&Arc<Resource>> = if kind == newer { Vec::new() } else { proxy.world.list_in(kind, proxy.mesh_name).collect() };
+        let kind = route_kind(port, self.matched);
+        let older: Vec<&Arc<Resource>> =
+            if kind == Kind::MeshGatewayRoute { proxy.world.list_in(kind, proxy.mesh_name).collect() } else { Vec::new() };
         let mut chains = Vec::new();
         for listeners in port.chains() {
             let Some(first) = listeners.first() else { continue };
-            let hosts = budget::for_kind(kind, || match kind {
-                Kind::MeshHTTPRoute => mesh_routes::http_hosts(&port.listeners, listeners, self.matched.of(kind)),
-                Kind::MeshTCPRoute => mesh_routes::tcp_hosts(listeners, self.matched.of(kind)),
-                _ => hosts_of_gateway_routes(listeners, port.is_http(), &older),
-            });
+            let hosts = virtual_hosts(kind, port, listeners, self.matched, &older);
             if hosts.is_empty() && port.has_server_names() {
                 continue;
             }

@@ -9,15 +9,16 @@ mod chains;
 mod legacy;
 mod mesh_routes;
 mod routes;
+mod table;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
-    destination::assignments::Made,
+    destination::{Destination, assignments::Made},
     memo::{ByPtr, Remembered},
     policies::POLICIES,
     view::{ProxyView, Refusal},
     wire::{
-        resources::{ResourceSet, encoded},
+        resources::{Protocol, ResourceSet, encoded},
         tls::Membership,
     },
 };
@@ -29,11 +30,12 @@ use envoy_types::pb::{
     google::protobuf::{Struct, Value, value},
 };
 use ikada_model::{Key, Kind, Labels, Resource, kinds::mesh_gateway::MeshGateway};
-use ikada_policy::{InboundRule, Matched, ToRules, budget, gateway::ports, select::selected_gateway};
+use ikada_policy::{InboundRule, ListenerKey, Matched, ToRules, budget, gateway::ports, select::selected_gateway};
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
+pub use table::{route_kind, virtual_hosts};
 
 /// The runtime layer that the bootstrap of a gateway waits for.
 const RUNTIME_LAYER: &str = "gateway.listeners";
@@ -112,6 +114,20 @@ pub(crate) fn add(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matche
         backend.add(proxy, set, (front.number, matched), &mut reached).map_err(|refusal| proxy.refused(refusal))?;
     }
     Ok(reached)
+}
+
+/// The cluster that a route of a gateway leads to.
+pub(crate) struct RoutedBackend {
+    pub(crate) cluster: String,
+    pub(crate) listener: ListenerKey,
+    pub(crate) destination: Arc<Destination>,
+    pub(crate) protocol: Protocol,
+}
+
+/// The backends of all routes of a builtin gateway.
+pub(crate) fn backends_of(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Vec<RoutedBackend>, GenerateError> {
+    let front = front(proxy, matched).map_err(|refusal| proxy.refused(refusal))?;
+    Ok(front.backends.iter().map(|backend| backend.routed(proxy)).collect())
 }
 
 fn front(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Front, Refusal> {

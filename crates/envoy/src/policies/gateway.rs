@@ -1,9 +1,6 @@
 //! What policies do on a builtin gateway. They select its listeners, and their `to` items concern what a listener forwards.
 
-use super::{
-    OnOutbounds, Outgoing, POLICIES, conf,
-    outbound_rules::{Effective, Lookup},
-};
+use super::{OnOutbounds, Outgoing, POLICIES, Policy, conf, outbound_rules::Effective};
 use crate::{
     destination::{
         Destination,
@@ -97,22 +94,28 @@ pub(crate) fn edit_listener(proxy: &ProxyView<'_>, item: &mut ListenerItem, key:
     }
 }
 
+/// The rules of one kind that count for a backend of a listener.
+pub(super) fn rules_of_backend<'m>(policy: &Policy, matched: &'m Matched, listener: &ListenerKey, destination: &Destination) -> Option<&'m ToRules> {
+    let all = matched.of(policy.kind);
+    let rules: &Arc<ToRules> = match (policy.gateway.backends?, &destination.section_kri) {
+        (Scope::PortOrProxy | Scope::HostOrProxy, Some(_)) => &all.to,
+        (Scope::HostOrProxy, None) => all.gateway.by_listener_and_hostname.get(listener)?,
+        (Scope::Port | Scope::PortOrProxy, _) => all.gateway.by_listener.get(&listener.listener)?,
+    };
+    Some(&**rules)
+}
+
 /// What policies say about one backend of one listener.
 pub(crate) struct BackendPolicies(Effective);
 
 impl BackendPolicies {
     pub(crate) fn of(mesh: &str, matched: &Matched, listener: &ListenerKey, destination: &Destination) -> Self {
         let conf = |i: usize| {
-            let (policy, all) = (&POLICIES[i], matched.of(POLICIES[i].kind));
-            let rules: &ToRules = match (policy.gateway.backends?, &destination.section_kri) {
-                (Scope::PortOrProxy | Scope::HostOrProxy, Some(_)) => &all.to,
-                (Scope::HostOrProxy, None) => all.gateway.by_listener_and_hostname.get(listener)?,
-                (Scope::Port | Scope::PortOrProxy, _) => all.gateway.by_listener.get(&listener.listener)?,
-            };
+            let policy = &POLICIES[i];
+            let rules = rules_of_backend(policy, matched, listener, destination)?;
             budget::for_kind(policy.kind, || match (&destination.section_kri, policy.lookup()?) {
                 (None, _) => Some(rules.for_service(destination.label())?.conf.clone()),
-                (Some(kri), Lookup::Context) => rules.resource_context(None, Some(kri), mesh)?.conf.first().cloned(),
-                (Some(kri), Lookup::Compute) => rules.compute(kri)?.conf.first().cloned(),
+                (Some(kri), lookup) => lookup.rule(rules, kri, mesh)?.conf.first().cloned(),
             })
         };
         BackendPolicies(Effective { confs: array::from_fn(conf), routes: None })

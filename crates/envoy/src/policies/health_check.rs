@@ -52,6 +52,12 @@ const TIMEOUT: i64 = 15;
 const UNHEALTHY: u32 = 5;
 const HEALTHY: u32 = 1;
 
+/// Those values as a conf.
+pub(super) fn defaults() -> Value {
+    let [interval, timeout] = [INTERVAL, TIMEOUT].map(ikada_model::GoDuration::from_secs);
+    serde_json::json!({"interval": interval, "timeout": timeout, "unhealthyThreshold": UNHEALTHY, "healthyThreshold": HEALTHY})
+}
+
 /// The cluster of a destination.
 fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
     let conf: Conf = outbound.conf().unwrap_or_default();

@@ -24,6 +24,7 @@ mod rate_limit;
 mod reporter;
 mod retry;
 mod routed;
+pub(crate) mod sections;
 mod split;
 pub(crate) mod tcp_route;
 mod timeout;

@@ -41,6 +41,16 @@ pub(crate) enum Lookup {
     Compute,
 }
 
+impl Lookup {
+    /// The rule for a port of a real destination.
+    pub(crate) fn rule<'r>(self, rules: &'r ToRules, kri: &Kri, mesh: &str) -> Option<&'r ResourceRule> {
+        match self {
+            Lookup::Context => rules.resource_context(None, Some(kri), mesh),
+            Lookup::Compute => rules.compute(kri),
+        }
+    }
+}
+
 /// `to` rules by kind, as in [`POLICIES`]; nothing for kinds without an effect on outbounds. Proxies that the same policies select have the same.
 pub(crate) struct Lists([Arc<ToRules>; POLICIES.len()]);
 
@@ -259,10 +269,7 @@ impl OutboundRules {
 
     fn look_up(&self, destination: &Destination, mesh: &str) -> Effective {
         let of_service = |rules: &ToRules| service_of(destination).and_then(|s| rules.for_service(s)).map(|r| r.conf.clone());
-        let of_resource = |rules: &ToRules, lookup, kri: &Kri| match lookup {
-            Lookup::Context => rules.resource_context(None, Some(kri), mesh).map(conf_of),
-            Lookup::Compute => rules.compute(kri).map(conf_of),
-        };
+        let of_resource = |rules: &ToRules, lookup: Lookup, kri: &Kri| lookup.rule(rules, kri, mesh).map(conf_of);
         let routed = |rules: &ToRules| match &destination.kri {
             Some(kri) => rules.compute(kri).is_some(),
             None => of_service(rules).is_some(),

@@ -37,6 +37,15 @@ use ikada_model::{
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: None };
 
+/// The values of the fields that a conf with `http` or `grpc` leaves out.
+pub(super) fn defaults(part: &str) -> serde_json::Value {
+    let mut conf = serde_json::json!({"numRetries": 1, "backOff": {"baseInterval": "25ms"}});
+    if part == "http" {
+        conf["retryOn"] = serde_json::json!(["GatewayError", "ConnectFailure", "RefusedStream"]);
+    }
+    serde_json::json!({ part: conf })
+}
+
 /// Edits the filter chain of an outbound.
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let destination = outbound.destination;

@@ -23,6 +23,7 @@ use envoy_types::pb::{
 };
 use ikada_model::{GoDuration, kinds::mesh_timeout::Conf};
 use ikada_policy::{InboundKey, TypedMatch};
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Context, chain: Some(outbound_chain), cluster: Some(outbound_cluster) };
@@ -45,6 +46,29 @@ const IDLE: i64 = 3600;
 const GATEWAY_IDLE: i64 = 300;
 const REQUEST: i64 = 15;
 const STREAM_IDLE: i64 = 1800;
+
+/// Those values as a conf. `edits_listener` is false for a legacy outbound without a policy, where only the cluster gets them.
+pub(super) fn defaults(protocol: Protocol, edits_listener: bool) -> Value {
+    let of = GoDuration::from_secs;
+    let mut conf = json!({"connectionTimeout": of(CONNECT)});
+    if matches!(protocol, Protocol::Http | Protocol::Http2) {
+        conf["idleTimeout"] = json!(of(IDLE));
+        conf["http"] = json!({"maxStreamDuration": of(0), "maxConnectionDuration": of(0)});
+    }
+    if edits_listener && protocol.is_http() {
+        for (field, seconds) in [("requestTimeout", REQUEST), ("streamIdleTimeout", STREAM_IDLE), ("requestHeadersTimeout", 0)] {
+            conf["http"][field] = json!(of(seconds));
+        }
+    } else if edits_listener {
+        conf["idleTimeout"] = json!(of(IDLE));
+    }
+    conf
+}
+
+/// The same for the listener of a gateway.
+pub(super) fn gateway_defaults() -> Value {
+    json!({"idleTimeout": GoDuration::from_secs(GATEWAY_IDLE)})
+}
 
 /// Edits listeners and clusters of inbounds.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {

@@ -67,6 +67,11 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
     set.finish()
 }
 
+/// The outbounds of a proxy, and whether traffic is redirected to it.
+pub(crate) fn outbounds_of(proxy: &ProxyView<'_>) -> Result<(std::sync::Arc<[Outbound]>, bool), GenerateError> {
+    base(proxy).map(|base| (base.outbounds.all, base.transparent))
+}
+
 struct Base {
     set: ResourceSet,
     outbounds: Outbounds,

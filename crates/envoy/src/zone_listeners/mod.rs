@@ -56,11 +56,16 @@ pub(crate) fn add(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matche
     Ok(())
 }
 
+/// The name of the Envoy listener.
+pub(crate) fn name(spec: &ZoneListener) -> String {
+    let section = if spec.name.is_empty() { spec.port.to_string() } else { spec.name.clone() };
+    format!("self_{}_dp_{section}", spec.kind.to_ascii_lowercase())
+}
+
 fn listen(proxy: &ProxyView<'_>, spec: &ZoneListener, chains: Vec<Chain>, matched: &Matched) -> Result<ListenerItem, GenerateError> {
     let address = if spec.address.is_empty() { &proxy.dataplane.networking.address } else { &spec.address };
     let unknown = || proxy.invalid(format!("listener address {address:?} is not an IP address and could not be resolved"));
-    let section = if spec.name.is_empty() { spec.port.to_string() } else { spec.name.clone() };
-    let name = format!("self_{}_dp_{section}", spec.kind.to_ascii_lowercase());
+    let name = name(spec);
     let listener = Listener {
         address: socket(proxy.world.resolve(address).ok_or_else(unknown)?, spec.port),
         stat_prefix: name.clone(),

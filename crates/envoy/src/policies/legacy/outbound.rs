@@ -109,6 +109,12 @@ impl LegacyClient {
         self.policies.0.has(Kind::TrafficLog)
     }
 
+    /// The policies of an outbound to this service. A RateLimit is left out, since it limits a client only on the way to an ExternalService.
+    pub(crate) fn policies_of(&self, service: &str) -> Vec<Arc<Resource>> {
+        let kinds = Connections::KINDS.into_iter().filter(|kind| *kind != Kind::RateLimit);
+        kinds.filter_map(|kind| self.policies.0.winner(kind, service).cloned()).collect()
+    }
+
     /// Prepares to choose the policies of the outbounds to these destinations.
     pub(crate) fn choice<'d>(&self, destinations: impl Iterator<Item = &'d Destination>) -> Choice<'_> {
         Choice { client: self, reached: self.policies.0.reached(destinations.filter_map(tags)) }

@@ -1,0 +1,57 @@
+//! The filters of proxy lists, and the counts of a mesh.
+
+use crate::common::App;
+use ikada_api::ApiOptions;
+use ikada_model::{Json, Key, Kind, Resource};
+use serde_json::{Value, json};
+
+fn resource(kind: Kind, name: &str, zone: &str, spec: Value) -> Resource {
+    let labels = [("kuma.io/zone".to_owned(), zone.to_owned())];
+    Resource::new(Key::new(kind, "default", name), Json::from_value(&spec)).with_labels(labels.into())
+}
+
+#[tokio::test]
+async fn proxies_are_filtered_by_status_and_service_before_paging() {
+    let app = App::started(ApiOptions::default()).await;
+    let proxy = |name: &str, zone: &str, service: &str| {
+        let networking = json!({"address": "10.0.0.1", "inbound": [{"port": 80, "tags": {"kuma.io/service": service}}]});
+        resource(Kind::Dataplane, name, zone, json!({ "networking": networking }))
+    };
+    let stream = |version: &str| json!({"connectTime": "2026-01-01T00:00:00Z", "version": {"kumaDp": {"version": version}}});
+    let mut closed = stream("2.13.0");
+    closed["disconnectTime"] = "2026-01-02T00:00:00Z".into();
+    let insight = |name: &str, spec: Value| resource(Kind::DataplaneInsight, name, "east", spec);
+    let resources = vec![
+        proxy("a", "east", "web"),
+        proxy("b", "east", "web-2"),
+        proxy("c", "west", "web"),
+        proxy("d", "east", "web"),
+        insight("a", json!({"subscriptions": [closed, stream("2.14.0")], "mTLS": {"issuedBackend": "ca"}})),
+        insight("b", json!({"subscriptions": [stream("2.14.0")], "lastError": "Envoy rejected a listener"})),
+        insight("c", json!({"subscriptions": [closed], "lastError": "an old error"})),
+        resource(Kind::MeshService, "web", "east", json!({"selector": {"dataplaneTags": {"kuma.io/service": "web"}}})),
+    ];
+    app.store.preload(resources).await;
+    for (query, total, names) in [
+        ("status=online", 2, "ab"),
+        ("status=offline&size=1&offset=1", 2, "d"),
+        ("status=failing", 1, "b"),
+        ("service=web", 3, "acd"),
+        ("meshService=web", 2, "ad"),
+        ("meshService=web&status=online", 1, "a"),
+        ("zoneProxy=true", 0, ""),
+        ("meshGateway=edge", 0, ""),
+    ] {
+        let page = app.get(&format!("/meshes/default/dataplanes/_overview?{query}")).await.json();
+        let listed: String = page["items"].as_array().unwrap().iter().map(|item| item["name"].as_str().unwrap()).collect();
+        assert_eq!((page["total"].as_u64(), listed.as_str()), (Some(total), names), "{query}");
+    }
+    assert_eq!(app.get("/meshes/default/dataplanes/_overview?status=asleep").await.status, 400);
+    assert_eq!(app.get("/meshes/default/dataplanes/_overview?meshService=gone").await.status, 404);
+    assert_eq!(app.get("/dataplanes/_overview?meshService=web").await.status, 400);
+
+    let counts = app.get("/mesh-insights/default").await.json();
+    let [online, offline] = [json!({"total": 2, "online": 2}), json!({"total": 1, "offline": 1})];
+    assert_eq!(counts["dpVersions"]["kumaDp"], json!({"2.14.0": online, "2.13.0": offline, "unknown": offline}));
+    assert_eq!(counts["mTLS"]["issuedBackends"], json!({"ca": {"total": 1, "online": 1}}));
+}
