@@ -214,6 +214,11 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 	cargo build --release --locked -p ikada-cp -p ikada-bench
 	@$(TARGET)/release/bench-policies $(ARGS)
 
+.PHONY: bench-envoy
+bench-envoy: setup ## Measure a real Envoy's memory and time to ready with 1,000 services and with 20. Options in ARGS, e.g. ARGS="--concurrency 8".
+	cargo build --release --locked $(PROGRAMS) -p ikada-bench
+	@$(TARGET)/release/bench-parts envoy $(ARGS)
+
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.
 	cargo build --release --locked -p ikada-cp -p ikada-bench
