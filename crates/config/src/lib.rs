@@ -199,6 +199,8 @@ pub struct Config {
     pub spire_socket: String,
     /// Port of the outbounds of legacy services under transparent proxying.
     pub service_vip_port: u32,
+    /// `experimental.autoReachableServices`.
+    pub auto_reachable_services: bool,
     /// `xdsServer.generationBudget.bytes`.
     pub generation_bytes: usize,
     /// `xdsServer.generationBudget.steps`.
@@ -401,6 +403,7 @@ impl Config {
             generation_bytes: v.number("xdsServer.generationBudget.bytes")?,
             generation_steps: v.number("xdsServer.generationBudget.steps")?,
             service_vip_port: u32::from(v.number::<u16>("dnsServer.serviceVipPort")?),
+            auto_reachable_services: v.flag("experimental.autoReachableServices"),
             access: access(&v),
             access_control: AccessControl::read(&mut v)?,
             legacy_cidr: v.text("dnsServer.CIDR"),

@@ -93,6 +93,8 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
         dp(c, |dp| dp.zone_token_issuer = v == true);
     }),
     ("dpServer.authn.zoneProxy.zoneToken.validator.useSecrets", Merge::Off, |c, v| c.zone_proxies.token_keys.secrets = v == true),
+    // A proxy must not gain and lose services as it moves between nodes, and having all of them is the safe side.
+    ("experimental.autoReachableServices", Merge::Off, |c, v| c.auto_reachable_services = v == true),
     (KDS_AUTH, Merge::FirstOf(&["zoneToken"]), |c, _| kds(c, |kds| kds.requires_token = true)),
     (EXEMPT_ZONES, Merge::Exemptions, |c, v| kds(c, |kds| kds.exemptions = exemptions(v))),
     ("multizone.global.kds.auth.zoneToken.enableIssuer", Merge::Off, |c, v| c.multizone.zone_token_issuer &= v == true),

@@ -243,7 +243,10 @@ impl Node {
             self.agreement.refresh();
             self.tracker.spawn(tasks.named("settings of the cluster", self.agreement.clone().run(self.stop.clone())));
             let proxies = proxies.clone();
-            self.agreement.follow(move |config| proxies.require(config));
+            self.agreement.follow(move |config| {
+                proxies.require(config);
+                proxies.derive_reachable_services(config.auto_reachable_services);
+            });
             diagnostics.agreed(self.agreement.clone());
         }
         // Proxies have their own share: clients of the API cannot take it from them, nor they from an operator.
@@ -435,6 +438,7 @@ impl Node {
             spire_socket: c.spire_socket.clone(),
             control_plane_ports: c.locally_trusting_ports(),
             service_vip_port: c.service_vip_port,
+            auto_reachable_services: c.auto_reachable_services,
             budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
         };

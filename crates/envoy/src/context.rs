@@ -68,6 +68,8 @@ pub struct Settings {
     pub budget: Limits,
     /// Ports on which a control plane trusts local callers. A sidecar that forwards to one of them never uses a local source address.
     pub control_plane_ports: Vec<u32>,
+    /// `experimental.autoReachableServices`: a transparent proxy without lists gets only the services that it may be allowed to call.
+    pub auto_reachable_services: bool,
 }
 
 impl Settings {
@@ -90,6 +92,7 @@ impl Default for Settings {
             control_plane_ports: Vec::new(),
             spire_socket: "/tmp/spire-agent/public/api.sock".into(),
             budget: Limits::PROXY,
+            auto_reachable_services: false,
         }
     }
 }

@@ -52,7 +52,7 @@ pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};
 pub use memo::{
     Memo,
-    reach::{Reach, Read, Reads},
+    reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
 pub use policies::{POLICIES, Policy, legacy::kinds as legacy_kinds, proxy_patch::apply_modifications};

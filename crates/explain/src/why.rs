@@ -227,6 +227,13 @@ impl Investigation<'_> {
         };
     }
 
+    /// Whether the client would have a listener for the service without `experimental.autoReachableServices`.
+    fn is_left_out_by_permissions(&self) -> bool {
+        let Some(Ok(resources)) = self.zone.with_all_services().map(|zone| zone.generate(self.client)) else { return false };
+        let unpruned = Investigation { resources: &resources, others: RefCell::default(), ..*self };
+        unpruned.outbounds().next().is_some()
+    }
+
     /// The permission is still of interest, because it is what the user needs next.
     fn without_outbound(&self) -> Result<CallPath, WhyError> {
         let Question { mesh, service, port, .. } = self.question;
@@ -238,6 +245,11 @@ impl Investigation<'_> {
         let exists = resources.flat_map(|r| ports(r)).any(|(number, _)| port.is_none_or(|port| port == number));
         if permissions.is_empty() && !exists {
             return Err(WhyError::NoService { mesh: mesh.clone(), name: service.clone(), port: *port });
+        }
+        if self.is_left_out_by_permissions() {
+            let denial = permissions.first().map_or("No permission allows the client.", |decision| decision.reason.as_str());
+            let reason = format!("{denial} With experimental.autoReachableServices, the client gets a listener for the service once it is allowed.");
+            return Ok(CallPath { verdict: Verdict::Denied, permissions, ..unreachable(service.clone(), &reason) });
         }
         let reason = match self.client.view::<Dataplane>() {
             Some(dataplane) if dataplane.is_builtin_gateway() => "No route of the gateway leads to the service.",

@@ -8,7 +8,10 @@ use ikada_model::{
     kind::kds,
     labels::{DISPLAY_NAME, ORIGIN},
 };
-use ikada_policy::identity::{Selected, shown_identity};
+use ikada_policy::{
+    identity::{Selected, shown_identity},
+    reachable::certificate_names,
+};
 use ikada_world::{World, record::ResourceRecordV1};
 use serde_json::Value;
 use std::{
@@ -145,6 +148,12 @@ impl Zone {
         Zone { world: settle(self.world, &self.settings.zone), ..self }
     }
 
+    /// The same zone without `experimental.autoReachableServices`, if that is on.
+    pub(crate) fn with_all_services(&self) -> Option<Zone> {
+        let settings = Settings { auto_reachable_services: false, ..self.settings.clone() };
+        self.settings.auto_reachable_services.then(|| Zone { world: self.world.clone(), settings, memo: Memo::default() })
+    }
+
     /// The zone's own proxies: the Dataplanes of the meshes that `wanted` accepts, then its ingresses and egresses.
     pub(crate) fn proxies<'a>(&'a self, wanted: impl Fn(&str) -> bool + 'a) -> impl Iterator<Item = &'a Arc<Resource>> {
         let is_own = |r: &&Arc<Resource>| r.spec.value()["zone"].as_str().is_none_or(|zone| zone == self.name());
@@ -178,11 +187,7 @@ impl Zone {
         let Some((mesh, dataplane)) = mesh.zip(proxy.view::<Dataplane>()) else { return Vec::new() };
         match shown_identity(&self.world, mesh, proxy, self.name(), true) {
             Selected::Identity(identity, terms) => terms.spec.spiffe_id(identity, proxy, self.name()).into_iter().collect(),
-            _ if mesh.mtls_enabled() => {
-                let services = dataplane.identities(&proxy.labels).into_iter().map(|service| format!("spiffe://{}/{service}", proxy.mesh()));
-                let tags = dataplane.tag_set().into_iter().flat_map(|(tag, values)| values.into_iter().map(move |v| format!("kuma://{tag}/{v}")));
-                services.chain(tags).collect()
-            }
+            _ if mesh.mtls_enabled() => certificate_names(proxy, dataplane),
             _ => Vec::new(),
         }
     }

@@ -1,6 +1,6 @@
 //! Which proxies a fact is true of.
 
-use ikada_envoy::Read;
+use ikada_envoy::{Client, Read};
 use ikada_model::{Kind, ProxyKind, Tags};
 use std::{
     collections::{BTreeSet, HashMap},
@@ -46,6 +46,8 @@ pub(crate) enum About {
     Labels,
     /// Tags of an inbound.
     Tags,
+    /// The permissions. It has no tags, so all such reads of a mesh are found together.
+    Permissions,
 }
 
 /// Selectors are found by their first pair, those without any by none.
@@ -67,11 +69,13 @@ pub(crate) struct Index {
 }
 
 fn selector(fact: &Fact) -> Option<(Anchor, &Tags)> {
+    static NO_TAGS: Tags = Tags::new();
     let Fact::Read(mesh, read) = fact else { return None };
     let (about, tags) = match read {
         Read::Labelled(kind, tags) => (About::Destination(*kind), tags),
         Read::DataplaneLabels(tags) => (About::Labels, tags),
         Read::DataplaneTags(tags) => (About::Tags, tags),
+        Read::Permitted(_) => (About::Permissions, &NO_TAGS),
         _ => return None,
     };
     let first = tags.iter().next().map(|(k, v)| (k.clone(), v.clone()));
@@ -152,6 +156,16 @@ impl Index {
             .filter_map(|id| self.entries.get(*id as usize))
             .filter(move |e| e.fact.as_ref().and_then(|f| selector(f)).is_some_and(|(_, s)| s.iter().all(|(k, v)| tags.get(k) == Some(v))))
             .flat_map(|e| e.proxies.iter().copied())
+    }
+
+    /// The clients of a mesh whose reachable services are derived from the permissions, each with its proxies.
+    pub(crate) fn permitted<'a>(&'a self, mesh: &Arc<str>) -> impl Iterator<Item = (&'a Client, &'a BTreeSet<Slot>)> + use<'a> {
+        let ids = self.selectors.get(&(mesh.clone(), About::Permissions, None)).into_iter().flatten();
+        ids.filter_map(move |id| {
+            let entry = self.entries.get(*id as usize)?;
+            let Fact::Read(_, Read::Permitted(client)) = entry.fact.as_deref()? else { return None };
+            Some((&**client, &entry.proxies))
+        })
     }
 
     /// Facts that are true of somebody.

@@ -12,6 +12,7 @@ mod index;
 mod legacy;
 mod mesh;
 mod mesh_gates;
+mod permitted;
 mod policy;
 mod proxy;
 mod zones;
@@ -20,6 +21,7 @@ pub use proxy::{Outcome, has_only_endpoints};
 
 use ikada_envoy::Policy;
 use ikada_model::{Key, Kind, ProxyId, Resource};
+use ikada_policy::reachable::Graph;
 use ikada_world::{Change, World};
 use index::{Fact, FactId, Index, Slot};
 use policy::Policies;
@@ -38,6 +40,8 @@ pub struct Planner {
     index: Index,
     /// `None` while there are no proxies: reading a hundred thousand policies takes several times the memory of their text.
     policies: Option<Policies>,
+    /// Of the meshes in which some proxy's reachable services are derived from the permissions.
+    graphs: HashMap<Arc<str>, Graph>,
 }
 
 /// A proxy that was generated.
@@ -68,7 +72,15 @@ struct Wake<'a> {
 impl Planner {
     /// Nobody is connected yet.
     pub fn new(world: Arc<World>) -> Planner {
-        Planner { world, slots: HashMap::new(), proxies: Vec::new(), free: Vec::new(), index: Index::default(), policies: None }
+        Planner {
+            world,
+            slots: HashMap::new(),
+            proxies: Vec::new(),
+            free: Vec::new(),
+            index: Index::default(),
+            policies: None,
+            graphs: HashMap::new(),
+        }
     }
 
     /// The world up to which changes have been planned: generations have to use it.
@@ -109,6 +121,7 @@ impl Planner {
         if new {
             self.index.set(slot, &mut known.facts, proxy::facts(&basis, id, outcome));
             known.basis = basis;
+            self.follow_permissions(&id.mesh);
         }
         new
     }
@@ -129,17 +142,19 @@ impl Planner {
         if self.slots.is_empty() {
             // Nobody is concerned, and nothing need be read.
             self.policies = None;
+            self.graphs.clear();
             return Vec::new();
         }
         let changes = self.world.changes_since(&before);
         for change in &changes.policy {
             self.policies.iter_mut().for_each(|p| p.add(change));
         }
+        let mut permitted = self.permitted(&changes);
         let mut woken = Vec::new();
         let mut seen: BTreeSet<&Key> = BTreeSet::new();
         for (i, change) in changes.policy.iter().chain(&changes.status).enumerate() {
             let Some(key) = change.key() else { continue };
-            let mut wake = Wake { before: &before, after: &self.world, slots: BTreeSet::new() };
+            let mut wake = Wake { before: &before, after: &self.world, slots: permitted.remove(key).unwrap_or_default() };
             if key.kind.descriptor().is_destination() {
                 // It has a part of its status in the other map, and is looked at as a whole.
                 if seen.insert(key) {
@@ -158,6 +173,7 @@ impl Planner {
                 woken.push((key.clone(), self.ids(&wake)));
             }
         }
+        woken.extend(permitted.into_iter().map(|(key, slots)| (key, self.ids(&Wake { before: &before, after: &self.world, slots }))));
         for change in &changes.policy {
             self.policies.iter_mut().for_each(|p| p.remove(change));
         }

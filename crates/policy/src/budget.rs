@@ -154,6 +154,14 @@ pub(crate) fn separately<T>(kind: Option<Kind>, work: impl FnOnce() -> T) -> T {
         .unwrap_or_else(|exceeded| resume_unwind(Box::new(Exceeded { kinds: kind.into_iter().collect(), ..exceeded })))
 }
 
+/// Does work that is about a whole mesh and not one proxy. Nothing is charged, so it may hold a lock.
+pub(crate) fn unmetered<T>(work: impl FnOnce() -> T) -> T {
+    let outer = METER.replace(None);
+    let result = work();
+    METER.set(outer);
+    result
+}
+
 /// Attributes what `work` is charged to the policies of a kind.
 pub fn for_kind<T>(kind: Kind, work: impl FnOnce() -> T) -> T {
     let outer = with_meter(|meter| meter.kind.replace(kind)).flatten();

@@ -19,6 +19,7 @@ pub mod no_effect;
 pub mod order;
 pub mod permission;
 pub mod provenance;
+pub mod reachable;
 pub mod resource;
 pub mod rules;
 pub mod select;

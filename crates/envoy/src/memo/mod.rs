@@ -6,6 +6,7 @@
 //! happened, nobody looks at it again.
 
 mod clock;
+mod graphs;
 pub(crate) mod inputs;
 pub(crate) mod reach;
 mod slots;
@@ -54,6 +55,7 @@ pub struct Memo {
     clock: RwLock<Clock>,
     /// One table for each type of keys, by the hash of its type. They are found without a lock.
     tables: [Table; 32],
+    pub(crate) graphs: graphs::Graphs,
 }
 
 /// The place of a table, and of the next one with the same hash.

@@ -53,6 +53,21 @@ pub enum Read {
     Permissions,
     /// A Secret by name.
     Secret(Arc<str>),
+    /// Which services the permissions leave to this client.
+    Permitted(Arc<Client>),
+}
+
+/// A proxy whose reachable services are derived from the permissions.
+#[derive(Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Client {
+    /// The zone of its control plane.
+    pub zone: String,
+    /// The names in its certificate.
+    pub names: Vec<String>,
+    /// Whether the permissions choose its legacy services.
+    pub for_legacy: bool,
+    /// Whether they choose its MeshServices and other destination resources.
+    pub for_resources: bool,
 }
 
 /// Looks, of which most were left by what many proxies share: they are put together when somebody asks.

@@ -4,7 +4,11 @@ use crate::{
     context::{GenerateError, Generated, type_urls},
     destination::{Destination, endpoints::PLACEHOLDER_PORT, service_kind, virtual_services},
     memo::{MANY, Remembered, reach::Read},
-    parts::{dynamic_config::DynamicConfig, outbound::Outbound},
+    parts::{
+        dynamic_config::DynamicConfig,
+        outbound::Outbound,
+        permitted::{Permissions, Permitted},
+    },
     view::{MeshView, ProxyView},
     wire::{
         encode::pack,
@@ -196,7 +200,9 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
     let none = TransparentProxying::default();
     let reach = proxy.dataplane.networking.transparent_proxying.as_ref().unwrap_or(&none);
     let own = own_ports(proxy);
-    read_virtual(proxy, reach);
+    let permissions = Permissions::of(proxy, reach);
+    let permitted = permissions.as_ref().map(Permissions::services);
+    let reads_each = read_virtual(proxy, reach, permitted.as_ref());
     let mut add = |ip: IpAddr, address: &str, port: u32, (destination, protocol): (Arc<Destination>, _), tags: Arc<Tags>, names: &[String]| {
         if port == 0 || port > 65535 || own.contains(&(ip, port)) {
             return;
@@ -210,12 +216,15 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
     };
     let no_tags = Arc::<Tags>::default();
     for service in virtual_services::of_mesh(proxy).named(reach) {
+        if permitted.as_ref().is_some_and(|permitted| !permitted.keeps(&service.resource)) {
+            continue;
+        }
         for (ip, address, port, destination) in &service.ports {
             budget::steps(reach.reachable_backends.as_ref().map_or(0, |backends| backends.refs.len() / 8));
             if !reach.reaches(proxy.mesh.mesh_services.mode, &service.resource, *port) {
                 continue;
             }
-            if reach.reachable_backends.is_some() {
+            if reach.reachable_backends.is_some() || reads_each {
                 proxy.world.reader.found(&service.resource);
             }
             add(*ip, address, *port, (destination.clone(), None), no_tags.clone(), &service.names);
@@ -225,7 +234,10 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
         // A proxy that binds its outbounds cannot take the real address of an ExternalService.
         let binds = proxy.context.metadata.has_feature("feature-bind-outbounds");
         for address in legacy_vips(proxy).iter().filter(|address| address.is_virtual || !binds) {
-            let is_reachable = |service: &String| reach.reachable_services.is_empty() || reach.reachable_services.contains(service);
+            let is_reachable = |service: &String| match &permitted {
+                Some(permitted) => permitted.keeps_legacy(service),
+                None => reach.reachable_services.is_empty() || reach.reachable_services.contains(service),
+            };
             for (port, tags) in address.ports.iter().filter(|(_, tags)| tags.get(TAG_SERVICE).is_some_and(is_reachable)) {
                 add(address.ip, &address.ip.to_string(), *port, Destination::legacy_traced(proxy, tags.clone()), tags.clone(), &address.names);
             }
@@ -234,21 +246,34 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
     (out, domains)
 }
 
-/// Leaves the traces of [`virtual_outbounds`]: of lists what they name, without one everything.
-fn read_virtual(proxy: &ProxyView<'_>, reach: &TransparentProxying) {
+/// Leaves the traces of [`virtual_outbounds`]: of lists what they name, without one everything. Returns whether it has recorded the permitted
+/// services one by one instead.
+fn read_virtual(proxy: &ProxyView<'_>, reach: &TransparentProxying, permitted: Option<&Permitted<'_>>) -> bool {
     let (reader, mode) = (&proxy.world.reader, proxy.mesh.mesh_services.mode);
     reader.read(Read::VirtualAddresses);
+    let few = permitted.and_then(Permitted::few);
+    let reads_each = few.is_some();
+    for (kind, name) in few.into_iter().flatten() {
+        match kind {
+            Some(kind) => reader.read(Read::Destination(kind, name.into())),
+            None => {
+                reader.read(Read::Address(name.into()));
+                reader.service(name);
+            }
+        }
+    }
     match &reach.reachable_backends {
         Some(backends) => {
             for r in &backends.refs {
                 service_kind(&r.kind).into_iter().for_each(|kind| reader.destination(kind, &r.name, &r.labels));
             }
         }
+        None if reads_each => {}
         None if reach.reachable_services.is_empty() && mode != MeshServicesMode::ReachableBackends => reader.read(Read::EveryMeshService),
         None => {}
     }
-    if mode == MeshServicesMode::Exclusive {
-        return;
+    if mode == MeshServicesMode::Exclusive || reads_each {
+        return reads_each;
     }
     if reach.reachable_services.is_empty() {
         reader.read(Read::EveryAddress);
@@ -257,6 +282,7 @@ fn read_virtual(proxy: &ProxyView<'_>, reach: &TransparentProxying) {
         reader.read(Read::Address(service.as_str().into()));
         reader.service(service);
     }
+    false
 }
 
 /// Addresses and ports of the proxy's own inbounds, on its side and the workload's.

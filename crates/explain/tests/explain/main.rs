@@ -2,6 +2,7 @@
 
 mod effective;
 mod impact;
+mod reachable;
 mod why;
 
 use ikada_controllers::{ServiceOptions, settle};

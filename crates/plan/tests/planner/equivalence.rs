@@ -51,11 +51,15 @@ fn policy_kinds() -> impl Iterator<Item = ikada_model::Kind> {
 }
 
 /// One world and its changes, up to `steps`.
-fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
+fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<String, Precision>) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut node = Node::new();
     let beginning = Random(&mut rng).beginning();
     node.apply(beginning);
+    node.settings.auto_reachable_services = is_automatic;
+    if is_automatic {
+        node.apply(Random(&mut rng).permitted_beginning());
+    }
     for n in 0..PROXIES {
         let metadata = Random(&mut rng).metadata();
         node.connect(proxy(n), metadata);
@@ -79,7 +83,9 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
         node.settle();
     }
     let operation = |mut random: Random<'_>| {
-        if is_legacy && random.chance(30) {
+        if is_automatic && random.chance(60) {
+            random.permitted_operation()
+        } else if is_legacy && random.chance(30) {
             random.legacy_operation()
         } else if has_gateways && random.chance(40) {
             random.gateway_operation()
@@ -152,9 +158,10 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
             *(if configured { &mut p.in_vain } else { &mut p.failing }) += 1;
         }
         if let Some(difference) = node.difference() {
+            let test = if is_automatic { "automatic_services_equal" } else { "equals_full" };
             panic!(
                 "a proxy that should have been woken was not, after step {step} of seed {seed}:\n{difference}\n\
-                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-plan equals_full"
+                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-plan {test}"
             );
         }
     }
@@ -163,21 +170,33 @@ fn run(seed: u64, steps: u64, precision: &mut BTreeMap<String, Precision>) {
 #[test]
 fn incremental_equals_full() {
     let first = number("IKADA_SEED").unwrap_or(0);
-    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS));
+    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS), false);
+}
+
+#[test]
+fn automatic_services_equal_a_full_generation() {
+    let first = number("IKADA_SEED").unwrap_or(0);
+    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 2), true);
+}
+
+#[test]
+#[ignore = "soak"]
+fn many_seeds_with_automatic_services() {
+    compare(0..MANY_SEEDS, true);
 }
 
 #[test]
 #[ignore = "soak"]
 fn many_seeds_exercise_every_kind_of_policy() {
-    compare(0..MANY_SEEDS);
+    compare(0..MANY_SEEDS, false);
 }
 
-fn compare(seeds: std::ops::Range<u64>) {
+fn compare(seeds: std::ops::Range<u64>, is_automatic: bool) {
     let steps = number("IKADA_STEPS").unwrap_or(STEPS);
-    let many = seeds.end - seeds.start >= MANY_SEEDS;
+    let many = !is_automatic && seeds.end - seeds.start >= MANY_SEEDS;
     let mut precision = BTreeMap::new();
     for seed in seeds {
-        run(seed, steps, &mut precision);
+        run(seed, steps, is_automatic, &mut precision);
     }
     let row = |what: &str, c: [u64; 5]| println!("{what:<24} {:>8} {:>8} {:>8} {:>8} {:>10}", c[0], c[1], c[2], c[3], c[4]);
     println!("{:<24} {:>8} {:>8} {:>8} {:>8} {:>10}", "change", "changes", "wakes", "in vain", "failing", "endpoints");

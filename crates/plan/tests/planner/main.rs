@@ -6,5 +6,6 @@ mod equivalence;
 mod gateways;
 mod legacy;
 mod node;
+mod permitted;
 mod random;
 mod zones;

@@ -27,7 +27,7 @@ impl Random<'_> {
     pub fn mesh_name(&mut self) -> &'static str {
         if self.chance(85) { MESHES[0] } else { MESHES[1] }
     }
-    fn service(&mut self) -> &'static str {
+    pub fn service(&mut self) -> &'static str {
         self.one(&SERVICES)
     }
     pub fn several(&mut self, most: usize, make: impl Fn(&mut Self) -> Value) -> Vec<Value> {
@@ -164,7 +164,7 @@ impl Random<'_> {
         status.into()
     }
 
-    fn mesh_service(&mut self, mesh: &str, name: &str) -> Op {
+    pub fn mesh_service(&mut self, mesh: &str, name: &str) -> Op {
         let selector = match self.number(8) {
             6 | 7 => json!({"dataplaneLabels": {"matchLabels": self.selector()}}),
             0 => json!({"dataplaneRef": {"name": format!("d{}", self.number(PROXIES))}}),
@@ -310,7 +310,7 @@ impl Random<'_> {
         op
     }
 
-    fn policy_of(&mut self, kind: Kind, mesh: &str) -> Op {
+    pub fn policy_of(&mut self, kind: Kind, mesh: &str) -> Op {
         let name = if kind == Kind::MeshHTTPRoute { format!("r{}", self.number(3)) } else { format!("p{}", self.number(3)) };
         if self.chance(25) {
             return delete(kind, mesh, &name);

@@ -174,7 +174,8 @@ impl Proxies {
         if hosts != *before.hosts {
             let names = hosts.keys().chain(before.hosts.keys());
             let changed: BTreeSet<String> = names.filter(|n| hosts.get(*n) != before.hosts.get(*n)).cloned().collect();
-            self.configure.settings.store(Arc::new(Settings { hosts: Arc::new(hosts), ..(*before).clone() }));
+            let hosts = Arc::new(hosts);
+            self.configure.settings.rcu(|now| Settings { hosts: hosts.clone(), ..Settings::clone(now) });
             self.resolved(changed);
             self.health.wake_all();
         }

@@ -5,6 +5,7 @@ use crate::{
     configure::queue::{Changed, Priority, Queues},
     progress::changes::TRACE,
 };
+use ikada_envoy::Settings;
 use ikada_model::Key;
 use ikada_plan::{Outcome, Planner};
 use ikada_world::{Change, ChangeSet};
@@ -39,6 +40,14 @@ impl Proxies {
     pub(crate) fn mark(&self, ids: impl IntoIterator<Item = ProxyId>) {
         self.configure.inbox.lock().marked.extend(ids);
         self.configure.wake.notify_one();
+    }
+    /// Applies the cluster's value of `experimental.autoReachableServices`, and regenerates all proxies if it has changed.
+    pub fn derive_reachable_services(&self, enabled: bool) {
+        let settings = &self.configure.settings;
+        if settings.load().auto_reachable_services != enabled {
+            settings.rcu(|now| Settings { auto_reachable_services: enabled, ..Settings::clone(now) });
+            self.mark(self.all().iter().map(|proxy| proxy.id.clone()));
+        }
     }
     /// A proxy is not in the table any more.
     pub(crate) fn gone(&self, id: ProxyId) {

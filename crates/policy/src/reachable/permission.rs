@@ -1,0 +1,94 @@
+//! One MeshTrafficPermission or TrafficPermission, as items about the names in a client's certificate.
+//!
+//! An allowing item may match more clients than Envoy's filter does, and a denying item fewer.
+
+use crate::{
+    legacy::sources,
+    permission::denies,
+    spec::{PolicySpec, tags_of},
+};
+use ikada_model::{Dataplane, Kind, Resource, Tags, labels::TAG_SERVICE};
+use serde_json::Value;
+use std::sync::Arc;
+
+pub(super) const SPIFFE: &str = "spiffe://";
+pub(super) const TAG: &str = "kuma://";
+
+/// The names in the certificate that the mesh's CA issues to a Dataplane.
+pub fn certificate_names(resource: &Resource, dataplane: &Dataplane) -> Vec<String> {
+    let services = dataplane.identities(&resource.labels).into_iter().map(|service| format!("{SPIFFE}{}/{service}", resource.mesh()));
+    let tags = dataplane.tag_set().into_iter().flat_map(|(tag, values)| values.into_iter().map(move |value| format!("{TAG}{tag}/{value}")));
+    services.chain(tags).collect()
+}
+
+#[derive(Debug)]
+pub(super) enum Clients {
+    /// Those that have all these names. Without any names, that is every client.
+    Named(Vec<String>),
+    /// Those that have a name with this prefix.
+    Prefix(String),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Effect {
+    /// An item of `from`, or a source of a TrafficPermission. The last one that matches decides.
+    From { allows: bool },
+    /// An item of `rules`. Any denial wins.
+    Rule { allows: bool },
+}
+
+#[derive(Debug)]
+pub(super) struct Permission {
+    pub(super) source: Arc<Resource>,
+    pub(super) items: Vec<(Clients, Effect)>,
+    pub(super) has_rules: bool,
+    /// Whether it takes the decision away from TrafficPermissions.
+    pub(super) decides: bool,
+}
+
+impl Permission {
+    pub(super) fn new(source: &Arc<Resource>) -> Permission {
+        let (mesh, mut items) = (source.mesh(), Vec::new());
+        if source.kind() == Kind::TrafficPermission {
+            items.extend(sources(source).map(|tags| (with_tags(mesh, tags), Effect::From { allows: true })));
+        }
+        let spec = source.view::<PolicySpec>();
+        let has_rules = spec.is_some_and(|spec| !spec.rules.is_empty());
+        let mut decides = has_rules;
+        for item in spec.into_iter().flat_map(|spec| &spec.from) {
+            let Some(tags) = tags_of(&item.target_ref) else { continue };
+            let allows = !denies(&item.conf);
+            decides = true;
+            if allows || tags.values().all(|value| value != "*") {
+                items.push((with_tags(mesh, &tags), Effect::From { allows }));
+            }
+        }
+        for rule in spec.into_iter().flat_map(|spec| &spec.rules) {
+            let list = |field: &'static str| rule.default[field].as_array().into_iter().flatten();
+            let allowed = list("allow").chain(list("allowWithShadowDeny")).map(|item| by_id(item).unwrap_or(Clients::Named(Vec::new())));
+            items.extend(allowed.map(|clients| (clients, Effect::Rule { allows: true })));
+            items.extend(list("deny").filter(|item| denies_every_call(item)).filter_map(by_id).map(|c| (c, Effect::Rule { allows: false })));
+        }
+        Permission { source: source.clone(), items, has_rules, decides }
+    }
+}
+
+fn with_tags(mesh: &str, tags: &Tags) -> Clients {
+    let name = |(tag, value): (&String, &String)| if tag == TAG_SERVICE { format!("{SPIFFE}{mesh}/{value}") } else { format!("{TAG}{tag}/{value}") };
+    Clients::Named(tags.iter().filter(|(_, value)| *value != "*").map(name).collect())
+}
+
+/// The clients of an item of `rules`. Envoy joins a certificate's names with commas, so a value that has one is not about a single name.
+fn by_id(item: &Value) -> Option<Clients> {
+    let value = item["spiffeID"]["value"].as_str().filter(|value| value.starts_with(SPIFFE) && !value.contains(','))?.to_owned();
+    match item["spiffeID"]["type"].as_str()? {
+        "Exact" => Some(Clients::Named(vec![value])),
+        "Prefix" => Some(Clients::Prefix(value)),
+        _ => None,
+    }
+}
+
+/// A denial with any other condition, such as a path, leaves its client some calls.
+fn denies_every_call(item: &Value) -> bool {
+    item.as_object().is_some_and(|fields| fields.iter().all(|(field, value)| field == "spiffeID" || value.is_null()))
+}
