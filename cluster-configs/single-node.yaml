@@ -20,5 +20,8 @@ apiServer:
     anonymousAccess: none
 dpServer:
   port: 5678
+monitoringAssignmentServer:
+  # Prometheus discovers proxies here, without authentication. Because the API is closed, the default is this machine only.
+  interface: 127.0.0.1
 diagnostics:
   serverPort: 5680

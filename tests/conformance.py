@@ -120,6 +120,7 @@ def environment(case, api_port, dp_port, peer_port, data):
         KUMA_API_SERVER_HTTPS_ENABLED="false",
         KUMA_DP_SERVER_PORT=str(dp_port),
         KUMA_DIAGNOSTICS_SERVER_PORT="0",
+        KUMA_MONITORING_ASSIGNMENT_SERVER_PORT="0",
         KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT="0",
         IKADA_RAFT_LISTEN=f"127.0.0.1:{peer_port}",
         IKADA_RAFT_NEW_CLUSTER="true",

@@ -55,6 +55,7 @@ def control_plane(folder: Path) -> Iterator[str]:
         "API_SERVER_READ_HEADER_TIMEOUT": "60s",
         "DP_SERVER_PORT": free_port(),
         "DIAGNOSTICS_SERVER_PORT": free_port(),
+        "MONITORING_ASSIGNMENT_SERVER_PORT": free_port(),
         "RAFT_LISTEN": f"127.0.0.1:{free_port()}",
     }
     env = os.environ | {f"IKADA_{name}": str(value) for name, value in settings.items()}

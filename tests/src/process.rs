@@ -118,6 +118,8 @@ pub struct ControlPlane {
     pub dp_port: u16,
     /// Diagnostics.
     pub diagnostics_port: u16,
+    /// MADS and HTTP service discovery.
+    pub mads_port: u16,
     /// Peers.
     pub peer_port: u16,
     dir: PathBuf,
@@ -135,11 +137,13 @@ impl ControlPlane {
     /// Starts it and does not wait.
     pub fn launch(dir: &Path, env: &[(&str, &str)], args: &[&str]) -> Result<ControlPlane> {
         let (http, dp_port, diagnostics_port, peer_port) = (free_port()?, free_port()?, free_port()?, free_port()?);
+        let mads_port = free_port()?;
         let mut all: Vec<(String, String)> = vec![
             ("KUMA_API_SERVER_HTTP_PORT".into(), http.to_string()),
             ("KUMA_API_SERVER_HTTPS_ENABLED".into(), "false".into()),
             ("KUMA_DP_SERVER_PORT".into(), dp_port.to_string()),
             ("KUMA_DIAGNOSTICS_SERVER_PORT".into(), diagnostics_port.to_string()),
+            ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT".into(), mads_port.to_string()),
             ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT".into(), "0".into()),
             ("IKADA_RAFT_LISTEN".into(), format!("127.0.0.1:{peer_port}")),
             ("IKADA_RAFT_NEW_CLUSTER".into(), "true".into()),
@@ -149,7 +153,7 @@ impl ControlPlane {
         let args: Vec<String> = args.iter().map(|a| (*a).to_owned()).collect();
         let process = Self::spawn(dir, &all, &args)?;
         let api = Api::new(http)?;
-        Ok(ControlPlane { process, api, dp_port, diagnostics_port, peer_port, dir: dir.to_path_buf(), env: all, args })
+        Ok(ControlPlane { process, api, dp_port, diagnostics_port, mads_port, peer_port, dir: dir.to_path_buf(), env: all, args })
     }
     fn spawn(dir: &Path, env: &[(String, String)], args: &[String]) -> Result<Process> {
         let mut command = Command::new(program("ikada-cp")?);

@@ -48,6 +48,17 @@ impl Config {
         open
     }
 
+    /// The stored bindings are not known here, so only the default binding counts.
+    fn is_closed_by_roles(&self) -> bool {
+        let anonymous = User::anonymous();
+        self.access_control.uses_rbac && !self.access_control.rbac.default_groups.iter().any(|g| anonymous.groups.contains(g))
+    }
+
+    /// Whether the API shows resources to callers without a credential.
+    pub(crate) fn allows_anonymous_reads(&self) -> bool {
+        matches!(self.api.anonymous_access, AnonymousAccess::Read | AnonymousAccess::Write) && !self.is_closed_by_roles()
+    }
+
     fn open_api(&self) -> Option<OpenPort> {
         let (api, access) = (&self.api, &self.access);
         let https = api.https.filter(|_| !api.tls_rules.requires_client_certificate());
@@ -55,11 +66,8 @@ impl Config {
         let anonymous = User::anonymous();
         let issues_tokens =
             [&access.generate_dp_token, &access.generate_user_token, &access.generate_zone_token].iter().any(|a| a.contains(&anonymous));
-        // The stored bindings are not known here, so only the default binding counts.
-        let is_closed_by_roles =
-            self.access_control.uses_rbac && !self.access_control.rbac.default_groups.iter().any(|g| anonymous.groups.contains(g));
         let what = match api.anonymous_access {
-            _ if is_closed_by_roles => return None,
+            _ if self.is_closed_by_roles() => return None,
             AnonymousAccess::Write if !api.read_only => "change meshes, policies and trusted CAs",
             AnonymousAccess::Write if issues_tokens => "generate tokens",
             AnonymousAccess::Write | AnonymousAccess::Read if access.admin_resources.contains(&anonymous) => "read Secrets",

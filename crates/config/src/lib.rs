@@ -8,6 +8,7 @@ mod backup;
 mod encryption;
 mod exposure;
 mod load;
+mod mads;
 mod multizone;
 mod networks;
 mod replication;
@@ -21,6 +22,7 @@ mod zone_proxies;
 pub use access::AccessControl;
 pub use backup::Backup;
 pub use exposure::OpenPort;
+pub use mads::Mads;
 pub use multizone::{KdsServer, Multizone};
 pub use networks::{DebugEndpoints, Network};
 pub use replication::Replication;
@@ -171,6 +173,8 @@ pub struct Config {
     pub api: ApiServer,
     /// DP server; `None` on a global.
     pub dp: Option<DpServer>,
+    /// Service discovery for Prometheus; `None` = off.
+    pub mads: Option<Mads>,
     /// Diagnostics; `None` = off.
     pub diagnostics: Option<SocketAddr>,
     /// TLS of that port; `None` = plain.
@@ -376,7 +380,7 @@ impl Config {
             idle_timeout: v.duration("metrics.dataplane.idleTimeout")?,
             cleanup_age: v.duration("runtime.universal.dataplaneCleanupAge")?,
         };
-        let config = Config {
+        let mut config = Config {
             data_dir: v.text("raft.dataDir").into(),
             raft: replication::replication(&v)?,
             mode,
@@ -387,6 +391,7 @@ impl Config {
             tls_names: tls_names(&v)?,
             api,
             dp,
+            mads: None,
             diagnostics,
             diagnostics_tls: DiagnosticsTls::read(&mut v)?,
             debug: networks::DebugEndpoints::read(&v)?,
@@ -424,6 +429,7 @@ impl Config {
             disable_origin_label_validation: v.flag("multizone.zone.disableOriginLabelValidation"),
             settings: v.tree(),
         };
+        config.mads = Mads::read(&mut v, &config)?;
         Ok((config, v.warnings))
     }
 

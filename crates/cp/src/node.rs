@@ -4,6 +4,7 @@ mod access;
 mod defaults;
 mod gui;
 mod identity;
+mod mads;
 mod outside;
 mod tasks;
 #[cfg(test)]
@@ -356,6 +357,9 @@ impl Node {
             let served = listen::serve(l, o, handler, self.stop.clone());
             self.tracker.spawn(tasks.named("listener dp-server", shown(Some(identity), self.stop.clone(), served)));
         }
+        let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
+        let mads_tls = self.serve_mads(listeners.mads, outside, diagnostics, open.clone())?;
+        checks.servers.lock().extend(mads_tls.map(|identity| ("the MADS server", identity)));
         let caught_up = cluster::waiting("waiting for the cluster", self.caught_up(diagnostics));
         if self.starting(caught_up, signals).await?.is_none() {
             return Ok(());
@@ -387,7 +391,7 @@ impl Node {
         let grace = c.raft.settings.derived().worst_failover;
         self.tracker.spawn(tasks.named("readiness", cluster::watch(self.store.clone(), diagnostics.readiness.clone(), grace, self.stop.clone())));
         diagnostics.readiness.send_replace(Readiness::default());
-        self.announce();
+        self.announce(mads);
         sd_notify::notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status("serving")]).ok();
 
         let end = tokio::select! {
@@ -408,7 +412,7 @@ impl Node {
         end
     }
 
-    fn announce(&self) {
+    fn announce(&self, mads: Option<SocketAddr>) {
         let c = &self.config;
         let text = |a: Option<SocketAddr>| a.map_or_else(|| "off".to_owned(), |a| a.to_string());
         tracing::info!(
@@ -417,6 +421,7 @@ impl Node {
             api = text(c.api.http),
             api_tls = text(c.api.https),
             dp_server = text(c.dp.as_ref().map(|d| d.address)),
+            mads = text(mads),
             diagnostics = text(c.diagnostics),
             data = %absolute(&c.data_dir).display(),
             "serving"

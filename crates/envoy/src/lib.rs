@@ -16,6 +16,7 @@
 //! - `memo`: caches results that proxies share, and tracks the inputs of each.
 //! - `wire`: builds and encodes Envoy's messages.
 //! - `ports`: lists the inbounds and outbounds of a proxy and the confs that apply to each, for people.
+//! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
 //! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy that is being written.
 
@@ -35,6 +36,7 @@ pub mod native;
 mod parts;
 mod policies;
 pub mod ports;
+pub mod scrape;
 mod sidecar;
 pub mod trial;
 mod versions;

@@ -27,7 +27,8 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const UNCHANGED: &str = "Nothing was changed.";
-const PORTS: [&str; 7] = [
+const PORTS: [&str; 8] = [
+    "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT",
     "KUMA_DP_SERVER_PORT",
     "KUMA_DIAGNOSTICS_SERVER_PORT",
     "KUMA_API_SERVER_HTTP_PORT",

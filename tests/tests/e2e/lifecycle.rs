@@ -18,6 +18,7 @@ fn command(data: &Path, ports: [u16; 3]) -> Command {
         .env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
         .env("KUMA_DP_SERVER_PORT", ports[1].to_string())
         .env("KUMA_DIAGNOSTICS_SERVER_PORT", ports[2].to_string())
+        .env("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT", "0")
         .env("IKADA_RAFT_LISTEN", format!("127.0.0.1:{}", free_port().unwrap()));
     c
 }

@@ -29,6 +29,7 @@ pub(super) struct Listeners {
     pub dp: Option<TcpListener>,
     pub kds: Option<TcpListener>,
     pub diagnostics: Option<TcpListener>,
+    pub mads: Option<TcpListener>,
 }
 
 /// Globals that share a machine and name no port for zones started before there was one, and still have to.
@@ -54,6 +55,7 @@ impl Listeners {
             dp: one(c.dp.as_ref().map(|d| d.address), "DP server", "KUMA_DP_SERVER_PORT")?,
             kds: bind_kds(c.multizone.server.as_ref().map(|s| s.address), USUAL_KDS_PORT)?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,
+            mads: super::mads::bind(c.mads.as_ref())?,
         })
     }
 }
@@ -124,6 +126,7 @@ impl Certificates {
             c.dp.as_ref().is_some_and(|dp| dp.tls.is_none()),
             c.multizone.server.as_ref().is_some_and(|s| s.tls_rules.is_some() && s.tls.is_none()),
             c.diagnostics_tls.as_ref().is_some_and(|d| d.files.is_none()),
+            c.mads.as_ref().is_some_and(|mads| mads.tls_rules.is_some() && mads.tls.is_none()),
         ];
         if self.general.is_some() || !without.contains(&true) {
             return Ok(None);

@@ -29,7 +29,7 @@ async fn with_node(data: &Path, more: &[(&str, &str)], test: impl AsyncFnOnce(u1
         ("KUMA_DP_SERVER_PORT".to_owned(), free_port()?.to_string()),
         ("IKADA_RAFT_LISTEN".to_owned(), format!("127.0.0.1:{}", free_port()?)),
     ];
-    let off = [("KUMA_API_SERVER_HTTPS_ENABLED", "false"), ("KUMA_DIAGNOSTICS_SERVER_PORT", "0")];
+    let off = [("KUMA_API_SERVER_HTTPS_ENABLED", "false"), ("KUMA_DIAGNOSTICS_SERVER_PORT", "0"), ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT", "0")];
     env.extend(off.iter().chain(more).map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     let (args, stop) = (RunArgs::parse_from(["run", "--data-dir", data.to_str().unwrap()]), CancellationToken::new());
     let client = async {

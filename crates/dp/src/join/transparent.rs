@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 pub const CONFIG: &str = "/etc/ikada/redirect.yaml";
 const FIREWALL: (&str, &str) = ("ikada-dp-firewall.service", include_str!("../../../../deploy/systemd/ikada-dp-firewall.service"));
 const DNS: (&str, &str) = ("ikada-dp-dns.service", include_str!("../../../../deploy/systemd/ikada-dp-dns.service"));
-const CONTROL_PLANE_PORTS: [&str; 6] = ["5678", "5680", "5681", "5682", "5685", "5690"];
+const CONTROL_PLANE_PORTS: [&str; 7] = ["5676", "5678", "5680", "5681", "5682", "5685", "5690"];
 
 /// The port in a line of sshd's configuration, or of its socket unit.
 fn listening_port(line: &str) -> Option<u16> {

@@ -15,7 +15,9 @@ use envoy_types::pb::envoy::config::{
     listener::v3::{FilterChainMatch, Listener},
 };
 use ikada_model::{Dataplane, Resource};
+use ikada_world::World;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 pub(crate) const LISTENER: &str = "kuma:metrics:prometheus";
 pub(crate) const CLUSTER: &str = "kuma:metrics:hijacker";
@@ -28,7 +30,12 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Of the mesh's enabled backend. Without one a Dataplane's own says nothing.
     pub(crate) fn of_mesh(proxy: &ProxyView<'_>) -> Option<Endpoint> {
-        let spec = proxy.context.world.mesh(proxy.mesh_name)?.spec.value();
+        Endpoint::in_mesh(proxy.context.world, proxy.mesh_name)
+    }
+
+    /// [`Endpoint::of_mesh`] outside of a generation.
+    pub(crate) fn in_mesh(world: &World, mesh: &str) -> Option<Endpoint> {
+        let spec = world.mesh(mesh)?.spec.value();
         let metrics = spec.get("metrics")?;
         let backend = metrics["backends"].as_array()?.iter().find(|backend| Some(&backend["name"]) == metrics.get("enabledBackend"))?;
         Some(Endpoint { layers: vec![conf(backend)?] })
@@ -52,13 +59,17 @@ impl Endpoint {
         u16::try_from(self.field("/port").and_then(Value::as_u64).unwrap_or(5670)).ok().map(u32::from)
     }
 
+    pub(crate) fn path(&self) -> &str {
+        self.text("/path").unwrap_or("/metrics")
+    }
+
     /// The service that direct access knows it by.
     pub(crate) fn service(&self) -> Option<&str> {
         self.text("/tags/kuma.io~1service")
     }
 
     /// `None`: that of the mesh.
-    fn tls_mode(&self) -> Option<&str> {
+    pub(crate) fn tls_mode(&self) -> Option<&str> {
         self.layers.iter().find_map(|layer| layer["tls"]["mode"].as_str().or((layer["skipMTLS"] == true).then_some("disabled")))
     }
 
@@ -75,6 +86,17 @@ impl Endpoint {
 /// Without the fields that have their empty value.
 fn conf(backend: &Value) -> Option<Value> {
     ikada_model::mesh::prometheus_conf(backend.get("conf")).ok().filter(|_| backend["type"] == "prometheus")
+}
+
+/// The tags of a proxy as Prometheus labels. Each tag gives its first value, and under its name with an `s` all values, as `,a,b,`.
+pub(crate) fn tag_labels(dataplane: &Dataplane) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::new();
+    for (tag, values) in dataplane.tag_set() {
+        let name: String = tag.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '_' }).collect();
+        labels.extend(values.first().filter(|first| !first.is_empty()).map(|first| (name.clone(), first.clone())));
+        labels.insert(format!("{name}s"), format!(",{},", values.into_iter().collect::<Vec<_>>().join(",")));
+    }
+    labels
 }
 
 /// Whether the proxy or its application has the port on the proxy's address.
@@ -98,7 +120,7 @@ pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     set.add_cluster(cluster);
     let mut action = to_cluster(CLUSTER);
     action.prefix_rewrite = endpoint.rewrite();
-    let route = prefix_route(endpoint.text("/path").unwrap_or("/metrics"), action);
+    let route = prefix_route(endpoint.path(), action);
     let plain = Chain { filters: vec![http(manager(LISTENER, &proxy.loopback(), "", LISTENER, vec![route]))], ..Default::default() };
     let chains = match endpoint.tls_mode() {
         Some("providedTLS") if !meta.metrics_cert.is_empty() && !meta.metrics_key.is_empty() => {

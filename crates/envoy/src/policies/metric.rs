@@ -184,19 +184,12 @@ fn add_collector(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &OpenTelemetr
 /// What tells the metrics of proxies apart.
 fn extra_labels(proxy: &ProxyView<'_>) -> BTreeMap<String, String> {
     let resource = proxy.context.dataplane;
-    let mut all = BTreeMap::new();
+    let mut all = if proxy.naming.unified { BTreeMap::new() } else { prometheus::tag_labels(proxy.dataplane) };
     let mut put = |name: &str, value: &str| {
         if !value.is_empty() {
             all.insert(name.to_owned(), value.to_owned());
         }
     };
-    if !proxy.naming.unified {
-        for (tag, values) in proxy.dataplane.tag_set() {
-            let name: String = tag.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '_' }).collect();
-            put(&name, values.first().map_or("", String::as_str));
-            put(&format!("{name}s"), &format!(",{},", values.into_iter().collect::<Vec<_>>().join(",")));
-        }
-    }
     let workload = resource.label(labels::WORKLOAD).unwrap_or_default();
     put("mesh", proxy.mesh_name);
     put("zone", resource.label(labels::ZONE).unwrap_or_default());

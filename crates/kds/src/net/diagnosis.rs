@@ -58,6 +58,7 @@ pub(super) fn of_early_close(detail: &str) -> LinkError {
 /// Adds what a port is for, if it is another default port of a control plane.
 pub(super) fn with_port_hint(error: LinkError, port: u16) -> LinkError {
     let purpose = match port {
+        5676 => "for Prometheus",
         5678 => "for proxies",
         5680 => "for diagnostics",
         5681 | 5682 => "for the REST API",

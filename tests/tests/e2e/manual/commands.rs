@@ -40,6 +40,7 @@ const LOCAL: &str = "local";
 
 /// Variables that move the default ports, with the text that precedes the port in their value.
 const DEFAULT_PORTS: &[(&str, &str, &str)] = &[
+    ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT", "", "5676"),
     ("KUMA_DP_SERVER_PORT", "", "5678"),
     ("KUMA_CONTROL_PLANE_URL", "https://localhost:", "5678"),
     ("KUMA_DIAGNOSTICS_SERVER_PORT", "", "5680"),
