@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares Ikada with the recordings of Kuma for legacy policies and builtin gateways: each proxy's `_config`, and the inspection in `rest/`.
+"""Compares Ikada with the recordings of Kuma for legacy policies, gateways and metrics: each proxy's `_config`, and the inspection in `rest/`.
 
   tests/conformance_recordings.py [--only REGEX] [--cp FILE]
 
@@ -30,8 +30,8 @@ SUITES = ("legacy", "gateway")
 INSPECTION = re.compile(r"# GET (\S+/(?:policies|dataplanes|_rules)) -> (\d+)")
 
 
-def scenarios(recorded: pathlib.Path, only: str) -> list[pathlib.Path]:
-    folders = (file.parent for suite in SUITES for file in recorded.glob(f"{suite}/*/proxies.json"))
+def scenarios(recorded: pathlib.Path, only: str, suites: tuple[str, ...] = SUITES) -> list[pathlib.Path]:
+    folders = (file.parent for suite in suites for file in recorded.glob(f"{suite}/*/proxies.json"))
     return sorted(folder for folder in folders if re.search(only, name_of(folder)))
 
 
@@ -102,7 +102,7 @@ def main() -> int:
     parser.add_argument("--timeout", type=float, default=30, metavar="SECONDS", help="how long to wait for answers that fit [%(default)s]")
     options = parser.parse_args()
     recorded = shared("recorded")
-    folders = scenarios(recorded, options.only)
+    folders = scenarios(recorded, options.only, (*SUITES, "monitoring"))
     if not folders or not options.cp.is_file():
         print(f"{options.cp} is missing: make build" if folders else f"no such scenarios in {recorded}: set IKADA_RECORDED_DIR", file=sys.stderr)
         return 2

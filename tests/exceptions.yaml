@@ -4,7 +4,7 @@
 #   name    a short name, which the runners print
 #   reason  why Ikada differs
 #   cases   `<suite>/<case>` of the corpus, `live/<scenario>`, `differences/<case>`, or
-#           `legacy/<scenario>/<proxy or file in rest>` and the same below `gateway`
+#           `legacy/<scenario>/<proxy or file in rest>` and the same below `gateway`, or `monitoring/<scenario>/<heading in mads.txt>`
 #   paths   where the two documents may differ: the last keys and list indices of the path, joined by `/`
 #   kuma    optional: the value that Kuma must have there; `null` means that the field is absent
 #   ikada   optional: the value that Ikada must have there
@@ -477,3 +477,16 @@
   cases: [legacy/23-*/cli, legacy/24-*/cli]
   paths: [web/commonLbConfig, web/outlierDetection, web/upstreamConnectionOptions, web/*/connectionKeepalive]
   kuma: null
+
+- name: mesh-metrics-beside-mesh-metric
+  reason: MADS keeps the targets of Mesh.metrics while a MeshMetric selects other proxies.
+  cases: [monitoring/02-meshmetric/*]
+  paths: [targets/old]
+  kuma: null
+  ikada: "127.0.0.7:5670"
+
+- name: deleted-mesh-metric-has-no-targets
+  reason: MADS drops the targets of a deleted MeshMetric, also while another one names a client.
+  cases: [monitoring/02-meshmetric/MeshMetric all is deleted*, monitoring/02-meshmetric/the same without waiting]
+  paths: [targets/cli, targets/web-1]
+  ikada: null
