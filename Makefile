@@ -42,6 +42,7 @@ $(VENV)/.done: tests/requirements.txt $(shell test -x $(VENV)/bin/python -a -x $
 .PHONY: test-tools
 test-tools: can-test $(VENV)/.tools gui ## Install linters, a telemetry collector and an OIDC provider into .venv. As root, also install firewall tools with apt-get.
 	@$(PYTHON) tests/runner/prerequisites.py packages
+	@$(PYTHON) tests/runner/prometheus.py
 
 $(VENV)/.tools: tests/requirements-tools.txt $(VENV)/.done $(VENV)/oidc/.done
 	$(PIP) -r $<

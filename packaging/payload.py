@@ -64,6 +64,9 @@ def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Pac
                 else:
                     # Drop-ins are optional, so the operator copies them.
                     files |= {f"usr/share/doc/{name}/examples/{file.name}": file for file in source.iterdir()}
+        if name == "ikada-cp":
+            monitoring = [file for file in sorted((ROOT / "deploy/monitoring").rglob("*")) if file.is_file()]
+            files |= {f"usr/share/{name}/{file.relative_to(ROOT / 'deploy')}": file for file in monitoring}
         packages.append(Package(name, summary, INTRODUCTION + description, files))
     return packages
 

@@ -15,7 +15,7 @@ def file_list(name: str, files: Files) -> list[str]:
         mark = "%license " if path.startswith("usr/share/licenses/") else "%doc " if path.startswith("usr/share/doc/") else ""
         return f"{mark}/{path}"
 
-    own_directories = {str(Path(path).parent) for path in files if name in Path(path).parent.parts}
+    own_directories = {str(parent) for path in files for parent in Path(path).parents if name in parent.parts}
     return [f"%dir /{directory}" for directory in sorted(own_directories)] + [marked(path) for path in sorted(files)]
 
 

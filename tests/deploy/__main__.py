@@ -45,7 +45,7 @@ class Scenario:
 
 SCENARIOS = {
     "short": Scenario(lifecycle.short, ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")),
-    "formats": Scenario(packages.formats, all_formats=True),
+    "formats": Scenario(packages.formats, ("deploy/monitoring/*",), all_formats=True),
     "tarball": Scenario(packages.tarball, ("docs/operate/packages.md#*",), all_formats=True),
     "faults": Scenario(lifecycle.faults, tuple(f"{INSTALL}#{heading}" for heading in ("Install *", "Start *", "Verify", "Undo"))),
     "zones": Scenario(lifecycle.zones, (f"{INSTALL}#Add *",)),

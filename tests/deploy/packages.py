@@ -63,6 +63,12 @@ def formats(bed: Bed) -> None:
             page = host("sh", "-c", f"man --warnings -E UTF-8 -l share/man/man1/{name}.1.gz 2>&1", cwd=work / "tarball")
             expect(f"{name} completion" in page and "troff:" not in page, f"the man page of {name} is broken:\n{page[:2000]}")
             host("bash", "-ec", f"source share/bash-completion/completions/{name}; complete -p {name}", cwd=work / "tarball")
+    with bed.phase("find the dashboards and the alerts"):
+        # The end-to-end tests run these files with a real Prometheus.
+        for file in (file for file in (ROOT / "deploy/monitoring").rglob("*") if file.is_file()):
+            shipped = work / "tarball/share/ikada-cp" / file.relative_to(ROOT / "deploy")
+            expect(shipped.is_file() and shipped.read_bytes() == file.read_bytes(), f"the packages lack {file.name}")
+            bed.covered.add(str(file.relative_to(ROOT)))
     with bed.phase("run the container image"):
         run_image(next(out.glob("*.oci.tar")), work)
 

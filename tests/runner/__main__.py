@@ -20,6 +20,7 @@ from pathlib import Path
 
 import jobs
 import prerequisites
+import prometheus
 import rust
 from jobs import Job
 from prerequisites import ROOT
@@ -103,6 +104,11 @@ class Run:
                 self.report.skipped[OTHER_TIER[test.reason]].append(test.job().name)
             elif test.reason == rust.NEEDS_ROOT and obstacle:
                 self.skip([test.job().name], obstacle)
+            elif test.reason == rust.NEEDS_PROMETHEUS and (why := prometheus.obstacle()):
+                self.skip([test.job().name], why)
+            elif test.reason == rust.NEEDS_KUMA_SD and (why := prometheus.kuma_sd_obstacle()):
+                # IKADA_NO_SKIPS allows this, because no package of Debian has that build.
+                self.report.skipped[why].append(test.job().name)
             else:
                 chosen.append(test.job())
         return chosen
@@ -179,6 +185,13 @@ class Run:
         tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
         tests.append(Job("recorded differences", [sys.executable, "tests/conformance_differences.py"], ROOT, estimate=(10, 5)))
         tests.append(Job("recorded legacy policies and gateways", [sys.executable, "tests/conformance_recordings.py"], ROOT, estimate=(30, 60)))
+        mads = [sys.executable, "tests/conformance_mads.py"]
+        tests.append(Job("recorded MADS", mads, ROOT, estimate=(45, 4)))
+        scraped = Job("recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15))
+        if obstacle := prerequisites.root_obstacle():
+            self.skip([scraped.name], obstacle)
+        else:
+            tests.append(scraped)
         self.queue(tests)
 
     def soak(self) -> None:

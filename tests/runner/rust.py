@@ -13,6 +13,7 @@ from prerequisites import ROOT
 
 # The reasons that `#[ignore = "…"]` may give. crates/testkit says what each means.
 NEEDS_ROOT, NEEDS_SHARED, SOAK, CHILD = "needs root", "needs shared", "soak", "child process"
+NEEDS_PROMETHEUS, NEEDS_KUMA_SD = "needs prometheus", "needs kuma_sd"
 END_TO_END = "ikada-tests/e2e"
 
 
@@ -75,7 +76,7 @@ def tests_of(program: Path, folder: Path, suite: str) -> list[Test]:
     if ignored := listed("--ignored"):
         # The harness prints the reasons only when it is asked to run the tests.
         reasons = dict(re.findall(r"^test (\S+).* \.\.\. ignored, (.*)$", ask(program, "--exact", *ignored), re.MULTILINE))
-        known = (NEEDS_ROOT, NEEDS_SHARED, SOAK, CHILD)
+        known = (NEEDS_ROOT, NEEDS_SHARED, NEEDS_PROMETHEUS, NEEDS_KUMA_SD, SOAK, CHILD)
         if unknown := [name for name in ignored if reasons.get(name) not in known]:
             raise SystemExit(f"No make target would run {suite} {', '.join(unknown)}. The reason in #[ignore = …] must be one of {known}.")
     return [Test(program, folder, suite, name, reasons.get(name)) for name in listed() if reasons.get(name) != CHILD]

@@ -6,6 +6,8 @@
 //! | attribute | runs in |
 //! |---|---|
 //! | `#[ignore = "needs root"]` | `make test`, if it can create network namespaces as root |
+//! | `#[ignore = "needs prometheus"]` | `make test`, if it could install Prometheus and promtool |
+//! | `#[ignore = "needs kuma_sd"]` | `make test`, if it could install a Prometheus that has Kuma's discovery |
 //! | `#[ignore = "needs shared"]` | `make conformance`; only these tests may call [`shared`] |
 //! | `#[ignore = "soak"]` | `make soak` |
 

@@ -24,6 +24,7 @@ const MESH: &[&str] = &[
     "operate/history",
     "operate/ikadactl",
     "operate/monitor",
+    "operate/prometheus",
     "operate/troubleshoot",
     "reference/rest",
     "security/api-access",

@@ -1,0 +1,214 @@
+# Alerts for Prometheus. Each has an entry in docs/operate/runbook.md, and a test in alerts.test.yml.
+groups:
+  - name: ikada-nodes
+    rules:
+      - alert: IkadaNodeDown
+        expr: up{job="kuma-control-plane"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus cannot scrape the node {{ $labels.instance }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodedown
+
+      - alert: IkadaNoLeader
+        expr: raft_leader{job="kuma-control-plane"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} has no leader, and accepts no writes.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanoleader
+
+      - alert: IkadaStoreAlarm
+        expr: raft_alarms{job="kuma-control-plane"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The store of the node {{ $labels.instance }} has an alarm.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadastorealarm
+
+      - alert: IkadaFrequentElections
+        expr: changes(raft_term{job="kuma-control-plane"}[15m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: The node {{ $labels.instance }} has seen more than three elections in 15 minutes.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadafrequentelections
+
+      - alert: IkadaMemberUnreachable
+        expr: raft_peer_contact_age_seconds{job="kuma-control-plane"} > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader of {{ $labels.zone }} cannot reach the member {{ $labels.peer }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadamemberunreachable
+
+      - alert: IkadaMemberLagging
+        expr: raft_peer_lag_entries{job="kuma-control-plane"} > 1000
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.peer }} of {{ $labels.zone }} is more than 1000 log entries behind.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadamemberlagging
+
+      - alert: IkadaSlowDisk
+        expr: raft_fsync_seconds{job="kuma-control-plane", quantile="0.5"} > 0.05
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The median log sync of the node {{ $labels.instance }} takes more than 50 ms.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaslowdisk
+
+      - alert: IkadaDiskNearlyFull
+        expr: |-
+          ikada_data_dir_free_bytes{job="kuma-control-plane"} < 2 * 1024 ^ 3
+          and ikada_data_dir_free_bytes{job="kuma-control-plane"} < ikada_data_dir_size_bytes{job="kuma-control-plane"} / 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Less than 2 GiB and a tenth of the data disk of the node {{ $labels.instance }} are free.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadadisknearlyfull
+
+      - alert: IkadaTooManyOpenFiles
+        expr: process_open_fds{job="kuma-control-plane"} / process_max_fds{job="kuma-control-plane"} > 0.7
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The node {{ $labels.instance }} uses more than 70% of its open-file limit.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadatoomanyopenfiles
+
+      - alert: IkadaSettingsDiffer
+        expr: max by (zone) (ikada_cluster_differing_settings{job="kuma-control-plane"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The nodes of {{ $labels.zone }} differ in settings that must agree.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadasettingsdiffer
+
+      - alert: IkadaBackupFailed
+        expr: increase(ikada_backup_failures_total{job="kuma-control-plane"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduled backup of the node {{ $labels.instance }} has failed.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadabackupfailed
+
+      - alert: IkadaBackupOld
+        expr: |-
+          time() - ikada_backup_last_success_timestamp_seconds{job="kuma-control-plane"}
+          > 2 * (ikada_backup_interval_seconds{job="kuma-control-plane"} > 0)
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: The newest backup of the node {{ $labels.instance }} is more than two intervals old.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadabackupold
+
+  - name: ikada-proxies
+    rules:
+      - alert: IkadaConfigRejected
+        expr: ikada_proxies_waiting{job="kuma-control-plane", waits_for="rejected"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Proxies of the node {{ $labels.instance }} reject their configuration.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaconfigrejected
+
+      - alert: IkadaConfigNotGenerated
+        expr: ikada_proxies_waiting{job="kuma-control-plane", waits_for="failed"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} cannot generate the configuration of some proxies.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaconfignotgenerated
+
+      - alert: IkadaSlowPropagation
+        expr: |-
+          sum by (zone) (rate(ikada_propagation_seconds_sum{job="kuma-control-plane", stage="total"}[5m]))
+          / sum by (zone) (rate(ikada_propagation_seconds_count{job="kuma-control-plane", stage="total"}[5m])) > 10
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Changes take more than 10 seconds on average to reach a proxy in {{ $labels.zone }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaslowpropagation
+
+      - alert: IkadaCaExpiring
+        expr: min by (mesh) (ikada_mesh_ca_expiration_timestamp_seconds{job="kuma-control-plane"}) - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The CA of the mesh {{ $labels.mesh }} expires within 30 days.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacaexpiring
+
+      - alert: IkadaProxyCertificateExpiring
+        expr: xds_cert_expiration_timestamp_seconds{job="kuma-control-plane"} - time() < 3600
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The certificate of a proxy of the node {{ $labels.instance }} expires within an hour.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxycertificateexpiring
+
+      - alert: IkadaCertificatesNotIssued
+        expr: increase(cert_generation_failure{job="kuma-control-plane"}[10m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} cannot issue certificates in the mesh {{ $labels.mesh }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacertificatesnotissued
+
+      - alert: IkadaProxyDown
+        expr: up{job="kuma-dataplanes"} == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus cannot scrape the proxy {{ $labels.dataplane }} in {{ $labels.zone }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxydown
+
+      - alert: IkadaProxyDisconnected
+        expr: envoy_control_plane_connected_state{job="kuma-dataplanes"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The proxy {{ $labels.dataplane }} in {{ $labels.zone }} has no connection to the control plane.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxydisconnected
+
+      - alert: IkadaServiceErrors
+        expr: |-
+          sum by (zone, mesh, service) (rate(envoy_http_downstream_rq_xx{job="kuma-dataplanes",
+            envoy_http_conn_manager_prefix=~"localhost_.*|self_inbound_.*", envoy_response_code_class="5"}[5m]))
+          / sum by (zone, mesh, service) (rate(envoy_http_downstream_rq_xx{job="kuma-dataplanes",
+            envoy_http_conn_manager_prefix=~"localhost_.*|self_inbound_.*"}[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The service {{ $labels.service }} in {{ $labels.zone }} answers more than 5% of its requests with a 5xx.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaserviceerrors
+
+  - name: ikada-zones
+    rules:
+      - alert: IkadaZoneDisconnected
+        expr: min by (zone_name) (max by (zone, zone_name) (ikada_zone_connected{job="kuma-control-plane"})) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The zone {{ $labels.zone_name }} has no connection to the global.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazonedisconnected
+
+      - alert: IkadaZoneSyncLagging
+        expr: ikada_kds_lag_seconds{job="kuma-control-plane"} > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The sync of the zone {{ $labels.zone_name }} is more than a minute behind.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazonesynclagging
+
+      - alert: IkadaZoneFrozen
+        expr: max by (zone_name) (ikada_kds_frozen{job="kuma-control-plane"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The zone {{ $labels.zone_name }} is frozen, and gets no policy changes.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazonefrozen
+
+      - alert: IkadaResourcesNotSynced
+        expr: max by (zone_name) (ikada_zone_unsynced_resources{job="kuma-control-plane"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Some resources do not cross the connection of the zone {{ $labels.zone_name }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaresourcesnotsynced

@@ -1,0 +1,40 @@
+//! Every alert has a test and a runbook entry. `dashboards` checks that its metrics exist.
+
+use super::{items, prometheus::tool, read_yaml, shipped, text};
+use ikada_tests::process::workspace;
+use serde_json::Value;
+use std::{collections::BTreeSet, fs, process::Command};
+
+const RUNBOOK: &str = "docs/operate/runbook.md";
+
+pub fn rules() -> Vec<Value> {
+    items(&read_yaml("alerts.yml")["groups"]).flat_map(|group| items(&group["rules"])).cloned().collect()
+}
+
+#[test]
+fn every_alert_has_a_runbook_entry_and_is_tested_firing_and_quiet() {
+    let (rules, tests) = (rules(), read_yaml("alerts.test.yml"));
+    let names: BTreeSet<&str> = rules.iter().map(|rule| text(&rule["alert"])).collect();
+    assert!(!names.is_empty() && names.len() == rules.len(), "each alert needs a name of its own");
+    let runbook = fs::read_to_string(workspace().join(RUNBOOK)).unwrap();
+    assert_eq!(runbook.lines().filter_map(|line| line.strip_prefix("### ")).collect::<BTreeSet<_>>(), names, "the entries of {RUNBOOK}");
+    for fires in [true, false] {
+        let cases = items(&tests["tests"]).flat_map(|test| items(&test["alert_rule_test"]));
+        let tested = cases.filter(|case| items(&case["exp_alerts"]).next().is_some() == fires).map(|case| text(&case["alertname"]));
+        assert_eq!(tested.collect::<BTreeSet<_>>(), names, "the alerts with a test in which firing is {fires}");
+    }
+    for rule in &rules {
+        let link = format!("/{RUNBOOK}#{}", text(&rule["alert"]).to_lowercase());
+        assert!(text(&rule["annotations"]["runbook_url"]).ends_with(&link), "{rule}");
+        assert!(["warning", "critical"].contains(&text(&rule["labels"]["severity"])), "{rule}");
+    }
+}
+
+#[test]
+#[ignore = "needs prometheus"]
+fn promtool_accepts_the_configuration_and_passes_the_tests_of_the_alerts() {
+    for arguments in [["check", "config", "prometheus.yml"], ["test", "rules", "alerts.test.yml"]] {
+        let output = Command::new(tool("promtool")).args(arguments).current_dir(shipped("")).output().unwrap();
+        assert!(output.status.success(), "{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    }
+}

@@ -1,0 +1,178 @@
+//! The shipped configuration scrapes the demo mesh, and every query of the dashboards and the alerts finds its metrics there.
+
+use super::{
+    alerts, items,
+    prometheus::{Prometheus, until_complete},
+    shipped, text,
+};
+use ikada_tests::{
+    process::{envoy, workspace},
+    shop::Shop,
+};
+use regex::Regex;
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
+
+fn dashboards() -> Vec<Value> {
+    let files = fs::read_dir(shipped("dashboards")).unwrap().map(|entry| entry.unwrap().path());
+    files.map(|file| serde_json::from_str(&fs::read_to_string(file).unwrap()).unwrap()).collect()
+}
+
+/// The panels of a dashboard, with those in collapsed rows.
+fn panels(dashboard: &Value) -> impl Iterator<Item = &Value> {
+    items(&dashboard["panels"]).flat_map(|panel| items(&panel["panels"]).chain([panel]))
+}
+
+fn queries(dashboard: &Value) -> impl Iterator<Item = &str> {
+    panels(dashboard).flat_map(|panel| items(&panel["targets"])).map(|target| text(&target["expr"]))
+}
+
+/// The selectors of some queries, such as `up{job="a"}`.
+fn selectors(queries: &str) -> BTreeSet<String> {
+    let token =
+        Regex::new(r#"\b(?:by|without|on|ignoring) \([^)]*\)|\[[^\]]*\]|\b(?:and|or|unless)\b|\w+\(|\b\w+ by \([^)]*\)|\b([a-z_]\w*(?:\{[^}]*\})?)"#);
+    token.unwrap().captures_iter(queries).filter_map(|found| Some(found.get(1)?.as_str().to_owned())).collect()
+}
+
+fn metric(selector: &str) -> &str {
+    selector.split('{').next().unwrap()
+}
+
+/// Values of the variables of a dashboard.
+type Choice = BTreeMap<String, String>;
+
+/// Fills in longer names first, because `$zone` is the start of `$zone_name`.
+fn fill(query: &str, choice: &Choice) -> String {
+    let filled = choice.iter().rev().fold(query.replace("$__rate_interval", "5m"), |query, (name, value)| query.replace(&format!("${name}"), value));
+    assert!(!filled.contains('$'), "an unknown variable in {filled}");
+    filled
+}
+
+/// What a user can choose in the menus of a dashboard, which are filled as Grafana fills them. A menu with `All` stays at that.
+async fn choices(prometheus: &Prometheus, dashboard: &Value) -> Vec<Choice> {
+    let mut choices = vec![Choice::new()];
+    for variable in items(&dashboard["templating"]["list"]).filter(|variable| variable["type"] == "query") {
+        let arguments = text(&variable["query"]).strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(')')?.rsplit_once(", "));
+        let (selector, label) = arguments.expect("a variable has the query label_values(SELECTOR, LABEL)");
+        for choice in std::mem::take(&mut choices) {
+            let values = prometheus.get(&format!("label/{label}/values"), &[("match[]", fill(selector, &choice).as_str())]).await;
+            let values: BTreeSet<&str> = items(&values).map(|value| variable["allValue"].as_str().unwrap_or(text(value))).collect();
+            for value in values {
+                choices.push(choice.clone().into_iter().chain([(text(&variable["name"]).to_owned(), value.to_owned())]).collect());
+            }
+        }
+    }
+    choices
+}
+
+/// The queries that have data for no choice. One choice cannot fill every panel: a global has no proxies, and a TCP service no requests.
+async fn without_data<'a>(prometheus: &Prometheus, dashboard: &Value, mut queries: Vec<&'a str>) -> Vec<&'a str> {
+    if queries.is_empty() {
+        return queries;
+    }
+    for choice in choices(prometheus, dashboard).await {
+        for query in std::mem::take(&mut queries) {
+            if prometheus.query(&fill(query, &choice)).await.is_empty() {
+                queries.push(query);
+            }
+        }
+    }
+    queries
+}
+
+/// The shipped configuration, with the addresses of the shop and shorter intervals.
+fn configuration(shop: &Shop) -> String {
+    let mut config = fs::read_to_string(shipped("prometheus.yml")).unwrap().replace("15s", "3s");
+    let global = shop.global.iter().enumerate().map(|(at, node)| (format!("global-{}", at + 1), &node.cp));
+    for (name, node) in global.chain(shop.zones.iter().map(|zone| (format!("{}-1", zone.name), &zone.cp))) {
+        for (usual, port) in [(5680, node.diagnostics_port), (5676, node.mads_port)] {
+            config = config.replace(&format!("{name}.example.org:{usual}"), &format!("127.0.0.1:{port}"));
+        }
+    }
+    assert!(!config.contains("example.org"), "{config}");
+    config
+}
+
+#[test]
+fn selectors_are_found_with_and_without_labels() {
+    let found = selectors("sum by (zone) (rate(a_total{b=\"c|d\"}[5m])) / order or 0 * max(e) > 1e3 - time()");
+    assert_eq!(Vec::from_iter(found), ["a_total{b=\"c|d\"}", "e", "order"]);
+}
+
+#[test]
+fn panels_are_described_and_do_not_overlap() {
+    let dashboards = dashboards();
+    let uids: BTreeSet<&str> = dashboards.iter().map(|dashboard| text(&dashboard["uid"])).collect();
+    assert_eq!(Vec::from_iter(uids), ["ikada-control-plane", "ikada-mesh", "ikada-multi-zone", "ikada-proxy", "ikada-service"]);
+    for dashboard in &dashboards {
+        let (mut ids, mut cells) = (BTreeSet::new(), BTreeSet::new());
+        for panel in panels(dashboard) {
+            let [x, y, w, h] = ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
+            assert!(ids.insert(panel["id"].as_u64().unwrap()) && x + w <= 24, "{panel}");
+            assert!((x..x + w).all(|column| (y..y + h).all(|row| cells.insert((column, row)))), "{panel}");
+            let has_query = items(&panel["targets"]).next().is_some() && panel["datasource"]["uid"] == "${datasource}";
+            assert!(panel["type"] == "row" || has_query && panel["description"].is_string(), "{panel}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus"]
+async fn every_query_returns_data_on_the_demo_mesh() {
+    let dir = tempfile::tempdir().unwrap();
+    let shop = Shop::start(dir.path(), &envoy()).await.unwrap();
+    fs::copy(shipped("alerts.yml"), dir.path().join("alerts.yml")).unwrap();
+    let prometheus = Prometheus::start("prometheus", dir.path(), &configuration(&shop)).await;
+    let api = &shop.global[0].cp.api;
+
+    let dataplanes = api.get("/meshes/default/dataplanes").await.unwrap().json().unwrap()["total"].as_u64().unwrap();
+    let expected = dataplanes as usize + shop.global.len() + shop.zones.len();
+    until_complete(async || {
+        let up = prometheus.query("up == 1").await.len();
+        if up == expected { Vec::new() } else { vec![format!("{up} of {expected} targets are up: {}", prometheus.get("targets", &[]).await)] }
+    })
+    .await;
+
+    let dashboards = dashboards();
+    let (mut pending, mut round): (Vec<Vec<&str>>, u32) = (dashboards.iter().map(|dashboard| queries(dashboard).collect()).collect(), 0);
+    until_complete(async || {
+        // The latencies of writes, of KDS and of xDS have values only while something changes.
+        round += 1;
+        let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{}s", 4000 + round)}}]);
+        api.apply(&json!({"type": "MeshTimeout", "mesh": "default", "name": "changing", "spec": {"to": to}})).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        for (dashboard, queries) in dashboards.iter().zip(&mut pending) {
+            *queries = without_data(&prometheus, dashboard, std::mem::take(queries)).await;
+        }
+        pending.concat().into_iter().map(str::to_owned).collect()
+    })
+    .await;
+
+    // A query with `or` has data although it names a metric wrongly. Envoy shows a counter that is still zero only with `includeUnused`.
+    let spec = json!({"targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": "catalog"}}, "default": {"sidecar": {"includeUnused": true}}});
+    api.apply(&json!({"type": "MeshMetric", "mesh": "default", "name": "unused", "spec": spec})).await.unwrap();
+    let of_dashboards = selectors(&dashboards.iter().flat_map(queries).collect::<Vec<_>>().join("\n"));
+    let of_alerts = selectors(&alerts::rules().iter().map(|rule| text(&rule["expr"])).collect::<Vec<_>>().join("\n"));
+    let mut wanted: BTreeSet<&str> = of_dashboards.iter().map(|selector| metric(selector)).chain(of_alerts.iter().map(String::as_str)).collect();
+    // A counter of the control plane that has labels appears with its first failure.
+    let (names, reference) = (prometheus.get("label/__name__/values", &[]).await, workspace().join("docs/reference/metrics.md"));
+    let reference = fs::read_to_string(reference).unwrap();
+    let is_counter = |name: &str| reference.lines().any(|row| row.contains(&format!("`{name}`")) && row.contains("| Counter |"));
+    wanted.retain(|selector| items(&names).any(|name| name == metric(selector)) || !is_counter(metric(selector)));
+    until_complete(async || {
+        for selector in std::mem::take(&mut wanted) {
+            if prometheus.query(&format!("count({selector})")).await.is_empty() {
+                wanted.insert(selector);
+            }
+        }
+        wanted.iter().map(|selector| (*selector).to_owned()).collect()
+    })
+    .await;
+
+    let rules = prometheus.get("rules", &[]).await;
+    let health: Vec<&str> = items(&rules["groups"]).flat_map(|group| items(&group["rules"])).map(|rule| text(&rule["health"])).collect();
+    assert_eq!(health, vec!["ok"; alerts::rules().len()], "{rules}");
+}
