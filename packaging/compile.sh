@@ -17,6 +17,13 @@ done
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${rust[*]}")
 export CARGO_ENCODED_RUSTFLAGS CFLAGS="${c[*]}" CARGO_INCREMENTAL=0
 
+# The metric cp_info shows these. The date is that of the commit, so that the build stays reproducible.
+if IKADA_GIT_COMMIT=$(git rev-parse HEAD 2>/dev/null); then
+  IKADA_GIT_TAG=$(git describe --tags --exact-match 2>/dev/null || echo unknown)
+  IKADA_BUILD_DATE=$(TZ=UTC git log -1 --format=%cd --date=format-local:%Y-%m-%dT%H:%M:%SZ)
+  export IKADA_GIT_COMMIT IKADA_GIT_TAG IKADA_BUILD_DATE
+fi
+
 if [[ $triple == aarch64-* ]]; then
   # jemalloc fixes the largest page size when it is compiled, and some arm64 kernels use pages of 64 KiB.
   export JEMALLOC_SYS_WITH_LG_PAGE=16

@@ -125,6 +125,9 @@ pub struct Batch {
     /// Zones that have synced since the offer. Sent while the receiver holds something back.
     #[prost(string, repeated, tag = "6")]
     pub heard: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The W3C traceparent of each traced write in this batch. Only the first piece has them, and earlier versions ignore them.
+    #[prost(string, repeated, tag = "7")]
+    pub traces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Resource {

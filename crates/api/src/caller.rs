@@ -4,6 +4,7 @@ use crate::{
     audit,
     auth::{self, Action, User},
     error::{ApiError, Parameter},
+    observer::RequestObserver,
     origin::{self, OverSocket},
     rbac,
     state::ApiState,
@@ -15,6 +16,7 @@ use ikada_access::{
     rbac::Rights,
 };
 use ikada_model::{Key, Kind, Resource, Timestamp};
+use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Applied, Author, Command, CommandId, Op, ProposeError, Reason, Rejection, World};
 use std::{
     net::{IpAddr, SocketAddr},
@@ -31,6 +33,8 @@ struct Request {
     address: Option<IpAddr>,
     /// The endpoint leaves the decision to its handler, which has not asked for one yet.
     is_undecided: AtomicBool,
+    /// The tracer and the span of a traced request.
+    trace: (Tracer, Option<SpanContext>),
 }
 
 /// The user of one request.
@@ -49,7 +53,9 @@ pub struct Caller {
 impl Caller {
     pub(crate) fn new(state: Arc<ApiState>, user: User, parts: &Parts) -> Self {
         let address = parts.extensions.get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
-        let request = Request { method: parts.method.clone(), uri: parts.uri.clone(), address, is_undecided: AtomicBool::new(false) };
+        let traced = parts.extensions.get::<Arc<dyn RequestObserver>>().and_then(|observer| observer.trace());
+        let trace = traced.map(|(tracer, span)| (tracer.clone(), Some(span))).unwrap_or_default();
+        let request = Request { method: parts.method.clone(), uri: parts.uri.clone(), address, is_undecided: AtomicBool::new(false), trace };
         let is_owner = parts.extensions.get::<OverSocket>().is_some()
             && !parts.headers.contains_key(header::AUTHORIZATION)
             && user == User::admin()
@@ -195,7 +201,8 @@ impl Caller {
         }
         let guards: Vec<Key> = ops[own..].iter().filter_map(|op| if let Op::Require { key, .. } = op { Some(key.clone()) } else { None }).collect();
         let author = Author { address: self.address(), note: self.note.clone(), ..Author::user(self.user.name.as_str(), &self.user.groups) };
-        match self.state.replicator.propose_as(Command { id, ops }, author).await {
+        let (tracer, span) = &self.request.trace;
+        match tracer.propose(&*self.state.replicator, Command { id, ops }, author, span.as_slice()).await {
             // The binding that was to remain has changed, so the write must be built again.
             Err(ProposeError::Rejected(r)) if guards.contains(&r.key) => Err(ProposeError::Rejected(Rejection { reason: Reason::Conflict, ..r })),
             result => result,

@@ -14,6 +14,7 @@ use crate::{
     interest::{Interest, Watches},
     list::Query,
     login::cookies,
+    observer::RequestObserver,
     origin::{self, OverSocket},
     permission::Permission,
     receive::read_body,
@@ -30,7 +31,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header, request::Parts};
 use ikada_access::audit::{Activity, Outcome, Record};
 use ikada_model::Kind;
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 /// Marks requests that came over TLS; the server inserts it. Links then say `https`.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +72,9 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     let Some(Route { endpoint, target, methods }) = route::find(&state.options, &parts.method, parts.uri.path()) else {
         return body::plain(StatusCode::NOT_FOUND, "404: Page Not Found");
     };
+    if let Some(observer) = parts.extensions.get::<Arc<dyn RequestObserver>>().filter(|_| endpoint.method == parts.method) {
+        observer.routed(endpoint);
+    }
     let (user, credential) = match identify(&state, &parts, endpoint.permission).await {
         Ok(who) => who,
         Err(e) => {
@@ -192,7 +196,12 @@ async fn read(mut call: Call, interest: Interest) -> Result<Response, ApiError> 
             }
             let revision = interest.revision(&world);
             call.awaited = Some(world);
-            (revision, (endpoint.handler)(call, Bytes::new()).await)
+            let (observer, kind, began) = (call.parts.extensions.get::<Arc<dyn RequestObserver>>().cloned(), call.target.kind, Instant::now());
+            let answered = (endpoint.handler)(call, Bytes::new()).await;
+            if let Some(observer) = observer.filter(|_| matches!(endpoint.permission, Permission::Get | Permission::List)) {
+                observer.read(kind, matches!(endpoint.permission, Permission::List), began.elapsed());
+            }
+            (revision, answered)
         }
         Err(e) => (interest.revision(&state.replicator.world()), Err(e)),
     };

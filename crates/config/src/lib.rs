@@ -15,6 +15,7 @@ mod replication;
 mod servers;
 mod settings;
 pub mod shared;
+mod telemetry;
 mod tls;
 mod tokens;
 mod zone_proxies;
@@ -28,6 +29,7 @@ pub use networks::{DebugEndpoints, Network};
 pub use replication::Replication;
 pub use servers::{ApiServer, DiagnosticsTls, DpServer, ProxyAuth};
 pub use settings::{SETTINGS, Setting, ValueKind};
+pub use telemetry::{OtelVariables, Telemetry};
 pub use tls::TlsRules;
 pub use tokens::TokenKeys;
 pub use zone_proxies::ZoneProxies;
@@ -235,6 +237,8 @@ pub struct Config {
     pub history: ikada_raft::Retention,
     /// Scheduled backups; `None` = off.
     pub backup: Option<Backup>,
+    /// The control plane's own metrics and traces.
+    pub telemetry: Telemetry,
     /// Skip delete checks.
     pub unsafe_delete: bool,
     /// Create no mesh at start.
@@ -323,6 +327,7 @@ impl Config {
     pub fn load(file: Option<&Path>, env: impl IntoIterator<Item = (String, String)>, flags: &Flags) -> Result<(Config, Vec<String>)> {
         let env: Vec<_> = env.into_iter().collect();
         let credentials = env.iter().find(|(name, _)| name == "CREDENTIALS_DIRECTORY").map(|(_, value)| OsStr::new(value).to_owned());
+        let otel_variables = OtelVariables::of(&env);
         let mut v = Values::load(file, env)?;
         flags.set(&mut v)?;
         let encryption = encryption::keys(&mut v, credentials.as_deref())?;
@@ -421,6 +426,7 @@ impl Config {
             mesh_service_grace: v.duration("meshService.deletionGracePeriod")?,
             encryption,
             backup: Backup::read(&v)?,
+            telemetry: Telemetry::read(&v, otel_variables),
             history: ikada_raft::Retention { max_age: v.duration("store.history.maxAge")?, max_bytes: v.number("store.history.maxBytes")? },
             unsafe_delete: v.flag("store.unsafeDelete"),
             skip_mesh_creation: v.flag("defaults.skipMeshCreation"),

@@ -4,12 +4,14 @@
 
 use super::{
     collectors::{self, References},
+    effort::Effort,
     hostnames::{self, Names, Wish},
     mesh_services::proxy_facts,
     multi_zone::Matches,
     vips::Allocator,
     workloads::{Workloads, workload_of},
 };
+use ikada_metrics::Component;
 use ikada_model::{
     Json, Key, Kind, Resource,
     kinds::{mesh_external_service::MeshExternalServiceStatus, mesh_multi_zone_service::MeshMultiZoneServiceStatus},
@@ -19,6 +21,7 @@ use ikada_world::{Change, Expect, Op, Put, World};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
+    time::Instant,
 };
 
 /// What of a mesh has to be looked at.
@@ -71,12 +74,14 @@ pub struct Derived {
     external: Allocator,
     multi_zone: Allocator,
     meshes: HashMap<Arc<str>, Index>,
+    /// What the plans took, until the caller takes it.
+    pub effort: Effort,
 }
 
 impl Derived {
     /// With the addresses of MeshExternalServices and MeshMultiZoneServices.
     pub fn new(external: Allocator, multi_zone: Allocator) -> Self {
-        Derived { external, multi_zone, meshes: HashMap::new() }
+        Derived { external, multi_zone, meshes: HashMap::new(), effort: Effort::default() }
     }
 
     /// Another node may have led meanwhile, or generators changed.
@@ -110,17 +115,22 @@ impl Derived {
         let (of_collectors, others): (Vec<&Key>, Vec<&Key>) = touched.iter().partition(|key| collectors::KINDS.contains(&key.kind));
         for key in others {
             let now = world.get(key);
-            let wish = || now.map(|r| Wish::new(&generators, r, &r.labels, r.creation_time));
+            let mut name_in = |names: &mut Names| {
+                let began = Instant::now();
+                let renamed = names.set(&key.name, now.map(|r| Wish::new(&generators, r, &r.labels, r.creation_time)));
+                self.effort.add(Component::HostnameGenerator, began);
+                renamed
+            };
             let mut look_at = |kind: Kind, all: BTreeSet<Arc<str>>| services.extend(all.into_iter().map(|name| (kind, name)));
             match key.kind {
                 Kind::MeshExternalService => {
                     look_at(key.kind, [key.name.clone()].into());
-                    look_at(key.kind, index.external.set(&key.name, wish()));
+                    look_at(key.kind, name_in(&mut index.external));
                 }
                 Kind::MeshMultiZoneService => {
                     index.matches.set_selector(world, name, &key.name, now.map(|r| &**r));
                     look_at(key.kind, [key.name.clone()].into());
-                    look_at(key.kind, index.multi_zone.set(&key.name, wish()));
+                    look_at(key.kind, name_in(&mut index.multi_zone));
                 }
                 Kind::MeshService => look_at(Kind::MeshMultiZoneService, index.matches.set_service(&key.name, now.map(|r| &**r))),
                 Kind::Dataplane => workloads.extend(index.workloads.set(&key.name, now.map(|r| &**r), zone)),
@@ -130,8 +140,20 @@ impl Derived {
         let mut services: Vec<_> = services.into_iter().filter_map(|(kind, service)| world.find(kind, name, &service)).collect();
         // The older one gets the lower address.
         services.sort_by_key(|r| (r.creation_time, &r.key));
-        let mut ops: Vec<Op> = services.into_iter().flat_map(|r| self.status(world, &index, r, notes)).collect();
-        ops.extend(workloads.iter().flat_map(|workload| index.workloads.plan(world, mesh, workload, zone)));
+        let mut ops = Vec::new();
+        for service in services {
+            let began = Instant::now();
+            ops.extend(self.status(world, &index, service, notes));
+            if service.kind() == Kind::MeshMultiZoneService {
+                self.effort.add(Component::MultiZoneServiceStatus, began);
+            }
+        }
+        for workload in &workloads {
+            let began = Instant::now();
+            ops.extend(index.workloads.plan(world, mesh, workload, zone));
+            self.effort.add(Component::WorkloadStatus, began);
+        }
+        self.effort.exhaustions += self.external.take_exhaustions() + self.multi_zone.take_exhaustions();
         ops.extend(index.collectors.plan(world, name, &of_collectors));
         self.meshes.insert(name.clone(), index);
         ops

@@ -47,6 +47,8 @@ pub struct LegacyVips {
     /// `dnsServer.domain`.
     domain: String,
     meshes: HashMap<Arc<str>, Addresses>,
+    /// The services that found the CIDR used up, until the caller takes the count.
+    pub exhaustions: u64,
 }
 
 struct Addresses {
@@ -69,7 +71,7 @@ impl LegacyVips {
     /// For an IPv4 CIDR such as `240.0.0.0/4`. Errors are texts for people.
     pub fn new(cidr: &str, for_services: bool, domain: &str) -> Result<Self, String> {
         Allocator::new(cidr)?;
-        Ok(LegacyVips { cidr: cidr.to_owned(), for_services, domain: domain.to_owned(), meshes: HashMap::new() })
+        Ok(LegacyVips { cidr: cidr.to_owned(), for_services, domain: domain.to_owned(), meshes: HashMap::new(), exhaustions: 0 })
     }
 
     /// Another node may have handed out addresses meanwhile.
@@ -116,6 +118,7 @@ impl LegacyVips {
             notes.extend(found.is_none().then(|| format!("no virtual IP is left for {}: widen dnsServer.CIDR", describe(key))));
             found.map(|address| entry.address = address).is_some()
         });
+        self.exhaustions += allocator.take_exhaustions();
         if view == before {
             *right = stored.filter(|_| view.len() == wanted).map(|r| (r.version, claims));
             return None;

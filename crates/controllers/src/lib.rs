@@ -5,6 +5,7 @@
 pub mod certificates;
 mod collectors;
 mod derived;
+mod effort;
 mod hostnames;
 mod identities;
 mod ingresses;
@@ -24,6 +25,7 @@ pub use settle::settle;
 
 use derived::Derived;
 use ikada_admission::now;
+use ikada_metrics::{Component, Metrics};
 use ikada_model::{Dataplane, Key, Kind, Mesh, Resource, Timestamp, mesh::MeshServicesMode};
 use ikada_policy::gateway::cross_mesh::is_offered;
 use ikada_world::{Change, ChangeSet, Command, Op, ProposeError, Put, Replicator, World};
@@ -130,6 +132,10 @@ struct Dirty {
 impl Dirty {
     fn is_empty(&self) -> bool {
         self.meshes.is_empty() && !self.all
+    }
+    fn fell_behind(&mut self, missed: u64, metrics: &Metrics) {
+        metrics.components.missed(missed);
+        self.all = true;
     }
     fn whole(&mut self, mesh: Arc<str>) {
         self.meshes.insert(mesh, Work::WHOLE);
@@ -254,13 +260,17 @@ impl Memory {
         };
         if let Some(touched) = &part.derived {
             plan.ops.extend(self.derived.plan(world, mesh, touched, &options.zone, &mut plan.notes));
+            plan.effort.merge(std::mem::take(&mut self.derived.effort));
         }
+        plan.effort.exhaustions += self.vips.take_exhaustions() + self.legacy.as_mut().map_or(0, |legacy| std::mem::take(&mut legacy.exhaustions));
         plan
     }
 
     fn plan_services(&mut self, world: &World, mesh: &str, part: &Touched, options: &ServiceOptions) -> mesh_services::Plan {
         let cx = mesh_services::Context { zone: &options.zone, now: now(), grace: options.grace, by_workload: options.by_workload };
+        let began = Instant::now();
         let mut plan = mesh_services::plan(world, mesh, part, &cx, &mut self.vips);
+        plan.effort.add(Component::MeshServiceStatus, began);
         let Some(resource) = world.mesh(mesh) else { return plan };
         if let Some(spec) = resource.view::<Mesh>() {
             identities::plan(world, (resource, spec), cx.zone, (cx.now, Instant::now()), &mut self.identities, &mut plan);
@@ -275,7 +285,7 @@ impl Memory {
 }
 
 /// Keeps MeshServices, and what clients of legacy services need, as they should be in all meshes, while this node leads.
-pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, stop: CancellationToken) {
+pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, metrics: Arc<Metrics>, stop: CancellationToken) {
     let mut bus = store.subscribe();
     let mut leads = store.leadership();
     let mut faults = Vec::new();
@@ -319,7 +329,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
                 }
                 change = bus.recv() => match change {
                     Ok(c) => dirty.touched(&c, &store.world()),
-                    Err(RecvError::Lagged(_)) => dirty.all = true,
+                    Err(RecvError::Lagged(missed)) => dirty.fell_behind(missed, &metrics),
                     Err(RecvError::Closed) => return,
                 },
             }
@@ -334,7 +344,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
         loop {
             match bus.try_recv() {
                 Ok(c) => dirty.touched(&c, &store.world()),
-                Err(tokio::sync::broadcast::error::TryRecvError::Lagged(_)) => dirty.all = true,
+                Err(tokio::sync::broadcast::error::TryRecvError::Lagged(missed)) => dirty.fell_behind(missed, &metrics),
                 Err(_) => break,
             }
         }
@@ -360,6 +370,7 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, s
             };
             memory = back;
             took += began.elapsed();
+            plan.effort.report(&mesh, &metrics);
             let written = write(&*store, plan.ops, &mut plan.notes).await;
             for note in plan.notes {
                 // Once per text: the same conflict is found with every change.
@@ -585,7 +596,7 @@ mod tests {
             dns_domain: "mesh".into(),
         };
         let stop = CancellationToken::new();
-        let controller = tokio::spawn(run_services(store.clone(), options, stop.clone()));
+        let controller = tokio::spawn(run_services(store.clone(), options, Arc::default(), stop.clone()));
         let mesh = testing::put(Kind::Mesh, "", "m", serde_json::json!({"meshServices": {"mode": "Everywhere"}}));
         let external = testing::put(Kind::MeshExternalService, "m", "e", serde_json::json!({"match": {"port": 80}}));
         let ops = vec![mesh, external, testing::dataplane("d", "web", 80)];

@@ -4,11 +4,13 @@
 
 use super::{
     Touched,
+    effort::Effort,
     hostnames::{self, Names, Wish},
     synced_services,
     vips::Allocator,
     workloads::workload_of,
 };
+use ikada_metrics::Component;
 use ikada_model::{
     Dataplane, DataplaneInsight, Json, Key, Kind, Labels, Mesh, MeshService, Resource, Timestamp,
     dataplane::Inbound,
@@ -24,7 +26,7 @@ use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// Value of `kuma.io/managed-by` on what is generated here.
@@ -59,6 +61,8 @@ pub struct Plan {
     pub notes: Vec<String>,
     /// The whole mesh was looked at: there is no other time.
     pub whole: bool,
+    /// What making the plan took.
+    pub effort: Effort,
 }
 
 /// Of this zone.
@@ -373,6 +377,7 @@ fn write(
     let generators = if plan.whole { hostnames::generators(world) } else { Vec::new() };
     let mut names = Names::default();
     if plan.whole {
+        let began = Instant::now();
         for w in &wanted {
             let name: Arc<str> = w.name.as_str().into();
             let probe = Resource::new(Key { kind: Kind::MeshService, mesh: mesh_resource.key.name.clone(), name: name.clone() }, Json::default());
@@ -383,6 +388,7 @@ fn write(
         for r in synced() {
             names.set(&r.key.name, Some(Wish::new(&generators, r, &r.labels, r.creation_time)));
         }
+        plan.effort.add(Component::HostnameGenerator, began);
         plan.ops.extend(synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)));
     }
     let mut by_workload: BTreeMap<&str, Vec<&Arc<Resource>>> = BTreeMap::new();

@@ -2,6 +2,7 @@
 //! PERMISSIVE mesh speak mTLS by them, and zones of Kuma show them. Where neither is the case nothing is counted.
 
 use super::legacy::wants_insight;
+use ikada_metrics::Metrics;
 use ikada_model::{Json, Key, Kind, Labels, Mesh, Resource};
 use ikada_world::{Command, Expect, Op, Put, Replicator, World};
 use std::{
@@ -29,20 +30,23 @@ fn plan(world: &World) -> Vec<Op> {
 }
 
 /// Acts while this node leads.
-pub async fn run_service_insights(store: Arc<dyn Replicator>, stop: CancellationToken) {
-    let (mut counted, mut rest) = (None, REST);
+pub async fn run_service_insights(store: Arc<dyn Replicator>, metrics: Arc<Metrics>, stop: CancellationToken) {
+    let (mut counted, mut rest, mut idle_since) = (None, REST, Instant::now());
     while stop.run_until_cancelled(tokio::time::sleep(rest)).await.is_some() {
-        let (world, began) = (store.world(), Instant::now());
+        let (world, began, is_resync) = (store.world(), Instant::now(), counted.is_none());
         if !*store.leadership().borrow() || counted.replace(world.index()) == Some(world.index()) {
             continue;
         }
         let ops = tokio::task::spawn_blocking(move || plan(&world)).await.unwrap_or_default();
         rest = REST.max(began.elapsed() * REST_FACTOR);
+        let is_changed = !ops.is_empty();
         for op in ops {
             if let Err(error) = store.propose(Command { id: store.new_id(), ops: vec![op] }).await {
                 tracing::warn!(%error, "cannot write a ServiceInsight");
                 counted = None;
             }
         }
+        metrics.components.counted_insights(is_resync, is_changed, began - idle_since, began.elapsed());
+        idle_since = Instant::now();
     }
 }

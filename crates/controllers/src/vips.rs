@@ -16,6 +16,8 @@ pub struct Allocator {
     used: BTreeSet<u32>,
     /// Who got which address: a service whose write failed gets the same one with the next attempt.
     given: HashMap<Key, u32>,
+    /// The services that found the CIDR used up.
+    exhaustions: u64,
 }
 
 /// Allocators for the services of kinds, each with the CIDR that a setting has. One that is no IPv4 CIDR, or overlaps with one before it, gives no
@@ -43,7 +45,7 @@ pub fn allocators<const N: usize>(ranges: [(Kind, &str, &str); N], faults: &mut 
 impl Allocator {
     /// Without any address.
     fn empty() -> Self {
-        Allocator { first: 1, last: 0, next: 1, used: BTreeSet::new(), given: HashMap::new() }
+        Allocator { first: 1, last: 0, next: 1, used: BTreeSet::new(), given: HashMap::new(), exhaustions: 0 }
     }
     /// It never had an address to give: its setting cannot be used.
     pub fn is_empty(&self) -> bool {
@@ -57,7 +59,7 @@ impl Allocator {
         let bits: u32 = bits.parse().ok().filter(|b| *b <= 32).ok_or_else(bad)?;
         let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
         let first = u32::from(address) & mask;
-        Ok(Allocator { first, last: first | !mask, next: first, used: BTreeSet::new(), given: HashMap::new() })
+        Ok(Allocator { first, last: first | !mask, next: first, used: BTreeSet::new(), given: HashMap::new(), exhaustions: 0 })
     }
     /// Marks an address as taken. False when it lies outside of the CIDR.
     pub fn reserve(&mut self, address: &str) -> bool {
@@ -88,7 +90,12 @@ impl Allocator {
                 return Some(Ipv4Addr::from(candidate).to_string());
             }
         }
+        self.exhaustions += u64::from(!self.is_empty());
         None
+    }
+    /// How often the CIDR was found used up since the last call.
+    pub fn take_exhaustions(&mut self) -> u64 {
+        std::mem::take(&mut self.exhaustions)
     }
 }
 
@@ -111,6 +118,7 @@ mod tests {
         a.start_over(["10.0.0.3"].into_iter());
         assert_eq!(a.allocate(&service(0)).unwrap(), "10.0.0.2", "the first one may belong to somebody else by now");
         assert_eq!(a.allocate(&service(1)), None);
+        assert_eq!([a.take_exhaustions(), a.take_exhaustions()], [1, 0]);
     }
 
     #[test]

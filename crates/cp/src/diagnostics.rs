@@ -5,10 +5,10 @@ use crate::{
     debug::Debug,
     listen::{Peer, Reply, reply},
 };
-use http::{Request, StatusCode};
-use ikada_config::DebugEndpoints;
-use ikada_metrics::Metrics;
-use ikada_model::forwarding;
+use http::{HeaderMap, Request, StatusCode, header};
+use ikada_config::{Config, DebugEndpoints};
+use ikada_metrics::{Component, Metrics};
+use ikada_model::{Kind, forwarding};
 use ikada_proxies::Proxies;
 use ikada_raft::RaftStore;
 use ikada_world::Replicator;
@@ -19,7 +19,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::sync::watch;
 
@@ -38,6 +38,8 @@ pub struct Diagnostics {
     stopping: AtomicBool,
     /// Once it is open.
     store: OnceLock<Arc<RaftStore>>,
+    /// The configuration and the instance id, once the store is open.
+    instance: OnceLock<(Arc<Config>, String)>,
     /// Once the node follows the settings of its cluster.
     agreement: OnceLock<Arc<Agreement>>,
     /// Once proxies may connect.
@@ -68,6 +70,7 @@ impl Diagnostics {
             readiness: watch::channel(Readiness::waiting("starting")).0,
             stopping: AtomicBool::new(false),
             store: OnceLock::new(),
+            instance: OnceLock::new(),
             agreement: OnceLock::new(),
             proxies: OnceLock::new(),
         })
@@ -75,6 +78,10 @@ impl Diagnostics {
     /// The store is open.
     pub fn opened(&self, store: Arc<RaftStore>) {
         self.store.set(store).ok();
+    }
+    /// The process has its instance id.
+    pub fn identified(&self, config: Arc<Config>, instance_id: String) {
+        self.instance.set((config, instance_id)).ok();
     }
     /// The node follows the settings of its cluster.
     pub fn agreed(&self, agreement: Arc<Agreement>) {
@@ -101,27 +108,51 @@ impl Diagnostics {
         reply(status, TEXT, waits_for.into_iter().chain(alarms).map(|line| line + "\n").collect::<String>())
     }
 
+    /// The metrics, with the gauges set that are only computed when they are read.
+    pub fn refreshed_metrics(&self) -> &Metrics {
+        if let Some(store) = self.store.get() {
+            self.metrics.raft.observe(&store.status(), &store.timings());
+            self.metrics.leads(*store.leadership().borrow());
+        }
+        if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
+            let world = store.world();
+            let cluster_id = world.find(Kind::Config, "", ikada_admission::CLUSTER_ID).and_then(|id| id.spec.value()["config"].as_str());
+            self.metrics.identified(instance_id, cluster_id.unwrap_or_default());
+            self.metrics.store.observe(&world, &config.data_dir);
+            if config.telemetry.counts_resources {
+                let began = Instant::now();
+                self.metrics.store.count_resources(&world);
+                self.metrics.components.ran(Component::StoreCounter, began.elapsed());
+            }
+        }
+        if let Some((store, agreement)) = self.store.get().zip(self.agreement.get()) {
+            let config = agreement.current();
+            self.metrics.zones.observe(&store.world(), config.mode, &config.zone, store.contact().is_recent());
+            self.metrics.differing_settings.set(agreement.differences().len().try_into().unwrap_or(i64::MAX));
+        }
+        if let Some(proxies) = self.proxies.get() {
+            self.metrics.observe(proxies.observed());
+        }
+        &self.metrics
+    }
+
+    /// Answers in Prometheus' text format, in which Kuma's counters have their type, unless the client accepts only OpenMetrics.
+    fn scrape(&self, headers: &HeaderMap) -> Reply {
+        let accepts = |format: &str| headers.get_all(header::ACCEPT).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(format)));
+        if accepts("application/openmetrics-text") && !accepts("text/plain") {
+            reply(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", self.refreshed_metrics().encode())
+        } else {
+            reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", self.refreshed_metrics().encode_text())
+        }
+    }
+
     /// Answers a request.
     pub async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Reply {
         const TEXT: &str = "text/plain; charset=utf-8";
         match request.uri().path() {
             "/healthy" => reply(StatusCode::OK, TEXT, ""),
             "/ready" => self.ready(),
-            "/metrics" => {
-                if let Some(store) = self.store.get() {
-                    self.metrics.raft.observe(&store.status(), &store.timings());
-                    self.metrics.leads(*store.leadership().borrow());
-                }
-                if let Some((store, agreement)) = self.store.get().zip(self.agreement.get()) {
-                    let config = agreement.current();
-                    self.metrics.zones.observe(&store.world(), config.mode, &config.zone, store.contact().is_recent());
-                    self.metrics.differing_settings.set(agreement.differences().len().try_into().unwrap_or(i64::MAX));
-                }
-                if let Some(proxies) = self.proxies.get() {
-                    self.metrics.observe(proxies.observed());
-                }
-                reply(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", self.metrics.encode())
-            }
+            "/metrics" => self.scrape(request.headers()),
             "/propagation" => self.propagation(request.uri().query().unwrap_or("")).await,
             path => match path.strip_prefix("/debug/pprof").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
                 Some(rest) => {

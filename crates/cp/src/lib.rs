@@ -21,6 +21,7 @@ mod logging;
 mod node;
 mod setup;
 mod socket;
+mod telemetry;
 mod tls;
 
 /// The tests of heap profiles need the allocator that `main.rs` gives the program.

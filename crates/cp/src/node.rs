@@ -19,6 +19,7 @@ use crate::{
     dp_server::DpServer,
     listen::{self, Peer, Places, Reply, reply},
     socket,
+    telemetry::{ApiRequest, DpRequest, Telemetry},
 };
 use anyhow::{Context, Result, anyhow};
 use arc_swap::ArcSwap;
@@ -139,6 +140,8 @@ async fn with_store(
     let recording = access::Recording::start(audit.clone(), store.clone(), &diagnostics.debug.tasks);
     let config = Arc::new(config);
     let instance_id = format!("{hostname}-{}", uuid::Uuid::new_v4().simple().to_string().get(..4).unwrap_or("0000"));
+    let telemetry = Telemetry::start(&config, (&hostname, &instance_id), &store, diagnostics, &outside.tracker, &outside.stop);
+    diagnostics.identified(config.clone(), instance_id.clone());
     let node = Node {
         agreement: Agreement::new(store.clone(), config.clone(), instance_id),
         hostname,
@@ -150,6 +153,7 @@ async fn with_store(
         lost: CancellationToken::new(),
         load: Load::default(),
         audit,
+        telemetry,
     };
     let result = node.serve(args, listeners, outside, diagnostics, signals).await;
     node.stop.cancel();
@@ -177,6 +181,7 @@ struct Node {
     /// The memory budget that the requests of REST, xDS, HDS and KDS share.
     load: Load,
     audit: Option<Arc<ikada_access::audit::Audit>>,
+    telemetry: Arc<Telemetry>,
 }
 
 impl Node {
@@ -237,9 +242,9 @@ impl Node {
     ) -> Result<()> {
         let c = &self.config;
         let instance_id = self.agreement.instance().to_owned();
-        diagnostics.metrics.identified(&instance_id);
         let tasks = &diagnostics.debug.tasks;
         let proxies = Proxies::new(self.store.clone(), self.proxies_options(&instance_id), diagnostics.metrics.clone());
+        proxies.trace_with(self.telemetry.tracer.clone());
         if !args.api_only {
             self.agreement.refresh();
             self.tracker.spawn(tasks.named("settings of the cluster", self.agreement.clone().run(self.stop.clone())));
@@ -304,7 +309,8 @@ impl Node {
                 state.store(Arc::new(next));
             });
         }
-        let handler = move |request: Request<Incoming>| api_request(state.load_full(), request);
+        let telemetry = self.telemetry.clone();
+        let handler = move |request: Request<Incoming>| api_request(state.load_full(), telemetry.clone(), request);
         if let Some(l) = listeners.http {
             self.tracker.spawn(tasks.named(
                 "listener api",
@@ -328,6 +334,8 @@ impl Node {
             let xds = ikada_xds::Options {
                 identifier: instance_id.clone(),
                 nack_backoff: dp.nack_backoff,
+                delta_counts: diagnostics.metrics.grpc.delta_xds.clone(),
+                full_counts: diagnostics.metrics.grpc.full_xds.clone(),
                 load: self.load.clone(),
                 ..ikada_xds::Options::default()
             };
@@ -340,14 +348,19 @@ impl Node {
                 identity.clone(),
                 self.agreement.clone(),
             ));
-            let open = open.clone();
+            let (open, metrics) = (open.clone(), diagnostics.metrics.clone());
             let handler = move |request: Request<Incoming>| {
                 let server = open.load(Ordering::Relaxed).then(|| server.clone());
+                let measured = DpRequest::begin(&metrics, &request);
                 async move {
-                    match server {
+                    let response = match server {
                         Some(server) => server.handle(request).await,
                         None => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET),
+                    };
+                    if let Some(measured) = measured {
+                        measured.finish(&response);
                     }
+                    response
                 }
             };
             let mut o = options("dp-server", Some(identity.server(&dp.tls_rules)?), dp.read_header_timeout, dp.graceful_shutdown_timeout);
@@ -506,7 +519,7 @@ fn absolute(path: &std::path::Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
 }
 
-async fn api_request(state: Arc<ApiState>, request: Request<Incoming>) -> Reply {
+async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, request: Request<Incoming>) -> Reply {
     if let Some(reply) = gui::reply(&state.options, &request) {
         return reply;
     }
@@ -517,6 +530,8 @@ async fn api_request(state: Arc<ApiState>, request: Request<Incoming>) -> Reply 
             request.extensions_mut().insert(OverTls);
         }
     }
-    let response = ikada_api::handle(state, request).await;
-    response.map(|b| b.map_err(Into::into).boxed_unsync())
+    let observed = ApiRequest::begin(telemetry, &mut request);
+    let response: Reply = ikada_api::handle(state, request).await.map(|b| b.map_err(Into::into).boxed_unsync());
+    observed.finish(&response);
+    response
 }

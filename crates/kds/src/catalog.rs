@@ -51,6 +51,11 @@ impl Snapshot {
         self.origin.position()
     }
 
+    /// The index of the last log entry that it has.
+    pub(crate) fn index(&self) -> u64 {
+        self.origin.index()
+    }
+
     pub(crate) fn last_change(&self) -> u64 {
         self.origin.last_change()
     }

@@ -26,7 +26,7 @@ pub use catalog::{Catalog, Snapshot};
 pub use item::Item;
 pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Report, Sender, Step};
 pub use net::{
-    AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, keep_history, parse_address, probe, run_zone,
+    AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, keep_history, methods, parse_address, probe, run_zone,
 };
 pub use protocol::Protocol;
 pub use rules::Direction;

@@ -3,6 +3,7 @@
 use crate::{catalog::Snapshot, proto::ikada::Held, rules::Direction};
 use bytes::Bytes;
 use ikada_model::{Key, Kind};
+use ikada_trace::SpanContext;
 use ikada_world::{Op, World};
 use serde_json::Value;
 use std::time::Duration;
@@ -83,6 +84,17 @@ pub enum Event {
     Stalled,
     /// The catalog has followed a change.
     Generated(Duration),
+    /// The catalog could not follow a change.
+    GenerationFailed,
+    /// A sender has compared the catalog with what its peer has.
+    Compared {
+        /// It is the comparison at the start of the stream.
+        is_resync: bool,
+        /// It found something to send.
+        is_changed: bool,
+        /// How long it took.
+        took: Duration,
+    },
     /// A change was acknowledged so long after it was sent.
     Delivered(Duration),
     /// A command with resources of the other side was committed.
@@ -168,6 +180,10 @@ pub trait Receiver: Send {
     fn step(&mut self, world: &World) -> Result<Step, LinkError>;
     /// The last proposal took effect.
     fn committed(&mut self);
+    /// Takes the traces of a batch that has just arrived whole.
+    fn traces(&mut self) -> Vec<SpanContext> {
+        Vec::new()
+    }
     /// On a global: the bytes that all zones together may still add.
     fn set_room(&mut self, bytes: usize);
     /// Kinds that have not been answered by now are not waited for.

@@ -64,6 +64,10 @@ impl Origin {
         self.histories.as_ref().map_or(0, |(_, histories)| self.last_change.max(histories.oldest_safe_index()))
     }
 
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
     pub fn position(&self) -> Position {
         let mark = |index| self.histories.as_ref().map(|(_, histories)| Mark { history: histories.id_at(index).to_owned(), index });
         Position {

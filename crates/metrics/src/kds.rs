@@ -20,6 +20,11 @@ fn labels<const N: usize>(pairs: [(&'static str, &str); N]) -> Labels<N> {
     pairs.map(|(name, value)| (name, value.to_owned()))
 }
 
+/// The work that all zones share. Prometheus drops empty labels, so this is the series that earlier versions had.
+fn shared_generation() -> Labels<3> {
+    labels([("reason", ""), ("result", ""), ("zone_name", "")])
+}
+
 /// Of the links of this node.
 pub struct KdsMetrics {
     responses: Family<Labels<1>, Plain>,
@@ -27,7 +32,8 @@ pub struct KdsMetrics {
     requests: Family<Labels<3>, Plain>,
     streams: Gauge,
     delivery: Histogram,
-    generation: Histogram,
+    generation: Timed<Labels<3>>,
+    generation_errors: Plain,
     stored: Histogram,
     connections: Family<Labels<1>, Gauge>,
     refusals: Family<Labels<2>, Counter>,
@@ -47,7 +53,8 @@ impl KdsMetrics {
             requests: Family::default(),
             streams: Gauge::default(),
             delivery: Histogram::new(exponential_buckets(0.1, 2.0, 21)),
-            generation: generation_histogram(),
+            generation: Family::new_with_constructor(generation_histogram),
+            generation_errors: Plain::default(),
             stored: propagation_histogram(),
             connections: Family::default(),
             refusals: Family::default(),
@@ -63,7 +70,9 @@ impl KdsMetrics {
         registry.register("kds_delta_requests_received", "ACKs and NACKs of those messages", m.requests.clone());
         registry.register("kds_delta_streams_active", "Streams on which this node sends resources", m.streams.clone());
         registry.register("kds_delta_delivery", "Milliseconds from a message to its answer", m.delivery.clone());
-        registry.register("kds_delta_generation", "Milliseconds to prepare a change, once for all KDS connections", m.generation.clone());
+        registry.register("kds_delta_generation", "Milliseconds to prepare a change for one zone, or without labels for all", m.generation.clone());
+        registry.register("kds_delta_generation_errors", "Failures to prepare a change", m.generation_errors.clone());
+        drop(m.generation.get_or_create(&shared_generation()));
         registry.register("kds_resources_sync", "Seconds to commit what the other side has sent", m.stored.clone());
         registry.register("kds_zone_active_connections", "KDS streams, two per connection", m.connections.clone());
         registry.register("kds_nack", "Messages of which this node has refused something", m.refusals.clone());
@@ -110,7 +119,14 @@ impl KdsMetrics {
                 }
             }
             Event::Stalled => _ = self.stalls.get_or_create(&of_zone).inc(),
-            Event::Generated(took) => self.generation.observe(took.as_secs_f64() * 1e3),
+            Event::Generated(took) => self.generation.get_or_create(&shared_generation()).observe(took.as_secs_f64() * 1e3),
+            Event::GenerationFailed => self.generation_errors.inc(),
+            Event::Compared { is_resync, is_changed, took } => {
+                let (reason, result) = (if is_resync { "resync" } else { "event" }, if is_changed { "changed" } else { "no_changes" });
+                self.generation
+                    .get_or_create(&labels([("reason", reason), ("result", result), ("zone_name", zone)]))
+                    .observe(took.as_secs_f64() * 1e3);
+            }
             Event::Delivered(took) => self.delivery.observe(took.as_secs_f64() * 1e3),
             Event::Stored(took) => self.stored.observe(took.as_secs_f64()),
             Event::Behind(resources, lag) => {

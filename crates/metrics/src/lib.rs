@@ -1,15 +1,24 @@
 //! The Prometheus metrics of the control plane, under Kuma's names where Kuma has them.
 
 mod backups;
+mod components;
+mod grpc;
+mod http;
 mod kds;
 mod line;
 mod lost_lines;
+mod otlp;
 mod plain;
+mod process;
 mod raft;
 mod stage;
+mod store;
+mod text;
 mod zones;
 
 pub use backups::BackupMetrics;
+pub use components::Component;
+pub use http::{HttpMetrics, HttpRequest};
 pub use line::Line;
 pub use stage::Stage;
 
@@ -29,6 +38,7 @@ use prometheus_client::{
 use raft::RaftMetrics;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
     time::Duration,
 };
 
@@ -53,7 +63,8 @@ labels! {
     Reason { reason: &'static str }
     StageLabel { stage: &'static str }
     WaitsFor { waits_for: &'static str }
-    Info { product: &'static str, version: &'static str, instance_id: String }
+    Info { product: &'static str, version: &'static str, instance_id: String, cluster_id: String, git_tag: &'static str, git_commit: &'static str, build_date: &'static str }
+    CacheResult { operation: &'static str, result: &'static str }
 }
 
 type Timed<L> = Family<L, Histogram, fn() -> Histogram>;
@@ -79,6 +90,7 @@ pub struct Metrics {
     certificates_kept: Family<MeshLabel, Plain>,
     certificate_failures: Family<MeshLabel, Plain>,
     interned: Gauge,
+    ca_cache: Family<CacheResult, Gauge>,
     propagation: [Histogram; Stage::ALL.len()],
     woken: Histogram,
     info: Family<Info, Gauge>,
@@ -92,6 +104,20 @@ pub struct Metrics {
     pub backups: BackupMetrics,
     /// Whether zones are connected.
     pub zones: zones::ZoneMetrics,
+    /// The REST API.
+    pub api_server: HttpMetrics,
+    /// The HTTP requests of the DP server.
+    pub dp_server: HttpMetrics,
+    /// MADS.
+    pub mads_server: HttpMetrics,
+    /// The gRPC methods of the DP server and the KDS server.
+    pub grpc: Arc<grpc::GrpcMetrics>,
+    /// Operations on the store, and its contents.
+    pub store: store::StoreMetrics,
+    /// The controllers.
+    pub components: components::ComponentMetrics,
+    /// The OTLP export.
+    pub otlp: otlp::OtlpMetrics,
     /// Settings in which the members of the cluster differ.
     pub differing_settings: Gauge,
 }
@@ -101,7 +127,7 @@ const MOST_LABELS: usize = 1000;
 /// Versions of clients that are told apart.
 const MOST_VERSIONS: usize = 50;
 /// Label of what is not told apart.
-const OTHER: &str = "_other";
+pub const OTHER: &str = "_other";
 
 /// Milliseconds from 0.05 to about 3 s. Kuma observes milliseconds here.
 fn generation_histogram() -> Histogram {
@@ -139,6 +165,8 @@ pub struct Observed {
     pub interned: usize,
     /// When the first certificate of a mesh ends, in seconds since 1970.
     pub expirations: BTreeMap<String, i64>,
+    /// The lookups in the cache of parsed CAs so far, by their result.
+    pub ca_lookups: [(&'static str, usize); 3],
 }
 
 impl Metrics {
@@ -165,6 +193,7 @@ impl Metrics {
             certificates_kept: Family::default(),
             certificate_failures: Family::default(),
             interned: Gauge::default(),
+            ca_cache: Family::default(),
             propagation: Stage::ALL.map(|stage| propagation.get_or_create_owned(&StageLabel { stage: stage.name() })),
             woken: Histogram::new(exponential_buckets(1.0, 4.0, 9)),
             info: Family::default(),
@@ -174,6 +203,13 @@ impl Metrics {
             kds: kds::KdsMetrics::new(&mut registry),
             backups: BackupMetrics::new(&mut registry),
             zones: zones::ZoneMetrics::new(&mut registry),
+            api_server: HttpMetrics::new(&mut registry, "api_server"),
+            dp_server: HttpMetrics::new(&mut registry, "dp_server"),
+            mads_server: HttpMetrics::new(&mut registry, "mads_server"),
+            grpc: grpc::GrpcMetrics::new(&mut registry),
+            store: store::StoreMetrics::new(&mut registry),
+            components: components::ComponentMetrics::new(&mut registry),
+            otlp: otlp::OtlpMetrics::new(&mut registry),
             differing_settings: Gauge::default(),
             registry: Registry::default(),
         };
@@ -216,6 +252,8 @@ impl Metrics {
         registry.register("ikada_proxies_waiting", "Proxies that have not ACKed the latest change that affects them, by stage", m.waiting.clone());
         registry.register("ikada_xds_resources", "Different resources that the configurations of connected proxies consist of", m.interned.clone());
         registry.register("ikada_log_lines_lost", "Log lines that could not be written", lost_lines::LostLines);
+        registry.register("ca_cache", "Lookups in the cache of parsed CAs", m.ca_cache.clone());
+        registry.register_collector(Box::new(process::Process::starting_now()));
         m.raft.register(&mut registry);
         Metrics { registry, ..m }
     }
@@ -258,9 +296,21 @@ impl Metrics {
     pub fn streams(&self, n: usize) {
         self.streams.set(number(n));
     }
-    /// The process has an id.
-    pub fn identified(&self, instance: &str) {
-        self.info.get_or_create(&Info { product: "Ikada", version: env!("CARGO_PKG_VERSION"), instance_id: instance.to_owned() }).set(1);
+    /// Sets `cp_info`. The cluster id changes when a zone joins a global. Only the packages are built with their commit.
+    pub fn identified(&self, instance: &str, cluster_id: &str) {
+        let info = Info {
+            product: "Ikada",
+            version: env!("CARGO_PKG_VERSION"),
+            instance_id: instance.to_owned(),
+            cluster_id: cluster_id.to_owned(),
+            git_tag: option_env!("IKADA_GIT_TAG").unwrap_or("unknown"),
+            git_commit: option_env!("IKADA_GIT_COMMIT").unwrap_or("unknown"),
+            build_date: option_env!("IKADA_BUILD_DATE").unwrap_or("unknown"),
+        };
+        if self.info.get(&info).is_none() {
+            self.info.clear();
+            self.info.get_or_create(&info).set(1);
+        }
     }
     /// This node leads.
     pub fn leads(&self, leads: bool) {
@@ -297,6 +347,10 @@ impl Metrics {
     pub fn cert_generation_failure(&self, mesh: &str) {
         self.certificate_failures.get_or_create(&self.mesh(mesh)).inc();
     }
+    /// Counts the services of a mesh for which no virtual IP was left. With 0 it creates the series, so that `increase` sees the first one.
+    pub fn vips_exhausted(&self, mesh: &str, services: u64) {
+        self.components.exhaustions.get_or_create(&self.mesh(mesh)).inc_by(services);
+    }
     fn mesh(&self, mesh: &str) -> MeshLabel {
         let mut meshes = self.meshes.lock();
         let known = meshes.contains(mesh) || meshes.len() < MOST_LABELS && meshes.insert(mesh.to_owned());
@@ -316,6 +370,9 @@ impl Metrics {
             self.waiting.get_or_create(&WaitsFor { waits_for }).set(number(n));
         }
         self.interned.set(number(observed.interned));
+        for (result, lookups) in observed.ca_lookups {
+            self.ca_cache.get_or_create(&CacheResult { operation: "get", result }).set(number(lookups));
+        }
         self.expirations.clear();
         for (mesh, at) in observed.expirations.into_iter().take(MOST_LABELS) {
             self.expirations.get_or_create(&MeshLabel { mesh }).set(at);
@@ -331,6 +388,10 @@ impl Metrics {
         if let Some(histogram) = self.propagation.get(stage as usize) {
             histogram.observe(took.as_secs_f64());
         }
+    }
+    /// Exposition in Prometheus' text format, as Kuma serves it.
+    pub fn encode_text(&self) -> String {
+        text::from_open_metrics(&self.encode())
     }
     /// Exposition in OpenMetrics text form.
     pub fn encode(&self) -> String {

@@ -12,14 +12,18 @@ use std::{
     },
 };
 
-/// It only grows. Its type is told as unknown, as a counter without the suffix is none in OpenMetrics; `rate()` does not mind.
+/// It only grows. OpenMetrics has no counter without the suffix, so its type is `unknown` there, and `counter` in Prometheus' text format.
 #[derive(Clone, Debug, Default)]
 pub struct Plain(Arc<AtomicU64>);
 
 impl Plain {
     /// One more.
     pub fn inc(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.inc_by(1);
+    }
+    /// Adds a number.
+    pub fn inc_by(&self, count: u64) {
+        self.0.fetch_add(count, Ordering::Relaxed);
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::{
     cache::Pending,
     digests::{self, Digests},
+    observer::Observer,
     record::{self, WorldBuilder},
     terms::Terms,
     types::{Entry, LogId, Membership, Position, Proposal, Reply, SnapshotFile, Stamped, TypeConfig, log_id, mark},
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     io,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::sync::{Notify, broadcast, oneshot, watch};
@@ -48,6 +49,7 @@ pub(crate) struct Published {
     pub from_start: Mutex<Option<Subscription>>,
     pub digests: Digests,
     pub terms: Terms,
+    pub observer: OnceLock<Box<dyn Observer>>,
     /// Who waits for an entry to be applied, by its index.
     waiting: Mutex<BTreeMap<u64, Vec<oneshot::Sender<()>>>>,
 }
@@ -58,7 +60,7 @@ impl Published {
         position.last.iter().for_each(|last| terms.note(mark(last)));
         let (bus, first) = broadcast::channel(BUS_CAPACITY);
         let from_start = Mutex::new(Some((position.world.clone(), first)));
-        Published { world, bus, from_start, digests: Digests::default(), terms, waiting: Mutex::default() }
+        Published { world, bus, from_start, digests: Digests::default(), terms, observer: OnceLock::new(), waiting: Mutex::default() }
     }
 
     /// Waits until the world has the entry at `index`.
@@ -153,7 +155,7 @@ impl Step {
         Step { world, last, membership: None, changes: Vec::new(), replies: Vec::new(), digests: Vec::new(), entries: 0, bytes: 0 }
     }
 
-    fn apply(&mut self, entry: Entry) -> io::Result<Reply> {
+    fn apply(&mut self, entry: Entry, published: &Published) -> io::Result<Reply> {
         let at = entry.log_id;
         let reply = match entry.payload {
             EntryPayload::Normal(Proposal { bytes, decoded, .. }) => {
@@ -163,6 +165,9 @@ impl Step {
                     None => record::decode_command(&bytes)?,
                 };
                 let (changes, outcome) = self.world.advance_stamped(EntryMeta { index: at.index, time }, &command, stamp.as_ref());
+                if let Some(observer) = published.observer.get() {
+                    observer.applied(&command, &changes);
+                }
                 if !changes.is_empty() {
                     self.changes.push(changes);
                 }
@@ -231,7 +236,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             if step.last.is_none_or(|last| mark(&last).term != mark(&entry.log_id).term) {
                 self.published.terms.note(mark(&entry.log_id));
             }
-            let reply = step.apply(entry)?;
+            let reply = step.apply(entry, &self.published)?;
             step.replies.extend(responder.map(|responder| (responder, reply)));
             if step.entries == STEP {
                 self.finish(step);

@@ -484,11 +484,11 @@ impl RaftStore {
 #[async_trait]
 impl Replicator for RaftStore {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.write(command, None).await
+        self.observed_write(command, None).await
     }
 
     async fn propose_as(&self, command: Command, author: Author) -> Result<Applied, ProposeError> {
-        self.write(command, Some(Arc::new(author))).await
+        self.observed_write(command, Some(Arc::new(author))).await
     }
 
     fn accepts(&self, kind: Kind) -> bool {

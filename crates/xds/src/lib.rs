@@ -7,6 +7,7 @@
 //! Not here: any knowledge of Kuma, of meshes, or of how resources are made. Not here: TLS and listeners; the service is a tower service.
 #![forbid(unsafe_code)]
 
+mod counts;
 #[cfg(test)]
 mod fuzz_tests;
 mod grpc;
@@ -20,6 +21,7 @@ mod source;
 mod stream;
 pub mod type_url;
 
+pub use counts::CallCounts;
 pub use grpc::ResponseBody;
 pub use options::Options;
 pub use resource::{Encoded, Interner, Resource, content_hash};

@@ -1,7 +1,8 @@
 //! What can be set.
 
+use crate::{counts::CallCounts, machine::Variant};
 use ikada_intake::Load;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Settings of the service.
 #[derive(Debug, Clone)]
@@ -33,6 +34,16 @@ pub struct Options {
     pub warming_limit: Duration,
     /// How long listeners wait for the client to ask for the endpoints of clusters it just got.
     pub endpoint_grace: Duration,
+    /// Counts the delta streams and their messages.
+    pub delta_counts: Arc<CallCounts>,
+    /// Counts the state-of-the-world streams and their messages.
+    pub full_counts: Arc<CallCounts>,
+}
+
+impl Options {
+    pub(crate) fn counts(&self, variant: Variant) -> &CallCounts {
+        if variant == Variant::Delta { &self.delta_counts } else { &self.full_counts }
+    }
 }
 
 impl Default for Options {
@@ -51,6 +62,8 @@ impl Default for Options {
             warming_grace: Duration::from_secs(1),
             warming_limit: Duration::from_secs(3),
             endpoint_grace: Duration::from_secs(1),
+            delta_counts: Arc::default(),
+            full_counts: Arc::default(),
         }
     }
 }

@@ -68,6 +68,7 @@ impl<S: Source> Ads<S> {
         let (parts, requests) = request.into_parts();
         let peer = parts.extensions.get::<PeerAddr>().map(|p| p.0);
         let incoming = Incoming { id, requests, credential: credential(&parts.headers), peer };
+        self.0.options.counts(P::VARIANT).started();
         let (responses, body) = pipe();
         tokio::spawn(run::<P, S, B>(self.0.source.clone(), self.0.options.clone(), incoming, responses));
         body

@@ -280,6 +280,7 @@ impl<S: Session> Stream<'_, S> {
                 return Err((CloseReason::Ended("too large".to_owned()), Some(Status::resource_exhausted("a response has more than 4 GiB"))));
             };
             self.responses.send(response);
+            self.options.counts(self.machine.variant()).sent();
             self.unread_since = Some(now);
             self.session.on_sent(&sent);
         }
@@ -296,6 +297,7 @@ impl<S: Session> Stream<'_, S> {
     }
 
     fn on_request(&mut self, mut request: Request) -> Result<(), End> {
+        self.options.counts(self.machine.variant()).received();
         let type_url = request.type_url.clone();
         if let Update::Difference { initial, .. } = &request.update
             && !self.machine.knows(&type_url)

@@ -97,7 +97,9 @@ impl Node {
             Mode::Zone { .. } => self.run_zone_tasks(tasks, proxies),
             // Dataplanes and insights there belong to the zones, which look after them.
             Mode::Global => {
-                self.tracker.spawn(tasks.named("service insights", run_service_insights(self.store.clone(), self.stop.clone())));
+                self.tracker.spawn(
+                    tasks.named("service insights", run_service_insights(self.store.clone(), self.telemetry.metrics.clone(), self.stop.clone())),
+                );
                 self.tracker.spawn(tasks.named("trust between zones", zone_trusts::run(self.store.clone(), self.stop.clone())));
                 let left = self.store.world().list(Kind::Dataplane).filter(|r| r.owner.as_ref().is_none_or(|o| o.kind != Kind::Zone)).count();
                 if left > 0 {
@@ -135,6 +137,8 @@ impl Node {
         );
         let ingresses = run_ingresses(self.store.clone(), c.zone.clone(), c.zone_proxies.clone(), self.stop.clone());
         self.tracker.spawn(tasks.named("services of ingresses", ingresses));
-        self.tracker.spawn(tasks.named("services", run_services(self.store.clone(), self.service_options(), self.stop.clone())));
+        self.tracker.spawn(
+            tasks.named("services", run_services(self.store.clone(), self.service_options(), self.telemetry.metrics.clone(), self.stop.clone())),
+        );
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     diagnostics::Diagnostics,
     envoy_admin::{EnvoyAdmin, LocalEnvoys, RemoteEnvoys},
     listen::{self, Peer, Places},
+    telemetry::count_call,
 };
 use anyhow::Result;
 use async_trait::async_trait;
@@ -65,6 +66,7 @@ impl Node {
             flush_interval: c.multizone.flush_interval,
             subscription_limit: c.multizone.subscription_limit,
             observer,
+            tracer: Some(self.telemetry.tracer.clone()).filter(|_| c.mode != Mode::Global || c.telemetry.traces_kds).unwrap_or_default(),
             admin,
         }
     }
@@ -120,9 +122,11 @@ impl Node {
         let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;
         let tls = identity.as_ref().zip(server.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
         let places = Places::new(outside.connections / 2, None, "no setting: a zone needs one");
+        let grpc = self.telemetry.metrics.grpc.clone();
         let handler = move |request: Request<Incoming>| {
             let address = request.extensions().get::<Peer>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
-            let response = global.clone().handle(request.map(tonic::body::Body::new), address);
+            let (counts, global) = (grpc.method(request.uri().path()), global.clone());
+            let response = count_call(counts, request.map(tonic::body::Body::new), move |request| global.handle(request, address));
             async { response.await.map(|body| body.map_err(Into::into).boxed_unsync()) }
         };
         let options = listen::Options { name: "kds", tls, is_grpc: true, head: HEAD, timeouts: None, places, grace: GRACE };

@@ -8,4 +8,4 @@ mod receiver;
 mod sender;
 
 pub(crate) use receiver::BatchReceiver;
-pub(crate) use sender::BatchSender;
+pub(crate) use sender::{BatchSender, with_traces};

@@ -12,6 +12,7 @@ use crate::{
 use bytes::Bytes;
 use ikada_admission::zones::Peer;
 use ikada_model::{Key, Kind};
+use ikada_trace::{MAX_PARENTS, SpanContext};
 use ikada_world::World;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +37,8 @@ pub(crate) struct BatchReceiver {
     /// Until the first batch is here: who sends, and the keys of the inventory.
     start: Option<(Source, BTreeMap<u64, Key>)>,
     told: Report,
+    /// The traces of the batch that is arriving.
+    traces: Vec<SpanContext>,
 }
 
 fn send(said: Said) -> Step {
@@ -44,7 +47,7 @@ fn send(said: Said) -> Step {
 
 impl BatchReceiver {
     pub fn new(end: End) -> Self {
-        BatchReceiver { intake: Intake::new(end), state: State::Greets, start: None, told: Report::default() }
+        BatchReceiver { intake: Intake::new(end), state: State::Greets, start: None, told: Report::default(), traces: Vec::new() }
     }
 
     fn hello(&self, world: &World) -> Hello {
@@ -93,6 +96,8 @@ impl BatchReceiver {
         if let Some((_, keys)) = &mut self.start {
             self.intake.hold.lacks(batch.unknown.iter().filter_map(|fingerprint| keys.remove(fingerprint)));
         }
+        let room = MAX_PARENTS - self.traces.len();
+        self.traces.extend(batch.traces.iter().take(room).filter_map(|text| SpanContext::parse(text)));
         self.intake.hold.synced(batch.heard.iter().map(String::as_str));
         for removed in &batch.removed {
             if let Some(key) = self.key(removed)? {
@@ -162,6 +167,10 @@ impl Receiver for BatchReceiver {
 
     fn committed(&mut self) {
         self.intake.committed();
+    }
+
+    fn traces(&mut self) -> Vec<SpanContext> {
+        if matches!(self.state, State::Applies) { std::mem::take(&mut self.traces) } else { Vec::new() }
     }
 
     fn set_room(&mut self, bytes: usize) {

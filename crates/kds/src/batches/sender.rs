@@ -13,6 +13,7 @@ use crate::{
 use bytes::Bytes;
 use ikada_admission::holds::Authority;
 use ikada_model::{Json, Key, Kind};
+use ikada_trace::SpanContext;
 use ikada_world::World;
 use prost::Message;
 use serde_json::json;
@@ -69,6 +70,15 @@ fn encoded(entry: &Entry) -> Bytes {
 
 fn message(said: from_sender::Said) -> Bytes {
     FromSender { said: Some(said) }.encode_to_vec().into()
+}
+
+/// Adds traces to an encoded piece of a batch, unless it would then exceed `limit` bytes. Protobuf merges concatenated messages.
+pub(crate) fn with_traces(piece: Bytes, traces: &[SpanContext], limit: usize) -> Bytes {
+    if traces.is_empty() {
+        return piece;
+    }
+    let more = message(from_sender::Said::Batch(Batch { traces: traces.iter().map(ToString::to_string).collect(), ..Batch::default() }));
+    if piece.len() + more.len() > limit { piece } else { [&piece[..], &more[..]].concat().into() }
 }
 
 impl BatchSender {

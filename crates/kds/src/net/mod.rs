@@ -12,6 +12,7 @@ mod rejections;
 mod sending;
 mod stream;
 mod tokens;
+mod traces;
 mod zone;
 
 pub use dial::{Dialing, parse_address};
@@ -19,6 +20,6 @@ pub use global::Global;
 pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;
-pub use stream::{AdminRpc, AdminStreams, Pipe};
+pub use stream::{AdminRpc, AdminStreams, Pipe, methods};
 pub use tokens::{Exemption, ZoneTokens};
 pub use zone::run_zone;

@@ -9,6 +9,7 @@ use crate::{
 };
 use ikada_admission::history::{self, Histories};
 use ikada_model::{Kind, Timestamp};
+use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Command, Op, ProposeError, Replicator};
 use parking_lot::Mutex;
 use std::{
@@ -54,6 +55,8 @@ pub struct Options {
     pub subscription_limit: usize,
     /// Metrics.
     pub observer: Observer,
+    /// Continues the traces of writes.
+    pub tracer: Tracer,
     /// Envoy's admin.
     pub admin: Option<Arc<dyn AdminStreams>>,
 }
@@ -196,6 +199,7 @@ impl Node {
             changes = changes.resubscribe();
             if let Err(error) = self.refresh().await {
                 tracing::debug!(%error, "changes cannot be prepared for sync, trying again");
+                self.observe("", Event::GenerationFailed);
                 tokio::time::sleep(TICK).await;
                 continue;
             }
@@ -212,10 +216,14 @@ impl Node {
     }
 
     /// [`Node::propose`] for what was received on the connection with a zone. The sender becomes the author.
-    pub async fn propose_received(&self, zone: &str, ops: Vec<Op>) -> Result<bool, LinkError> {
-        let store = &self.options.store;
-        let sender = if self.direction == Direction::ToZone { format!("zone {zone}") } else { "global".to_owned() };
-        Self::was_applied(store.propose_as(Command { id: store.new_id(), ops }, ikada_world::Author::peer(sender)).await).await
+    pub async fn propose_received(&self, zone: &str, ops: Vec<Op>, traces: &[SpanContext]) -> Result<bool, LinkError> {
+        let (store, author) = (&*self.options.store, ikada_world::Author::peer(self.peer_name(zone)));
+        Self::was_applied(self.options.tracer.propose(store, Command { id: store.new_id(), ops }, author, traces).await).await
+    }
+
+    /// The other end of the connection with a zone, as the author of what it sends.
+    pub fn peer_name(&self, zone: &str) -> String {
+        if self.direction == Direction::ToZone { format!("zone {zone}") } else { "global".to_owned() }
     }
 
     async fn was_applied(outcome: Result<ikada_world::Applied, ProposeError>) -> Result<bool, LinkError> {

@@ -3,6 +3,7 @@
 use super::{
     node::{ATTEMPTS, Node, blocking, ticks},
     stream::Wire,
+    traces::ReceivedTraces,
 };
 use crate::{
     hold::CHOOSE,
@@ -25,18 +26,21 @@ type LockedReceiver = Arc<Mutex<Box<dyn Receiver>>>;
 
 /// Stores and answers until nothing is left to do.
 async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire, mut incoming: Option<Bytes>) -> Result<(), LinkError> {
-    let mut lost = 0;
+    let (mut lost, mut traces) = (0, ReceivedTraces::new(&node.options.tracer));
     while lost < ATTEMPTS {
         let room = node.room().await?;
         receiver.lock().set_room(room);
         let (world, received) = (node.options.store.world(), incoming.take());
         // The message holds its share of the memory budget until the step is done.
-        let step =
-            blocking(receiver, move |r| received.as_ref().map_or(Ok(()), |message| r.receive(message.clone(), &world)).and_then(|()| r.step(&world)));
-        match step.await?? {
+        let step = blocking(receiver, move |r| {
+            received.as_ref().map_or(Ok(()), |message| r.receive(message.clone(), &world)).and_then(|()| Ok((r.traces(), r.step(&world)?)))
+        });
+        let (parents, step) = step.await??;
+        traces.start(zone, parents);
+        match step {
             Step::Propose(ops) => {
                 let began = Instant::now();
-                if node.propose_received(zone, ops).await? {
+                if node.propose_received(zone, ops, &traces.contexts()).await? {
                     receiver.lock().committed();
                     node.observe(zone, Event::Stored(began.elapsed()));
                 } else {
@@ -45,6 +49,7 @@ async fn settle(node: &Node, zone: &str, receiver: &LockedReceiver, wire: &Wire,
             }
             Step::Send(message) => wire.send(message, node.options.patience).await?,
             Step::Idle => {
+                traces.finish(None);
                 receiver.lock().events().into_iter().for_each(|event| node.observe(zone, event));
                 return Ok(());
             }

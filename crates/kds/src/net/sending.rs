@@ -4,6 +4,7 @@ use super::{
     activity::transfer_time,
     node::{Node, TICK, blocking, now, ticks},
     stream::Wire,
+    traces::SentTraces,
 };
 use crate::{
     hold::CHOOSE,
@@ -139,21 +140,34 @@ impl<'a> Sending<'a> {
         let exchange = async {
             let (mut incoming, mut pause) = (None::<bytes::Bytes>, RETRY[0]);
             let mut retry_at = tokio::time::Instant::now() + pause;
+            let mut traces = SentTraces::new(&options.tracer, &self.end, self.protocol, node.peer_name(zone));
+            let (mut offered, mut was_idle, mut has_news) = (None, false, false);
             loop {
                 let (snapshot, world, received) = (snapshots.borrow_and_update().clone(), options.store.world(), incoming.take());
-                let (message, progress, events) = blocking(&sender, move |s| {
-                    received
-                        .as_ref()
-                        .map_or(Ok(()), |message| s.receive(message.clone(), &world))
-                        .map(|()| (s.poll(&snapshot), s.progress(), s.events()))
+                let index = snapshot.index();
+                let (message, took, progress, events) = blocking(&sender, move |s| {
+                    let began = Instant::now();
+                    let taken = received.as_ref().map_or(Ok(()), |message| s.receive(message.clone(), &world));
+                    taken.map(|()| (s.poll(&snapshot), began.elapsed(), s.progress(), s.events()))
                 })
                 .await??;
+                let is_changed = events.iter().any(|event| matches!(event, Event::Sent(..)));
+                let is_idle = progress.waiting.is_none() && progress.behind == 0;
+                let is_first_batch = self.protocol == Protocol::Ikada && progress.waiting.as_ref().is_some_and(|(batch, _)| *batch <= 1);
+                let is_resync = is_first_batch || (self.protocol == Protocol::Kuma && !was_idle);
+                was_idle |= is_idle;
+                if is_changed || (has_news && is_idle) {
+                    node.observe(zone, Event::Compared { is_resync, is_changed, took });
+                    has_news = false;
+                }
+                // The first batch leads to the state that was offered, and not to the latest one.
+                let message = traces.polled(if is_first_batch { *offered.get_or_insert(index) } else { index }, &events, is_idle, message);
                 self.record(progress, events, message.as_ref().map_or(0, |message| message.len()));
                 match message {
                     Some(message) => wire.send(message, options.patience).await?,
                     None => tokio::select! {
                         message = wire.message() => incoming = Some(message?),
-                        Ok(()) = snapshots.changed() => {}
+                        Ok(()) = snapshots.changed() => has_news = true,
                         () = tokio::time::sleep_until(retry_at) => {
                             pause = if sender.lock().retry() { (pause * 2).min(RETRY[1]) } else { RETRY[0] };
                             retry_at = tokio::time::Instant::now() + pause;

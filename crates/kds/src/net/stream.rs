@@ -7,6 +7,7 @@ use super::{
 use crate::{
     machine::{LinkError, shortened},
     protocol::Protocol,
+    rules::Direction,
 };
 use async_trait::async_trait;
 use bytes::{Buf, BufMut, Bytes};
@@ -74,6 +75,13 @@ impl AdminRpc {
             AdminRpc::Clusters => "clusters",
         }
     }
+}
+
+/// The path of each gRPC method that a global serves, and whether it is unary.
+pub fn methods() -> impl Iterator<Item = (&'static str, bool)> {
+    let syncs =
+        [Protocol::Kuma, Protocol::Ikada].into_iter().flat_map(|protocol| [Direction::ToZone, Direction::ToGlobal].map(|to| protocol.path(to)));
+    syncs.chain(AdminRpc::ALL.map(AdminRpc::path)).map(|path| (path, false)).chain([(HEALTH_CHECK, true), (PROBE, true)])
 }
 
 /// The incoming messages of a stream. Each holds its share of the process's memory budget until it is dropped.

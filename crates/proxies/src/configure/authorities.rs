@@ -18,7 +18,14 @@ use std::{collections::HashMap, sync::Arc, time::SystemTime};
 type Versioned<T> = (Vec<u64>, Arc<T>);
 
 /// What is made of a resource and its Secrets, kept while those stay the same.
-struct Cache<T>(Mutex<HashMap<Key, Versioned<T>>>);
+struct Cache<T>(Mutex<(HashMap<Key, Versioned<T>>, Lookups)>);
+
+#[derive(Clone, Copy, Default)]
+struct Lookups {
+    hits: usize,
+    misses: usize,
+    errors: usize,
+}
 
 impl<T> Default for Cache<T> {
     fn default() -> Self {
@@ -29,11 +36,14 @@ impl<T> Default for Cache<T> {
 impl<T> Cache<T> {
     fn get(&self, world: &World, key: Key, secrets: &[Key], make: impl FnOnce() -> Result<T, String>) -> Result<Arc<T>, String> {
         let versions: Vec<u64> = secrets.iter().chain([&key]).map(|k| world.get(k).map_or(0, |r| r.version)).collect();
-        let mut cache = self.0.lock();
+        let mut locked = self.0.lock();
+        let (cache, lookups) = &mut *locked;
         if let Some((_, made)) = cache.get(&key).filter(|(known, _)| *known == versions) {
+            lookups.hits += 1;
             return Ok(made.clone());
         }
-        let made = Arc::new(make()?);
+        let made = Arc::new(make().inspect_err(|_| lookups.errors += 1)?);
+        lookups.misses += 1;
         // The private key of a deleted mesh does not stay here.
         cache.retain(|k, _| world.get(k).is_some());
         cache.insert(key, (versions, made.clone()));
@@ -80,6 +90,10 @@ fn secret_keys(mesh: &str, backend: &CaBackend) -> Vec<Key> {
 }
 
 impl CaCache {
+    pub(super) fn lookups(&self) -> [(&'static str, usize); 3] {
+        let Lookups { hits, misses, errors } = self.issuers.0.lock().1;
+        [("hit", hits), ("miss", misses), ("error", errors)]
+    }
     /// CA of the enabled backend of a mesh.
     pub(crate) fn of_mesh(&self, world: &World, mesh: &str, backend: &CaBackend) -> Result<Arc<MeshCa>, String> {
         self.issuers.get(world, Key::new(Kind::Mesh, "", mesh), &secret_keys(mesh, backend), || {

@@ -37,6 +37,11 @@ pub(crate) struct Configure {
 }
 
 impl Configure {
+    /// The lookups in the cache of issuing CAs so far, by their result.
+    pub(super) fn ca_lookups(&self) -> [(&'static str, usize); 3] {
+        self.cas.lookups()
+    }
+
     pub(super) fn new(settings: Settings) -> Configure {
         Configure {
             settings: ArcSwap::from_pointee(settings),

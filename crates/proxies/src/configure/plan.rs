@@ -177,6 +177,7 @@ impl Plan {
                 Ok(Err(RecvError::Lagged(missed))) => {
                     // The planner missed nothing, but what became of those changes would not be known.
                     tracing::warn!(missed, "the planner fell behind the store; regenerating all proxies and rewriting all insights");
+                    self.proxies.metrics.components.missed(missed);
                     self.proxies.overrun(self.taken, last);
                     for proxy in self.proxies.all() {
                         proxy.state.lock().insight_dirty = true;

@@ -43,6 +43,7 @@ type Answers = mpsc::Sender<Result<HealthCheckSpecifier, Status>>;
 
 /// Starts the task of a stream.
 pub(super) fn start(proxies: Arc<Proxies>, id: u64, request: Request<Requests>) -> ReceiverStream<Result<HealthCheckSpecifier, Status>> {
+    proxies.metrics.grpc.health.started();
     let (answers, rx) = mpsc::channel(1);
     let credential = credential(&request);
     let requests = request.into_inner();
@@ -79,6 +80,7 @@ async fn run(
     let credential = credential?;
     let first = timeout(FIRST_REQUEST, requests.message()).await.map_err(|_| Status::deadline_exceeded("no first request in time"))??;
     let Some(first) = first else { return Ok(()) };
+    proxies.metrics.grpc.health.received();
     let Some(RequestType::HealthCheckRequest(HealthCheckRequest { node: Some(node), .. })) = first.request_type else {
         return Err(Status::invalid_argument("the first request must be a health check request with a node"));
     };
@@ -136,7 +138,7 @@ impl Session {
                 biased;
                 status = ended(&mut end) => return Err(status),
                 () = self.entry.changed.notified() => self.send(answers).await?,
-                request = requests.message() => match request?.map(|r| r.request_type) {
+                request = requests.message() => match request?.inspect(|_| self.proxies.metrics.grpc.health.received()).map(|r| r.request_type) {
                     None => return Ok(()),
                     Some(Some(RequestType::EndpointHealthResponse(response))) => {
                         let report = Report::read(&response);
@@ -165,6 +167,7 @@ impl Session {
         }
         match timeout(WRITE, answers.send(Ok(specifier.clone()))).await {
             Ok(Ok(())) => {
+                self.proxies.metrics.grpc.health.sent();
                 self.sent = Some(specifier);
                 Ok(())
             }

@@ -256,6 +256,9 @@ impl Proxies {
             for proxy in woken {
                 proxy.sync.lock().owe(&record);
             }
+            if let Some(traces) = self.progress.traces.get() {
+                traces.follow(&record);
+            }
         } else {
             self.concern(changes.index, woken);
         }

@@ -74,7 +74,7 @@ fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
 impl Proxies {
     /// What the metrics look up when somebody asks for them.
     pub fn observed(&self) -> Observed {
-        let mut observed = Observed { interned: self.configure.interner.len(), ..Observed::default() };
+        let mut observed = Observed { interned: self.configure.interner.len(), ca_lookups: self.configure.ca_lookups(), ..Observed::default() };
         for waiting in [Waiting::Generate, Waiting::Failed, Waiting::Send, Waiting::Ack, Waiting::Rejected] {
             observed.waiting.insert(waiting.name(), 0);
         }
