@@ -152,7 +152,42 @@ pub struct PendingProxy {
     pub name: String,
     /// The node that it is connected to.
     pub node: String,
+    /// On a global, the proxy's zone. `name` is its name there.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
     /// Envoy's or the generator's error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// How far a revision of the global has reached a zone's control plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum ZoneRolloutState {
+    /// The zone has stored the revision, and has counted its proxies.
+    Applied,
+    /// The zone has not stored the revision yet.
+    Syncing,
+    /// The zone is frozen, and applies nothing until an operator confirms.
+    Held,
+    /// The zone is offline or does not answer.
+    Unreachable,
+    /// The zone runs Kuma, which does not report rollouts.
+    Unsupported,
+}
+
+/// The part of one zone in a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ZoneRollout {
+    /// The zone's name.
+    pub name: String,
+    /// Whether the zone has the revision. Its proxies are counted only if it has.
+    pub state: ZoneRolloutState,
+    /// The number of its proxies that have acknowledged a change.
+    pub acknowledged: usize,
+    /// The number of its proxies that do not have the revision.
+    pub pending: usize,
+    /// Why the zone does not have the revision. If it has, a warning about resources that are not synced to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -163,18 +198,26 @@ pub struct PendingProxy {
 pub struct Rollout {
     /// The number of proxies that have acknowledged a configuration that the revision changed. Nodes count this for their last 128 changes.
     pub acknowledged: usize,
-    /// The number of proxies that do not have the revision. The rollout is complete when it is 0.
+    /// The number of proxies that do not have the revision. The rollout is complete when it is 0 and all `zones` are `applied`.
     pub pending: usize,
     /// The first 100 of them, with rejections and failures first.
     pub proxies: Vec<PendingProxy>,
+    /// On a global, the zones that the revision is sent to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<ZoneRollout>,
 }
 
 impl Rollout {
+    /// Whether every zone and every affected proxy has the revision.
+    pub fn is_complete(&self) -> bool {
+        self.pending == 0 && self.zones.iter().all(|zone| zone.state == ZoneRolloutState::Applied)
+    }
+
     /// Adds the proxies of another report.
     pub fn merge(&mut self, other: Rollout) {
         const NAMED: usize = 100;
-        self.acknowledged += other.acknowledged;
-        self.pending += other.pending;
+        self.acknowledged = self.acknowledged.saturating_add(other.acknowledged);
+        self.pending = self.pending.saturating_add(other.pending);
         self.proxies.extend(other.proxies);
         self.proxies.sort();
         self.proxies.truncate(NAMED);
@@ -184,7 +227,7 @@ impl Rollout {
 impl From<Vec<PendingProxy>> for Rollout {
     fn from(proxies: Vec<PendingProxy>) -> Self {
         let mut rollout = Rollout::default();
-        rollout.merge(Rollout { acknowledged: 0, pending: proxies.len(), proxies });
+        rollout.merge(Rollout { pending: proxies.len(), proxies, ..Rollout::default() });
         rollout
     }
 }

@@ -1,4 +1,4 @@
-//! `GET /_rollout`: which proxies of the whole cluster still lack a revision.
+//! `GET /_rollout`: which proxies of the whole cluster, or of all zones, still lack a revision.
 
 use crate::{
     call::Call,
@@ -8,7 +8,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use ikada_api_types::batch::Rollout;
-use ikada_model::{Key, Kind, Mode};
+use ikada_model::{Key, Kind};
 
 /// The limit of the parameter `meshes`, in bytes.
 const MAX_MESHES: usize = 8192;
@@ -23,9 +23,6 @@ pub trait RolloutSource: Send + Sync + 'static {
 /// `GET /_rollout`
 pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
     let revision = revision_param(&call, "revision")?.ok_or_else(|| ApiError::bad_request("bad request: \"revision\" is required"))?;
-    if call.state.options.mode == Mode::Global {
-        return Err(ApiError::bad_request("bad request: proxies connect to the zones, so a global does not know what they have acknowledged"));
-    }
     let meshes = call.query.get("meshes").unwrap_or_default();
     if meshes.len() > MAX_MESHES {
         return Err(ApiError::bad_request(format!("bad request: \"meshes\" may have {MAX_MESHES} bytes; leave it out to ask about all meshes")));
@@ -37,6 +34,9 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
         if !kinds.iter().all(|kind| call.caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name))) {
             (proxy.mesh, proxy.name, proxy.reason) = (String::new(), "(hidden)".to_owned(), None);
         }
+    }
+    for zone in rollout.zones.iter_mut().filter(|zone| !call.caller.reads(&Key::new(Kind::Zone, "", &zone.name))) {
+        zone.reason = None;
     }
     Ok(Json(rollout))
 }

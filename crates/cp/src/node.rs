@@ -283,7 +283,7 @@ impl Node {
         let (node, complete_dataplanes, waiters) = (self.clone(), !args.api_only, (budget / 8).min(4096));
         let api = move || ApiOptions { names: names.clone(), complete_dataplanes, waiters, ..node.api_options(node.agreement.instance()) };
         let state = ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), api()).until(self.stop.clone()).with_load(proxies.load());
-        let envoys = self.envoy_admin();
+        let envoys = self.envoy_admin(&proxies);
         let mut state = state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone(), self.agreement.clone())));
         state.prober = Some(Arc::new(self.clone()));
         let services = self.service_options();
@@ -298,7 +298,7 @@ impl Node {
         let serving = CancellationToken::new();
         let checks = self.run_checks_and_backups(diagnostics, &proxies, serving.clone());
         checks.servers.lock().extend(api_tls.clone().map(|identity| ("the API", identity)));
-        state.rollouts = Some(crate::cluster::Rollouts::start(self.cluster.clone(), proxies.clone()));
+        state.rollouts = Some(envoys.rollouts());
         state.checker = Some(checks.clone());
         let state = Arc::new(ArcSwap::from_pointee(state));
         if !args.api_only {
@@ -398,7 +398,7 @@ impl Node {
         let insights_stop = CancellationToken::new();
         let insights = tokio::spawn(tasks.named("insights", proxies.clone().run_insights(insights_stop.clone())));
         if !args.api_only {
-            self.run_sync(listeners.kds, outside, diagnostics, Some(envoys))?;
+            self.run_sync(listeners.kds, outside, diagnostics, envoys)?;
             self.run_leader_tasks(tasks, &proxies);
         }
         let grace = c.raft.settings.derived().worst_failover;

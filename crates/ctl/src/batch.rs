@@ -6,7 +6,7 @@ use crate::{
 };
 use anyhow::{Context, bail};
 use clap::Args;
-use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, PendingProxy, ProxyState, Rollout};
+use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, PendingProxy, ProxyState, Rollout, ZoneRollout, ZoneRolloutState};
 use reqwest::{Method, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -56,7 +56,11 @@ pub async fn call<T: DeserializeOwned>(client: &Client, method: Method, path: &s
 /// The write is rejected, or the wait fails. After a failed wait the write stays in effect.
 pub async fn write(client: &Client, path: &str, request: &impl Serialize, dry_run: bool, flags: &WriteFlags) -> anyhow::Result<()> {
     if flags.wait {
-        call::<Rollout>(client, Method::GET, "/_rollout?revision=0", None).await.context("nothing was written, because --wait cannot work here")?;
+        const CANNOT_WAIT: &str = "nothing was written, because --wait cannot work here";
+        let rollout = call::<Rollout>(client, Method::GET, "/_rollout?revision=0", None).await.context(CANNOT_WAIT)?;
+        if let Some(zone) = rollout.zones.iter().find(|zone| zone.state == ZoneRolloutState::Unsupported) {
+            bail!("{CANNOT_WAIT}: zone {} runs Kuma, which does not report what its proxies have acknowledged", zone.name);
+        }
     }
     let result: BatchResult = call(client, Method::POST, path, Some(&serde_json::to_value(request)?)).await?;
     for item in &result.items {
@@ -99,7 +103,7 @@ fn rollout_path(result: &BatchResult) -> String {
 }
 
 fn pending_list(rollout: &Rollout) -> String {
-    let line = |PendingProxy { state, mesh, name, node, reason }: &PendingProxy| {
+    let line = |PendingProxy { state, mesh, name, node, zone, reason }: &PendingProxy| {
         let what = match state {
             ProxyState::Rejected => "rejected it",
             ProxyState::Failed => "its configuration cannot be generated",
@@ -108,10 +112,26 @@ fn pending_list(rollout: &Rollout) -> String {
             ProxyState::Unacknowledged => "has not acknowledged it",
         };
         let separator = if mesh.is_empty() { "" } else { "/" };
-        format!("\n* {mesh}{separator}{name} (on {node}): {what}{}", reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default())
+        let zone = if zone.is_empty() { String::new() } else { format!(" in zone {zone}") };
+        format!("\n* {mesh}{separator}{name} (on {node}{zone}): {what}{}", after_colon(reason.as_deref()))
     };
     let more = rollout.pending.saturating_sub(NAMED);
-    rollout.proxies.iter().take(NAMED).map(line).chain((more > 0).then(|| format!("\n* and {more} more"))).collect()
+    let proxies = rollout.proxies.iter().take(NAMED).map(line).chain((more > 0).then(|| format!("\n* and {more} more")));
+    pending_zones(rollout).map(|zone| format!("\n* zone {}{}", zone.name, after_colon(zone.reason.as_deref()))).chain(proxies).collect()
+}
+
+fn after_colon(reason: Option<&str>) -> String {
+    reason.map(|reason| format!(": {reason}")).unwrap_or_default()
+}
+
+fn pending_zones(rollout: &Rollout) -> impl Iterator<Item = &ZoneRollout> {
+    rollout.zones.iter().filter(|zone| zone.state != ZoneRolloutState::Applied)
+}
+
+/// What a rollout still waits for, such as `1 zone and 3 proxies`.
+fn outstanding(rollout: &Rollout) -> String {
+    let parts = [(pending_zones(rollout).count(), "zone", "zones"), (rollout.pending, "proxy", "proxies")];
+    parts.into_iter().filter(|(count, ..)| *count > 0).map(|(count, one, many)| counted(count, one, many)).collect::<Vec<_>>().join(" and ")
 }
 
 async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyhow::Result<()> {
@@ -121,19 +141,22 @@ async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyho
         let answer = call::<Rollout>(client, Method::GET, &path, None).await;
         let is_late = start.elapsed() >= timeout;
         match answer {
-            Ok(rollout) if rollout.pending == 0 => {
+            Ok(rollout) if rollout.is_complete() => {
+                for zone in rollout.zones.iter().filter(|zone| zone.reason.is_some()) {
+                    warn(&format!("zone {}{}", zone.name, after_colon(zone.reason.as_deref())));
+                }
                 return output::line(&format!("All affected proxies have revision {revision} ({} acknowledged a change).", rollout.acknowledged));
             }
             Ok(rollout) if rollout.proxies.iter().any(|proxy| matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)) => {
                 bail!("revision {revision} is stored, but not every proxy can use it; `ikadactl rollback` undoes it:{}", pending_list(&rollout));
             }
             Ok(rollout) if is_late => {
-                let proxies = counted(rollout.pending, "proxy does", "proxies do");
-                bail!("revision {revision} is stored, but after {timeout:?} {proxies} not have it:{}", pending_list(&rollout));
+                let verb = if rollout.pending.saturating_add(pending_zones(&rollout).count()) == 1 { "does" } else { "do" };
+                bail!("revision {revision} is stored, but after {timeout:?} {} {verb} not have it:{}", outstanding(&rollout), pending_list(&rollout));
             }
             Ok(rollout) if start.elapsed() >= next_note => {
                 next_note += PROGRESS;
-                output::note(format_args!("Waiting for {}.\n", counted(rollout.pending, "proxy", "proxies")));
+                output::note(format_args!("Waiting for {}.\n", outstanding(&rollout)));
             }
             Err(e) if is_late => return Err(e.context(format!("revision {revision} is stored, but it is not known whether the proxies have it"))),
             // The node may be restarting.

@@ -28,5 +28,6 @@ pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Repor
 pub use net::{
     AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, keep_history, methods, parse_address, probe, run_zone,
 };
+pub use position::{applied_index, applied_index_in};
 pub use protocol::Protocol;
 pub use rules::Direction;

@@ -9,6 +9,7 @@ use crate::{
 use ikada_admission::{
     history::{self, Histories},
     holds::Authority,
+    zones::Peer,
 };
 use ikada_model::{Json, Key, Resource, labels};
 use ikada_world::{ChangeSet, Op, World};
@@ -109,6 +110,17 @@ pub(crate) fn read(world: &World, record: &Key) -> Option<Position> {
         last_change: mark["history"].as_str().zip(mark["index"].as_u64()).map(|(history, index)| Mark { history: history.to_owned(), index }),
         last_change_bound: None,
     })
+}
+
+/// In a zone, the index of the global's log up to which it has stored what the global sent. `None` if the global is no Ikada.
+pub fn applied_index(world: &World) -> Option<u64> {
+    read(world, &Peer::key(None)).map(|position| position.index)
+}
+
+/// The new [`applied_index`], if these changes have moved it.
+pub fn applied_index_in(changes: &ChangeSet) -> Option<u64> {
+    let record = Peer::key(None);
+    changes.status.iter().filter_map(|change| change.after.as_ref()).rfind(|r| r.key == record)?.status.parsed()["index"].as_u64()
 }
 
 /// What a command does with the meshes, keys and policies of the global.

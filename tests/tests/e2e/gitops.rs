@@ -67,7 +67,7 @@ async fn a_wait_follows_the_proxies_of_other_nodes() {
 async fn a_zone_records_what_the_global_sends_and_follows_its_rollback() {
     let dir = tempfile::tempdir().unwrap();
     let global = Global::start(dir.path(), &[]).await.unwrap();
-    let zone = global.zone(dir.path(), "west", &[]).await.unwrap();
+    let mut zone = global.zone(dir.path(), "west", &[]).await.unwrap();
     let has = |idle: &'static str| {
         shows(&zone.cp, "/_history?type=MeshTimeout&content=true", move |page| {
             let newest = &page["items"][0];
@@ -78,13 +78,21 @@ async fn a_zone_records_what_the_global_sends_and_follows_its_rollback() {
         global.cp.api.apply(&timeout(idle)).await.unwrap();
         has(idle).await.unwrap();
     }
-    let error = ikadactl(&global.cp, &["rollback", "meshtimeout", "idle", "--wait"]).await.unwrap_err().to_string();
-    assert!(error.contains("nothing was written") && error.contains("a global does not know"), "{error}");
-    ikadactl(&global.cp, &["rollback", "meshtimeout", "idle"]).await.unwrap();
+    ikadactl(&global.cp, &["rollback", "meshtimeout", "idle", "--wait"]).await.unwrap();
+    let newest = zone.cp.api.get("/_history?type=MeshTimeout&content=true").await.unwrap().json().unwrap();
+    assert_eq!(newest["items"][0]["after"]["spec"], timeout("1s")["spec"], "the wait ends only when the zone has the change");
     has("1s").await.unwrap();
 
     let mut own = timeout("3s");
     own["labels"] = json!({"kuma.io/origin": "zone"});
     zone.cp.api.apply(&own).await.unwrap();
     shows(&global.cp, "/_history?type=MeshTimeout", |page| page["items"][0]["author"] == "zone west").await.unwrap();
+
+    zone.cp.process.kill();
+    let error = ikadactl(&global.cp, &["rollback", "meshtimeout", "idle", "--wait", "--timeout", "1s"]).await.unwrap_err().to_string();
+    assert!(error.contains("1 zone does not have it") && error.contains("* zone west: "), "{error}");
+    // A Zone is not sent to zones, so its write waits for none.
+    let revision = global.cp.api.apply(&json!({"type": "Zone", "name": "north"})).await.unwrap();
+    let rollout = global.cp.api.get(&format!("/_rollout?revision={revision}")).await.unwrap().json().unwrap();
+    assert_eq!(rollout, json!({"acknowledged": 0, "pending": 0, "proxies": []}));
 }

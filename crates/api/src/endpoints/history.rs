@@ -37,6 +37,6 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 Param::number("revision", "The revision of a write.").required(),
                 Param::text("meshes", "The meshes that the write changed, separated by commas. The default is all."),
             ])
-            .doc("getRollout", "Lists the proxies of all nodes that a write affects and that have not acknowledged it."),
+            .doc("getRollout", "Lists the proxies of all nodes that a write affects and that have not acknowledged it. A global asks its zones."),
     ]
 }

@@ -68,6 +68,7 @@ fn connected_to(world: &World, member: &Member, meshes: &[String]) -> Vec<Pendin
             mesh: insight.mesh().to_owned(),
             name: insight.name().to_owned(),
             node: name_of(member),
+            zone: String::new(),
             reason: None,
         })
         .collect()

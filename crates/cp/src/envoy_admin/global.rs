@@ -2,7 +2,7 @@
 
 use super::wire::{AdminRequest, AdminResponse, Forwarded, operation};
 use async_trait::async_trait;
-use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys};
+use ikada_api::{EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_kds::Pipe;
 use ikada_model::{Kind, Resource};
@@ -80,11 +80,21 @@ impl RemoteEnvoys {
     }
 
     /// Serves a stream of a zone that has been let in.
-    pub(super) async fn serve(&self, zone: &str, page: EnvoyPage, pipe: Pipe) {
+    pub(super) async fn serve(&self, zone: &str, operation: &str, pipe: Pipe) {
         let (caller, calls) = mpsc::channel(1);
         self.streams.lock().retain(|_, calls| !calls.is_closed());
-        self.streams.lock().insert((zone.to_owned(), operation(page).to_owned()), caller);
+        self.streams.lock().insert((zone.to_owned(), operation.to_owned()), caller);
         carry(calls, pipe).await;
+    }
+
+    /// Asks over the zone's stream, whichever node has it. `None` if no node has it.
+    pub(super) async fn call(&self, asked: &Forwarded) -> Option<Result<Vec<u8>, String>> {
+        if let Some(response) = self.ask_here(asked).await {
+            return Some(response.result());
+        }
+        let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_PATIENCE).await?;
+        let response = AdminResponse::decode(answer.as_slice()).map_err(|e| format!("the answer of another node cannot be read: {e}"));
+        Some(response.and_then(AdminResponse::result))
     }
 
     /// `None`: this node does not have the stream.
@@ -119,12 +129,7 @@ impl Envoys for RemoteEnvoys {
         let (kind, name, mesh) = (proxy.kind().to_string(), name_in_zone(proxy, subscription), proxy.mesh().to_owned());
         let request = AdminRequest { kind, name, mesh, ..AdminRequest::of(question) };
         let asked = Forwarded { zone: proxy.zone().to_owned(), operation: operation(question.page).to_owned(), request };
-        if let Some(response) = self.ask_here(&asked).await {
-            return response.result();
-        }
-        let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_PATIENCE).await;
-        let answer = answer.ok_or_else(|| unreachable(&asked.operation, subscription))?;
-        AdminResponse::decode(answer.as_slice()).map_err(|e| format!("the answer of another node cannot be read: {e}"))?.result()
+        self.call(&asked).await.unwrap_or_else(|| Err(unreachable(&asked.operation, subscription)))
     }
 }
 

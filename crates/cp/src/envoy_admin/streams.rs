@@ -1,8 +1,13 @@
 //! Both ends, as the link between zone and global calls them.
 
-use super::{global::RemoteEnvoys, local::LocalEnvoys};
+use super::{
+    global::RemoteEnvoys,
+    local::LocalEnvoys,
+    rollout::{self, GlobalRollouts, ZoneRollouts},
+    wire::operation,
+};
 use async_trait::async_trait;
-use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys};
+use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys, RolloutSource};
 use ikada_kds::{AdminRpc, AdminStreams, Pipe};
 use ikada_model::Resource;
 use std::sync::Arc;
@@ -10,29 +15,43 @@ use std::sync::Arc;
 /// How this control plane reaches Envoys.
 pub enum EnvoyAdmin {
     /// By itself; a message to the global may have so many bytes.
-    Zone(Arc<LocalEnvoys>, usize),
+    Zone(Arc<LocalEnvoys>, usize, Arc<ZoneRollouts>),
     /// Through their zones.
-    Global(Arc<RemoteEnvoys>),
+    Global(Arc<RemoteEnvoys>, Arc<GlobalRollouts>),
 }
 
-fn page(rpc: AdminRpc) -> EnvoyPage {
+impl EnvoyAdmin {
+    /// Who answers `GET /_rollout`.
+    pub fn rollouts(&self) -> Arc<dyn RolloutSource> {
+        match self {
+            EnvoyAdmin::Zone(.., rollouts) => rollouts.local.clone(),
+            EnvoyAdmin::Global(_, rollouts) => rollouts.clone(),
+        }
+    }
+}
+
+fn page(rpc: AdminRpc) -> Option<EnvoyPage> {
     match rpc {
-        AdminRpc::ConfigDump => EnvoyPage::ConfigDump,
-        AdminRpc::Stats => EnvoyPage::Stats,
-        AdminRpc::Clusters => EnvoyPage::Clusters,
+        AdminRpc::ConfigDump => Some(EnvoyPage::ConfigDump),
+        AdminRpc::Stats => Some(EnvoyPage::Stats),
+        AdminRpc::Clusters => Some(EnvoyPage::Clusters),
+        AdminRpc::Rollout => None,
     }
 }
 
 #[async_trait]
 impl AdminStreams for EnvoyAdmin {
     async fn on_global(&self, zone: &str, rpc: AdminRpc, pipe: Pipe) {
-        if let EnvoyAdmin::Global(envoys) = self {
-            envoys.serve(zone, page(rpc), pipe).await;
+        if let EnvoyAdmin::Global(envoys, _) = self {
+            envoys.serve(zone, page(rpc).map_or(rollout::OPERATION, operation), pipe).await;
         }
     }
     async fn on_zone(&self, rpc: AdminRpc, pipe: Pipe) {
-        if let EnvoyAdmin::Zone(envoys, max_message) = self {
-            envoys.answer_global(page(rpc), pipe, *max_message).await;
+        if let EnvoyAdmin::Zone(envoys, max_message, rollouts) = self {
+            match page(rpc) {
+                Some(page) => envoys.answer_global(page, pipe, *max_message).await,
+                None => rollouts.answer_global(pipe).await,
+            }
         }
     }
 }
@@ -41,8 +60,8 @@ impl AdminStreams for EnvoyAdmin {
 impl Envoys for EnvoyAdmin {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
         match self {
-            EnvoyAdmin::Zone(envoys, _) => envoys.ask(proxy, question).await,
-            EnvoyAdmin::Global(envoys) => envoys.ask(proxy, question).await,
+            EnvoyAdmin::Zone(envoys, ..) => envoys.ask(proxy, question).await,
+            EnvoyAdmin::Global(envoys, _) => envoys.ask(proxy, question).await,
         }
     }
 }

@@ -31,6 +31,9 @@ pub struct AdminRequest {
     /// Kuma's message lacks this field, so its zones skip it.
     #[prost(bool, tag = "1000")]
     pub traffic_only: bool,
+    /// On the stream for rollouts, the question as JSON.
+    #[prost(bytes = "vec", tag = "1001")]
+    pub rollout: Vec<u8>,
 }
 
 impl AdminRequest {

@@ -5,9 +5,9 @@ use super::{
     outside::{Outside, shown},
 };
 use crate::{
-    cluster::Instances,
+    cluster::{Instances, Rollouts},
     diagnostics::Diagnostics,
-    envoy_admin::{EnvoyAdmin, LocalEnvoys, RemoteEnvoys},
+    envoy_admin::{EnvoyAdmin, GlobalRollouts, LocalEnvoys, RemoteEnvoys, ZoneRollouts},
     listen::{self, Peer, Places},
     telemetry::count_call,
 };
@@ -21,6 +21,7 @@ use ikada_api::GlobalProber;
 use ikada_config::{Config, KdsServer};
 use ikada_kds::{AdminStreams, Global, Introduction, Observer, Options, ZoneTokens};
 use ikada_model::Mode;
+use ikada_proxies::Proxies;
 use serde_json::json;
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch};
@@ -72,16 +73,10 @@ impl Node {
     }
 
     /// A global takes zones; a zone links to its global whenever it has one. Not before the node has caught up.
-    pub(super) fn run_sync(
-        &self,
-        listener: Option<TcpListener>,
-        outside: &Outside,
-        diagnostics: &Diagnostics,
-        admin: Option<Arc<dyn AdminStreams>>,
-    ) -> Result<()> {
+    pub(super) fn run_sync(&self, listener: Option<TcpListener>, outside: &Outside, diagnostics: &Diagnostics, admin: Arc<EnvoyAdmin>) -> Result<()> {
         let (c, metrics) = (&self.config, diagnostics.metrics.clone());
         let is_global = c.mode == Mode::Global;
-        let options = self.sync_options(Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)), admin);
+        let options = self.sync_options(Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)), Some(admin.clone()));
         let history = self.stop.clone().run_until_cancelled_owned(ikada_kds::keep_history(options.store.clone(), options.cluster.clone()));
         self.tracker.spawn(diagnostics.debug.tasks.named("history of the log", history));
         if !is_global {
@@ -89,16 +84,29 @@ impl Node {
             let link = ikada_kds::run_zone(options, c.zone.clone(), dialing, self.stop.clone());
             self.tracker.spawn(diagnostics.debug.tasks.named("link to the global", link));
         } else if let Some((listener, server)) = listener.zip(c.multizone.server.as_ref()) {
-            self.take_zones(listener, server, options, outside, diagnostics)?;
+            let global = self.take_zones(listener, server, options, outside, diagnostics)?;
+            if let EnvoyAdmin::Global(_, rollouts) = &*admin {
+                rollouts.follow(&global);
+            }
+        }
+        if let EnvoyAdmin::Zone(.., rollouts) = &*admin {
+            let followed = self.stop.clone().run_until_cancelled_owned(rollouts.clone().follow());
+            self.tracker.spawn(diagnostics.debug.tasks.named("revisions of the global", followed));
         }
         Ok(())
     }
 
-    pub(super) fn envoy_admin(&self) -> Arc<EnvoyAdmin> {
+    pub(super) fn envoy_admin(&self, proxies: &Arc<Proxies>) -> Arc<EnvoyAdmin> {
         let c = &self.config;
         Arc::new(match c.mode {
-            Mode::Global => EnvoyAdmin::Global(RemoteEnvoys::new(self.cluster.clone())),
-            Mode::Zone { .. } => EnvoyAdmin::Zone(LocalEnvoys::new(self.store.clone(), c.bootstrap.admin_port), c.multizone.max_message),
+            Mode::Global => {
+                let envoys = RemoteEnvoys::new(self.cluster.clone());
+                EnvoyAdmin::Global(envoys.clone(), GlobalRollouts::new(self.store.clone(), envoys))
+            }
+            Mode::Zone { .. } => {
+                let rollouts = ZoneRollouts::new(self.store.clone(), Rollouts::start(self.cluster.clone(), proxies.clone()));
+                EnvoyAdmin::Zone(LocalEnvoys::new(self.store.clone(), c.bootstrap.admin_port), c.multizone.max_message, rollouts)
+            }
         })
     }
 
@@ -113,7 +121,14 @@ impl Node {
         }
     }
 
-    fn take_zones(&self, listener: TcpListener, server: &KdsServer, options: Options, outside: &Outside, diagnostics: &Diagnostics) -> Result<()> {
+    fn take_zones(
+        &self,
+        listener: TcpListener,
+        server: &KdsServer,
+        options: Options,
+        outside: &Outside,
+        diagnostics: &Diagnostics,
+    ) -> Result<Arc<Global>> {
         let tasks = &diagnostics.debug.tasks;
         let tokens = self.watched(zone_tokens(server), |c| c.multizone.server.as_ref().map(zone_tokens));
         let (global, instances) = (Global::new(options, tokens, self.stop.clone()), Instances(self.store.clone()));
@@ -122,10 +137,11 @@ impl Node {
         let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;
         let tls = identity.as_ref().zip(server.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
         let places = Places::new(outside.connections / 2, None, "no setting: a zone needs one");
+        let service = global.clone();
         let grpc = self.telemetry.metrics.grpc.clone();
         let handler = move |request: Request<Incoming>| {
             let address = request.extensions().get::<Peer>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
-            let (counts, global) = (grpc.method(request.uri().path()), global.clone());
+            let (counts, global) = (grpc.method(request.uri().path()), service.clone());
             let response = count_call(counts, request.map(tonic::body::Body::new), move |request| global.handle(request, address));
             async { response.await.map(|body| body.map_err(Into::into).boxed_unsync()) }
         };
@@ -133,6 +149,6 @@ impl Node {
         let served = listen::serve(listener, options, handler, self.stop.clone());
         self.tracker.spawn(tasks.named("listener kds", shown(identity, self.stop.clone(), served)));
         tracing::info!(address = %server.address, tls = server.tls_rules.is_some(), tokens = server.requires_token, "taking zones");
-        Ok(())
+        Ok(global)
     }
 }

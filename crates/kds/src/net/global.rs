@@ -37,7 +37,7 @@ use tonic::{Request, Response, Status, body::Body, codec::CompressionEncoding, m
 
 /// Zones that may appear by connecting.
 const MAX_ZONES: usize = 1000;
-/// Calls of one zone that are open on a node. A link has six.
+/// Calls of one zone that are open on a node. A link has seven.
 const MAX_CALLS: usize = 48;
 /// A node that has not heard its leader for so many ticks sends its zones to the others: it would not learn of changes.
 const LONELY_TICKS: usize = 4;
@@ -133,6 +133,13 @@ impl Global {
         self.tasks.wait().await;
     }
 
+    /// Whether the write with this revision may have changed something that zones are sent. If so, the position of each zone will reach it.
+    pub async fn may_sync(&self, revision: u64) -> bool {
+        let Ok(snapshots) = self.node.snapshots().await else { return true };
+        let position = snapshots.borrow().position();
+        revision > position.index || position.last_change_bound.is_none_or(|bound| revision <= bound.index)
+    }
+
     async fn finalize(&self, living: &(impl Fn(&World) -> BTreeSet<String> + Sync)) {
         let (Options { store, introduction, .. }, mut ticks) = (&self.node.options, ticks());
         // Seen so twice: a new leader has not heard everybody yet, and a new process is not announced at once.
@@ -215,6 +222,8 @@ impl Global {
         let note = |insight: &mut Insight| {
             insight.check_owner(&store.world(), &caller.cluster, &caller.lineage, &caller.address, now())?;
             insight.admit(&caller.cluster, &caller.address, now()).map(|()| match method {
+                // A ZoneInsight has no field for this stream.
+                Some(Method::Admin(AdminRpc::Rollout)) => {}
                 Some(method) => insight.stream(method.name(), matches!(method, Method::Admin(_)), &introduction.instance, now()),
                 None => {
                     insight.checked(now());

@@ -52,11 +52,13 @@ pub enum AdminRpc {
     Stats,
     /// Their clusters.
     Clusters,
+    /// Which of them have acknowledged a change. Kuma does not have this stream.
+    Rollout,
 }
 
 impl AdminRpc {
     /// All of them.
-    pub const ALL: [AdminRpc; 3] = [AdminRpc::ConfigDump, AdminRpc::Stats, AdminRpc::Clusters];
+    pub const ALL: [AdminRpc; 4] = [AdminRpc::ConfigDump, AdminRpc::Stats, AdminRpc::Clusters, AdminRpc::Rollout];
 
     /// The gRPC method.
     pub fn path(self) -> &'static str {
@@ -64,15 +66,17 @@ impl AdminRpc {
             AdminRpc::ConfigDump => "/kuma.mesh.v1alpha1.GlobalKDSService/StreamXDSConfigs",
             AdminRpc::Stats => "/kuma.mesh.v1alpha1.GlobalKDSService/StreamStats",
             AdminRpc::Clusters => "/kuma.mesh.v1alpha1.GlobalKDSService/StreamClusters",
+            AdminRpc::Rollout => "/ikada.sync.v1.ZoneSync/Rollouts",
         }
     }
 
-    /// Its field in `kdsStreams` of a ZoneInsight.
+    /// Its name in logs, and for Kuma's streams the field in `kdsStreams` of a ZoneInsight.
     pub fn name(self) -> &'static str {
         match self {
             AdminRpc::ConfigDump => "configDump",
             AdminRpc::Stats => "stats",
             AdminRpc::Clusters => "clusters",
+            AdminRpc::Rollout => "rollout",
         }
     }
 }

@@ -229,7 +229,8 @@ impl Zone<'_> {
         let giving = async {
             // Another global than this zone's own is given nothing.
             known.notified().await;
-            let admin = futures::future::select_all(AdminRpc::ALL.map(|rpc| Box::pin(self.serve_admin(connection, rpc))));
+            let rpcs = AdminRpc::ALL.into_iter().filter(|rpc| protocol == Protocol::Ikada || !matches!(rpc, AdminRpc::Rollout));
+            let admin = futures::future::select_all(rpcs.map(|rpc| Box::pin(self.serve_admin(connection, rpc))));
             tokio::select! {
                 biased;
                 ended = sending.run(wire(Direction::ToGlobal)) => ended,

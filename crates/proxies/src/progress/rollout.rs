@@ -26,7 +26,8 @@ impl Proxies {
                 Waiting::Send | Waiting::Ack => (ProxyState::Unacknowledged, None),
                 Waiting::Rejected => (ProxyState::Rejected, rejection),
             };
-            Some(PendingProxy { state, mesh: proxy.id.mesh.to_string(), name: proxy.id.name.to_string(), node: node.to_owned(), reason })
+            let (mesh, name) = (proxy.id.mesh.to_string(), proxy.id.name.to_string());
+            Some(PendingProxy { state, mesh, name, node: node.to_owned(), zone: String::new(), reason })
         };
         let rollout = Rollout::from(self.all().iter().filter_map(pending).collect::<Vec<_>>());
         let record = self.progress.changes.latest(REMEMBERED).into_iter().find(|record| record.revision == revision);

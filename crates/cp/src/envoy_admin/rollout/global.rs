@@ -1,0 +1,146 @@
+//! Collects a rollout from all zones.
+
+use super::{Answer, OPERATION, Question};
+use crate::envoy_admin::{
+    RemoteEnvoys,
+    wire::{AdminRequest, Forwarded},
+};
+use async_trait::async_trait;
+use ikada_api::RolloutSource;
+use ikada_api_types::batch::{Rollout, ZoneRollout, ZoneRolloutState};
+use ikada_kds::Global;
+use ikada_model::Kind;
+use ikada_world::Replicator;
+use serde_json::Value;
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+use tokio::{sync::Mutex, task::JoinSet, time::timeout};
+
+/// How long a zone may take to answer. It waits up to 2 s for its own nodes.
+const ANSWER: Duration = Duration::from_secs(5);
+/// The limit of a zone's answer, in bytes.
+const MAX_ANSWER: usize = 1024 * 1024;
+
+/// Answers `GET /_rollout` on a global.
+pub struct GlobalRollouts {
+    store: Arc<dyn Replicator>,
+    zones: Arc<RemoteEnvoys>,
+    sync: OnceLock<Weak<Global>>,
+    /// One question at a time, so that clients who poll do not multiply the calls to the zones.
+    turn: Mutex<()>,
+}
+
+impl GlobalRollouts {
+    pub fn new(store: Arc<dyn Replicator>, zones: Arc<RemoteEnvoys>) -> Arc<GlobalRollouts> {
+        Arc::new(GlobalRollouts { store, zones, sync: OnceLock::new(), turn: Mutex::default() })
+    }
+
+    /// Learns from this KDS server which writes are sent to zones. Without one, all count as sent.
+    pub fn follow(&self, sync: &Arc<Global>) {
+        self.sync.get_or_init(|| Arc::downgrade(sync));
+    }
+
+    async fn may_sync(&self, revision: u64) -> bool {
+        match self.sync.get().and_then(Weak::upgrade) {
+            Some(sync) => revision > 0 && sync.may_sync(revision).await,
+            None => revision > 0,
+        }
+    }
+}
+
+fn without_proxies(name: &str, state: ZoneRolloutState, reason: &str) -> ZoneRollout {
+    ZoneRollout { name: name.to_owned(), state, acknowledged: 0, pending: 0, reason: Some(reason.to_owned()) }
+}
+
+fn is_online(insight: &Value) -> bool {
+    let last = insight["subscriptions"].as_array().and_then(|all| all.last());
+    last.is_some_and(|last| last["connectTime"].is_string() && last["disconnectTime"].is_null())
+}
+
+/// Names a resource that the zone lacks although it is in sync.
+fn unsynced(insight: &Value) -> Option<String> {
+    let example = |field: &str, what: &str| insight["sync"][field][0].as_str().map(|text| format!("{what}: {text}"));
+    example("refusedByPeer", "it has refused a resource").or_else(|| example("notSent", "a resource is not sent to it"))
+}
+
+async fn ask(zones: &RemoteEnvoys, zone: &str, question: Vec<u8>) -> Result<Answer, String> {
+    let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), rollout: question, ..AdminRequest::default() };
+    let asked = Forwarded { zone: zone.to_owned(), operation: OPERATION.to_owned(), request };
+    let answer = timeout(ANSWER, zones.call(&asked)).await.map_err(|_| format!("it did not answer within {ANSWER:?}"))?;
+    let answer = answer.ok_or("it is reconnecting, or its version does not report rollouts")??;
+    if answer.len() > MAX_ANSWER {
+        return Err(format!("its answer has more than {MAX_ANSWER} bytes"));
+    }
+    serde_json::from_slice(&answer).map_err(|_| "its answer cannot be read".to_owned())
+}
+
+fn add(rollout: &mut Rollout, name: &str, warning: Option<String>, answer: Result<Answer, String>) {
+    let zone = match answer {
+        Err(why) => without_proxies(name, ZoneRolloutState::Unreachable, &why),
+        Ok(Answer::Syncing) => without_proxies(name, ZoneRolloutState::Syncing, "it has not stored the change yet"),
+        Ok(Answer::Frozen) => without_proxies(name, ZoneRolloutState::Held, "it is frozen until you run `ikadactl zone confirm`"),
+        Ok(Answer::Applied(mut own)) => {
+            let (acknowledged, pending) = (own.acknowledged, own.pending);
+            own.proxies.iter_mut().for_each(|proxy| name.clone_into(&mut proxy.zone));
+            rollout.merge(own);
+            ZoneRollout { name: name.to_owned(), state: ZoneRolloutState::Applied, acknowledged, pending, reason: warning }
+        }
+    };
+    rollout.zones.push(zone);
+}
+
+#[async_trait]
+impl RolloutSource for GlobalRollouts {
+    async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
+        let _turn = self.turn.lock().await;
+        let is_sent = self.may_sync(revision).await;
+        let question = serde_json::to_vec(&Question { revision, meshes }).unwrap_or_default();
+        let (world, mut rollout, mut calls) = (self.store.world(), Rollout::default(), JoinSet::new());
+        for zone in world.list(Kind::Zone) {
+            let name = zone.name().to_owned();
+            let insight = world.find(Kind::ZoneInsight, "", &name).map(|insight| insight.spec.parsed()).unwrap_or_default();
+            if insight["sync"]["protocol"] == "kuma" {
+                rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unsupported, "it runs Kuma, which does not report rollouts"));
+            } else if is_sent && is_online(&insight) {
+                let (zones, question, warning) = (self.zones.clone(), question.clone(), unsynced(&insight));
+                calls.spawn(async move { (ask(&zones, &name, question).await, name, warning) });
+            } else if is_sent {
+                rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unreachable, "it is offline, and gets the change when it reconnects"));
+            }
+        }
+        for (answer, name, warning) in calls.join_all().await {
+            add(&mut rollout, &name, warning, answer);
+        }
+        rollout.zones.sort_by(|a, b| a.name.cmp(&b.name));
+        rollout
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_zone_reports_only_on_itself() {
+        let proxy = json!({"state": "rejected", "mesh": "default", "name": "web", "node": "cp-1", "zone": "east"});
+        let other = json!({"name": "east", "state": "applied", "acknowledged": 1, "pending": 0});
+        let answer = json!({"applied": {"acknowledged": usize::MAX, "pending": 1, "proxies": [proxy], "zones": [other]}});
+        let mut rollout = Rollout { acknowledged: 3, ..Rollout::default() };
+        add(&mut rollout, "west", None, Ok(serde_json::from_value(answer).unwrap()));
+        assert_eq!((rollout.proxies[0].zone.as_str(), rollout.zones.len(), rollout.acknowledged), ("west", 1, usize::MAX));
+    }
+
+    #[test]
+    fn a_rollout_is_incomplete_while_a_zone_has_not_applied_it() {
+        let is_complete = |answer| {
+            let mut rollout = Rollout::default();
+            add(&mut rollout, "west", None, answer);
+            rollout.is_complete()
+        };
+        let answers = [Ok(Answer::Applied(Rollout::default())), Ok(Answer::Syncing), Ok(Answer::Frozen), Err("it is offline".to_owned())];
+        assert_eq!(answers.map(is_complete), [true, false, false, false]);
+    }
+}

@@ -1,0 +1,153 @@
+//! A zone's answer to the question how far a revision of the global has reached its proxies.
+
+use super::{Answer, Question};
+use crate::{
+    cluster::Rollouts,
+    envoy_admin::wire::{AdminRequest, AdminResponse},
+};
+use ikada_admission::zones::Peer;
+use ikada_api::RolloutSource;
+use ikada_api_types::batch::Rollout;
+use ikada_kds::Pipe;
+use ikada_world::Replicator;
+use parking_lot::Mutex;
+use prost::Message;
+use std::{collections::VecDeque, sync::Arc};
+use tokio::sync::broadcast::error::RecvError;
+
+/// The number of batches from the global whose local revision is kept.
+const BATCHES: usize = 256;
+/// The characters of Envoy's error that are sent to the global.
+const MAX_REASON: usize = 2000;
+
+/// Maps the global's revisions to this zone's.
+#[derive(Default)]
+struct Batches {
+    /// For each batch, oldest first, its index in the global's log and the revision that stored it. A batch that changed no policy has none.
+    stored: VecDeque<(u64, Option<u64>)>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Stored {
+    NotYet,
+    At(u64),
+    /// The zone has it, but the revision is too old or changed nothing here.
+    Earlier,
+}
+
+impl Batches {
+    fn push(&mut self, index: u64, revision: Option<u64>) {
+        // The index goes back if the zone joins another global, or if the global's disk was set back.
+        if self.stored.back().is_some_and(|(last, _)| *last > index) {
+            self.stored.clear();
+        }
+        if self.stored.len() == BATCHES {
+            self.stored.pop_front();
+        }
+        self.stored.push_back((index, revision));
+    }
+
+    fn find(&self, revision: u64) -> Stored {
+        let place = self.stored.partition_point(|(index, _)| *index < revision);
+        match self.stored.get(place) {
+            None => Stored::NotYet,
+            // The oldest batch stands for all before it.
+            Some((_, Some(local))) if place > 0 => Stored::At(*local),
+            Some(_) => Stored::Earlier,
+        }
+    }
+}
+
+/// Reports this zone's rollouts to its global.
+pub struct ZoneRollouts {
+    store: Arc<dyn Replicator>,
+    pub(in crate::envoy_admin) local: Arc<Rollouts>,
+    batches: Mutex<Batches>,
+}
+
+impl ZoneRollouts {
+    pub fn new(store: Arc<dyn Replicator>, local: Arc<Rollouts>) -> Arc<ZoneRollouts> {
+        Arc::new(ZoneRollouts { store, local, batches: Mutex::default() })
+    }
+
+    /// Notes each batch from the global, until the store closes. Every node does so, because any may become the leader.
+    pub async fn follow(self: Arc<Self>) {
+        loop {
+            let mut changes = self.store.subscribe();
+            let world = self.store.world();
+            let (start, applied) = (world.index(), ikada_kds::applied_index(&world).unwrap_or(0));
+            drop(world);
+            self.batches.lock().push(applied, None);
+            loop {
+                match changes.recv().await {
+                    Ok(set) => {
+                        if let Some(index) = ikada_kds::applied_index_in(&set).filter(|_| set.index > start) {
+                            self.batches.lock().push(index, (!set.policy.is_empty() && !set.from_snapshot).then_some(set.index));
+                        }
+                    }
+                    Err(RecvError::Lagged(_)) => break,
+                    Err(RecvError::Closed) => return,
+                }
+            }
+        }
+    }
+
+    /// Answers the global's questions one at a time, until the stream ends.
+    pub(in crate::envoy_admin) async fn answer_global(&self, mut pipe: Pipe) {
+        while let Ok(Some(message)) = pipe.rx.message().await {
+            let Ok(request) = AdminRequest::decode(message) else { return };
+            let answer = match serde_json::from_slice(&request.rollout) {
+                Ok(question) => serde_json::to_vec(&self.answer(question).await),
+                Err(error) => Err(error),
+            };
+            let response = AdminResponse::of(request.id, answer.map_err(|e| format!("the zone cannot read the question: {e}")));
+            if pipe.tx.send(response.encode_to_vec().into()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn answer(&self, Question { revision, meshes }: Question) -> Answer {
+        let stored = self.batches.lock().find(revision);
+        let world = self.store.world();
+        if Peer::read(&world, None).and_then(|global| global.hold).is_some_and(|hold| hold.freezes()) {
+            return Answer::Frozen;
+        }
+        let mut rollout = match stored {
+            Stored::NotYet => return Answer::Syncing,
+            Stored::At(local) => self.local.rollout(local, meshes).await,
+            // A proxy that has the latest revision has this one too.
+            Stored::Earlier => Rollout { acknowledged: 0, ..self.local.rollout(world.revision(), meshes).await },
+        };
+        for reason in rollout.proxies.iter_mut().filter_map(|proxy| proxy.reason.as_mut()) {
+            *reason = reason.chars().take(MAX_REASON).collect();
+        }
+        Answer::Applied(rollout)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batches(all: impl IntoIterator<Item = (u64, Option<u64>)>) -> Batches {
+        let mut batches = Batches::default();
+        all.into_iter().for_each(|(index, revision)| batches.push(index, revision));
+        batches
+    }
+
+    #[test]
+    fn a_revision_of_the_global_is_stored_by_the_first_batch_that_reaches_it() {
+        let batches = batches([(10, None), (20, Some(7)), (25, None), (30, Some(9))]);
+        let found = [10, 11, 20, 21, 30, 31].map(|revision| batches.find(revision));
+        assert_eq!(found, [Stored::Earlier, Stored::At(7), Stored::At(7), Stored::Earlier, Stored::At(9), Stored::NotYet]);
+    }
+
+    #[test]
+    fn forgotten_batches_are_not_mistaken_for_later_ones() {
+        let full = batches((1..=1000).map(|index| (index, Some(index))));
+        assert_eq!((full.stored.len(), full.find(5), full.find(999)), (BATCHES, Stored::Earlier, Stored::At(999)));
+        let set_back = batches([(10, None), (20, Some(7)), (12, Some(8))]);
+        assert_eq!((set_back.find(12), set_back.find(20)), (Stored::Earlier, Stored::NotYet));
+    }
+}
