@@ -10,7 +10,16 @@ pub const CLOSED_API: &[(&str, &str)] = &[("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACC
 
 /// Runs a demo with a temporary directory and the path of Envoy.
 pub async fn main(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCode {
-    if let Err(error) = run(demo).await {
+    report(run(demo, |signal| bail!("{signal}; all processes of the demo are stopped")).await)
+}
+
+/// Runs a demo for which Ctrl-C is the usual end.
+pub async fn until_interrupted(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCode {
+    report(run(demo, |_| Ok(())).await)
+}
+
+fn report(result: Result<()>) -> ExitCode {
+    if let Err(error) = result {
         eprintln!("demo: {error:#}");
         return ExitCode::FAILURE;
     }
@@ -18,7 +27,7 @@ pub async fn main(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> ExitCod
     ExitCode::SUCCESS
 }
 
-async fn run(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> Result<()> {
+async fn run(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>, on_signal: fn(&str) -> Result<()>) -> Result<()> {
     process::init();
     let envoy = process::find_envoy()?;
     let dir = tempfile::Builder::new().prefix("ikada-demo-").tempdir().context("cannot make a temporary directory")?;
@@ -26,8 +35,8 @@ async fn run(demo: impl AsyncFnOnce(&Path, &Path) -> Result<()>) -> Result<()> {
     // The processes end when this function returns.
     let result = tokio::select! {
         result = demo(dir.path(), &envoy) => result,
-        _ = tokio::signal::ctrl_c() => bail!("interrupted; all processes of the demo are stopped"),
-        _ = term.recv() => bail!("terminated; all processes of the demo are stopped"),
+        _ = tokio::signal::ctrl_c() => return on_signal("interrupted"),
+        _ = term.recv() => return on_signal("terminated"),
     };
     result.with_context(|| format!("failed, the logs are in {}", dir.keep().display()))
 }

@@ -8,6 +8,7 @@ pub mod functions;
 pub mod machines;
 pub mod process;
 pub mod recordings;
+pub mod shop;
 pub mod stock;
 pub mod streams;
 pub mod zones;

@@ -88,10 +88,17 @@ pub struct Global {
 impl Global {
     /// Starts it in `dir/global`.
     pub async fn start(dir: &Path, env: &[(&str, &str)]) -> Result<Global> {
+        let mut global = Self::launch(dir, "global", env, &[])?;
+        global.cp.ready().await?;
+        Ok(global)
+    }
+
+    /// Starts it in `dir/NAME` with further arguments, and does not wait.
+    pub fn launch(dir: &Path, name: &str, env: &[(&str, &str)], args: &[&str]) -> Result<Global> {
         let kds_port = free_port()?;
         let port = kds_port.to_string();
         let own = [("KUMA_MODE", "global"), ("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", &port), ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "zoneToken")];
-        Ok(Global { cp: ControlPlane::start(&home(dir, "global")?, &[&own, env].concat(), &[]).await?, kds_port })
+        Ok(Global { cp: ControlPlane::launch(&home(dir, name)?, &[&own, env].concat(), args)?, kds_port })
     }
 
     /// A token of a zone; the scope is `cp`, `ingress` or `egress`.
