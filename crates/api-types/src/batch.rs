@@ -43,6 +43,17 @@ pub struct Prune {
     pub mesh: Option<String>,
 }
 
+/// What a batch demands of a stored resource, as `If-Match` and `If-None-Match` do for a single write.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Precondition {
+    /// A resource that the batch writes or deletes.
+    #[serde(flatten)]
+    pub id: ResourceId,
+    /// The `ETag` that a GET of the resource has shown. Without it, the resource must not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etag: Option<String>,
+}
+
 /// Writes and deletions that take effect together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -54,6 +65,9 @@ pub struct BatchRequest {
     /// Also deletes the resources with these labels that are not among `resources`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prune: Option<Prune>,
+    /// The batch fails with 412 unless all of these hold.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preconditions: Vec<Precondition>,
     /// Checks everything and writes nothing.
     pub dry_run: bool,
     /// The reason for the write, which the history keeps. It may have 500 bytes.

@@ -202,6 +202,26 @@ pub struct Effect {
     pub warnings: Vec<String>,
 }
 
+/// A policy that has no effect, or has parts without one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct IneffectivePolicy {
+    /// The policy.
+    pub policy: ResourceMeta,
+    /// What has no effect, and why.
+    pub effect: Effect,
+}
+
+/// The policies of a mesh that have no effect, or have parts without one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct IneffectivePolicies {
+    /// The policies, by type and name.
+    pub items: Vec<IneffectivePolicy>,
+    /// The number of policies that were checked.
+    pub checked: usize,
+    /// The number of policies that were not checked, because the answer stops after 3 seconds.
+    pub unchecked: usize,
+}
+
 /// The Envoy configuration that the control plane generates for a proxy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ProxyConfig {

@@ -12,10 +12,12 @@ use crate::{
     call::Call,
     error::{ApiError, title},
     reply::{Json, RequestBody, Unparsed},
-    write::{ATTEMPTS, is_race},
+    write::{ATTEMPTS, etag, is_race},
 };
-use ikada_api_types::batch::{BatchRequest, BatchResult};
+use http::StatusCode;
+use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId};
 use ikada_world::World;
+use std::collections::BTreeSet;
 
 /// The title of errors.
 pub const TITLE: &str = "Nothing was written";
@@ -29,7 +31,30 @@ const MAX_MESSAGE: usize = 500;
 /// # Errors
 /// The caller may not write one of the resources, or some of them are not valid.
 pub async fn check(call: &Call, world: &World, request: &BatchRequest) -> Result<Checked, ApiError> {
-    check_plan(call, world, Plan::of(call, world, request)?).await
+    let checked = check_plan(call, world, Plan::of(call, world, request)?).await?;
+    check_preconditions(world, request, &checked.result)?;
+    Ok(checked)
+}
+
+/// The operations demand the versions of this world, so what holds here holds when they are applied. Only the batch's own resources may be
+/// named, because the caller's access to others is not checked.
+fn check_preconditions(world: &World, request: &BatchRequest, result: &BatchResult) -> Result<(), ApiError> {
+    let own: BTreeSet<&ResourceId> = result.items.iter().map(|item| &item.id).collect();
+    for Precondition { id, etag: wanted } in &request.preconditions {
+        let key = key_of(id)?;
+        let id = ResourceId::from(&key);
+        if !own.contains(&id) {
+            return Err(ApiError::bad_request(format!("bad request: a precondition names {id}, which the batch neither writes nor deletes")));
+        }
+        let problem = match (world.get(&key), wanted) {
+            (Some(_), None) => "exists already",
+            (None, Some(_)) => "was deleted",
+            (Some(stored), Some(wanted)) if etag(stored.version).as_bytes() != wanted.as_bytes() => "has changed",
+            _ => continue,
+        };
+        return Err(ApiError::new(StatusCode::PRECONDITION_FAILED, TITLE, format!("{id} {problem}: read it again")));
+    }
+    Ok(())
 }
 
 /// Commits what `checked` makes of the newest world, and starts over if another write came first.

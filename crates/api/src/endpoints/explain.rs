@@ -1,7 +1,7 @@
 //! Previews of changes, explanations of calls, and the service map.
 
 use crate::{
-    batch,
+    batch, effect,
     endpoint::{Endpoint, Param, Values},
     explain,
     interest::Watches,
@@ -16,6 +16,10 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "Shows what a batch or a rollback would do to resources, to Envoy configuration and to permissions. It writes nothing, but the caller \
              needs the permission to write.",
         ),
+        Endpoint::get("/meshes/{mesh}/_effects", Permission::All(explain::permission), effect::of_mesh)
+            .watching(Watches::Mesh)
+            .query(&[Param::text("type", "Checks only the policies of this type, such as `MeshTimeout`.")])
+            .doc("listIneffectivePolicies", "Lists the policies of a mesh that have no effect, or have parts without one, and says why."),
         Endpoint::get("/meshes/{mesh}/_why", Permission::All(explain::permission), explain::why)
             .watching(Watches::Mesh)
             .query(&[

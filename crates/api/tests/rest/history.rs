@@ -57,6 +57,25 @@ async fn a_new_mesh_and_its_policies_are_one_write_in_any_order() {
 }
 
 #[tokio::test]
+async fn a_batch_writes_only_while_its_preconditions_hold() {
+    let app = App::started(ApiOptions::default()).await;
+    let demand = |name: &str, etag: Option<u64>| json!([{"type": "MeshTimeout", "mesh": "default", "name": name, "etag": etag.map(|version| format!("\"{version}\""))}]);
+    let write = async |idle: &str, preconditions: Value| {
+        post(&app, "/_batch", json!({"resources": [timeout("default", "a", idle)], "preconditions": preconditions})).await
+    };
+    let fails = |answer: Answer, status: u16, text: &str| assert!(answer.status == status && answer.text.contains(text), "{}", answer.text);
+    fails(write("1s", demand("a", Some(1))).await, 412, "default/a was deleted");
+    let first = write("1s", demand("a", None)).await.json()["revision"].as_u64();
+    fails(write("2s", demand("a", None)).await, 412, "exists already");
+    assert_eq!(items(&write("2s", demand("a", first)).await, "outcome"), ["a updated"]);
+    fails(write("3s", demand("a", first)).await, 412, "has changed");
+    fails(write("3s", demand("b", None)).await, 400, "neither writes nor deletes");
+    let delete = json!({"delete": [{"type": "MeshTimeout", "mesh": "default", "name": "a"}], "preconditions": demand("a", first)});
+    fails(post(&app, "/_batch", delete).await, 412, "has changed");
+    assert!(app.get("/meshes/default/meshtimeouts/a").await.text.contains("\"2s\""));
+}
+
+#[tokio::test]
 async fn a_batch_with_any_mistake_writes_nothing_and_names_each() {
     let app = App::started(ApiOptions::default()).await;
     let (good, before) = (timeout("default", "good", "1s"), app.store.world().index());

@@ -163,6 +163,20 @@ async fn older_policies_are_shown_where_they_win() {
 }
 
 #[tokio::test]
+async fn a_mesh_lists_its_policies_without_effect() {
+    let app = mesh_with_a_proxy("Disabled").await;
+    for (name, target) in [("all", json!({"kind": "Mesh"})), ("nobody", json!({"kind": "Dataplane", "labels": {"app": "none"}}))] {
+        let spec = json!({"targetRef": target, "to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]});
+        app.store(&format!("/meshes/m/meshtimeouts/{name}"), &json!({"type": "MeshTimeout", "mesh": "m", "name": name, "spec": spec})).await;
+    }
+    let list = app.get("/meshes/m/_effects").await.json();
+    assert_eq!((&list["checked"], list["items"].as_array().unwrap().len(), &list["items"][0]["policy"]["name"]), (&json!(2), 1, &json!("nobody")));
+    assert_eq!(list["items"][0]["effect"], app.get("/meshes/m/meshtimeouts/nobody/_effect").await.json());
+    assert_eq!(app.get("/meshes/m/_effects?type=MeshRetry").await.json(), json!({"items": [], "checked": 0, "unchecked": 0}));
+    assert_eq!((app.get("/meshes/m/_effects?type=Dataplane").await.status, app.get("/meshes/x/_effects").await.status), (400, 404));
+}
+
+#[tokio::test]
 async fn what_has_no_effect_is_said_in_the_answer() {
     let app = mesh_with_a_proxy("Disabled").await;
     let warnings = async |path: &str, body: &Value| {
