@@ -151,7 +151,12 @@ impl Zone {
     /// The same zone without `experimental.autoReachableServices`, if that is on.
     pub(crate) fn with_all_services(&self) -> Option<Zone> {
         let settings = Settings { auto_reachable_services: false, ..self.settings.clone() };
-        self.settings.auto_reachable_services.then(|| Zone { world: self.world.clone(), settings, memo: Memo::default() })
+        self.settings.auto_reachable_services.then(|| Zone {
+            world: self.world.clone(),
+            settings,
+            memo: Memo::default(),
+            stored_keys: self.stored_keys.clone(),
+        })
     }
 
     /// The zone's own proxies: the Dataplanes of the meshes that `wanted` accepts, then its ingresses and egresses.
