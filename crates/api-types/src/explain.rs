@@ -259,6 +259,9 @@ pub struct PermissionDecision {
     pub policy: Option<ResourceId>,
     /// The reason, as a sentence.
     pub reason: String,
+    /// If no permission allows the client, up to ten MeshTrafficPermissions that select the inbound, the most specific first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<ResourceId>,
     /// The proxies that decide so.
     pub proxies: Vec<String>,
 }

@@ -91,6 +91,7 @@ fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error
     for decision in &call.permissions {
         let proxies = if decision.proxies.is_empty() { String::new() } else { format!("{}: ", decision.proxies.join(", ")) };
         row("Permission", &format!("{proxies}{}", decision.reason))?;
+        decision.candidates.iter().try_for_each(|policy| row("Candidate", &format!("{} {}", policy.kind, policy.name)))?;
     }
     Ok(out)
 }

@@ -5,11 +5,17 @@ use crate::{
     rbac::{self, Caller, Decision},
     zone::{Zone, listeners, read},
 };
-use ikada_api_types::explain::{PermissionDecision, Verdict};
+use ikada_api_types::{
+    batch::ResourceId,
+    explain::{PermissionDecision, Verdict},
+};
 use ikada_envoy::Generated;
 use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
-use ikada_policy::{ClientRules, InboundKey, MatchOptions, Proxy, match_kind};
+use ikada_policy::{ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, match_kind};
 use serde_json::Value;
+use std::collections::BTreeSet;
+
+const MAX_CANDIDATES: usize = 10;
 
 /// The listeners that may belong to inbounds. Reading all the others would take long.
 pub(crate) fn inbound_listeners(resources: &[Generated]) -> impl Iterator<Item = &Generated> {
@@ -62,7 +68,7 @@ pub(crate) fn of_egress(zone: &Zone, egress: &Resource, caller: Caller<'_>) -> O
 }
 
 pub(crate) fn plain(proxy: &Resource, verdict: Verdict, reason: String) -> PermissionDecision {
-    PermissionDecision { verdict, policy: None, reason, proxies: vec![proxy.name().to_owned()] }
+    PermissionDecision { verdict, policy: None, reason, candidates: Vec::new(), proxies: vec![proxy.name().to_owned()] }
 }
 
 fn of_chain(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, chain: &Value, caller: Caller<'_>) -> PermissionDecision {
@@ -79,7 +85,28 @@ fn of_chain(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, chain: &V
         (Verdict::Denied, None) => "No permission allows the client. Add it to a MeshTrafficPermission that selects the service.".to_owned(),
         (_, None) => "An RBAC filter has a condition that cannot be evaluated without a real request.".to_owned(),
     };
-    PermissionDecision { policy: policy.as_ref().map(|key| zone.stored_id(key)), ..plain(server, decision.verdict, reason) }
+    let lacks_permission = decision.verdict == Verdict::Denied && policy.is_none();
+    let candidates = inbound.filter(|_| lacks_permission).and_then(|inbound| candidates(zone, server, inbound)).unwrap_or_default();
+    PermissionDecision { policy: policy.as_ref().map(|key| zone.stored_id(key)), candidates, ..plain(server, decision.verdict, reason) }
+}
+
+/// The MeshTrafficPermissions of a proxy, and the key under which they have the rules of one inbound.
+fn permissions_of(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<(TypedMatch, InboundKey)> {
+    let policies = zone.world.list_in(Kind::MeshTrafficPermission, server.mesh());
+    let matched = match_kind(&zone.world, &Proxy::new(&zone.world, server)?, policies, &MatchOptions::default());
+    let address = server.view::<Dataplane>()?.networking.inbound_address(inbound).to_owned();
+    Some((matched, InboundKey { address, port: inbound.port }))
+}
+
+/// The permissions to which a client could be added. Where there are `rules`, a `from` item allows nobody.
+fn candidates(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<Vec<ResourceId>> {
+    let (matched, key) = permissions_of(zone, server, inbound)?;
+    let mut keys: BTreeSet<&Key> = matched.inbound.get(&key).into_iter().flat_map(|rules| rules.iter()).map(|rule| &rule.origin.policy.key).collect();
+    if keys.is_empty() {
+        keys.extend(matched.from.get(&key).into_iter().flat_map(|from| &from.policies).map(|policy| &policy.key));
+    }
+    let selecting = matched.policies.iter().rev().filter(|policy| keys.contains(&policy.key));
+    Some(selecting.take(MAX_CANDIDATES).map(|policy| zone.stored_id(&policy.key)).collect())
 }
 
 /// Envoy's rules are named after a policy's KRI, after a TrafficPermission, or, for all `from` items together, after the kind.
@@ -90,10 +117,8 @@ fn responsible(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, decisi
             return Some(policy.key.clone());
         }
     }
-    let (inbound, dataplane) = (inbound?, server.view::<Dataplane>()?);
-    let policies = zone.world.list_in(Kind::MeshTrafficPermission, server.mesh());
-    let matched = match_kind(&zone.world, &Proxy::new(&zone.world, server)?, policies, &MatchOptions::default());
-    let from = matched.from.get(&InboundKey { address: dataplane.networking.inbound_address(inbound).to_owned(), port: inbound.port })?;
+    let (matched, key) = permissions_of(zone, server, inbound?)?;
+    let from = matched.from.get(&key)?;
     let is_client = |(tag, value): (&String, &String)| {
         caller.identities.contains(&if tag == TAG_SERVICE { format!("spiffe://{}/{value}", server.mesh()) } else { format!("kuma://{tag}/{value}") })
     };

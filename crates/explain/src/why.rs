@@ -295,7 +295,7 @@ impl Investigation<'_> {
                 } else {
                     format!("Zone {zone} decides. Ask the global control plane, which knows both zones.")
                 };
-                remote.push(PermissionDecision { verdict: Verdict::Unknown, policy: None, reason, proxies: Vec::new() });
+                remote.push(PermissionDecision { verdict: Verdict::Unknown, policy: None, reason, candidates: Vec::new(), proxies: Vec::new() });
             }
             decisions.extend(remote);
         }

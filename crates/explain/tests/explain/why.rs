@@ -200,3 +200,15 @@ fn many_calls_are_evaluated_across_zones() {
     assert_eq!(verdict(&two_zones()), Verdict::Denied);
     assert_eq!(verdict(&with(&two_zones(), [permission("backend", &[("web", "Allow")])])), Verdict::Allowed);
 }
+
+#[test]
+fn a_client_that_no_permission_allows_gets_the_permissions_of_the_service() {
+    let mut other = permission("other", &[("web", "Allow")]);
+    other["spec"]["targetRef"]["labels"]["app"] = "cron".into();
+    let world = with(&shop(true), [permission("backend", &[("cron", "Allow")]), other]);
+    let candidates = |client: &str| -> Vec<String> {
+        call(&world, &question(client, "backend")).permissions.remove(0).candidates.into_iter().map(|policy| policy.name).collect()
+    };
+    assert_eq!(candidates("web"), ["backend"]);
+    assert!(candidates("cron").is_empty());
+}
