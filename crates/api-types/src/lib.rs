@@ -19,6 +19,7 @@ pub mod insights;
 pub mod inspection;
 pub mod overview;
 pub mod propagation;
+pub mod reachable;
 pub mod rules;
 pub mod search;
 pub mod service_map;

@@ -32,7 +32,8 @@ pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, Api
     let (state, key) = (&call.state, &call.target.key());
     let json = page == EnvoyPage::ConfigDump || call.query.get("format") == Some("json");
     let (endpoints, used_only) = (call.flag("include_eds", false)?, call.flag("usedonly", true)?);
-    let question = EnvoyQuestion { page, json, endpoints, used_only, traffic_only: false };
+    let traffic_only = page == EnvoyPage::Stats && !json && call.flag("traffic", false)?;
+    let question = EnvoyQuestion { page, json, endpoints, used_only, traffic_only };
     // As this node has it: people look at Envoys also when the cluster has no leader.
     let proxy = state.replicator.world().get(key).cloned().ok_or_else(|| ApiError::not_found(TITLE))?;
     let on_global = state.options.mode == Mode::Global;

@@ -14,6 +14,7 @@ use http::StatusCode;
 use ikada_api_types::{
     batch::{BatchItem, ItemOutcome},
     explain::{Impact, Preview, PreviewRequest, PreviewedResource, Why},
+    reachable::{ReachableProposals, ReachableRequest},
 };
 use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
 use ikada_model::{Key, Kind, Mode, rest};
@@ -101,6 +102,13 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
         let status = if matches!(e, WhyError::Generation(_)) { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
         ApiError::new(status, "Could not explain the call", e.to_string())
     })
+}
+
+/// `POST /meshes/{mesh}/_reachable`
+pub async fn reachable(call: Call, Json(request): Json<ReachableRequest>) -> Result<Json<ReachableProposals>, ApiError> {
+    let (world, mesh) = (call.world(), call.target.mesh().to_owned());
+    require_mesh(&world, Kind::Dataplane, &mesh)?;
+    compute(call, move |_, explainer| ReachableProposals { items: explainer.reachable(&world, &mesh, &request.workloads) }).await.map(Json)
 }
 
 fn question(call: &Call) -> Result<Question, ApiError> {

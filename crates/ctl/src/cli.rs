@@ -109,6 +109,8 @@ pub enum Command {
     Inspect(Inspect),
     /// Check the cluster, its zones, proxies and policies, and say how to fix each problem
     Check(crate::check::Check),
+    /// Measure proxies and replication, and propose changes that save memory and time
+    Tune(crate::tune::Tune),
     /// Write an archive for a bug report, without secrets
     SupportBundle(crate::support_bundle::SupportBundle),
     /// Copy a running Kuma into this control plane, with its keys

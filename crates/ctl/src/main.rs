@@ -30,6 +30,7 @@ mod names;
 mod output;
 mod support_bundle;
 mod table;
+mod tune;
 mod typed;
 mod validate;
 mod why;
@@ -69,6 +70,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Why(args) => return why::run(root, &args).await,
         Command::Apply(args) => apply::run(root, &args).await,
         Command::Check(args) => return check::run(root, &args).await,
+        Command::Tune(args) => tune::run(root, &args).await,
         Command::SupportBundle(args) => support_bundle::run(root, &args).await,
         Command::Migrate(args) => migrate::run(root, &args).await,
         Command::History(args) => history::list(root, &args).await,

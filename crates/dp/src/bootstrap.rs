@@ -86,6 +86,8 @@ impl Request {
         let (identity, ipv6_enabled) = (&proxy.identity, args.ipv6_enabled && host::has_ipv6());
         let text = |given: &Option<String>| given.clone().unwrap_or_default();
         let memory = if args.max_memory_bytes > 0 { args.max_memory_bytes } else { host::memory_limit().unwrap_or(0) };
+        // `ikadactl tune` compares Envoy's workers with this number, which Envoy itself does not report.
+        let cpus = std::thread::available_parallelism().ok().map(|cpus| ("ikada.cpus", cpus.to_string()));
         Request {
             mesh: identity.mesh.clone(),
             name: identity.name.clone(),
@@ -103,7 +105,7 @@ impl Request {
                 envoy,
             },
             ca_cert: ca_pem.unwrap_or_default().to_owned(),
-            dynamic_metadata: args.host_ip.iter().map(|ip| ("HOST_IP", ip.clone())).collect(),
+            dynamic_metadata: args.host_ip.iter().map(|ip| ("HOST_IP", ip.clone())).chain(cpus).collect(),
             readiness_port: args.readiness_port,
             // Historic name: true would say that the probe proxy is there.
             app_probe_proxy_disabled: false,

@@ -10,6 +10,7 @@ mod impact;
 mod matchers;
 mod permission;
 mod rbac;
+mod reachable;
 mod route;
 mod verdicts;
 mod why;

@@ -27,7 +27,7 @@ pub struct Destinations {
 }
 
 /// A name as it appears in statistics.
-pub(crate) fn stat_name(name: &str) -> String {
+pub fn stat_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect()
 }
 

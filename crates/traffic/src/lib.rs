@@ -11,7 +11,7 @@ mod meter;
 mod sample;
 mod stats;
 
-pub use destinations::{Destination, Destinations};
+pub use destinations::{Destination, Destinations, stat_name};
 pub use directory::{Directory, Proxy, Target};
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The value of Envoy's `filter` parameter that leaves what [`ProxyStats::parse`] reads.
 pub const FILTER: &str = concat!(
-    r"^server\.(uptime|hot_restart_epoch)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
+    r"^server\.(uptime|hot_restart_epoch|concurrency)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
     r"upstream_cx_(total|active|connect_fail|none_healthy|http[123]_total|[rt]x_bytes_total))$"
 );
 
@@ -82,6 +82,8 @@ pub struct ProxyStats {
     pub uptime_seconds: u64,
     /// The number of hot restarts.
     pub epoch: u64,
+    /// The number of worker threads.
+    pub concurrency: u64,
     /// The clusters that were called, by their name in the statistics.
     pub clusters: BTreeMap<String, ClusterStats>,
 }
@@ -93,6 +95,7 @@ impl ProxyStats {
         for (name, value) in page.lines().filter_map(|line| line.split_once(": ")) {
             match name {
                 "server.uptime" => stats.uptime_seconds = value.parse().unwrap_or_default(),
+                "server.concurrency" => stats.concurrency = value.parse().unwrap_or_default(),
                 "server.hot_restart_epoch" => stats.epoch = value.parse().unwrap_or_default(),
                 _ => stats.read_cluster(name, value).unwrap_or_default(),
             }

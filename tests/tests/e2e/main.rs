@@ -27,6 +27,7 @@ mod operations;
 mod own_fields;
 mod policies;
 mod probes;
+mod reachable;
 mod rebalance;
 mod recordings;
 mod recovery;

@@ -20,6 +20,10 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .watching(Watches::Mesh)
             .query(&[Param::text("type", "Checks only the policies of this type, such as `MeshTimeout`.")])
             .doc("listIneffectivePolicies", "Lists the policies of a mesh that have no effect, or have parts without one, and says why."),
+        Endpoint::post("/meshes/{mesh}/_reachable", Permission::All(explain::permission), explain::reachable).body_limit(1 << 20).doc(
+            "proposeReachableServices",
+            "Turns the clusters that workloads have called into their lists of reachable services, and shows the saving. It writes nothing.",
+        ),
         Endpoint::get("/meshes/{mesh}/_why", Permission::All(explain::permission), explain::why)
             .watching(Watches::Mesh)
             .query(&[

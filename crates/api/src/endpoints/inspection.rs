@@ -54,8 +54,11 @@ fn envoy_pages() -> Vec<Endpoint> {
             .query(&[Param::flag("include_eds", "Adds the endpoints of the clusters.")])
     };
     let stats = |path| {
-        Endpoint::get(path, Permission::Envoy(EnvoyPage::Stats), |call| envoy_admin::ask(call, EnvoyPage::Stats))
-            .query(&[FORMAT, Param::flag("usedonly", "Leaves out the statistics that were never written. The default is true.")])
+        Endpoint::get(path, Permission::Envoy(EnvoyPage::Stats), |call| envoy_admin::ask(call, EnvoyPage::Stats)).query(&[
+            FORMAT,
+            Param::flag("usedonly", "Leaves out the statistics that were never written. The default is true."),
+            Param::flag("traffic", "Limits the text form to the statistics of calls to clusters. Older zones and Kuma zones ignore it."),
+        ])
     };
     let clusters =
         |path| Endpoint::get(path, Permission::Envoy(EnvoyPage::Clusters), |call| envoy_admin::ask(call, EnvoyPage::Clusters)).query(&[FORMAT]);

@@ -4,7 +4,7 @@
 mod archive;
 mod args;
 mod owner;
-mod show;
+pub mod show;
 
 pub use args::Cluster;
 

@@ -1,7 +1,10 @@
 //! Automatic reachable services, compared with what the servers' generated filters decide.
 
 use crate::{mesh, permission, policy, sidecar, with};
-use ikada_api_types::explain::{EnvoyOutcome, Verdict};
+use ikada_api_types::{
+    explain::{EnvoyOutcome, Verdict},
+    reachable::ObservedWorkload,
+};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_envoy::{Memo, ProxyContext, ProxyMetadata, ProxySecrets, generate_shared, json, type_urls};
 use ikada_explain::{Explainer, Question, Request, Scope, Settings};
@@ -326,4 +329,22 @@ fn no_call_that_a_server_allows_is_cut_off() {
 #[ignore = "soak"]
 fn no_call_is_cut_off_in_thousands_of_meshes() {
     check(0..3000);
+}
+
+#[test]
+fn a_proposal_keeps_the_outbounds_whose_routes_lead_to_a_called_cluster() {
+    let backend = json!({"kind": "MeshService", "name": "backend", "port": 8080});
+    let propose = |mode: &str, dataplane: &str, clusters: &[&str]| {
+        let world = shop(mode, [route("db", json!({"backendRefs": [backend]})), transparent("web-2", "web-2", 9)]);
+        let workload = ObservedWorkload { dataplanes: vec![dataplane.into()], clusters: clusters.iter().map(|name| (*name).into()).collect() };
+        explainer(false).reachable(&world, "default", &[workload]).remove(0)
+    };
+    let lists = |mode, clusters: &[&str]| serde_json::to_value(propose(mode, "cron-1", clusters).lists).unwrap();
+    let refs = ["backend", "db"].map(|name| json!({"kind": "MeshService", "name": name}));
+    assert_eq!(lists("Exclusive", &["default_backend__default_msvc_8080", "localhost_8080"]), json!({"reachableBackends": {"refs": refs}}));
+    assert_eq!(lists("Disabled", &["web", "gone"]), json!({"reachableServices": ["web"]}));
+    assert_eq!(lists("Everywhere", &[]), json!({"reachableServices": ["cron"], "reachableBackends": {"refs": []}}));
+    let none = propose("Exclusive", "cron-1", &[]);
+    assert_eq!((none.before.listeners - none.after.listeners, none.before.clusters - none.after.clusters), (5, 5));
+    assert_eq!(propose("Exclusive", "gone", &[]).error.as_deref(), Some("Dataplane \"gone\" does not exist."));
 }

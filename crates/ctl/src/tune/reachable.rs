@@ -1,0 +1,262 @@
+//! Proposes lists of reachable services from the calls that Envoys have counted.
+
+use super::{
+    bounded_table,
+    settings::Settings,
+    span,
+    survey::{Progress, Workload},
+};
+use crate::{
+    client::{Client, encode, item},
+    export::without_read_only_fields,
+    output,
+};
+use anyhow::{Result, ensure};
+use ikada_api_types::reachable::{ConfigSize, ObservedWorkload, ReachableLists, ReachableProposals, ReachableRequest};
+use ikada_model::Kind;
+use serde::Serialize;
+use serde_json::json;
+use std::{cmp::Reverse, fmt::Write, time::Duration};
+
+/// Envoy's resident memory for one service, that is a listener, a cluster and an endpoint. `make bench-envoy` measures it.
+const BYTES_PER_SERVICE: u64 = 100 << 10;
+/// A request gets no further workload once it has this many names of Dataplanes and clusters.
+const NAMES_PER_REQUEST: usize = 2000;
+/// The most proxies that one line names.
+const NAMED: usize = 3;
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// Absent if the setting cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_reachable_services: Option<bool>,
+    /// The largest saving comes first.
+    workloads: Vec<Entry>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    mesh: String,
+    zone: String,
+    workload: String,
+    dataplanes: Vec<String>,
+    /// Whether some of the Dataplanes come from files on their machines.
+    from_files: bool,
+    not_asked: Vec<NotAsked>,
+    /// The shortest and the longest uptime of the Envoys that were asked.
+    observed_seconds: Option<[u64; 2]>,
+    proposal: Option<Proposal>,
+    /// Why there is no proposal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    withheld: Option<String>,
+}
+
+#[derive(Serialize)]
+struct NotAsked {
+    dataplane: String,
+    reason: String,
+}
+
+/// The sizes are those of one proxy.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Proposal {
+    transparent_proxying: ReachableLists,
+    before: ConfigSize,
+    after: ConfigSize,
+    estimated_memory_saving_bytes: u64,
+}
+
+impl Entry {
+    fn new(workload: &Workload, min_observed: Duration, is_partial: bool) -> Entry {
+        let proxies = || workload.proxies.iter().filter(|proxy| proxy.is_transparent);
+        let uptimes = || proxies().filter_map(|proxy| Some(proxy.reading.as_ref().ok()?.uptime_seconds));
+        let not_asked = proxies().filter_map(|proxy| Some(NotAsked { dataplane: proxy.name.clone(), reason: proxy.reading.clone().err()? }));
+        let mut entry = Entry {
+            mesh: workload.mesh.clone(),
+            zone: workload.zone.clone(),
+            workload: workload.name.clone(),
+            dataplanes: proxies().map(|proxy| proxy.name.clone()).collect(),
+            from_files: proxies().any(|proxy| proxy.has_own_file),
+            not_asked: not_asked.collect(),
+            observed_seconds: uptimes().min().zip(uptimes().max()).map(<[u64; 2]>::from),
+            proposal: None,
+            withheld: None,
+        };
+        entry.withheld = match entry.observed_seconds {
+            None => Some(entry.missing()),
+            _ if !entry.not_asked.is_empty() && !is_partial => {
+                Some(format!("{} `tune reachable --partial` proposes a list anyway.", entry.missing()))
+            }
+            Some([_, longest]) if longest < min_observed.as_secs() => {
+                Some(format!("Its Envoys have observed for only {}, and --min-observed is {}.", span(longest), span(min_observed.as_secs())))
+            }
+            _ => None,
+        };
+        entry
+    }
+
+    fn missing(&self) -> String {
+        let named: Vec<String> = self.not_asked.iter().take(NAMED).map(|proxy| format!("{} ({})", proxy.dataplane, proxy.reason)).collect();
+        let more = if self.not_asked.len() > NAMED { format!(" and {} more", self.not_asked.len() - NAMED) } else { String::new() };
+        format!("These proxies could not be asked: {}{more}.", named.join(", "))
+    }
+
+    /// The proposal, unless it would leave the configuration as it is.
+    fn change(&self) -> Option<&Proposal> {
+        self.proposal.as_ref().filter(|proposal| proposal.after.listeners < proposal.before.listeners)
+    }
+
+    fn saving(&self, of_proxy: fn(&Proposal) -> u64) -> u64 {
+        self.change().map_or(0, of_proxy).saturating_mul(self.dataplanes.len() as u64)
+    }
+
+    fn observed(&self) -> String {
+        match self.observed_seconds.map(|range| range.map(span)) {
+            Some([shortest, longest]) if shortest != longest => format!("{shortest} to {longest}"),
+            Some([_, longest]) => longest,
+            None => "-".to_owned(),
+        }
+    }
+
+    fn title(&self) -> String {
+        let zone = if self.zone.is_empty() { String::new() } else { format!(", zone {}", self.zone) };
+        format!("{} (mesh {}{zone})", self.workload, self.mesh)
+    }
+
+    fn row(&self) -> Vec<String> {
+        let asked = format!("{}/{}", self.dataplanes.len() - self.not_asked.len(), self.dataplanes.len());
+        let figures = match self.change() {
+            Some(Proposal { before, after, estimated_memory_saving_bytes, .. }) => [
+                format!("{} -> {}", before.clusters, after.clusters),
+                format!("{} -> {}", size(before.bytes), size(after.bytes)),
+                size(*estimated_memory_saving_bytes),
+            ],
+            None => ["-", "-", if self.withheld.is_some() { "no proposal" } else { "nothing" }].map(str::to_owned),
+        };
+        [self.mesh.clone(), self.zone.clone(), self.workload.clone(), asked, self.observed()].into_iter().chain(figures).collect()
+    }
+
+    /// What the reader must know before applying the proposal.
+    fn cautions(&self) -> Vec<String> {
+        let missing = (!self.not_asked.is_empty()).then(|| format!("{} Their calls are missing from the list.", self.missing()));
+        let files = "Put the list into the file that the proxy is started with. Otherwise that file replaces it when the proxy reconnects.";
+        missing.into_iter().chain(self.from_files.then(|| files.to_owned())).collect()
+    }
+}
+
+fn size(bytes: u64) -> String {
+    match bytes {
+        0..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        0x10_0000..0x4000_0000 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
+}
+
+impl Report {
+    /// Asks the control plane which outbounds lead to the clusters that each workload has called.
+    pub async fn new(
+        client: &Client,
+        workloads: &[Workload],
+        min_observed: Duration,
+        is_partial: bool,
+        settings: Option<&Settings>,
+    ) -> Result<Report> {
+        let workloads: Vec<&Workload> = workloads.iter().filter(|workload| workload.is_transparent()).collect();
+        let mut entries: Vec<Entry> = workloads.iter().map(|workload| Entry::new(workload, min_observed, is_partial)).collect();
+        let pending: Vec<usize> = (0..entries.len()).filter(|at| entries[*at].withheld.is_none()).collect();
+        let (mut done, mut progress) = (0, Progress::new());
+        while let Some(first) = pending.get(done) {
+            let (mesh, mut request, mut names) = (&workloads[*first].mesh, ReachableRequest::default(), 0);
+            for at in pending[done..].iter().take_while(|at| workloads[**at].mesh == *mesh) {
+                let (dataplanes, clusters) = (entries[*at].dataplanes.clone(), Vec::from_iter(workloads[*at].clusters.iter().cloned()));
+                names += dataplanes.len() + clusters.len();
+                request.workloads.push(ObservedWorkload { dataplanes, clusters });
+                if names >= NAMES_PER_REQUEST {
+                    break;
+                }
+            }
+            let answer: ReachableProposals = client.post(&format!("/meshes/{}/_reachable", encode(mesh)), &request).await?.ok()?.decode()?;
+            ensure!((1..=request.workloads.len()).contains(&answer.items.len()), "the control plane's answer does not fit the request");
+            for item in answer.items {
+                let entry = &mut entries[pending[done]];
+                let estimated_memory_saving_bytes = item.before.clusters.saturating_sub(item.after.clusters).saturating_mul(BYTES_PER_SERVICE);
+                let proposal = Proposal { transparent_proxying: item.lists, before: item.before, after: item.after, estimated_memory_saving_bytes };
+                (entry.proposal, entry.withheld) = (item.error.is_none().then_some(proposal), item.error);
+                done += 1;
+            }
+            progress.report("Computing lists", done, pending.len());
+        }
+        entries.sort_by_key(|entry| Reverse(entry.saving(|proposal| proposal.estimated_memory_saving_bytes)));
+        Ok(Report { auto_reachable_services: settings.map(|settings| settings.auto_reachable_services), workloads: entries })
+    }
+
+    pub fn has_changes(&self) -> bool {
+        self.workloads.iter().any(|entry| entry.change().is_some())
+    }
+
+    /// The table, the total, and the reasons for missing proposals, each with at most `limit` rows.
+    pub fn summary(&self, limit: usize) -> String {
+        if self.workloads.is_empty() {
+            return "No such proxy is transparent. A proxy with explicit outbounds needs no list.\n".to_owned();
+        }
+        let header = ["MESH", "ZONE", "WORKLOAD", "ASKED", "OBSERVED", "CLUSTERS", "CONFIGURATION", "SAVES PER ENVOY"];
+        let mut out = bounded_table(&header, self.workloads.iter().map(Entry::row).collect(), limit) + "\n";
+        let withheld: Vec<(&Entry, &String)> = self.workloads.iter().filter_map(|entry| Some((entry, entry.withheld.as_ref()?))).collect();
+        for (entry, reason) in withheld.iter().take(limit) {
+            writeln!(out, "No proposal for {}. {reason}", entry.title()).ok();
+        }
+        if withheld.len() > limit {
+            writeln!(out, "There is no proposal for {} more workloads.", withheld.len() - limit).ok();
+        }
+        if self.has_changes() {
+            let total = |of_proxy: fn(&Proposal) -> u64| size(self.workloads.iter().map(|entry| entry.saving(of_proxy)).fold(0, u64::saturating_add));
+            let (bytes, memory) = (total(|p| p.before.bytes.saturating_sub(p.after.bytes)), total(|p| p.estimated_memory_saving_bytes));
+            writeln!(out, "In all, the lists save {bytes} of configuration and about {memory} of Envoy's memory.").ok();
+            out += "A list lacks any service that the workload has not called in the observed time.\n";
+        }
+        if self.auto_reachable_services == Some(false) {
+            out += "To derive the lists from MeshTrafficPermissions instead, set experimental.autoReachableServices.\n";
+        }
+        out
+    }
+
+    /// The fields to put into each workload's Dataplanes.
+    pub fn changes(&self) -> Result<String> {
+        let mut out = String::new();
+        for (entry, proposal) in self.workloads.iter().filter_map(|entry| Some((entry, entry.change()?))) {
+            writeln!(out, "\n# {}, observed for {}", entry.title(), entry.observed())?;
+            entry.cautions().iter().try_for_each(|caution| writeln!(out, "# {caution}"))?;
+            out += &output::yaml(&json!({"networking": {"transparentProxying": proposal.transparent_proxying}}))?;
+        }
+        Ok(out)
+    }
+
+    /// Prints the Dataplanes as they are stored now, with their lists. All that is not YAML goes to standard error.
+    pub async fn print_dataplanes(&self, client: &Client) -> Result<()> {
+        let (mut text, mut done, mut progress) = (String::new(), 0, Progress::new());
+        let total = self.workloads.iter().filter(|entry| entry.change().is_some()).map(|entry| entry.dataplanes.len()).sum();
+        for entry in &self.workloads {
+            entry.withheld.iter().for_each(|reason| output::warn(&format!("No proposal for {}. {reason}", entry.title())));
+            let Some(proposal) = entry.change() else { continue };
+            entry.cautions().iter().for_each(|caution| output::warn(&format!("{}: {caution}", entry.title())));
+            for name in &entry.dataplanes {
+                let answer = client.get(&item(Kind::Dataplane, &entry.mesh, name)).await?;
+                done += 1;
+                progress.report("Reading Dataplanes", done, total);
+                // Applying it would bring back a Dataplane that has left since.
+                if !answer.is_absent() {
+                    let mut dataplane = without_read_only_fields(answer.ok()?.json()?);
+                    proposal.transparent_proxying.write_to(&mut dataplane);
+                    write!(text, "---\n# Observed for {}\n{}", entry.observed(), output::resource_yaml(&dataplane)?)?;
+                }
+            }
+        }
+        if text.is_empty() {
+            output::note(format_args!("There is nothing to change.\n"));
+        }
+        output::write(text.as_bytes())
+    }
+}

@@ -1,0 +1,178 @@
+//! Lists the proxies by workload, and reads the statistics of their Envoys.
+
+use crate::{
+    client::{Client, collection, item},
+    output,
+};
+use anyhow::{Result, ensure};
+use futures::StreamExt;
+use ikada_api_types::overview::Overview;
+use ikada_model::{Kind, labels};
+use ikada_traffic::ProxyStats;
+use serde::Deserialize;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+/// How many Envoys are asked at a time. It leaves the node room for other callers.
+const PARALLEL: usize = 8;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const PAGE: usize = 1000;
+/// How often a list that changes while it is read is read again.
+const PASSES: usize = 3;
+/// Either feature makes a proxy get the virtual addresses of its mesh.
+const TRANSPARENT_FEATURES: [&str; 2] = ["feature-transparent-proxy-in-dataplane-metadata", "feature-bind-outbounds"];
+
+/// The proxies of one application in one zone.
+pub struct Workload {
+    pub mesh: String,
+    pub zone: String,
+    pub name: String,
+    pub proxies: Vec<Proxy>,
+    /// The clusters that any of them has called.
+    pub clusters: BTreeSet<String>,
+}
+
+pub struct Proxy {
+    pub name: String,
+    pub is_transparent: bool,
+    pub is_gateway: bool,
+    /// Whether its Dataplane comes from a file on its machine.
+    pub has_own_file: bool,
+    /// The CPUs that it may use. Only `ikada-dp` reports them.
+    pub cpus: Option<u64>,
+    /// What its Envoy has counted, or why that is not known.
+    pub reading: Result<Reading, String>,
+    is_online: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct Reading {
+    pub uptime_seconds: u64,
+    pub workers: u64,
+    /// HTTP requests and TCP connections, in both directions.
+    pub calls: u64,
+}
+
+impl Workload {
+    /// Whether any of its proxies gets outbounds that it does not list.
+    pub fn is_transparent(&self) -> bool {
+        self.proxies.iter().any(|proxy| proxy.is_transparent)
+    }
+}
+
+/// Reports the progress of long work on standard error.
+pub struct Progress(Instant);
+
+impl Progress {
+    pub fn new() -> Progress {
+        Progress(Instant::now())
+    }
+
+    pub fn report(&mut self, what: &str, done: usize, total: usize) {
+        if self.0.elapsed() >= PROGRESS_INTERVAL {
+            output::note(format_args!("{what}: {done} of {total}\n"));
+            self.0 = Instant::now();
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Page {
+    total: usize,
+    items: Vec<Value>,
+}
+
+/// The workloads of these meshes. No Envoy has been asked yet.
+pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workload>> {
+    let mut all: BTreeMap<(String, String, String), Vec<Proxy>> = BTreeMap::new();
+    for mesh in meshes {
+        for (zone, name, proxy) in proxies(client, mesh).await?.into_values() {
+            all.entry((mesh.clone(), zone, name)).or_default().push(proxy);
+        }
+    }
+    Ok(all.into_iter().map(|((mesh, zone, name), proxies)| Workload { mesh, zone, name, proxies, clusters: BTreeSet::new() }).collect())
+}
+
+/// The proxies of a mesh by name, each with its zone and workload. Pages are counted by offset, so a deletion between two of them would hide
+/// another proxy. The list is therefore read again if its length has changed.
+async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String, String, Proxy)>> {
+    let (mut all, mut progress) = (BTreeMap::new(), Progress::new());
+    for _ in 0..PASSES {
+        let (mut offset, mut totals) = (0, BTreeSet::new());
+        loop {
+            let path = format!("{}/_overview?size={PAGE}&offset={offset}", collection(Kind::Dataplane, mesh));
+            let page: Page = client.get(&path).await?.ok()?.decode()?;
+            for overview in &page.items {
+                let found = proxy(overview)?;
+                all.insert(found.2.name.clone(), found);
+            }
+            totals.insert(page.total);
+            offset += page.items.len();
+            progress.report("Listing proxies", offset, page.total);
+            if page.items.is_empty() || offset >= page.total {
+                break;
+            }
+        }
+        if totals.len() == 1 {
+            break;
+        }
+    }
+    Ok(all)
+}
+
+fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
+    let overview: Overview = crate::typed::decode(value)?;
+    let (dataplane, metadata) = (&overview.dataplane, &value["dataplaneInsight"]["metadata"]);
+    let label = |name: &str| value["labels"][name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+    let services = Some(Vec::from_iter(dataplane.services()).join(",")).filter(|services| !services.is_empty());
+    let workload = label(labels::WORKLOAD).or(services).unwrap_or_else(|| overview.name.clone());
+    let workload = label(labels::NAMESPACE).map_or(workload.clone(), |namespace| format!("{workload}.{namespace}"));
+    let has_feature = metadata["features"].as_array().into_iter().flatten().any(|name| TRANSPARENT_FEATURES.iter().any(|wanted| *name == **wanted));
+    let is_redirected = dataplane.networking.transparent_proxying.as_ref().is_some_and(|t| t.redirect_port_inbound.max(t.redirect_port_outbound) > 0);
+    let proxy = Proxy {
+        name: overview.name.clone(),
+        is_transparent: (has_feature || is_redirected) && !dataplane.is_builtin_gateway(),
+        is_gateway: dataplane.is_gateway() || !dataplane.networking.listeners.is_empty(),
+        has_own_file: metadata["dataplane.resource"].as_str().is_some_and(|text| !text.is_empty()),
+        cpus: metadata["dynamicMetadata"]["ikada.cpus"].as_str().and_then(|text| text.parse().ok()).filter(|cpus| *cpus > 0),
+        reading: Err("it is not connected".to_owned()),
+        is_online: overview.insight.is_online(),
+    };
+    Ok((label(labels::ZONE).unwrap_or_default(), workload, proxy))
+}
+
+/// Asks the connected Envoys, one workload after another, so that the time limit leaves few workloads half done.
+pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Duration) {
+    let mut questions = Vec::new();
+    for (at, workload) in workloads.iter_mut().enumerate() {
+        for (position, proxy) in workload.proxies.iter_mut().enumerate().filter(|(_, proxy)| proxy.is_online) {
+            proxy.reading = Err("the time ran out (--time-limit)".to_owned());
+            questions.push((at, position, format!("{}/stats?traffic=true", item(Kind::Dataplane, &workload.mesh, &proxy.name))));
+        }
+    }
+    let (total, mut done, mut progress) = (questions.len(), 0, Progress::new());
+    let asked = questions.into_iter().map(|(at, position, path)| async move { (at, position, read(client, &path).await) });
+    let answers = futures::stream::iter(asked).buffer_unordered(PARALLEL).take_until(tokio::time::sleep(time_limit));
+    let mut answers = std::pin::pin!(answers);
+    while let Some((at, position, stats)) = answers.next().await {
+        let workload = &mut workloads[at];
+        workload.proxies[position].reading = stats.map_err(|error| format!("{error:#}")).map(|stats| {
+            let calls = stats.clusters.values().fold(0, |sum: u64, cluster| sum.saturating_add(cluster.counters.calls()));
+            let reading = Reading { uptime_seconds: stats.uptime_seconds, workers: stats.concurrency, calls };
+            workload.clusters.extend(stats.clusters.into_keys());
+            reading
+        });
+        done += 1;
+        progress.report("Asking Envoys", done, total);
+    }
+}
+
+async fn read(client: &Client, path: &str) -> Result<ProxyStats> {
+    let stats = ProxyStats::parse(&client.get(path).await?.ok()?.body);
+    // An Envoy whose statistics are switched off would look as if it had called nothing.
+    ensure!(stats.concurrency > 0, "its Envoy has no statistics");
+    Ok(stats)
+}

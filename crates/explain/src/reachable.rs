@@ -1,0 +1,148 @@
+//! Turns the clusters that a workload has called into its lists of reachable services.
+//!
+//! A cluster does not tell which service the application dialled, because a route may have sent the call there. So the lists name every
+//! outbound whose listener leads to a called cluster.
+
+use crate::{
+    Explainer,
+    zone::{Zone, listeners, read},
+};
+use ikada_api_types::reachable::{ConfigSize, ObservedWorkload, ProposedBackend, ProposedBackends, ReachableLists, ReachableProposal};
+use ikada_envoy::{Generated, type_urls};
+use ikada_model::{
+    Dataplane, Json, Kind, Kri, Mesh, Resource,
+    labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE, ZONE},
+    mesh::MeshServicesMode,
+};
+use ikada_traffic::stat_name;
+use ikada_world::World;
+use memchr::memmem::Finder;
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    time::Instant,
+};
+
+impl Explainer {
+    /// The proposals for the first workloads. No further one is begun after half of the time limit.
+    pub fn reachable(&self, world: &World, mesh: &str, workloads: &[ObservedWorkload]) -> Vec<ReachableProposal> {
+        let (started, mut zones, mut all) = (Instant::now(), HashMap::new(), Vec::new());
+        for workload in workloads {
+            let proposal = self.propose(world, mesh, workload, &mut zones, Instant::now() + self.time_limit);
+            all.push(proposal.unwrap_or_else(|error| ReachableProposal { error: Some(error), ..ReachableProposal::default() }));
+            if started.elapsed() > self.time_limit / 2 {
+                break;
+            }
+        }
+        all
+    }
+
+    fn propose(
+        &self,
+        world: &World,
+        mesh: &str,
+        workload: &ObservedWorkload,
+        zones: &mut HashMap<String, Zone>,
+        deadline: Instant,
+    ) -> Result<ReachableProposal, String> {
+        let mut called = Called { clusters: workload.clusters.iter().map(|name| stat_name(name)).collect(), ..Called::default() };
+        let mut first = None;
+        for name in &workload.dataplanes {
+            if Instant::now() > deadline {
+                return Err(format!("The configurations of {} proxies could not be generated in time.", workload.dataplanes.len()));
+            }
+            let missing = || format!("Dataplane {name:?} does not exist.");
+            let stored = world.find(Kind::Dataplane, mesh, name).ok_or_else(missing)?;
+            let zone_name = self.zone_of(stored);
+            let zone = &*zones.entry(zone_name.to_owned()).or_insert_with(|| self.zone(world, zone_name));
+            let proxy = zone.world.get(&self.key_in_zone(stored)).ok_or_else(missing)?;
+            let resources = generate(zone, proxy)?;
+            called.add(&resources, zone_name).ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
+            first.get_or_insert_with(|| (zone_name.to_owned(), proxy.clone(), size(&resources)));
+        }
+        let (zone, proxy, before) = first.ok_or("The workload has no Dataplane.")?;
+        let mode = world.mesh(mesh).and_then(|mesh| mesh.view::<Mesh>()).ok_or("The mesh cannot be read.")?.mesh_services.mode;
+        let lists = called.lists(&proxy, mode);
+        Ok(ReachableProposal { after: size(&generate(&zones[&zone], &with_lists(&proxy, &lists))?), lists, before, error: None })
+    }
+}
+
+fn generate(zone: &Zone, proxy: &Resource) -> Result<Vec<Generated>, String> {
+    zone.generate(proxy).map_err(|error| format!("The configuration of {:?} cannot be generated: {error}.", proxy.name()))
+}
+
+fn size(resources: &[Generated]) -> ConfigSize {
+    let count = |type_url: &str| resources.iter().filter(|resource| resource.type_url == type_url).count() as u64;
+    let bytes = resources.iter().map(|resource| resource.bytes.len() as u64).sum();
+    ConfigSize { listeners: count(type_urls::LISTENER), clusters: count(type_urls::CLUSTER), bytes }
+}
+
+fn with_lists(proxy: &Resource, lists: &ReachableLists) -> Resource {
+    let mut spec = proxy.spec.parsed();
+    lists.write_to(&mut spec);
+    Resource::new(proxy.key.clone(), Json::from_value(&spec)).with_labels(proxy.labels.clone())
+}
+
+/// The outbounds that lead to some clusters.
+#[derive(Default)]
+struct Called {
+    /// By their names in statistics.
+    clusters: HashSet<String>,
+    /// The versions of the listeners that were searched. The proxies of a workload share most of theirs.
+    searched: HashSet<u64>,
+    services: BTreeSet<String>,
+    backends: BTreeSet<ProposedBackend>,
+}
+
+impl Called {
+    /// Adds the outbounds of one proxy. It is `None` if one of them cannot be read.
+    fn add(&mut self, resources: &[Generated], zone: &str) -> Option<()> {
+        let clusters = resources.iter().filter(|r| r.type_url == type_urls::CLUSTER && self.clusters.contains(&stat_name(&r.name)));
+        let finders: Vec<Finder<'static>> = clusters.map(|cluster| Finder::new(&encoded(&cluster.name)).into_owned()).collect();
+        for listener in listeners(resources) {
+            if !self.searched.insert(listener.version) || finders.iter().all(|finder| finder.find(&listener.bytes).is_none()) {
+                continue;
+            }
+            let listener = read(listener)?;
+            let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
+            match tags["kuma.io/unified-name"].as_str().and_then(|name| name.parse::<Kri>().ok()) {
+                _ if listener["trafficDirection"] != "OUTBOUND" => {}
+                Some(kri) => drop(self.backends.insert(backend(&kri, zone))),
+                None => self.services.extend(tags[TAG_SERVICE].as_str().map(str::to_owned)),
+            }
+        }
+        Some(())
+    }
+
+    fn lists(mut self, proxy: &Resource, mode: MeshServicesMode) -> ReachableLists {
+        if self.services.is_empty() && mode != MeshServicesMode::Exclusive {
+            self.services.insert(proxy.view::<Dataplane>().map(Dataplane::identifying_service).unwrap_or_default());
+        }
+        // Without `reachableBackends`, a list of legacy services leaves no other destination.
+        let has_backends = mode != MeshServicesMode::Disabled || !self.backends.is_empty();
+        ReachableLists {
+            reachable_services: Vec::from_iter(self.services),
+            reachable_backends: has_backends.then(|| ProposedBackends { refs: Vec::from_iter(self.backends) }),
+        }
+    }
+}
+
+/// A string as protobuf encodes it. Its length keeps `web` from being found in `web-2`.
+fn encoded(text: &str) -> Vec<u8> {
+    let (mut bytes, mut length) = (Vec::new(), text.len());
+    while length >= 0x80 {
+        bytes.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    bytes.push(length as u8);
+    bytes.extend(text.as_bytes());
+    bytes
+}
+
+fn backend(kri: &Kri, own_zone: &str) -> ProposedBackend {
+    let kind = kri.kind.to_string();
+    if kri.namespace.is_empty() && (kri.zone.is_empty() || kri.zone == own_zone) {
+        return ProposedBackend { kind, name: kri.name.clone(), ..ProposedBackend::default() };
+    }
+    let labels = [(DISPLAY_NAME, &kri.name), (ZONE, &kri.zone), (NAMESPACE, &kri.namespace)].into_iter().filter(|(_, value)| !value.is_empty());
+    ProposedBackend { kind, name: String::new(), labels: labels.map(|(label, value)| (label.to_owned(), value.clone())).collect() }
+}
