@@ -20,6 +20,7 @@ mod snapshot;
 mod source;
 mod stream;
 pub mod type_url;
+mod wire;
 
 pub use counts::CallCounts;
 pub use grpc::ResponseBody;

@@ -5,7 +5,6 @@ use crate::{
     resource::{Encoded, put_field, version_text},
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use prost::Message;
 use std::sync::Arc;
 
 /// A response that goes over the wire in pieces, so that a slow client costs one piece, and the resources that it shares with others.
@@ -113,11 +112,6 @@ impl Response {
     }
 }
 
-/// A request in prost's form.
-pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, tonic::Status> {
-    M::decode(bytes).map_err(|e| tonic::Status::invalid_argument(format!("the request cannot be decoded: {e}")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,6 +127,7 @@ mod tests {
         google::protobuf::Any,
     };
     use proptest::prelude::*;
+    use prost::Message;
 
     fn bytes(mut r: Response) -> Vec<u8> {
         let mut all = Vec::new();

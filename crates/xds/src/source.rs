@@ -17,7 +17,7 @@ use tonic::Status;
 pub struct StreamOpen {
     /// Number of the stream in this process, from 1.
     pub stream_id: u64,
-    /// The node of the first request; its id is non-empty.
+    /// The id and the metadata of the node in the first request. The id is not empty.
     pub node: Node,
     /// Value of the metadata `authorization`, raw. The service refuses streams with more than one.
     pub credential: Option<String>,

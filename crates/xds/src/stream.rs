@@ -5,18 +5,13 @@ use crate::{
     grpc::{Responses, Transport},
     machine::{Limits, Machine, Request, Update, Variant, Verdict},
     options::Options,
-    response::{Response, decode},
+    response::Response,
     source::{CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, Unacknowledged},
     type_url,
+    wire::{DeltaRequest, ErrorDetail, FullRequest, Node, decode},
 };
 use bytes::Bytes;
-use envoy_types::pb::{
-    envoy::{
-        config::core::v3::Node,
-        service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest},
-    },
-    google::rpc,
-};
+use envoy_types::pb::envoy::config::core::v3 as envoy_core;
 use http_body::Body;
 use ikada_intake::grpc::{Messages, is_transport_error};
 use std::{net::SocketAddr, sync::Arc};
@@ -38,7 +33,7 @@ pub(crate) struct Full;
 impl Protocol for Delta {
     const VARIANT: Variant = Variant::Delta;
     fn read(request: Bytes) -> Result<(Option<Node>, Request), Status> {
-        let r: DeltaDiscoveryRequest = decode(request)?;
+        let r: DeltaRequest = decode(request)?;
         let update = Update::Difference {
             subscribe: r.resource_names_subscribe,
             unsubscribe: r.resource_names_unsubscribe,
@@ -51,13 +46,13 @@ impl Protocol for Delta {
 impl Protocol for Full {
     const VARIANT: Variant = Variant::StateOfTheWorld;
     fn read(request: Bytes) -> Result<(Option<Node>, Request), Status> {
-        let r: DiscoveryRequest = decode(request)?;
+        let r: FullRequest = decode(request)?;
         let update = Update::Full { names: r.resource_names, version_info: r.version_info };
         Ok((r.node, Request { type_url: type_url::shared(&r.type_url), response_nonce: r.response_nonce, error: error(r.error_detail), update }))
     }
 }
 
-fn error(detail: Option<rpc::Status>) -> Option<String> {
+fn error(detail: Option<ErrorDetail>) -> Option<String> {
     detail.map(|s| {
         let mut message = s.message;
         if message.len() > MAX_ERROR_BYTES {
@@ -141,11 +136,10 @@ where
         // The message holds its share of the budget until the node is admitted, because its decoded form is kept until then.
         let _reserved = first.clone();
         let (node, first) = P::read(first).map_err(Some)?;
-        let Some(mut node) = node.filter(|n| !n.id.is_empty()) else {
+        let Some(node) = node.filter(|n| !n.id.is_empty()) else {
             return Err(Some(Status::invalid_argument("the first request of a stream must carry the node and its id")));
         };
-        // Nobody reads the list of extensions, which is nearly all of a real request. Thousands of streams may wait for their registration.
-        node.extensions = Vec::new();
+        let node = envoy_core::Node { id: node.id, metadata: node.metadata, ..Default::default() };
         let credential = credential.map_err(Some)?;
         let handle = StreamHandle::default();
         let node_id = node.id.as_str().into();
@@ -407,10 +401,10 @@ mod tests {
         let mut builder = SnapshotBuilder::new(&interner);
         builder.insert(Resource { name: "x".into(), type_url: type_url::CLUSTER, version: 1, body: vec![7; 100 << 10].into() });
         let source = Arc::new(Large(watch::channel(Some(Arc::new(builder.build().unwrap()))).0));
-        let first = DeltaDiscoveryRequest {
+        let first = DeltaRequest {
             node: Some(Node { id: "m.slow".into(), ..Node::default() }),
             type_url: type_url::CLUSTER.into(),
-            ..DeltaDiscoveryRequest::default()
+            ..DeltaRequest::default()
         }
         .encode_to_vec();
         let message = [&[0][..], &u32::try_from(first.len()).unwrap().to_be_bytes(), &first].concat();
@@ -436,7 +430,7 @@ mod tests {
     #[test]
     fn a_key_that_envoy_quotes_in_a_nack_is_not_passed_on() {
         let message = "invalid cluster: inline_string: \"-----BEGIN EC PRIVATE KEY-----\\nMHcC\"".to_owned();
-        let kept = error(Some(rpc::Status { message, ..rpc::Status::default() })).unwrap();
+        let kept = error(Some(ErrorDetail { message })).unwrap();
         assert!(kept.starts_with("invalid cluster") && !kept.contains("MHcC"), "{kept}");
     }
 
