@@ -112,6 +112,8 @@ struct State {
     claim: Option<Box<str>>,
     /// Until then it may say so before another certificate is issued.
     claim_until: Option<SystemTime>,
+    /// A generation left the identity undecided, so the claim must cause another one.
+    waits_for_claim: bool,
     /// The admin listener, with its certificate.
     admin: Option<Arc<Encoded>>,
     /// It came back with what it had from an earlier stream.

@@ -389,6 +389,7 @@ impl Proxies {
         } else if state.claim_until.is_some_and(|until| until > now) {
             // It will say soon what it has, and keeps that until then.
             state.identity = None;
+            state.waits_for_claim = true;
             return Ok(());
         } else {
             let certificate = order
@@ -444,7 +445,8 @@ impl Proxies {
             if state.identity.is_none() {
                 state.claim = claimed_mark(has).map(Into::into);
             }
-            state.claim_until.take().is_some()
+            state.claim_until = None;
+            std::mem::take(&mut state.waits_for_claim)
         };
         if waited {
             self.mark([proxy.id.clone()]);

@@ -2,12 +2,15 @@
 
 use crate::{
     ProxyId,
-    connect::grant::{Grant, check_kubernetes_labels},
+    connect::{
+        grant::{Grant, check_kubernetes_labels},
+        verified::VerifiedTokens,
+    },
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_config::TokenKeys;
 use ikada_model::{Dataplane, Kind, Mesh, Resource, labels};
-use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, Validated, VerificationKeys, check_dataplane, key_id, validate};
+use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, Validated, VerificationKeys, check_dataplane, key_id};
 use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -34,6 +37,7 @@ pub struct KeyCache {
     parsed: Mutex<Keys>,
     /// By the name of the list, with the versions of its secrets.
     revoked: Mutex<RevocationLists>,
+    verified: VerifiedTokens,
 }
 
 /// Decoded `data` of a secret.
@@ -112,8 +116,8 @@ impl KeyCache {
     }
 
     /// Checks that a token is valid in a mesh, whichever proxy it is for.
-    pub fn verify(&self, world: &World, mesh: &Arc<str>, token: &str) -> Result<Validated<DataplaneClaims>, String> {
-        validate(token, &self.keys(world, mesh), &self.revocations(world, &scope(mesh)), SystemTime::now()).map_err(|e| e.to_string())
+    pub fn verify(&self, world: &World, mesh: &Arc<str>, token: &str) -> Result<Arc<Validated<DataplaneClaims>>, String> {
+        self.verified.validate(token, &self.keys(world, mesh), &self.revocations(world, &scope(mesh)), SystemTime::now()).map_err(|e| e.to_string())
     }
 
     /// Checks a credential against dataplanes, each of which it has to fit. The error has the number of the dataplane that it does not fit, and

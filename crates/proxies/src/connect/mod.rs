@@ -13,6 +13,7 @@ pub(crate) mod registration;
 pub(crate) mod required;
 mod revocation;
 pub(crate) mod session;
+mod verified;
 mod zone_proxy;
 
 use super::{Proxy, ProxyId};

@@ -71,10 +71,10 @@ impl Proxies {
 
     /// Where the proxy is that is connected to another node with another address.
     fn elsewhere(&self, world: &World, id: &ProxyId, brought: &str) -> Option<String> {
+        let newest = subscriptions(world.get(&id.insight())?).last().filter(|s| s.connect_time.is_some() && s.disconnect_time.is_none())?;
         let stored = world.get(&id.key())?.spec.parsed();
         let stored = stored.pointer("/networking/address")?.as_str()?;
         let brought = serde_json::from_str::<Value>(brought).ok()?;
-        let newest = subscriptions(world.get(&id.insight())?).last().filter(|s| s.connect_time.is_some() && s.disconnect_time.is_none())?;
         let other = brought.pointer("/networking/address").and_then(Value::as_str) != Some(stored);
         (other && *newest.control_plane_instance_id != *self.options.instance_id)
             .then(|| format!("{stored} (connected to {})", newest.control_plane_instance_id))

@@ -202,15 +202,15 @@ impl Proxies {
             return Err(invalid(format!("mesh {:?} does not exist", id.mesh)));
         }
         let stored = world.get(&id.key());
-        let mut spec = brought.spec.clone();
-        if let Some(stored) = stored {
-            let mut value = spec.value().clone();
+        let with_states = stored.filter(|stored| stored.spec != brought.spec).map(|stored| {
+            let mut value = brought.spec.parsed();
             let keep = if id.kind == ProxyKind::Dataplane { health::keep_states } else { keep_services };
             keep(&stored.spec.parsed(), &mut value);
-            spec = Json::from_value(&value);
-        }
+            Json::from(value)
+        });
+        let spec = with_states.as_ref().unwrap_or(&brought.spec);
         let key = id.key();
-        let wish = Wish { key: &key, labels: &brought.labels, spec: &spec, author: Author::Proxy };
+        let wish = Wish { key: &key, labels: &brought.labels, spec, author: Author::Proxy };
         let settings = ikada_admission::Settings { mode: self.options.mode, zone: self.options.zone.clone(), ..Default::default() };
         let ops = ikada_admission::put(&settings, world, wish, stored.map(|r| &**r), now()).await.map_err(|e| invalid(e.to_string()))?;
         let put = ops.into_iter().find_map(|op| if let Op::Put(put) = op { Some(put) } else { None });
@@ -251,6 +251,7 @@ impl Proxies {
             egress: Default::default(),
             claim: None,
             claim_until: open.resumes.then(|| SystemTime::now() + CLAIM_WAIT),
+            waits_for_claim: false,
             admin: None,
             resumes: open.resumes,
             subscription,
