@@ -69,12 +69,25 @@ impl NodeContext {
             self.clean_up().await;
             let mut stability = Stability::default();
             let mut handed_over = None::<Instant>;
+            let mut changes = self.store.watch_status();
             while *leads.borrow() {
                 tokio::select! {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(look) => {}
                 }
+                changes.mark_unchanged();
                 let status = self.store.status();
+                if status.members.len() == 1 {
+                    // There is nobody to promote or to hand over to until a node joins.
+                    tokio::select! {
+                        () = stop.cancelled() => return,
+                        changed = changes.changed() => if changed.is_err() { return },
+                        // The notice may come before the status has the new member.
+                        () = tokio::time::sleep(LOOK.1) => {}
+                    }
+                    stability = Stability::default();
+                    continue;
+                }
                 if status.role != Role::Leader || status.joint {
                     continue;
                 }

@@ -5,6 +5,8 @@
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+#[cfg(feature = "jemalloc")]
+mod allocator;
 mod backup;
 mod bundle;
 mod check;
@@ -22,12 +24,15 @@ mod node;
 mod setup;
 mod socket;
 mod telemetry;
+mod ticks;
 mod tls;
 
 /// The tests of heap profiles need the allocator that `main.rs` gives the program.
 #[cfg(all(test, feature = "jemalloc"))]
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: Allocator = Allocator;
 
+#[cfg(feature = "jemalloc")]
+pub use allocator::Allocator;
 pub use command::{RunArgs, main};
 pub use node::run_until;

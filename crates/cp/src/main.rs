@@ -3,7 +3,7 @@
 /// Commands are allocated by the thread that reads a request and freed by the one that applies it, which the system's allocator is slow at.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: ikada_cp::Allocator = ikada_cp::Allocator;
 
 fn main() -> std::process::ExitCode {
     ikada_cp::main()

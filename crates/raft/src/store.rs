@@ -363,18 +363,31 @@ impl RaftStore {
 
     /// Follows when a leader was heard last, which Raft tells only to those who ask, and whether entries are committed.
     fn watch_leader(&self, every: Duration) {
+        /// The last entry and the last committed one, while there is a leader.
+        fn log_ends(now: &RaftMetrics<TypeConfig>) -> Option<(u64, u64)> {
+            now.current_leader.and(now.last_log_index).map(|last| (last, now.local_committed.map_or(0, |at| at.index)))
+        }
         let (raft, heard, mut closing) = (self.raft.clone(), self.heard.clone(), self.closing.subscribe());
-        let (standstill, metrics) = (self.standstill.clone(), self.raft.metrics());
+        let (standstill, mut metrics, me) = (self.standstill.clone(), self.raft.metrics(), self.identity.node);
         tokio::spawn(async move {
             while let Ok(at) = raft.with_raft_state(|state| state.vote_last_modified()).await {
                 heard.send_if_modified(|now| std::mem::replace(now, at) != at);
-                standstill.look({
-                    let now = metrics.borrow_watched();
-                    let committed = now.local_committed.map_or(0, |at| at.index);
-                    now.current_leader.and(now.last_log_index).map(|last| (last, committed))
-                });
+                let ends = log_ends(&metrics.borrow_watched());
+                standstill.look(ends);
+                let pause = async {
+                    tokio::time::sleep(every).await;
+                    // A leader without other members hears nobody, so there is nothing to see until its log changes.
+                    let is_idle = |now: &RaftMetrics<TypeConfig>| {
+                        now.current_leader == Some(me) && now.membership_config.nodes().count() == 1 && log_ends(now) == ends
+                    };
+                    while is_idle(&metrics.borrow_watched()) {
+                        if metrics.changed().await.is_err() {
+                            break;
+                        }
+                    }
+                };
                 tokio::select! {
-                    () = tokio::time::sleep(every) => {}
+                    () = pause => {}
                     _ = closing.wait_for(|closing| *closing) => return,
                 }
             }

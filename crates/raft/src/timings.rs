@@ -166,17 +166,21 @@ impl Recorder {
 
 /// Measures the round trips to all members until `closing` turns true or is gone.
 pub(crate) async fn measure(recorder: Arc<Recorder>, raft: RaftNode, peers: Arc<Peers>, mut closing: watch::Receiver<bool>) {
+    let mut server = raft.server_metrics();
     loop {
         tokio::select! {
             () = tokio::time::sleep(MEASURE_EVERY) => {}
             _ = closing.wait_for(|c| *c) => return,
         }
         let me = peers.me().node;
-        let others: Vec<u64> = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.membership_config.nodes().map(|(id, _)| *id).filter(|id| *id != me).collect()
-        };
+        let others: Vec<u64> = server.borrow_and_update().membership_config.nodes().map(|(id, _)| *id).filter(|id| *id != me).collect();
+        if others.is_empty() {
+            tokio::select! {
+                changed = server.changed() => if changed.is_err() { return },
+                _ = closing.wait_for(|c| *c) => return,
+            }
+            continue;
+        }
         let ping = |node: u64| {
             let (peers, recorder) = (&peers, &recorder);
             async move {

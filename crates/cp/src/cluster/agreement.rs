@@ -23,7 +23,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{sync::broadcast::error::RecvError, time::sleep};
+use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
 /// How often the membership and the files with the global's CA and token are read again.
@@ -201,12 +201,12 @@ impl Agreement {
 
     /// Follows the records of the members until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let (mut changes, mut ticks) = (self.store.subscribe(), tokio::time::interval(REFRESH));
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut changes, mut tick) = (self.store.subscribe(), std::pin::pin!(crate::ticks::next(REFRESH)));
+        self.refresh();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                _ = ticks.tick() => {}
+                () = &mut tick => tick.set(crate::ticks::next(REFRESH)),
                 changed = changes.recv() => match changed {
                     Ok(set) if !set.policy.iter().filter_map(|change| change.key()).any(instances::is_cluster_record) => continue,
                     Err(RecvError::Closed) => break,
@@ -237,7 +237,7 @@ impl Agreement {
                         tracing::debug!(%error, "this control plane instance is not registered yet");
                     }
                 }
-                sleep(REFRESH).await;
+                crate::ticks::next(REFRESH).await;
             }
         };
         stop.run_until_cancelled(publishing).await;

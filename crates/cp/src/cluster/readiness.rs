@@ -52,7 +52,6 @@ pub async fn watch(store: Arc<RaftStore>, readiness: watch::Sender<Readiness>, g
     let mut ready = store.ready();
     let mut alarms: BTreeSet<String> = BTreeSet::new();
     let mut lost: Option<tokio::time::Instant> = None;
-    let mut look = tokio::time::interval(LOOK);
     loop {
         let status = store.status();
         let now: BTreeSet<String> = status.alarms.iter().cloned().collect();
@@ -78,12 +77,12 @@ pub async fn watch(store: Arc<RaftStore>, readiness: watch::Sender<Readiness>, g
                 changed
             });
         }
-        let wake = since.map_or(LOOK, |since| grace.saturating_sub(since.elapsed()).clamp(Duration::from_millis(10), LOOK));
+        let wake = since.map(|since| grace.saturating_sub(since.elapsed()).max(Duration::from_millis(10)));
         tokio::select! {
             () = stop.cancelled() => return,
             changed = ready.changed() => if changed.is_err() { return },
-            _ = look.tick() => {}
-            () = tokio::time::sleep(wake) => {}
+            () = crate::ticks::next(LOOK) => {}
+            () = tokio::time::sleep(wake.unwrap_or_default()), if wake.is_some() => {}
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Listeners: binding with errors that say what to do, TLS, bounded connections, and an orderly end.
 
+mod batched;
 mod heads;
 mod places;
 mod timeouts;
@@ -7,6 +8,8 @@ mod timeouts;
 pub use places::Places;
 pub use timeouts::Timeouts;
 
+#[cfg(feature = "jemalloc")]
+use crate::allocator::with_sparse_buffers;
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use heads::{Answer, Heads};
@@ -15,7 +18,7 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use places::{Place, Stage};
-use std::{convert::Infallible, io, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll, time::Duration};
 use timeouts::{Requests, WriteTimeout};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -201,11 +204,14 @@ async fn connection<F, Fut>(
         let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), place.clone(), options.head));
         return Box::pin(http1(io, service(true, false), idle, stop)).await;
     }
-    let (io, service) = (TokioIo::new(WriteTimeout::new(stream, options.timeouts)), service(true, true));
+    let service = service(true, true);
     let serve: Pin<Box<dyn Future<Output = ()> + Send>> = match options.timeouts.zip(requests) {
-        None => Box::pin(http2(io, service, stop)),
+        None => {
+            let (io, flusher) = batched::batch(stream);
+            Box::pin(flusher.drive(Box::pin(http2(TokioIo::new(io), service, stop))))
+        }
         Some((timeouts, requests)) => {
-            let stop = stop.child_token();
+            let (io, stop) = (TokioIo::new(WriteTimeout::new(stream, options.timeouts)), stop.child_token());
             Box::pin(until_idle(http2(io, service, stop.clone()), requests, timeouts, stop))
         }
     };
@@ -227,7 +233,13 @@ async fn until_idle(serve: impl Future<Output = ()>, requests: Requests, timeout
 
 /// Who says nothing after the handshake would hold a place for ever: HTTP/2 has no limit of its own before its preface.
 async fn unless_silent(mut serve: Pin<Box<dyn Future<Output = ()> + Send>>, options: &Options, place: &Place) {
-    if timeout(options.head.max(HANDSHAKE), &mut serve).await.is_err() && place.stage() == Stage::Request {
+    // The timer ends with the first request, or it would wake every connection once more.
+    let has_request = poll_fn(|cx| match serve.as_mut().poll(cx) {
+        Poll::Ready(()) => Poll::Ready(false),
+        Poll::Pending if place.stage() == Stage::Request => Poll::Ready(true),
+        Poll::Pending => Poll::Pending,
+    });
+    if timeout(options.head.max(HANDSHAKE), has_request).await == Ok(true) {
         serve.await;
     }
 }
@@ -248,7 +260,7 @@ async fn handshake(
     name: &str,
     tls: Arc<ServerConfig>,
     places: Arc<Semaphore>,
-) -> Option<TlsStream<TcpStream>> {
+) -> Option<Box<TlsStream<TcpStream>>> {
     let place = places.acquire_owned().await.ok()?;
     let mut accept = TlsAcceptor::from(tls).accept(stream);
     let accepted = match timeout(PLACE, &mut accept).await {
@@ -261,7 +273,7 @@ async fn handshake(
     match accepted {
         Ok(mut stream) => {
             stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER));
-            Some(stream)
+            Some(Box::new(stream))
         }
         Err(e) => {
             tracing::debug!(listener = name, peer = %address, error = %e, "TLS handshake failed");
@@ -295,7 +307,7 @@ where
     S: hyper::service::Service<Request<Incoming>, Response = Response<Answer<ReplyBody>>, Error = Infallible> + Clone,
     S::Future: Send + 'static,
 {
-    let mut connection = std::pin::pin!(
+    let mut connection = std::pin::pin!(with_sparse_buffers(|| {
         hyper::server::conn::http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(PING)
@@ -304,12 +316,17 @@ where
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(64 * 1024)
             .serve_connection(io, service)
-    );
+    }));
     tokio::select! {
         _ = connection.as_mut() => return,
         () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
     }
     connection.await.ok();
+}
+
+#[cfg(not(feature = "jemalloc"))]
+fn with_sparse_buffers<T>(create: impl FnOnce() -> T) -> T {
+    create()
 }
 
 /// Raises the limit of open files as far as the system allows and says how many connections to take at a time.

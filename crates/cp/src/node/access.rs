@@ -64,7 +64,7 @@ impl Node {
         self.tracker.spawn(tasks.named("default roles", async move {
             let creating = async {
                 loop {
-                    tokio::time::sleep(DEFAULTS_INTERVAL).await;
+                    crate::ticks::next(DEFAULTS_INTERVAL).await;
                     node.create_access_defaults().await;
                 }
             };
