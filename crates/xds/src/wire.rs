@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use envoy_types::pb::{
         envoy::{
-            config::core::v3 as core,
+            config::core::v3 as envoy_core,
             service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest},
         },
         google::{
@@ -88,8 +88,8 @@ mod tests {
             versions in prop::collection::hash_map(".{0,20}", ".{0,20}", 0..4),
         ) {
             let metadata = Some(Struct { fields: [("key".to_owned(), Value { kind: Some(Kind::StringValue(cluster.clone())) })].into() });
-            let extensions = vec![core::Extension { name: cluster.clone(), ..Default::default() }; 3];
-            let sent_node = Some(core::Node { id: id.clone(), cluster, metadata: metadata.clone(), extensions, ..Default::default() });
+            let extensions = vec![envoy_core::Extension { name: cluster.clone(), ..Default::default() }; 3];
+            let sent_node = Some(envoy_core::Node { id: id.clone(), cluster, metadata: metadata.clone(), extensions, ..Default::default() });
             let sent_error = Some(rpc::Status { code: 3, message: error.clone(), ..Default::default() });
             let (node, error_detail) = (Some(Node { id, metadata }), Some(ErrorDetail { message: error }));
 

@@ -80,3 +80,78 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Batched<I> {
         Pin::new(&mut *self.0.lock()).poll_shutdown(cx)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_pki::tls::{Trust, client_config};
+    use rustls::{
+        ServerConfig,
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    };
+    use std::time::{Duration, SystemTime};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
+        time::timeout,
+    };
+    use tokio_rustls::{TlsAcceptor, TlsConnector, client};
+
+    const LONG: Duration = Duration::from_secs(60);
+    const BUFFER: usize = 4096;
+
+    async fn connect(socket_buffer: usize) -> (client::TlsStream<DuplexStream>, Batched<DuplexStream>, Flusher<DuplexStream>) {
+        rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
+        let pair = ikada_pki::self_signed_server(&["localhost".to_owned()], &[], SystemTime::now()).unwrap();
+        let certificate = CertificateDer::from_pem_slice(pair.cert_pem.as_bytes()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes()).unwrap();
+        let mut config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate], key).unwrap();
+        config.send_tls13_tickets = 0;
+        let (near, far) = tokio::io::duplex(socket_buffer);
+        let connecting = TlsConnector::from(Arc::new(client_config(Trust::Anything).unwrap())).connect("localhost".try_into().unwrap(), near);
+        let (client, mut server) = tokio::try_join!(connecting, TlsAcceptor::from(Arc::new(config)).accept(far)).unwrap();
+        server.get_mut().1.set_buffer_limit(Some(BUFFER));
+        let (server, flusher) = batch(Box::new(server));
+        (client, server, flusher)
+    }
+
+    #[tokio::test]
+    async fn nothing_is_sent_until_the_connection_waits() {
+        let (mut client, mut server, flusher) = connect(1 << 16).await;
+        for frame in [b"one", b"two"] {
+            server.write_all(frame).await.unwrap();
+            server.flush().await.unwrap();
+        }
+        let mut received = [0; 6];
+        assert!(timeout(Duration::ZERO, client.read(&mut received)).await.is_err());
+        tokio::spawn(flusher.drive(std::future::pending()));
+        timeout(LONG, client.read_exact(&mut received)).await.unwrap().unwrap();
+        assert_eq!(&received, b"onetwo");
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_everything_and_blocks_the_writer_at_the_buffer_limit() {
+        let (mut client, mut server, flusher) = connect(BUFFER).await;
+        let sent: Vec<u8> = (0..=250).cycle().take(100_000).collect();
+        let mut taken = 0;
+        while let Ok(count) = timeout(Duration::ZERO, server.write(&sent[taken..])).await {
+            taken += count.unwrap();
+            assert!(taken <= 2 * BUFFER, "{taken} bytes wait for a client that reads nothing");
+        }
+        let rest = sent[taken..].to_vec();
+        tokio::spawn(flusher.drive(Box::pin(async move {
+            server.write_all(&rest).await.unwrap();
+            std::future::pending::<()>().await;
+        })));
+        let mut received = vec![0; sent.len()];
+        timeout(LONG, client.read_exact(&mut received)).await.unwrap().unwrap();
+        assert_eq!(received, sent);
+    }
+
+    #[tokio::test]
+    async fn a_failed_flush_ends_the_connection() {
+        let (client, mut server, flusher) = connect(1 << 16).await;
+        drop(client);
+        server.write_all(b"lost").await.unwrap();
+        timeout(LONG, flusher.drive(std::future::pending())).await.unwrap();
+    }
+}

@@ -3,6 +3,7 @@
 mod batched;
 mod heads;
 mod places;
+mod small_frames;
 mod timeouts;
 
 pub use places::Places;
@@ -18,6 +19,7 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use places::{Place, Stage};
+use small_frames::SmallFrames;
 use std::{convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll, time::Duration};
 use timeouts::{Requests, WriteTimeout};
 use tokio::{
@@ -208,7 +210,7 @@ async fn connection<F, Fut>(
     let serve: Pin<Box<dyn Future<Output = ()> + Send>> = match options.timeouts.zip(requests) {
         None => {
             let (io, flusher) = batched::batch(stream);
-            Box::pin(flusher.drive(Box::pin(http2(TokioIo::new(io), service, stop))))
+            Box::pin(flusher.drive(Box::pin(http2(TokioIo::new(SmallFrames::new(io)), service, stop))))
         }
         Some((timeouts, requests)) => {
             let (io, stop) = (TokioIo::new(WriteTimeout::new(stream, options.timeouts)), stop.child_token());

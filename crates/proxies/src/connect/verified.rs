@@ -66,3 +66,35 @@ impl VerifiedTokens {
         Ok(token)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_pki::token::{KeyScope, SigningKey, generate_signing_key, issue};
+
+    #[test]
+    fn a_cached_token_is_rejected_whenever_a_new_one_would_be() {
+        let (scope, pem) = (KeyScope::Dataplane { mesh: "default".into() }, generate_signing_key().unwrap());
+        let keys = Arc::new(VerificationKeys::from_secrets(scope.clone(), [(scope.secret_name("1").as_str(), pem.as_bytes())]));
+        let (now, hour) = (UNIX_EPOCH + Duration::from_secs(2_000_000_000), Duration::from_secs(3600));
+        let token = issue(&DataplaneClaims::default(), &SigningKey::parse("1", pem.as_bytes()).unwrap(), hour, now).unwrap();
+        let (cache, none) = (VerifiedTokens::default(), Revocations::default());
+        let first = cache.validate(&token, &keys, &none, now).unwrap();
+        assert!(Arc::ptr_eq(&first, &cache.validate(&token, &keys, &none, now + hour / 2).unwrap()), "the signature is verified once");
+
+        let mut revoked = Revocations::default();
+        revoked.add(&first.id);
+        let (no_keys, forged) = (Arc::new(VerificationKeys::new(scope)), format!("{token}A"));
+        let cases = [
+            ("expired", &token, &keys, &none, now + hour),
+            ("not valid yet", &token, &keys, &none, now - hour),
+            ("revoked", &token, &keys, &revoked, now),
+            ("its key is deleted", &token, &no_keys, &none, now),
+            ("another signature", &forged, &keys, &none, now),
+        ];
+        for (case, token, keys, revoked, now) in cases {
+            let expected = validate::<DataplaneClaims>(token, keys, revoked, now).unwrap_err().to_string();
+            assert_eq!(cache.validate(token, keys, revoked, now).unwrap_err().to_string(), expected, "{case}");
+        }
+    }
+}

@@ -131,6 +131,28 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_causes_a_generation_only_if_one_has_waited_for_it() {
+    let b = bench("1h").await;
+    let claim = HashMap::from([(IDENTITY.to_owned(), "unknown".to_owned())]);
+    let marked = || std::mem::take(&mut b.proxies.configure.inbox.lock().marked);
+
+    let early = b.connect_as(&b.proxies, "web", &metadata("web"), true).await;
+    assert_eq!(marked(), [b.id("web")]);
+    early.on_first(type_url::SECRET, &claim);
+    assert_eq!(marked(), [], "the first generation is still to come and reads the claim");
+
+    let late = b.connect_as(&b.proxies, "api", &metadata("api"), true).await;
+    assert_eq!(marked(), [b.id("api")]);
+    let world = b.store.world();
+    let mesh = world.mesh("default").unwrap().view::<ikada_model::Mesh>().unwrap();
+    let proxy = b.proxy("api");
+    proxy.state.lock().claim_until = Some(SystemTime::now() + Duration::from_secs(3600));
+    b.proxies.secrets(&world, &proxy, mesh, world.get(&b.id("api").key()).unwrap()).unwrap();
+    late.on_first(type_url::SECRET, &claim);
+    assert_eq!(marked(), [b.id("api")]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_not_issued_for_just_this_is_replaced() {
     let b = bench("1h").await;
     let one = Node::start(&b, "one");
