@@ -1,0 +1,17 @@
+import { Empty, Page } from "../../ui";
+import { usePathParam } from "../../url";
+import { ProxyList } from "./ProxyList";
+
+export function ProxiesPage() {
+  const mesh = usePathParam("mesh");
+  const empty = (
+    <Empty title="This mesh has no proxies" command={`ikadactl enroll web --mesh ${mesh} --port 8080`}>
+      Enroll a service in one of its zones, and run the printed command on the service's machine.
+    </Empty>
+  );
+  return (
+    <Page title="Proxies">
+      <ProxyList key={mesh} mesh={mesh} empty={empty} />
+    </Page>
+  );
+}

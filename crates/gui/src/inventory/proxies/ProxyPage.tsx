@@ -1,0 +1,44 @@
+import { useGet } from "../../live/hooks";
+import { useCan } from "../../session/permissions";
+import { Badge } from "../../ui";
+import { DetailPage, EffectNotices, useRouteResource, yamlTab } from "../common/DetailPage";
+import { envoyTabs } from "../envoy/EnvoyViews";
+import { OfflineNotice, ProblemNotices, StateBadge } from "./Problems";
+import { ProxyOverview } from "./ProxyOverview";
+import { ProxyPolicies } from "./ProxyPolicies";
+import { BundleButton, connectionsTab } from "./shared";
+import { isConnected, proxyProblems, proxyState, proxyType } from "./status";
+
+export function ProxyPage() {
+  const resource = useRouteResource("Dataplane");
+  const { mesh = "", name } = resource;
+  const can = useCan(mesh);
+  const query = useGet("/meshes/{mesh}/dataplanes/{name}/_overview", { path: { mesh, name } }, { watch: ["Dataplane", "DataplaneInsight"], mesh });
+  return (
+    <DetailPage resource={resource} query={query} list="Proxies">
+      {(proxy) => ({
+        badges: (
+          <>
+            <StateBadge state={proxyState(proxy)} />
+            <Badge>{proxyType(proxy)}</Badge>
+          </>
+        ),
+        actions: <BundleButton proxy={resource} />,
+        notices: (
+          <>
+            <OfflineNotice insight={proxy.dataplaneInsight} />
+            <ProblemNotices problems={proxyProblems(proxy)} />
+            <EffectNotices resource={resource} />
+          </>
+        ),
+        tabs: [
+          { path: "", label: "Overview", content: <ProxyOverview proxy={proxy} reference={resource} /> },
+          { path: "policies", label: "Policies", hidden: !can.action("INSPECT"), content: <ProxyPolicies proxy={resource} /> },
+          ...envoyTabs(resource, isConnected(proxy.dataplaneInsight), can),
+          connectionsTab(proxy.dataplaneInsight),
+          yamlTab(resource),
+        ],
+      })}
+    </DetailPage>
+  );
+}

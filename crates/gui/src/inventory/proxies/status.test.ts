@@ -1,0 +1,36 @@
+import { expect, test } from "vitest";
+import { type Dataplane, type Insight, proxyProblems, proxyState } from "./status";
+
+const open = { connectTime: "2026-01-01T00:00:00Z" };
+const closed = { ...open, disconnectTime: "2026-01-01T01:00:00Z" };
+const proxy = (ready: boolean[], dataplaneInsight?: Insight): Dataplane => ({
+  type: "DataplaneOverview",
+  name: "web",
+  // Protobuf's JSON leaves out `ready: false`.
+  dataplane: { networking: { inbound: ready.map((isReady, port) => ({ port, health: isReady ? { ready: true } : {} })) } },
+  dataplaneInsight,
+});
+
+test("the state follows from the streams and the inbounds", () => {
+  const online = { subscriptions: [closed, open] };
+  const all = [
+    proxy([true]),
+    proxy([true], { subscriptions: [closed] }),
+    proxy([true], online),
+    proxy([true, false], online),
+    proxy([false], online),
+  ];
+  expect(all.map((one) => proxyState(one).text)).toEqual(["Never connected", "Offline", "Online", "Degraded", "Unhealthy"]);
+});
+
+test("a certificate is reported once its renewal is overdue", () => {
+  const mTLS = { lastCertificateRegeneration: "2026-01-01T00:00:00Z", certificateExpirationTime: "2026-01-01T10:00:00Z" };
+  const at = (time: string) => proxyProblems(proxy([true], { subscriptions: [open], mTLS }), Date.parse(`2026-01-01T${time}:00Z`))[0]?.title;
+  expect(["08:30", "09:30", "10:00"].map(at)).toEqual([undefined, "Certificate expires soon", "Certificate expired"]);
+});
+
+test("only a connected proxy has a current error", () => {
+  const titles = (stream: typeof open) =>
+    proxyProblems(proxy([true], { subscriptions: [stream], lastError: "cannot bind" })).map(({ detail }) => detail);
+  expect([titles(open), titles(closed)]).toEqual([["cannot bind"], []]);
+});

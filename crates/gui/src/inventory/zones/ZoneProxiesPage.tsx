@@ -1,0 +1,62 @@
+import { useCan } from "../../session/permissions";
+import { type Column, Empty } from "../../ui";
+import { None, ZONE } from "../common/names";
+import { ResourceList } from "../common/ResourceList";
+import { TabbedPage } from "../common/TabbedPage";
+import { ProblemNotices, StateWithProblems } from "../proxies/Problems";
+import { ProxyList } from "../proxies/ProxyList";
+import { insightProblems, sidecarVersion } from "../proxies/status";
+import { insightOf, socket, specOf, type ZoneProxy, type ZoneProxyType, zoneProxyState } from "./zoneProxy";
+
+const address = (text?: string) => (text ? <code>{text}</code> : <None />);
+
+export function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: string }) {
+  const isIngress = type === "ZoneIngress";
+  const advertised: Column<ZoneProxy> = {
+    header: "Advertised address",
+    cell: (proxy) => address(socket(specOf(proxy).networking?.advertisedAddress, specOf(proxy).networking?.advertisedPort)),
+  };
+  const columns: Column<ZoneProxy>[] = [
+    { header: "Status", cell: (proxy) => <StateWithProblems state={zoneProxyState(proxy)} problems={insightProblems(insightOf(proxy))} /> },
+    { header: "Address", cell: (proxy) => address(socket(specOf(proxy).networking?.address, specOf(proxy).networking?.port)) },
+    ...(isIngress ? [advertised] : []),
+    { header: "Version", cell: (proxy) => sidecarVersion(insightOf(proxy)) || <None /> },
+  ];
+  const empty = (
+    <Empty title={isIngress ? "There is no zone ingress" : "There is no zone egress"} command={isIngress ? "ikadactl enroll --ingress" : undefined}>
+      {isIngress
+        ? "Start one in each zone whose services other zones call."
+        : "Start one to send the calls to other zones and to external services through one place."}
+    </Empty>
+  );
+  return (
+    <ResourceList
+      type={type}
+      overview
+      byZone={!zone}
+      query={zone ? { [`filter[labels.${ZONE}]`]: zone } : undefined}
+      columns={columns}
+      notices={(proxy) => <ProblemNotices problems={insightProblems(insightOf(proxy))} />}
+      empty={empty}
+    />
+  );
+}
+
+export function ZoneProxiesPage() {
+  const can = useCan();
+  const hidden = (type: string) => can.ready && !can.type("read", type);
+  const noDataplanes = (
+    <Empty title="No Dataplane is a zone proxy">A Dataplane with networking.listeners is the ingress or egress of one mesh.</Empty>
+  );
+  const tabs = [
+    { path: "ingresses", label: "Ingresses", hidden: hidden("ZoneIngress"), content: <ZoneProxyList type="ZoneIngress" /> },
+    { path: "egresses", label: "Egresses", hidden: hidden("ZoneEgress"), content: <ZoneProxyList type="ZoneEgress" /> },
+    {
+      path: "dataplanes",
+      label: "Of one mesh",
+      hidden: hidden("Dataplane"),
+      content: <ProxyList query={{ zoneProxy: true }} empty={noDataplanes} />,
+    },
+  ];
+  return <TabbedPage title="Zone proxies" base="/zone-proxies" tabs={tabs} />;
+}
