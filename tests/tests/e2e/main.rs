@@ -21,6 +21,7 @@ mod manual;
 mod membership;
 mod mesh;
 mod migration;
+mod monitoring;
 mod moving;
 mod observability;
 mod operations;

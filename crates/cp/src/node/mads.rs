@@ -14,7 +14,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use ikada_config::Mads;
-use ikada_mads::{Options, Server};
+use ikada_mads::{HTTP_SD_PATH, MADS_PATH, Options, Server};
 use std::{
     sync::{
         Arc,
@@ -57,11 +57,18 @@ impl Node {
         let options = listen::Options { name: "mads", tls, is_grpc: false, head: HEAD_TIMEOUT, timeouts: Some(TIMEOUTS), places, grace: API_GRACE };
         let limits = Options { refresh_interval: mads.refresh_interval, default_fetch_timeout: mads.default_fetch_timeout, waiters: connections / 2 };
         let server = Arc::new(Server::new(self.store.clone(), limits, self.load.clone(), self.stop.clone()));
+        let metrics = diagnostics.metrics.clone();
         let handler = move |request: Request<Incoming>| {
             let server = open.load(Ordering::Relaxed).then(|| server.clone());
+            let path = [MADS_PATH, HTTP_SD_PATH].into_iter().find(|path| *path == request.uri().path());
+            let (measured, method) = (path.map(|path| metrics.mads_server.begin(path)), request.method().clone());
             async move {
                 let Some(server) = server else { return reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET) };
-                server.handle(request).await.map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync())
+                let response = server.handle(request).await;
+                if let Some(measured) = measured {
+                    measured.finish(method.as_str(), response.status().as_u16(), Some(response.body().len() as u64));
+                }
+                response.map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync())
             }
         };
         let served = listen::serve(listener, options, handler, self.stop.clone());

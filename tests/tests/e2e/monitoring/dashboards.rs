@@ -128,9 +128,9 @@ async fn every_query_returns_data_on_the_demo_mesh() {
     let prometheus = Prometheus::start("prometheus", dir.path(), &configuration(&shop)).await;
     let api = &shop.global[0].cp.api;
 
-    let dataplanes = api.get("/meshes/default/dataplanes").await.unwrap().json().unwrap()["total"].as_u64().unwrap();
-    let expected = dataplanes as usize + shop.global.len() + shop.zones.len();
     until_complete(async || {
+        let dataplanes = api.get("/meshes/default/dataplanes").await.unwrap().json().unwrap()["total"].as_u64().unwrap();
+        let expected = dataplanes as usize + shop.global.len() + shop.zones.len();
         let up = prometheus.query("up == 1").await.len();
         if up == expected { Vec::new() } else { vec![format!("{up} of {expected} targets are up: {}", prometheus.get("targets", &[]).await)] }
     })
