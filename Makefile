@@ -217,8 +217,8 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 
 .PHONY: bench-envoy
 bench-envoy: setup ## Measure a real Envoy's memory and time to ready with 1,000 services and with 20. Options in ARGS, e.g. ARGS="--concurrency 8".
-	cargo build --release --locked $(PROGRAMS) -p ikada-bench
-	@$(TARGET)/release/bench-parts envoy $(ARGS)
+	cargo build --release --locked $(PROGRAMS) -p ikada-tests
+	@$(TARGET)/release/bench-envoy $(ARGS)
 
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.

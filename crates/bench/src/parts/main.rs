@@ -2,7 +2,6 @@
 
 mod connections;
 mod encryption;
-mod envoy;
 mod log_engines;
 mod planner;
 mod replication;
@@ -31,8 +30,6 @@ enum Part {
         /// Where to write [default: a temporary directory].
         dir: Option<String>,
     },
-    /// Measure a real Envoy's memory and time to ready, with all services of a mesh and with few.
-    Envoy(envoy::Options),
     /// Compare the log files with sled as the storage of the Raft log.
     LogEngines {
         /// Where to write [default: the current directory].
@@ -56,7 +53,6 @@ fn main() -> Result<()> {
     match Part::parse() {
         Part::Connections { args } => connections::run(&args).map_err(|error| error.to_string().into()),
         Part::Encryption { dir } => encryption::run(dir),
-        Part::Envoy(options) => envoy::run(options).map_err(|error| format!("{error:#}").into()),
         Part::LogEngines { dir } => log_engines::run(dir),
         Part::Planner => {
             planner::run();

@@ -1,7 +1,7 @@
-//! What reachable services save in a real Envoy: its resident memory, and the time until it is ready.
+//! `bench-envoy`: what reachable services save in a real Envoy (`make bench-envoy`).
 
 use anyhow::{Context, Result, ensure};
-use ikada_bench::report::{median, spread};
+use clap::Parser;
 use ikada_tests::process::{Api, ControlPlane, Process, eventually, find_envoy, free_port, program};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -16,9 +16,10 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Envoy's first flush of statistics allocates too, and it comes after 5 s.
 const SETTLING: Duration = Duration::from_secs(6);
 
-/// The size of the mesh and of the measurement.
-#[derive(clap::Args)]
-pub struct Options {
+/// Measure a real Envoy's resident memory and time until ready, with all services of a mesh and with few.
+#[derive(Parser)]
+#[command(after_help = "Example:\n  make bench-envoy ARGS=\"--services 300 --concurrency 8\"")]
+struct Options {
     /// The number of services in the mesh.
     #[arg(long, default_value_t = 1000)]
     services: usize,
@@ -40,7 +41,8 @@ struct Sample {
 }
 
 #[tokio::main(flavor = "current_thread")]
-pub async fn run(options: Options) -> Result<()> {
+async fn main() -> Result<()> {
+    let options = Options::parse();
     ensure!(options.reached < options.services && options.runs > 0, "--reached must be less than --services, and --runs at least 1");
     let dir = tempfile::tempdir()?;
     let cp = ControlPlane::start(dir.path(), &[("KUMA_EXPERIMENTAL_AUTO_REACHABLE_SERVICES", "true")], &[]).await?;
@@ -66,6 +68,17 @@ pub async fn run(options: Options) -> Result<()> {
     let each = (median(&memory[0]) - median(&memory[1])) * 1024.0 / (options.services - options.reached) as f64;
     println!("\nEach service takes {each:.0} KiB.");
     Ok(())
+}
+
+fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_unstable_by(f64::total_cmp);
+    (sorted[(sorted.len() - 1) / 2] + sorted[sorted.len() / 2]) / 2.0
+}
+
+fn spread(values: &[f64], digits: usize) -> String {
+    let (low, high) = values.iter().fold((f64::INFINITY, 0.0_f64), |(low, high), value| (low.min(*value), high.max(*value)));
+    format!("{:.digits$} ({low:.digits$} to {high:.digits$})", median(values))
 }
 
 /// HTTP services with one instance each and strict mTLS. All of them allow the client `all`, and the first few the client `few`.
