@@ -52,7 +52,7 @@ pub struct TracedEntry {
     pub index: u64,
     /// When this node applied it.
     pub applied: SystemTime,
-    /// Its `raft.apply` span in each trace. An entry from a KDS batch can belong to several.
+    /// Its `raft apply` span in each trace. An entry from a KDS batch can belong to several.
     pub spans: Vec<SpanContext>,
     /// The kinds that it changed.
     pub kinds: BTreeSet<Kind>,
@@ -65,7 +65,7 @@ pub struct TracedEntry {
 pub(crate) struct RecentEntries(Mutex<VecDeque<Arc<TracedEntry>>>);
 
 impl Tracer {
-    /// Proposes a command, with a `raft.commit` span below each of the parents.
+    /// Proposes a command, with a `raft commit` span below each of the parents.
     ///
     /// # Errors
     /// Those of [`Replicator::propose_as`]. Tracing adds none.
@@ -86,7 +86,7 @@ impl Tracer {
     ) -> Result<Applied, ProposeError> {
         let operations = command.ops.len();
         let first = command.ops.iter().find(|op| !matches!(op, Op::Require { .. })).map(|op| op.key().clone());
-        let spans: Vec<Span> = parents.iter().take(MAX_PARENTS).map(|parent| Span::child(*parent, "raft.commit", SpanKind::Internal)).collect();
+        let spans: Vec<Span> = parents.iter().take(MAX_PARENTS).map(|parent| Span::child(*parent, "raft commit", SpanKind::Internal)).collect();
         let mut marked = command.clone();
         marked.ops.extend(spans.iter().map(|span| marker(span.context)));
         let mut outcome = store.propose_as(marked, author.clone()).await;
@@ -111,7 +111,7 @@ impl Tracer {
         outcome
     }
 
-    /// Records a `raft.apply` span for each marker of a command. Call it before the entry's world is published, so that every reader of that
+    /// Records a `raft apply` span for each marker of a command. Call it before the entry's world is published, so that every reader of that
     /// world finds the entry.
     pub fn applied(&self, command: &Command, changes: &ChangeSet) {
         let Some(enabled) = &self.0 else { return };
@@ -121,7 +121,7 @@ impl Tracer {
         }
         let mut spans = Vec::new();
         for parent in parents {
-            let span = Span::child(parent, "raft.apply", SpanKind::Internal).since(wall_clock(changes.time));
+            let span = Span::child(parent, "raft apply", SpanKind::Internal).since(wall_clock(changes.time));
             spans.push(span.context);
             self.finish(span.number("ikada.revision", changes.index).number("ikada.resources", changes.policy.len()));
         }
@@ -212,9 +212,9 @@ mod tests {
         let (spans, entries) = (finished(&mut spans), store.tracer.entries(0, 1));
         for trace_id in 1..=3 {
             let named = |name: &str| spans.iter().find(|span| span.context.trace_id == trace_id && span.name == name).unwrap();
-            assert_eq!(named("raft.commit").parent_id, Some(7));
-            assert_eq!(named("raft.apply").parent_id, Some(named("raft.commit").context.span_id));
-            assert!(entries[0].spans.contains(&named("raft.apply").context));
+            assert_eq!(named("raft commit").parent_id, Some(7));
+            assert_eq!(named("raft apply").parent_id, Some(named("raft commit").context.span_id));
+            assert!(entries[0].spans.contains(&named("raft apply").context));
         }
         assert!(store.tracer.entries(1, 9).is_empty());
     }

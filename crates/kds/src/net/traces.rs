@@ -1,6 +1,6 @@
 //! Continues the traces of writes over a KDS stream.
 //!
-//! A batch can carry several writes. Each keeps its own trace, and gets its own `kds.send` span for that batch. Only an Ikada is told the
+//! A batch can carry several writes. Each keeps its own trace, and gets its own `kds send` span for that batch. Only an Ikada is told the
 //! traces; with Kuma they end at its ACK.
 
 use crate::{
@@ -75,7 +75,7 @@ impl<'a> SentTraces<'a> {
             let room = MAX_PARENTS.saturating_sub(self.open.len());
             self.tracer.count_dropped(entry.spans.len().saturating_sub(room));
             for parent in entry.spans.iter().take(room) {
-                let span = Span::child(*parent, "kds.send", SpanKind::Client).since(entry.applied);
+                let span = Span::child(*parent, "kds send", SpanKind::Client).since(entry.applied);
                 contexts.push(span.context);
                 self.open.push((kind, span.text("ikada.kds.zone", &self.end.zone).text("ikada.kds.protocol", self.protocol.name())));
             }
@@ -105,7 +105,7 @@ impl<'a> ReceivedTraces<'a> {
 
     pub fn start(&mut self, zone: &str, parents: Vec<SpanContext>) {
         if self.tracer.is_enabled() {
-            self.open.extend(parents.into_iter().map(|parent| Span::child(parent, "kds.receive", SpanKind::Server).text("ikada.kds.zone", zone)));
+            self.open.extend(parents.into_iter().map(|parent| Span::child(parent, "kds receive", SpanKind::Server).text("ikada.kds.zone", zone)));
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(traces_in(sent.polled(104, &[answer, sends], false, Some(batch()))), (5..).take(MAX_PARENTS).collect::<Vec<u128>>());
         drop(sent);
         let failed: Vec<bool> =
-            std::iter::from_fn(|| spans.try_recv().ok()).filter(|span| span.name == "kds.send").map(|span| span.error.is_some()).collect();
+            std::iter::from_fn(|| spans.try_recv().ok()).filter(|span| span.name == "kds send").map(|span| span.error.is_some()).collect();
         assert_eq!(failed, [vec![false; 2], vec![true; MAX_PARENTS]].concat());
     }
 

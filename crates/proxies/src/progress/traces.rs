@@ -74,7 +74,7 @@ fn export(tracer: &Tracer, parents: &[SpanContext], record: &Record, pending: &[
     let last_ack = outcome.slowest.first().map_or(record.plan(), |(took, _)| *took);
     let end = if pending.is_empty() { committed + last_ack } else { SystemTime::now() };
     for parent in parents {
-        let rollout = Span::child(*parent, "xds.rollout", SpanKind::Internal)
+        let rollout = Span::child(*parent, "xds rollout", SpanKind::Internal)
             .since(committed)
             .number("ikada.revision", record.revision)
             .number("ikada.proxies.affected", outcome.woken)
@@ -88,10 +88,10 @@ fn export(tracer: &Tracer, parents: &[SpanContext], record: &Record, pending: &[
             .failed(pending.first().map(|_| "not every proxy has acknowledged the change"));
         let (context, planned) = (rollout.context, committed + record.plan());
         let push = |id: &ProxyId| {
-            Span::child(context, "xds.push", SpanKind::Client).since(planned).text("kuma.mesh", &id.mesh).text("ikada.proxy.name", &id.name)
+            Span::child(context, "xds push", SpanKind::Client).since(planned).text("kuma.mesh", &id.mesh).text("ikada.proxy.name", &id.name)
         };
         tracer.finish_at(rollout, end);
-        tracer.finish_at(Span::child(context, "xds.plan", SpanKind::Internal).since(committed), planned);
+        tracer.finish_at(Span::child(context, "xds plan", SpanKind::Internal).since(committed), planned);
         for (took, id) in &outcome.slowest {
             tracer.finish_at(push(id), committed + *took);
         }
