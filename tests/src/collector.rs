@@ -43,6 +43,11 @@ impl Collector {
         Ok(Collector { grpc, http, datadog, _process: Process::start("collector", &mut command, &dir.join("collector.log"))? })
     }
 
+    /// All OTLP `traces`, `logs` or `metrics` that it has received.
+    pub async fn received(&self, signal: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&apps::get(self.http, &format!("/test/session/{signal}")).await?.body)?)
+    }
+
     /// Waits for a part that is `wanted` in the `traces`, `logs`, `metrics` or `requests` of OTLP, or in the traces of `datadog`.
     pub async fn finds(&self, signal: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
         let (port, path) =

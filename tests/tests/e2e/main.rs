@@ -26,6 +26,8 @@ mod moving;
 mod observability;
 mod operations;
 mod own_fields;
+mod own_metrics;
+mod own_traces;
 mod policies;
 mod probes;
 mod reachable;

@@ -195,7 +195,7 @@ async fn a_restored_global_sends_kuma_nothing_until_it_is_confirmed() -> Result<
 }
 
 /// A cluster of three, each node with these settings and its own port for zones.
-async fn three(dir: &Path, env: &[(&str, &str)], ports: [u16; 3]) -> Result<Vec<ControlPlane>> {
+pub(super) async fn three(dir: &Path, env: &[(&str, &str)], ports: [u16; 3]) -> Result<Vec<ControlPlane>> {
     let mut nodes: Vec<ControlPlane> = Vec::new();
     for (n, port) in ports.iter().enumerate() {
         let (name, port) = (format!("cp-{n}"), port.to_string());
