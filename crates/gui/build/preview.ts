@@ -5,18 +5,16 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Plugin } from "vite";
 
-const CONFIG = /<script type="application\/json" id="config">(.*?)<\/script>/s;
-
 export function preview(): Plugin {
   const api = process.env.IKADA_API ?? "http://127.0.0.1:5681";
   const token = process.env.IKADA_TOKEN;
   const headers: Record<string, string> = token ? { authorization: `Bearer ${token}` } : {};
 
-  /** The settings that the control plane puts into its own page. */
+  /** What the control plane would put into its page. It may have been built without one, so this asks the API. */
   async function settings(): Promise<string> {
-    const page = await (await fetch(`${api}/gui/`)).text();
-    const theirs: object = JSON.parse(CONFIG.exec(page)?.[1] ?? "{}");
-    return JSON.stringify({ ...theirs, apiUrl: "/" }).replaceAll("<", "\\u003c");
+    const read = async (path: string) => (await fetch(api + path, { headers })).json();
+    const [{ version }, { mode, apiServer }] = await Promise.all([read("/"), read("/config")]);
+    return JSON.stringify({ apiUrl: "/", version, ikadaVersion: "preview", mode, apiReadOnly: apiServer?.readOnly }).replaceAll("<", "\\u003c");
   }
 
   return {

@@ -2,7 +2,7 @@ import { useMutation } from "@tanstack/react-query";
 import { type FormEvent, useEffect, useState } from "react";
 import { api, ok, queryString } from "../api/client";
 import { apiUrl } from "../config";
-import { Button, Notice } from "../ui";
+import { Button, Command, Notice } from "../ui";
 import { browserPath, restartAt, type Session } from "./session";
 
 async function logIn(token: string) {
@@ -50,7 +50,7 @@ export function Login({ session: { methods, user, hasEnded }, next }: { session:
           Log in with the token
         </Button>
         <p className="muted">An administrator creates a token with:</p>
-        <code className="command">ikadactl generate user-token --name NAME --group GROUP --valid-for 24h</code>
+        <Command text="ikadactl generate user-token --name NAME --group GROUP --valid-for 24h" />
         {(user || methods.anonymousAccess !== "none") && <a href={browserPath(next)}>Continue {user ? `as ${user.name}` : "without a login"}</a>}
       </form>
     </main>

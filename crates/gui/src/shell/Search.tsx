@@ -2,6 +2,7 @@ import { Search as SearchIcon } from "lucide-react";
 import { type KeyboardEvent, useEffect, useRef, useState } from "react";
 import { useNavigate } from "react-router";
 import { allKinds } from "../api/kinds";
+import { config } from "../config";
 import { count } from "../format";
 import { listLink, resourceLink } from "../links";
 import { useGet } from "../live/hooks";
@@ -76,7 +77,7 @@ function Palette({ onClose }: { onClose: () => void }) {
   const hits = (result?.items ?? []).map((hit) => ({
     label: hit.name,
     kind: hit.type === "ServiceInsight" ? "Service" : hit.type,
-    where: [hit.mesh, hit.zone].filter(Boolean).join(" · "),
+    where: [hit.mesh, config.mode === "global" && hit.zone].filter(Boolean).join(" · "),
     to: resourceLink(hit),
   }));
   const options: Option[] = [...usePages(text), ...hits];

@@ -5,6 +5,7 @@ import {
   Files,
   Gauge,
   Globe,
+  History,
   Layers,
   LayoutDashboard,
   type LucideIcon,
@@ -53,6 +54,7 @@ export function useDestinations() {
     top: permitted([
       ["Overview", "/", Gauge, true],
       ["Meshes", "/meshes", Layers, reads(can, "Mesh")],
+      ["History", "/history", History, can.readable !== ""],
     ]),
     inMesh: permitted([
       ["Summary", at("overview"), LayoutDashboard, reads(here, "Mesh")],

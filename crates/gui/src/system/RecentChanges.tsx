@@ -30,10 +30,10 @@ function Change({ entry, others }: { entry: Entry; others: number }) {
       <div className="grow">
         <span className="muted">{entry.type}</span> {entry.change === "deleted" ? entry.name : <ResourceLink to={entry} />}
         {entry.mesh && <span className="muted"> in {entry.mesh}</span>}
-        {others > 0 && <span className="muted">, with {plural(others, "other change")}</span>}
         <div className="muted">
           {{ created: "Created", updated: "Updated", deleted: "Deleted", earlier: "Written" }[entry.change]}
           {author && ` by ${author}`}
+          {others > 0 && `, with ${plural(others, "other change")}`}
           {entry.message && `: ${entry.message}`}
         </div>
       </div>

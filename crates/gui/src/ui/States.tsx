@@ -5,6 +5,11 @@ import { ApiError } from "../api/client";
 import type { Tone } from "./Badge";
 import { Button } from "./Button";
 
+/** A shell command. One click selects it, and its lines break only between words. */
+export function Command({ text }: { text: string }) {
+  return <code className="command">{text.split(/( )/).map((word, index) => (word.startsWith("-") ? <span key={index}>{word}</span> : word))}</code>;
+}
+
 /** Says that there is nothing here. The children say what to do next, and `command` is a shell command that does it. */
 export function Empty({
   title,
@@ -24,7 +29,7 @@ export function Empty({
       {icon ?? <Inbox />}
       <strong>{title}</strong>
       {children && <div className="muted">{children}</div>}
-      {command && <code className="command">{command}</code>}
+      {command && <Command text={command} />}
       {action}
     </div>
   );
