@@ -7,7 +7,7 @@ use crate::{
     versions::revision_param,
 };
 use async_trait::async_trait;
-use ikada_api_types::batch::Rollout;
+use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
 use ikada_model::{Key, Kind};
 
 /// The limit of the parameter `meshes`, in bytes.
@@ -18,6 +18,10 @@ const MAX_MESHES: usize = 8192;
 pub trait RolloutSource: Send + Sync + 'static {
     /// `meshes` are those that the revision changed. If it is empty, any may be.
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout;
+    /// On a global, the propagation report of a zone's leader. The error says why the zone gave none.
+    async fn propagation(&self, _zone: &str, _last: Option<usize>) -> Result<PropagationReport, String> {
+        Err("only a global asks zones".to_owned())
+    }
 }
 
 /// `GET /_rollout`

@@ -13,7 +13,7 @@ use ikada_api_types::{
     propagation::PropagationReport,
     system::{KindInfo, KindList, KindScope, PolicyForm, PolicyKind, PolicyKindList, ServerInfo, WhoAmI},
 };
-use ikada_model::{Kind, access, kind::Descriptor, kind::Scope, kind::kds};
+use ikada_model::{Kind, Mode, access, kind::Descriptor, kind::Scope, kind::kds};
 use ikada_world::World;
 use serde_json::{Map, Value};
 
@@ -51,6 +51,13 @@ fn describe(state: &ApiState, world: &World) -> ServerInfo {
 pub async fn propagation(call: Call) -> Result<Json<PropagationReport>, ApiError> {
     let last = call.query.get("last").map(str::parse).transpose();
     let last = last.map_err(|_| ApiError::bad_request("bad request: \"last\" must be a number of changes"))?;
+    if let Some(zone) = call.query.get("zone").filter(|zone| !zone.is_empty()) {
+        let is_known = call.state.options.mode == Mode::Global && call.world().find(Kind::Zone, "", zone).is_some();
+        let zones = call.state.rollouts.clone().filter(|_| is_known);
+        let zones = zones.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, title::GET, format!("this is not the global of a zone {zone:?}")))?;
+        let failed = |why: String| ApiError::new(StatusCode::CONFLICT, title::GET, format!("zone {zone:?} gave no report: {why}"));
+        return zones.propagation(zone, last).await.map(Json).map_err(failed);
+    }
     match call.state.inspector.propagation(last) {
         Some(report) => Ok(Json(report)),
         None => Err(ApiError::not_implemented(title::GET, "propagation")),

@@ -15,7 +15,10 @@ pub(super) fn rows() -> Vec<Endpoint> {
         Endpoint::get("/who-am-i", Permission::Public, system::who_am_i).doc("whoAmI", "Gets the name and groups of the caller."),
         Endpoint::get("/config", Permission::Do(Action::Metadata), system::config).doc("getConfig", "Gets this node's settings, without secrets."),
         Endpoint::get("/_propagation", Permission::All(|_| vec![Action::Metadata, Action::Inspect { mesh: None }]), system::propagation)
-            .query(&[Param::number("last", "The number of recent changes to show.")])
+            .query(&[
+                Param::number("last", "The number of recent changes to show."),
+                Param::text("zone", "On a global, asks the leader of this zone about its proxies instead."),
+            ])
             .doc("getPropagation", "Shows how long recent changes took to reach the proxies of this node."),
         Endpoint::get("/_resources", Permission::Do(Action::Catalog), system::resources).doc("listKinds", "Lists the kinds of resources."),
         Endpoint::get("/policies", Permission::Do(Action::Catalog), system::policies).doc("listPolicyKinds", "Lists the kinds of policies."),

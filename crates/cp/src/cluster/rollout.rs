@@ -2,7 +2,10 @@
 
 use super::instances::instance;
 use async_trait::async_trait;
-use ikada_api_types::batch::{PendingProxy, ProxyState, Rollout};
+use ikada_api_types::{
+    batch::{PendingProxy, ProxyState, Rollout},
+    propagation::PropagationReport,
+};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_model::{Kind, Resource};
 use ikada_proxies::Proxies;
@@ -36,6 +39,11 @@ impl Rollouts {
         let rollouts = Arc::new(Rollouts { cluster, proxies, turn: Mutex::default() });
         rollouts.cluster.answer_with(Arc::<Rollouts>::downgrade(&rollouts));
         rollouts
+    }
+
+    /// How the last changes have reached the proxies of this node.
+    pub fn propagation(&self, last: usize) -> PropagationReport {
+        self.proxies.propagation_report(Some(last))
     }
 
     fn here(&self, question: &Question) -> Rollout {

@@ -34,6 +34,9 @@ pub struct AdminRequest {
     /// On the stream for rollouts, the question as JSON.
     #[prost(bytes = "vec", tag = "1001")]
     pub rollout: Vec<u8>,
+    /// On that stream, asks instead for the propagation of so many changes.
+    #[prost(uint32, tag = "1002")]
+    pub propagation: u32,
 }
 
 impl AdminRequest {

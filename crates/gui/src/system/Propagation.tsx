@@ -3,8 +3,11 @@ import type { Schemas } from "../api/client";
 import { config } from "../config";
 import { count, duration, plural } from "../format";
 import { useGet } from "../live/hooks";
-import { Card, type Column, Empty, Loaded, ResourceLink, Status, Table, Time } from "../ui";
+import { Card, type Column, Empty, Loaded, ResourceLink, SelectFilter, Status, Table, Time } from "../ui";
 import { Chart } from "../ui/Chart";
+import { useParam } from "../url";
+import { linksOf } from "./kds";
+import { useZones } from "./reads";
 
 type Change = Schemas["ChangeReport"];
 
@@ -12,9 +15,11 @@ function Resources({ change: { resources, moreResources } }: { change: Change })
   const [first] = resources;
   const others = resources.length - 1 + moreResources;
   if (!first) return <span className="muted">The whole state</span>;
+  // A zone and its global store a synced resource under different names.
+  const hasPage = first.change !== "deleted" && config.mode === "zone";
   return (
     <>
-      <span className="muted">{first.type}</span> {first.change === "deleted" ? first.name : <ResourceLink to={first} />}
+      <span className="muted">{first.type}</span> {hasPage ? <ResourceLink to={first} /> : first.name}
       {others > 0 && <span className="muted"> and {count(others)} more</span>}
     </>
   );
@@ -56,7 +61,7 @@ function Changes({ changes }: { changes: readonly Change[] }) {
     { label: "p99", values: timed.map(({ p99Ms }) => p99Ms) },
   ];
   const empty = (
-    <Empty title="No recent change has affected a proxy of this node" icon={<Timer />}>
+    <Empty title="No recent change has affected these proxies" icon={<Timer />}>
       Change a policy to see how long its proxies take to acknowledge it.
     </Empty>
   );
@@ -73,22 +78,32 @@ function Changes({ changes }: { changes: readonly Change[] }) {
   );
 }
 
+/** Proxies connect to zones, so a global shows the figures of one zone's leader. */
 export function Propagation() {
-  const hasProxies = config.mode === "zone";
-  const report = useGet("/_propagation", { query: { last: 128 } }, { poll: 5000, enabled: hasProxies });
-  if (!hasProxies) {
-    return (
-      <Card title="Propagation">
-        <p className="muted">
-          Proxies connect to the zones, which measure how long a change takes to reach them. Run <code>ikadactl inspect propagation</code> in a zone.
-        </p>
-      </Card>
-    );
-  }
-  const proxies = report.data && ` This node has ${plural(report.data.proxies, "proxy", "proxies")}.`;
+  const isGlobal = config.mode === "global";
+  const measured = linksOf(useZones().query.data?.items ?? []).filter(
+    ({ stream, sync }) => stream && !stream.disconnectTime && sync.protocol === "ikada",
+  );
+  const zones = measured.map(({ name }) => name).sort();
+  const [chosen] = useParam("zone");
+  const zone = zones.includes(chosen) ? chosen : zones[0];
+  const enabled = !isGlobal || zone !== undefined;
+  const report = useGet("/_propagation", { query: { last: 64, zone } }, { poll: 5000, enabled });
+  const proxies = report.data ? `the ${plural(report.data.proxies, "proxy", "proxies")}` : "the proxies";
   return (
-    <Card title="Propagation" description={`The time from a commit until the proxies of this node have acknowledged it.${proxies ?? ""}`} flush>
-      <Loaded query={report}>{({ changes }) => <Changes changes={changes} />}</Loaded>
+    <Card
+      title="Propagation"
+      description={`The time from a commit ${isGlobal ? "in the zone" : ""} to its acknowledgement by ${proxies} of ${isGlobal ? "the zone's leader" : "this node"}.`}
+      actions={zone && <SelectFilter label="Zone" param="zone" options={zones.map((name) => [name, name])} />}
+      flush
+    >
+      {enabled ? (
+        <Loaded query={report}>{({ changes }) => <Changes changes={changes} />}</Loaded>
+      ) : (
+        <Empty title="No zone that runs Ikada is online" icon={<Timer />}>
+          Proxies connect to the zones, which measure how long a change takes to reach them.
+        </Empty>
+      )}
     </Card>
   );
 }

@@ -7,10 +7,14 @@ use crate::envoy_admin::{
 };
 use async_trait::async_trait;
 use ikada_api::RolloutSource;
-use ikada_api_types::batch::{Rollout, ZoneRollout, ZoneRolloutState};
+use ikada_api_types::{
+    batch::{Rollout, ZoneRollout, ZoneRolloutState},
+    propagation::PropagationReport,
+};
 use ikada_kds::Global;
 use ikada_model::Kind;
 use ikada_world::Replicator;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -23,7 +27,10 @@ const ANSWER: Duration = Duration::from_secs(5);
 /// The limit of a zone's answer, in bytes.
 const MAX_ANSWER: usize = 1024 * 1024;
 
-/// Answers `GET /_rollout` on a global.
+/// How many changes a zone reports if the request does not say.
+const PROPAGATED_CHANGES: usize = 20;
+
+/// Answers `GET /_rollout` and `GET /_propagation?zone=` on a global.
 pub struct GlobalRollouts {
     store: Arc<dyn Replicator>,
     zones: Arc<RemoteEnvoys>,
@@ -65,8 +72,8 @@ fn unsynced(insight: &Value) -> Option<String> {
     example("refusedByPeer", "it has refused a resource").or_else(|| example("notSent", "a resource is not sent to it"))
 }
 
-async fn ask(zones: &RemoteEnvoys, zone: &str, question: Vec<u8>) -> Result<Answer, String> {
-    let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), rollout: question, ..AdminRequest::default() };
+async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, zone: &str, request: AdminRequest) -> Result<A, String> {
+    let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), ..request };
     let asked = Forwarded { zone: zone.to_owned(), operation: OPERATION.to_owned(), request };
     let answer = timeout(ANSWER, zones.call(&asked)).await.map_err(|_| format!("it did not answer within {ANSWER:?}"))?;
     let answer = answer.ok_or("it is reconnecting, or its version does not report rollouts")??;
@@ -105,7 +112,8 @@ impl RolloutSource for GlobalRollouts {
                 rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unsupported, "it runs Kuma, which does not report rollouts"));
             } else if is_sent && is_online(&insight) {
                 let (zones, question, warning) = (self.zones.clone(), question.clone(), unsynced(&insight));
-                calls.spawn(async move { (ask(&zones, &name, question).await, name, warning) });
+                let request = AdminRequest { rollout: question, ..AdminRequest::default() };
+                calls.spawn(async move { (ask::<Answer>(&zones, &name, request).await, name, warning) });
             } else if is_sent {
                 rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unreachable, "it is offline, and gets the change when it reconnects"));
             }
@@ -115,6 +123,19 @@ impl RolloutSource for GlobalRollouts {
         }
         rollout.zones.sort_by(|a, b| a.name.cmp(&b.name));
         rollout
+    }
+
+    async fn propagation(&self, zone: &str, last: Option<usize>) -> Result<PropagationReport, String> {
+        let insight = self.store.world().find(Kind::ZoneInsight, "", zone).map(|insight| insight.spec.parsed()).unwrap_or_default();
+        if insight["sync"]["protocol"] == "kuma" {
+            return Err("it runs Kuma, which does not measure propagation".to_owned());
+        }
+        if !is_online(&insight) {
+            return Err("it is offline".to_owned());
+        }
+        let propagation = u32::try_from(last.unwrap_or(PROPAGATED_CHANGES)).unwrap_or(u32::MAX).max(1);
+        let _turn = self.turn.lock().await;
+        ask(&self.zones, zone, AdminRequest { propagation, ..AdminRequest::default() }).await
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use ikada_admission::zones::Peer;
 use ikada_api::RolloutSource;
-use ikada_api_types::batch::Rollout;
+use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
 use ikada_kds::Pipe;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -97,6 +97,7 @@ impl ZoneRollouts {
         while let Ok(Some(message)) = pipe.rx.message().await {
             let Ok(request) = AdminRequest::decode(message) else { return };
             let answer = match serde_json::from_slice(&request.rollout) {
+                _ if request.propagation > 0 => serde_json::to_vec(&self.propagation(request.propagation)),
                 Ok(question) => serde_json::to_vec(&self.answer(question).await),
                 Err(error) => Err(error),
             };
@@ -105,6 +106,15 @@ impl ZoneRollouts {
                 return;
             }
         }
+    }
+
+    fn propagation(&self, last: u32) -> PropagationReport {
+        let mut report = self.local.propagation(last as usize);
+        // Envoy's errors are long, and a hundred changes may each name the same proxies.
+        for reason in report.changes.iter_mut().flat_map(|change| &mut change.waiting.proxies).filter_map(|proxy| proxy.reason.as_mut()) {
+            *reason = reason.chars().take(MAX_REASON / 10).collect();
+        }
+        report
     }
 
     async fn answer(&self, Question { revision, meshes }: Question) -> Answer {
