@@ -109,6 +109,15 @@ fn full_name(resource: &Resource) -> String {
     }
 }
 
+/// A global adds the display name and the origin of its own resources only when it sends them to a zone.
+fn has_labels(resource: &Resource, wanted: &BTreeMap<String, String>) -> bool {
+    wanted.iter().all(|(key, value)| match key.as_str() {
+        DISPLAY_NAME => resource.display_name() == value.as_str(),
+        ORIGIN => value == "global" || resource.label(ORIGIN) == Some(value.as_str()),
+        _ => resource.labels.get(key) == Some(value),
+    })
+}
+
 fn leads_to(port: &Port, inbound: &Inbound) -> bool {
     match &port.target_port {
         Some(TargetPort::Name(name)) => *name == inbound.name,
@@ -333,14 +342,17 @@ impl Directory {
         }
         let resolve = |outbound: &'w Outbound, zone: &str| -> Option<Destination> {
             let Some(wanted) = &outbound.backend_ref else { return outbound.tags.get(TAG_SERVICE).cloned().map(Destination::Service) };
-            let candidates =
-                if wanted.labels.is_empty() { by_name.get(wanted.name.as_str())?.clone() } else { postings.candidates(&wanted.labels, all.len()) };
+            let name = if wanted.labels.is_empty() { Some(&wanted.name) } else { wanted.labels.get(DISPLAY_NAME) };
+            let candidates = match name {
+                Some(name) => by_name.get(name.as_str())?.clone(),
+                None => postings.candidates(&wanted.labels, all.len()),
+            };
             let of_kind = candidates.into_iter().map(|index| all[index]).filter(|r| r.kind().name() == wanted.kind);
             let found = if wanted.labels.is_empty() {
                 let is_own = |r: &'w Resource| place.zone_of(r) == zone;
                 of_kind.filter(|r| is_own(*r) || r.kind() != Kind::MeshService).min_by_key(|r| !is_own(*r))?
             } else {
-                of_kind.filter(|r| wanted.labels.iter().all(|(key, value)| r.labels.get(key) == Some(value))).min_by_key(|r| r.creation_time)?
+                of_kind.filter(|r| has_labels(r, &wanted.labels)).min_by_key(|r| r.creation_time)?
             };
             let port = if wanted.port == 0 { ports(found).first()?.0 } else { wanted.port };
             Some(Destination::Resource { kri: Kri::of(found), port })

@@ -38,7 +38,7 @@ const MAX_USERS: usize = 1024;
 #[derive(Clone, Default)]
 struct Latest {
     map: Option<Arc<ServiceMap>>,
-    /// The first map has only the resources. Later ones have statistics and verdicts.
+    /// The first map has only the resources. Later ones have statistics.
     is_complete: bool,
 }
 
@@ -54,9 +54,10 @@ struct Viewers {
 /// The collections of one node.
 pub(crate) struct ServiceMaps {
     meshes: Mutex<HashMap<String, Viewers>>,
-    /// One mesh reads its proxies at a time, and one computes, so that the limits of a collection hold for the node.
+    /// One mesh at a time does each of these, so that the limits of a collection hold for the node.
     reading: Semaphore,
     computing: Semaphore,
+    evaluating: Arc<Semaphore>,
 }
 
 /// One request's view of a collection.
@@ -83,7 +84,7 @@ impl View {
 
 impl Default for ServiceMaps {
     fn default() -> Self {
-        ServiceMaps { meshes: Mutex::default(), reading: Semaphore::new(1), computing: Semaphore::new(1) }
+        ServiceMaps { meshes: Mutex::default(), reading: Semaphore::new(1), computing: Semaphore::new(1), evaluating: Arc::new(Semaphore::new(1)) }
     }
 }
 
@@ -129,7 +130,7 @@ struct Collection {
     state: Arc<ApiState>,
     mesh: String,
     world: Arc<World>,
-    directory: Directory,
+    directory: Arc<Directory>,
     /// The revision of the world that the directory is from.
     revision: Option<u64>,
     /// Whether each proxy of the directory is connected to its zone.
@@ -151,7 +152,7 @@ impl Collection {
             world: state.replicator.world(),
             state,
             mesh,
-            directory: Directory::default(),
+            directory: Arc::default(),
             revision: None,
             is_online: Vec::new(),
             zones: BTreeMap::new(),
@@ -207,7 +208,7 @@ impl Collection {
         let (world, options) = (&self.world, &self.state.options);
         let is_global = options.mode == Mode::Global;
         if self.revision.replace(world.revision()) != Some(world.revision()) {
-            self.directory = Directory::of(world, &self.mesh, (!is_global).then_some(options.zone.as_str()));
+            self.directory = Arc::new(Directory::of(world, &self.mesh, (!is_global).then_some(options.zone.as_str())));
         }
         let is_online = |proxy: &Proxy| {
             let insight = world.find(Kind::DataplaneInsight, &self.mesh, proxy.resource.name());
@@ -230,7 +231,8 @@ impl Collection {
         let meters: Vec<_> = self.directory.proxies.iter().map(|proxy| self.readings.meter(&proxy.resource.key)).collect();
         let mut graph = Graph::new(&self.directory, &self.is_online, &meters, MAX_EDGES);
         if with_verdicts {
-            self.verdicts.update(&crate::explain::explainer(&self.state), &self.world, &self.directory, &graph);
+            let (explainer, turns) = (crate::explain::explainer(&self.state), self.state.maps.evaluating.clone());
+            self.verdicts.update(explainer, self.world.clone(), self.directory.clone(), &graph, turns);
         }
         self.verdicts.annotate(&self.directory, &mut graph);
         ServiceMap {

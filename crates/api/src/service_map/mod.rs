@@ -61,7 +61,7 @@ impl Selection {
         };
         let edges: Vec<&MapEdge> = map.edges.iter().filter(is_shown).filter(|edge| is_in_focus(&edge.from) || is_in_focus(&edge.to)).collect();
         let mut ids: HashSet<&str> = edges.iter().flat_map(|edge| [edge.from.as_str(), edge.to.as_str()]).collect();
-        let stands_alone = |node: &&MapNode| is_in_focus(&node.id) && node.kind != NodeKind::Passthrough && (focus.is_some() || !node.remote);
+        let stands_alone = |node: &&MapNode| is_in_focus(&node.id) && !needs_a_caller(node) && (focus.is_some() || !node.remote);
         ids.extend(map.nodes.iter().filter(stands_alone).map(|node| node.id.as_str()));
         let members: Vec<&String> = map.nodes.iter().filter(|node| ids.contains(node.id.as_str())).flat_map(|node| &node.members).collect();
         ids.extend(members.into_iter().map(String::as_str));
@@ -73,6 +73,11 @@ impl Selection {
         };
         if self.statistics { shown } else { without_statistics(shown) }
     }
+}
+
+/// Whether a node stands for neither proxies nor a resource, and so is of interest only if it is called.
+fn needs_a_caller(node: &MapNode) -> bool {
+    matches!(node.kind, NodeKind::Passthrough | NodeKind::MultiZone) && node.resource.is_none()
 }
 
 /// The nodes of a service in all zones, and those that pass calls on to them.

@@ -7,24 +7,37 @@ use ikada_traffic::{Destination, Directory, Graph, Route};
 use ikada_world::World;
 use std::{
     collections::{HashMap, HashSet},
+    sync::{
+        Arc, OnceLock,
+        mpsc::{self, Receiver, RecvTimeoutError},
+    },
     time::{Duration, Instant},
 };
+use tokio::sync::Semaphore;
 
-/// One update stops after this time, and the next one continues.
-const TIME_LIMIT: Duration = Duration::from_secs(1);
-/// An update that has reached its limit is followed by a pause this many times as long. On a global it first has to compute each zone's
-/// resources, which cannot be interrupted.
-const PAUSE_FACTOR: u32 = 3;
+/// One evaluation stops after this time, and the next one continues. On a global it first computes each zone's resources, which is not counted.
+const TIME_LIMIT: Duration = Duration::from_secs(3);
+/// A map waits this long for an evaluation that it has started. Later verdicts go into the next map, so they never delay the rates.
+const MAP_TIMEOUT: Duration = Duration::from_millis(500);
+/// An evaluation is followed by a pause of three times its duration, up to this.
+const MAX_PAUSE: Duration = Duration::from_secs(15);
+
+/// A client and what it calls.
+type RouteKey = (Key, Destination);
+/// A verdict with the revision at which it was evaluated.
+type Evaluated = (u64, Verdict);
 
 /// The verdicts of a mesh's routes. After a change, a route keeps its old verdict until it has been evaluated again.
 #[derive(Default)]
 pub(super) struct Verdicts {
-    /// Each verdict has the revision at which it was evaluated.
-    known: HashMap<(Key, Destination), (u64, Verdict)>,
-    paused_until: Option<Instant>,
+    known: HashMap<RouteKey, Evaluated>,
+    /// The results of the evaluation that is running.
+    running: Option<Receiver<(RouteKey, Evaluated)>>,
+    /// The last evaluation sets this when it ends, if it has taken long.
+    paused_until: Arc<OnceLock<Instant>>,
 }
 
-fn key(directory: &Directory, route: &Route) -> (Key, Destination) {
+fn key(directory: &Directory, route: &Route) -> RouteKey {
     (directory.proxies[route.client].resource.key.clone(), route.destination.clone())
 }
 
@@ -54,28 +67,57 @@ fn evaluate(permissions: &mut Permissions<'_>, directory: &Directory, route: &Ro
 }
 
 impl Verdicts {
-    /// Evaluates the routes that are new or out of date, the oldest first, and among those the ones with traffic.
-    pub(super) fn update(&mut self, explainer: &Explainer, world: &World, directory: &Directory, graph: &Graph) {
-        let started = Instant::now();
-        let routes = graph.edges.iter().flat_map(|(edge, routes)| routes.iter().map(move |route| (edge.state, route)));
-        let mut routes: Vec<_> = routes.map(|(state, route)| (key(directory, route), state, route)).collect();
-        let wanted: HashSet<&(Key, Destination)> = routes.iter().map(|(key, ..)| key).collect();
-        self.known.retain(|key, _| wanted.contains(key));
-        if self.paused_until.is_some_and(|until| started < until) {
+    /// Takes the results that have arrived, and starts to evaluate the routes that are new or out of date, if `turns` has a permit. It blocks.
+    pub(super) fn update(&mut self, explainer: Explainer, world: Arc<World>, directory: Arc<Directory>, graph: &Graph, turns: Arc<Semaphore>) {
+        self.receive(Duration::ZERO);
+        let stale = self.stale(world.revision(), &directory, graph);
+        if stale.is_empty() || self.running.is_some() || self.paused_until.get().is_some_and(|until| Instant::now() < *until) {
             return;
         }
-        let revision = |key: &(Key, Destination)| self.known.get(key).map(|(revision, _)| *revision);
-        routes.retain(|(key, ..)| revision(key) != Some(world.revision()));
-        // Routes to one destination follow each other, because its configuration is generated once for them all.
-        routes.sort_by_cached_key(|(key, state, route)| (revision(key), *state, directory.target(&route.destination).map(|target| target.node)));
-        let mut permissions = explainer.permissions(world);
-        for (key, _, route) in routes {
-            self.known.insert(key, (world.revision(), evaluate(&mut permissions, directory, route)));
-            if started.elapsed().saturating_sub(permissions.setup_time()) > TIME_LIMIT {
-                break;
+        let Ok(turn) = turns.try_acquire_owned() else { return };
+        let ((sender, results), paused_until) = (mpsc::channel(), Arc::new(OnceLock::new()));
+        (self.running, self.paused_until) = (Some(results), Arc::clone(&paused_until));
+        tokio::task::spawn_blocking(move || {
+            let (started, mut permissions) = (Instant::now(), explainer.permissions(&world));
+            for route in stale {
+                let evaluated = (world.revision(), evaluate(&mut permissions, &directory, &route));
+                let is_wanted = sender.send((key(&directory, &route), evaluated)).is_ok();
+                if !is_wanted || started.elapsed().saturating_sub(permissions.setup_time()) > TIME_LIMIT {
+                    break;
+                }
+            }
+            if started.elapsed() > MAP_TIMEOUT {
+                paused_until.get_or_init(|| Instant::now() + (3 * started.elapsed()).min(MAX_PAUSE));
+            }
+            drop(turn);
+        });
+        self.receive(MAP_TIMEOUT);
+    }
+
+    fn receive(&mut self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        while let Some(results) = &self.running {
+            match results.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok((key, evaluated)) => {
+                    self.known.insert(key, evaluated);
+                }
+                Err(RecvTimeoutError::Timeout) => return,
+                Err(RecvTimeoutError::Disconnected) => self.running = None,
             }
         }
-        self.paused_until = Some(started.elapsed()).filter(|took| *took > TIME_LIMIT).map(|took| Instant::now() + took * PAUSE_FACTOR);
+    }
+
+    /// Forgets the routes that are gone, and returns those that need a verdict: the oldest first, and among those the ones with traffic.
+    fn stale(&mut self, current: u64, directory: &Directory, graph: &Graph) -> Vec<Route> {
+        let routes = graph.edges.iter().flat_map(|(edge, routes)| routes.iter().map(move |route| (edge.state, route)));
+        let mut routes: Vec<_> = routes.map(|(state, route)| (key(directory, route), state, route)).collect();
+        let wanted: HashSet<&RouteKey> = routes.iter().map(|(key, ..)| key).collect();
+        self.known.retain(|key, _| wanted.contains(key));
+        let revision = |key: &RouteKey| self.known.get(key).map(|(revision, _)| *revision);
+        routes.retain(|(key, ..)| revision(key) != Some(current));
+        // Routes to one destination follow each other, because its configuration is generated once for them all.
+        routes.sort_by_cached_key(|(key, state, route)| (revision(key), *state, directory.target(&route.destination).map(|target| target.node)));
+        routes.into_iter().map(|(.., route)| route.clone()).collect()
     }
 
     /// Gives each edge its verdict, and what to ask `_why` about it.

@@ -135,13 +135,15 @@ fn a_zone_knows_the_services_behind_other_ingresses_and_the_declared_outbounds()
     web["networking"]["outbound"] = json!([
         {"port": 1, "tags": {"kuma.io/service": "far"}},
         {"port": 2, "backendRef": {"kind": "MeshService", "name": "api", "port": 80}},
+        {"port": 4, "backendRef": {"kind": "MeshService", "labels": {"kuma.io/display-name": "db"}, "port": 80}},
         {"port": 3, "tags": {"kuma.io/service": "missing"}},
     ]);
     let offered = json!([{"mesh": "default", "instances": 1, "tags": {"kuma.io/service": "far"}}]);
     let ingress =
         json!({"type": "ZoneIngress", "name": "in", "zone": "west", "networking": {"address": "10.0.1.1", "port": 1}, "availableServices": offered});
-    let graph = graph(&Directory::of(&world([web, ingress, mesh_service("api", json!({}))]), "default", Some("east")), &[]);
-    assert_eq!(pairs(&graph), ["service/east/web > service/east/api", "service/east/web > service/west/far"]);
+    let graph =
+        graph(&Directory::of(&world([web, ingress, mesh_service("api", json!({})), mesh_service("db", json!({}))]), "default", Some("east")), &[]);
+    assert_eq!(pairs(&graph), ["service/east/web > service/east/api", "service/east/web > service/east/db", "service/east/web > service/west/far"]);
     assert!(graph.edges.iter().all(|(edge, _)| edge.state == EdgeState::Declared && edge.traffic.is_none()));
     assert_eq!([node(&graph, "service/west/far").remote, node(&graph, "service/east/api").remote], [true, false]);
 }
