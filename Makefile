@@ -220,6 +220,11 @@ bench-envoy: setup ## Measure a real Envoy's memory and time to ready with 1,000
 	cargo build --release --locked $(PROGRAMS) -p ikada-tests
 	@$(TARGET)/release/bench-envoy $(ARGS)
 
+.PHONY: bench-lists
+bench-lists: ## Measure the requests behind the GUI's lists with 10,000 connected proxies. Options in ARGS, e.g. ARGS="--instances 3".
+	cargo build --release --locked -p ikada-cp -p ikada-loadgen
+	@python3 tests/bench_lists.py --programs $(TARGET)/release $(ARGS)
+
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.
 	cargo build --release --locked -p ikada-cp -p ikada-bench

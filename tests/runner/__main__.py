@@ -80,7 +80,7 @@ class Run:
             sh("cargo", "fmt", "--all", "--check")
             sh(TOOLS / "ruff", "format", "--check", "--quiet", "--no-cache")
             sh(TOOLS / "ruff", "check", "--quiet", "--no-cache")
-            for program in ("tests/runner", "tests/deploy", "tests/openapi", "packaging"):
+            for program in ("tests/runner", "tests/deploy", "tests/openapi", "tests/bench_lists.py", "packaging"):
                 sh(TOOLS / "mypy", "--strict", "--no-error-summary", f"--cache-dir={rust.programs('mypy')}/{program}", program)
             if shutil.which("shellcheck"):
                 sh("shellcheck", *sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh")))
