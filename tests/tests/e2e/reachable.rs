@@ -61,7 +61,6 @@ async fn a_client_gets_the_permitted_services_and_then_only_those_that_it_called
     // A second instance that has never connected holds the proposal back.
     let mut silent = dataplane("web", 1, 2);
     silent["name"] = "web-2".into();
-    silent["networking"]["transparentProxying"] = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
     cp.api.apply(&silent).await?;
     let tune = async |args: &str| ikadactl(&cp, &format!("tune {args}").split(' ').collect::<Vec<_>>()).await;
     let is_asked = || async { tune("reachable").await.is_ok_and(|text| text.contains(" 1/2 ")) };

@@ -20,8 +20,9 @@ use std::{
 const PARALLEL: usize = 8;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const PAGE: usize = 1000;
-/// How often a list that changes while it is read is read again.
-const PASSES: usize = 3;
+/// How many proxies of a page are read again with the next one.
+const OVERLAP: usize = 50;
+const MAX_STEPS_BACK: usize = 20;
 /// Either feature makes a proxy get the virtual addresses of its mesh.
 const TRANSPARENT_FEATURES: [&str; 2] = ["feature-transparent-proxy-in-dataplane-metadata", "feature-bind-outbounds"];
 
@@ -46,6 +47,7 @@ pub struct Proxy {
     /// What its Envoy has counted, or why that is not known.
     pub reading: Result<Reading, String>,
     is_online: bool,
+    has_connected: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -93,34 +95,37 @@ pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workloa
             all.entry((mesh.clone(), zone, name)).or_default().push(proxy);
         }
     }
+    // Whether a proxy is transparent may be known only once it connects. Until then it counts as the others of its workload do.
+    for proxies in all.values_mut().filter(|proxies| proxies.iter().any(|proxy| proxy.is_transparent)) {
+        proxies.iter_mut().for_each(|proxy| proxy.is_transparent |= !proxy.has_connected);
+    }
     Ok(all.into_iter().map(|((mesh, zone, name), proxies)| Workload { mesh, zone, name, proxies, clusters: BTreeSet::new() }).collect())
 }
 
 /// The proxies of a mesh by name, each with its zone and workload. Pages are counted by offset, so a deletion between two of them would hide
-/// another proxy. The list is therefore read again if its length has changed.
+/// another proxy. Each page must therefore begin among the names that were read already.
 async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String, String, Proxy)>> {
-    let (mut all, mut progress) = (BTreeMap::new(), Progress::new());
-    for _ in 0..PASSES {
-        let (mut offset, mut totals) = (0, BTreeSet::new());
-        loop {
-            let path = format!("{}/_overview?size={PAGE}&offset={offset}", collection(Kind::Dataplane, mesh));
-            let page: Page = client.get(&path).await?.ok()?.decode()?;
-            for overview in &page.items {
-                let found = proxy(overview)?;
-                all.insert(found.2.name.clone(), found);
-            }
-            totals.insert(page.total);
-            offset += page.items.len();
-            progress.report("Listing proxies", offset, page.total);
-            if page.items.is_empty() || offset >= page.total {
-                break;
-            }
+    let (mut all, mut offset, mut progress) = (BTreeMap::<String, _>::new(), 0, Progress::new());
+    let mut steps_back = 0;
+    loop {
+        let path = format!("{}/_overview?size={PAGE}&offset={offset}", collection(Kind::Dataplane, mesh));
+        let page: Page = client.get(&path).await?.ok()?.decode()?;
+        let found = page.items.iter().map(proxy).collect::<Result<Vec<_>>>()?;
+        let overlaps = found.first().zip(all.last_key_value()).is_some_and(|((.., first), (last, _))| first.name <= *last);
+        if offset > 0 && !overlaps {
+            steps_back += 1;
+            ensure!(steps_back <= MAX_STEPS_BACK, "the Dataplanes of mesh {mesh:?} change too quickly to be listed: try again later");
+            offset -= offset.min(PAGE - OVERLAP);
+            continue;
         }
-        if totals.len() == 1 {
-            break;
+        let (end, is_full) = (offset + found.len(), found.len() == PAGE);
+        all.extend(found.into_iter().map(|entry| (entry.2.name.clone(), entry)));
+        if !is_full || end >= page.total {
+            return Ok(all);
         }
+        progress.report("Listing proxies", end, page.total);
+        offset = end - OVERLAP;
     }
-    Ok(all)
 }
 
 fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
@@ -140,6 +145,7 @@ fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
         cpus: metadata["dynamicMetadata"]["ikada.cpus"].as_str().and_then(|text| text.parse().ok()).filter(|cpus| *cpus > 0),
         reading: Err("it is not connected".to_owned()),
         is_online: overview.insight.is_online(),
+        has_connected: metadata.is_object(),
     };
     Ok((label(labels::ZONE).unwrap_or_default(), workload, proxy))
 }

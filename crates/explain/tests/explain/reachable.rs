@@ -8,7 +8,7 @@ use ikada_api_types::{
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_envoy::{Memo, ProxyContext, ProxyMetadata, ProxySecrets, generate_shared, json, type_urls};
 use ikada_explain::{Explainer, Question, Request, Scope, Settings};
-use ikada_model::{Kind, Kri};
+use ikada_model::{Kind, Kri, decode};
 use ikada_world::World;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn explainer(auto_reachable_services: bool) -> Explainer {
     Explainer { settings: Arc::new(settings), ..Explainer::default() }
 }
 
-pub fn transparent(name: &str, service: &str, host: u8) -> Value {
+fn transparent(name: &str, service: &str, host: u8) -> Value {
     let mut proxy = sidecar(name, service, host);
     proxy["networking"]["outbound"] = json!([]);
     proxy["networking"]["transparentProxying"] = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
@@ -39,7 +39,7 @@ fn settled(resources: impl IntoIterator<Item = Value>) -> World {
 }
 
 /// One instance of each service, and more resources.
-pub fn shop(mode: &str, more: impl IntoIterator<Item = Value>) -> World {
+fn shop(mode: &str, more: impl IntoIterator<Item = Value>) -> World {
     let proxies = SERVICES.iter().zip(1..).map(|(service, host)| transparent(&format!("{service}-1"), service, host));
     settled(proxies.chain([mesh_in(mode)]).chain(more))
 }
@@ -82,7 +82,10 @@ fn rules(name: &str, conf: Value) -> Value {
 
 fn route(service: &str, conf: Value) -> Value {
     let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/a"}}], "default": conf});
-    policy("MeshHTTPRoute", service, json!({"to": [{"targetRef": {"kind": "MeshService", "name": service}, "rules": [rule]}]}))
+    let mut route = policy("MeshHTTPRoute", service, json!({"to": [{"targetRef": {"kind": "MeshService", "name": service}, "rules": [rule]}]}));
+    // Admission would add it. A name refers to the MeshService of the policy's own zone.
+    route["labels"] = json!({"kuma.io/zone": "default"});
+    route
 }
 
 #[test]
@@ -96,7 +99,8 @@ fn a_client_keeps_the_services_that_may_allow_it() {
     shadow["labels"] = json!({"kuma.io/effect": "shadow"});
     let selector = |service: &str| json!([{"match": {"kuma.io/service": service}}]);
     let legacy = json!({"type": "TrafficPermission", "name": "old", "sources": selector("web"), "destinations": selector("*")});
-    let permissive = policy("MeshTLS", "plain", json!({"targetRef": db, "rules": [{"default": {"mode": "Permissive"}}]}));
+    let permissive =
+        policy("MeshTLS", "plain", json!({"targetRef": {"kind": "Dataplane", "name": "db-1"}, "rules": [{"default": {"mode": "Permissive"}}]}));
     let to_backend = json!({"kind": "MeshService", "name": "backend"});
     let mirror = json!({"filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": to_backend}}]});
     let web_to_backend = permission("one", &[("web", "Allow")]);
@@ -216,7 +220,7 @@ impl Random {
 
     fn client_match(&mut self) -> Value {
         let mut item = match self.below(6) {
-            0 => id("Prefix", self.one(&["", "/", "/w", "/c"])),
+            0 => id("Prefix", self.one(&["", "/w", "/c"])),
             1 => json!({"spiffeID": {"type": "Prefix", "value": self.one(&["spiffe://shop", "spiffe://shop/app/web"])}}),
             _ => id("Exact", &format!("/{}", self.one(&SERVICES))),
         };
@@ -258,7 +262,7 @@ impl Random {
             _ => route(self.one(&SERVICES), json!({"backendRefs": [self.backend()]})),
         };
         if self.below(12) == 0 {
-            resource["labels"] = json!({"kuma.io/effect": "shadow"});
+            resource["labels"]["kuma.io/effect"] = "shadow".into();
         }
         resource
     }
@@ -289,7 +293,9 @@ impl Random {
             all.push(proxy);
         }
         let world = settled(all);
-        (0..2 + self.below(6)).fold(world, |world, n| with(&world, [self.policy(&format!("p{n}"))]))
+        // Some combinations are not valid, such as a permission without items.
+        let is_valid = |policy: &Value| decode::decode(Kind::by_name(policy["type"].as_str().unwrap()).unwrap(), policy).is_ok();
+        (0..2 + self.below(7)).fold(world, |world, n| with(&world, (0..).map(|_| self.policy(&format!("p{n}"))).find(is_valid)))
     }
 }
 
