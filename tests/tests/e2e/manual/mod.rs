@@ -23,7 +23,10 @@ fn files(folder: &str) -> Vec<String> {
         let kind = entry.file_type().unwrap();
         if kind.is_file() {
             found.push(path);
-        } else if kind.is_dir() && !(name.starts_with('.') && name != ".cargo") && name != "vendor" && name != "target" {
+        } else if kind.is_dir()
+            && !(name.starts_with('.') && name != ".cargo")
+            && !["vendor", "target", "node_modules", "dist"].contains(&name.as_str())
+        {
             found.extend(files(&path));
         }
     }
