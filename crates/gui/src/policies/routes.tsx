@@ -1,3 +1,16 @@
 import type { RouteObject } from "react-router";
+import { page } from "../lazy";
 
-export const routes: RouteObject[] = [];
+const editor = page(() => import("./editor/EditorPage"), "EditorPage");
+const revision = page(() => import("./RevisionPage"), "RevisionPage");
+
+export const routes: RouteObject[] = [
+  { path: "meshes/:mesh/policies/:kindPath?", lazy: page(() => import("./PoliciesPage"), "PoliciesPage") },
+  { path: "meshes/:mesh/policies/:kindPath/:name/:tab?", lazy: page(() => import("./PolicyPage"), "PolicyPage") },
+  { path: "history", lazy: page(() => import("./HistoryPage"), "HistoryPage") },
+  ...["", "meshes/:mesh/"].flatMap((prefix) => [
+    { path: `${prefix}new/:kindPath`, lazy: editor },
+    { path: `${prefix}edit/:kindPath/:name`, lazy: editor },
+    { path: `${prefix}history/:revision`, lazy: revision },
+  ]),
+];

@@ -1,0 +1,202 @@
+// What a change would do, from `POST /_preview`.
+
+import { ArrowRight } from "lucide-react";
+import { type ReactNode, useState } from "react";
+import type { Schemas } from "../../api/client";
+import { config } from "../../config";
+import { count, plural } from "../../format";
+import { Badge, Button, Notice, Table, type Tone } from "../../ui";
+import { toYaml } from "../../ui/YamlView";
+import { ChangeBadge } from "../HistoryTable";
+import { Diff, ResourceDiff } from "./Diff";
+
+type Impact = Schemas["Impact"];
+
+const VERDICTS: Record<Schemas["Verdict"], [string, Tone]> = {
+  allowed: ["Allowed", "ok"],
+  denied: ["Denied", "bad"],
+  depends: ["Depends", "warn"],
+  unreachable: ["Unreachable", "bad"],
+  unknown: ["Unknown", "neutral"],
+};
+
+const Verdict = ({ verdict }: { verdict: Schemas["Verdict"] }) => <Badge tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Badge>;
+
+/** Shows the beginning of a list that may have thousands of items. */
+function Some<T>({ items, children }: { items: readonly T[]; children: (shown: readonly T[]) => ReactNode }) {
+  const [limit, setLimit] = useState(10);
+  return (
+    <>
+      {children(items.slice(0, limit))}
+      {items.length > limit && (
+        <Button variant="quiet" onClick={() => setLimit(limit * 5)}>
+          Show more of {count(items.length)}
+        </Button>
+      )}
+    </>
+  );
+}
+
+/** It renders its content only while it is open. */
+function Disclosure({ summary, isOpen = false, children }: { summary: ReactNode; isOpen?: boolean; children: () => ReactNode }) {
+  const [open, setOpen] = useState(isOpen);
+  return (
+    <details className="policy-details" open={open} onToggle={(event) => setOpen(event.currentTarget.open)}>
+      <summary>{summary}</summary>
+      {open && children()}
+    </details>
+  );
+}
+
+function Permissions({ changes }: { changes: Impact["permissions"] }) {
+  const deniedFirst = changes.toSorted((a, b) => Number(a.after === "allowed") - Number(b.after === "allowed"));
+  const verdicts = ({ before, after }: Impact["permissions"][number]) => (
+    <span className="row policy-verdicts">
+      <Verdict verdict={before} />
+      <ArrowRight />
+      <span className="sr-only">becomes</span>
+      <Verdict verdict={after} />
+    </span>
+  );
+  return (
+    <Some items={deniedFirst}>
+      {(rows) => (
+        <div className="code-frame">
+          <Table
+            label="Calls whose permission changes"
+            rows={rows}
+            rowKey={(_, index) => String(index)}
+            columns={[
+              { header: "Client", cell: (change) => change.client },
+              { header: "Service", cell: (change) => change.service },
+              { header: "Permission", cell: verdicts },
+            ]}
+          />
+        </div>
+      )}
+    </Some>
+  );
+}
+
+function EnvoyChange({ change: { type, name, outcome, fields } }: { change: Schemas["EnvoyChange"] }) {
+  const text = (value: unknown) => (value === undefined ? "" : toYaml(value));
+  return (
+    <div className="policy-envoy">
+      <p>
+        {type} <code>{name}</code> <span className="muted">is {outcome}</span>
+      </p>
+      <Some items={fields ?? []}>
+        {(shown) =>
+          shown.map(({ path, before, after }) => (
+            <div key={path}>
+              <code className="muted">{path}</code>
+              <Diff before={text(before)} after={text(after)} label={`Changes of ${path || name}`} context={2} />
+            </div>
+          ))
+        }
+      </Some>
+    </div>
+  );
+}
+
+function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
+  const summary = ({ name, zone, changes, error }: Impact["proxies"][number]) => (
+    <>
+      <span className="grow">
+        {name} {config.mode === "global" && <span className="muted">in {zone}</span>}
+      </span>
+      {error ? <Badge tone="bad">Fails</Badge> : <span className="muted">{plural(changes.length, "Envoy resource")}</span>}
+    </>
+  );
+  return (
+    <Some items={proxies.toSorted((a, b) => Number(!a.error) - Number(!b.error))}>
+      {(shown) =>
+        shown.map((proxy) => (
+          <Disclosure key={`${proxy.zone} ${proxy.type} ${proxy.mesh} ${proxy.name}`} summary={summary(proxy)}>
+            {() => (
+              <>
+                {proxy.error && <p className="policy-envoy">{proxy.error}</p>}
+                <Some items={proxy.changes}>
+                  {(some) => some.map((index) => changes[index] && <EnvoyChange key={index} change={changes[index]} />)}
+                </Some>
+              </>
+            )}
+          </Disclosure>
+        ))
+      }
+    </Some>
+  );
+}
+
+function Section({ title, children }: { title: string; children: ReactNode }) {
+  return (
+    <div className="policy-section">
+      <h3>{title}</h3>
+      {children}
+    </div>
+  );
+}
+
+export const changesSomething = ({ resources }: Schemas["Preview"]) =>
+  resources.some(({ outcome }) => outcome !== "unchanged" && outcome !== "skipped");
+
+export function Resources({ resources }: { resources: Schemas["Preview"]["resources"] }) {
+  const summary = ({ type, name, outcome }: (typeof resources)[number]) => (
+    <>
+      <span className="grow">
+        {type} {name}
+      </span>
+      <ChangeBadge change={outcome} />
+    </>
+  );
+  return (
+    <Section title={resources.length === 1 ? "Resource" : plural(resources.length, "resource")}>
+      <Some items={resources}>
+        {(shown) =>
+          shown.map((item) => (
+            <Disclosure key={`${item.type} ${item.mesh} ${item.name}`} summary={summary(item)} isOpen={resources.length === 1}>
+              {() => <ResourceDiff before={item.before} after={item.after} label={`Changes of ${item.type} ${item.name}`} />}
+            </Disclosure>
+          ))
+        }
+      </Some>
+    </Section>
+  );
+}
+
+export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
+  const { resources, impact } = preview;
+  if (!changesSomething(preview)) return <Notice title="Nothing would change">What is stored is already as you ask.</Notice>;
+  const failing = impact.proxies.filter((proxy) => proxy.error);
+  const denied = impact.permissions.filter(({ after }) => after === "denied" || after === "unreachable").length;
+  const warnings = resources.flatMap(({ name, warnings = [] }) => warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)));
+  const lines = (texts: readonly string[]) => <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>;
+  const proxies = `${count(impact.proxies.length)} of ${plural(impact.checked, "proxy", "proxies")}`;
+  return (
+    <div className="stack">
+      {failing.length > 0 && (
+        <Notice tone="bad" title={`The configuration of ${plural(failing.length, "proxy", "proxies")} could no longer be generated`}>
+          They would keep the one that they have. {failing[0]?.error}
+        </Notice>
+      )}
+      {denied > 0 && <Notice tone="bad" title={`${plural(denied, "call")} would no longer get through`} />}
+      {warnings.length > 0 && (
+        <Notice tone="warn" title={plural(warnings.length, "warning")}>
+          {lines(warnings)}
+        </Notice>
+      )}
+      {impact.incomplete.length > 0 && (
+        <Notice tone="warn" title="This preview is incomplete">
+          {lines(impact.incomplete)}
+        </Notice>
+      )}
+      <Section title={impact.permissions.length ? `The permission of ${plural(impact.permissions.length, "call")} changes` : "No permission changes"}>
+        {impact.permissions.length > 0 && <Permissions changes={impact.permissions} />}
+      </Section>
+      <Section title={impact.proxies.length ? `The configuration of ${proxies} changes` : "No proxy's configuration changes"}>
+        <Proxies impact={impact} />
+      </Section>
+      <Resources resources={resources} />
+    </div>
+  );
+}

@@ -1,0 +1,80 @@
+// Compares and merges texts by lines.
+
+import { diffArrays } from "diff";
+
+export const linesOf = (text: string) => (text === "" ? [] : text.replace(/\n$/, "").split("\n"));
+
+/** The lines from `start` to before `end` of the old text are replaced by `lines`. */
+interface Edit {
+  start: number;
+  end: number;
+  lines: string[];
+}
+
+/** Texts that differ in more lines than this count as entirely different, because the time of a diff grows with the square. */
+const MAX_DISTANCE = 2000;
+
+function edits(before: string[], after: string[]): Edit[] {
+  const parts = diffArrays(before, after, { maxEditLength: MAX_DISTANCE });
+  if (!parts) return [{ start: 0, end: before.length, lines: after }];
+  const all: Edit[] = [];
+  let at = 0;
+  for (const { added, removed, value } of parts) {
+    const end = added ? at : at + value.length;
+    if (added || removed) {
+      const last = all.at(-1)?.end === at ? all.pop() : undefined;
+      all.push({ start: last?.start ?? at, end, lines: [...(last?.lines ?? []), ...(added ? value : [])] });
+    }
+    at = end;
+  }
+  return all;
+}
+
+export type Row = { sign: " " | "+" | "-"; text: string } | { sign: "gap"; count: number };
+
+/** A unified diff. Unchanged lines that are more than `context` lines from a change become a gap. */
+export function diffRows(before: string, after: string, context: number): Row[] {
+  const old = linesOf(before);
+  const marked = (sign: " " | "+" | "-", lines: string[]): Row[] => lines.map((text) => ({ sign, text }));
+  const unchanged = (from: number, to: number): Row[] => {
+    const [head, tail] = [from === 0 ? 0 : context, to === old.length ? 0 : context];
+    const count = to - from - head - tail;
+    if (count <= 2 || context === Infinity) return marked(" ", old.slice(from, to));
+    return [...marked(" ", old.slice(from, from + head)), { sign: "gap", count }, ...marked(" ", old.slice(to - tail, to))];
+  };
+  const all = edits(old, linesOf(after));
+  const changed = ({ start, end, lines }: Edit, index: number) => [
+    ...unchanged(all[index - 1]?.end ?? 0, start),
+    ...marked("-", old.slice(start, end)),
+    ...marked("+", lines),
+  ];
+  return [...all.flatMap(changed), ...unchanged(all.at(-1)?.end ?? 0, old.length)];
+}
+
+export const CONFLICT = /^(<{7} your text|={7}|>{7} saved meanwhile)$/m;
+
+/** Combines two changes of `base`. Where they differ on the same or adjacent lines, the result has both between markers. */
+export function merge(base: string, mine: string, theirs: string): string {
+  const old = linesOf(base);
+  const sides = [mine, theirs].map((text) => edits(old, linesOf(text)));
+  const regions: { start: number; end: number }[] = [];
+  for (const { start, end } of sides.flat().sort((a, b) => a.start - b.start)) {
+    const last = regions.at(-1);
+    if (last && start <= last.end) last.end = Math.max(last.end, end);
+    else regions.push({ start, end });
+  }
+  const merged = regions.flatMap(({ start, end }, index) => {
+    const [own = [], other = []] = sides.map((side) => {
+      const inside = side.filter((edit) => edit.start >= start && edit.end <= end);
+      const lines = inside.flatMap((edit, index) => [...old.slice(inside[index - 1]?.end ?? start, edit.start), ...edit.lines]);
+      return [...lines, ...old.slice(inside.at(-1)?.end ?? start, end)];
+    });
+    const [was, ownText, otherText] = [old.slice(start, end), own, other].map((lines) => JSON.stringify(lines));
+    const both = ["<<<<<<< your text", ...own, "=======", ...other, ">>>>>>> saved meanwhile"];
+    return [
+      ...old.slice(regions[index - 1]?.end ?? 0, start),
+      ...(ownText === was ? other : otherText === was || otherText === ownText ? own : both),
+    ];
+  });
+  return `${[...merged, ...old.slice(regions.at(-1)?.end ?? 0)].join("\n")}\n`;
+}

@@ -1,0 +1,203 @@
+import { useEffect, useMemo, useRef, useState } from "react";
+import { useNavigate } from "react-router";
+import { ApiError } from "../../api/client";
+import { Badge, Button, Card, CopyButton, Notice, Status } from "../../ui";
+import { Diff } from "../change/Diff";
+import { Comparing, Failure, MessageField } from "../change/Feedback";
+import { changesSomething, ImpactView, Resources } from "../change/Impact";
+import { merge } from "../change/lines";
+import { type Change, usePreview, useWrite } from "../change/write";
+import { revisionLink } from "../links";
+import { CodeEditor, type EditorHandle } from "./CodeEditor";
+import { useDraft, type Version } from "./draft";
+import { LeaveGuard, SAVED } from "./LeaveGuard";
+import { Problems } from "./Problems";
+import type { Schema } from "./schema";
+import { check, type Identity, type Verdict, withVerdict } from "./validate";
+
+/** The control plane is asked when the text has not changed for this long, in milliseconds. */
+const PAUSE = 400;
+
+function useHasSettled(text: string): boolean {
+  const [settled, setSettled] = useState(text);
+  useEffect(() => {
+    const timer = setTimeout(() => setSettled(text), PAUSE);
+    return () => clearTimeout(timer);
+  }, [text]);
+  return settled === text;
+}
+
+/** The control plane's findings about the text. It is undefined if it has not judged the text. */
+function verdictOf({ data, error }: ReturnType<typeof usePreview>, isNew: boolean): Verdict | undefined {
+  if (data) return { errors: [], warnings: data.resources.flatMap(({ warnings = [] }) => warnings) };
+  if (!(error instanceof ApiError)) return undefined;
+  if (error.status === 412 && isNew)
+    return { errors: [{ field: "resource: name", reason: "This name is taken. Choose another one." }], warnings: [] };
+  if (error.status !== 400) return undefined;
+  return { errors: error.fields.length ? error.fields : [{ field: "", reason: error.message }], warnings: [] };
+}
+
+const isOutdated = (error: Error | null) => error instanceof ApiError && error.status === 412;
+
+interface Props {
+  identity: Identity;
+  schema: Schema;
+  initial: string;
+  /** The latest stored version. It is undefined for a new resource. */
+  stored?: Version;
+  reload: () => void;
+  draftKey?: string;
+  isReadOnly: boolean;
+}
+
+export function Editor({ identity, schema, initial, stored, reload, draftKey, isReadOnly }: Props) {
+  const navigate = useNavigate();
+  const editor = useRef<EditorHandle>(null);
+  const { base, text, isDirty, wasRestored, setDraft, forget } = useDraft(draftKey, initial);
+  const [message, setMessage] = useState("");
+  const [reviewed, setReviewed] = useState<string>();
+  const rebase = (base: string, text: string) => {
+    editor.current?.replace(text);
+    setDraft({ base, text });
+  };
+
+  const isDeleted = !!stored && !stored.resource;
+  const theirs = stored?.resource && stored.text !== base ? stored.text : undefined;
+  const hasConflict = theirs !== undefined && isDirty && theirs !== text;
+  useEffect(() => {
+    if (theirs !== undefined && !hasConflict) rebase(theirs, theirs);
+  });
+
+  const parsed = useMemo(() => check(text, schema, identity), [text, schema, identity]);
+  const { resource } = parsed;
+  const isWanted = resource && !isReadOnly && theirs === undefined && (isDirty || isDeleted);
+  const precondition = { type: identity.type, mesh: identity.mesh, name: String(resource?.name), etag: stored?.etag };
+  const change: Change | undefined = isWanted ? { batch: { resources: [resource], preconditions: [precondition] } } : undefined;
+  const isReviewing = reviewed === text && change !== undefined;
+  const hasSettled = useHasSettled(text);
+  const validation = usePreview(hasSettled || isReviewing ? change : undefined, true);
+  const impact = usePreview(isReviewing && validation.data ? change : undefined);
+  const write = useWrite(({ revision }) => {
+    forget();
+    navigate(revisionLink(revision, identity.mesh), { state: SAVED });
+  });
+  const isStale = !!stored && [validation.error, impact.error, write.error].some(isOutdated);
+  useEffect(() => {
+    if (isStale) reload();
+  }, [isStale, reload]);
+
+  const verdict = JSON.stringify(verdictOf(validation, !stored));
+  const problems = useMemo(() => (verdict ? withVerdict(parsed, JSON.parse(verdict)) : parsed.problems), [parsed, verdict]);
+  const isRejected = !!verdict && !!validation.error;
+  const failed = [validation, impact].find(({ error }) => error && !isRejected && !isOutdated(error));
+  const review = () => {
+    write.reset();
+    setReviewed(text);
+  };
+  const maySave = change && impact.data && changesSomething(impact.data) && !write.isPending;
+
+  const checks = (
+    <>
+      {problems.length > 0 && <Problems problems={problems} text={text} onSelect={(offset) => editor.current?.show(offset)} />}
+      {validation.data && !problems.length && <Status tone="ok">The control plane accepts this text.</Status>}
+      {validation.data && <Resources resources={validation.data.resources} />}
+      {!isDirty && <Introduction schema={schema} isReadOnly={isReadOnly} />}
+    </>
+  );
+  const conflict = hasConflict && (
+    <>
+      <div role="alert">
+        <Notice tone="warn" title="Somebody else has changed this resource">
+          Nothing of yours is lost. Merge their change, which is shown below, into your text before you save.
+        </Notice>
+      </div>
+      <div className="code-frame">
+        <Diff before={base} after={theirs} label="Their change" />
+      </div>
+      <div className="row">
+        <Button variant="primary" onClick={() => rebase(theirs, merge(base, text, theirs))}>
+          Merge into my text
+        </Button>
+        <Button onClick={() => rebase(theirs, theirs)}>Discard my text</Button>
+      </div>
+    </>
+  );
+  const toolbar = (
+    <>
+      {isDirty && <Badge tone="warn">{wasRestored ? "Unsaved text from earlier" : "Not saved"}</Badge>}
+      {isDirty && <Button onClick={() => rebase(base, base)}>Reset</Button>}
+      <CopyButton text={text} />
+    </>
+  );
+  const showsImpact = isReviewing && !!validation.data;
+  return (
+    <div className="policy-editor grow">
+      <Card flush title="YAML" actions={toolbar}>
+        <CodeEditor
+          ref={editor}
+          initial={text}
+          schema={schema}
+          problems={problems}
+          isReadOnly={isReadOnly}
+          onChange={(text) => setDraft(({ base }) => ({ base, text }))}
+          onSubmit={review}
+        />
+      </Card>
+      <Card flush title={showsImpact ? "Impact" : "Checks"} actions={<span className="muted">{showsImpact && "Nothing is saved yet"}</span>}>
+        {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the panel must scroll by keyboard. */}
+        <div className="policy-panel card-body stack" tabIndex={0}>
+          {isDeleted && (
+            <Notice tone="warn" title="Somebody else has deleted this resource">
+              Saving creates it again.
+            </Notice>
+          )}
+          {write.error && isReviewing && <Failure error={write.error} isWrite />}
+          {failed?.error && <Failure error={failed.error} action={<Button onClick={() => failed.refetch()}>Try again</Button>} />}
+          {conflict || (showsImpact ? impact.data ? <ImpactView preview={impact.data} /> : !impact.error && <Comparing /> : checks)}
+        </div>
+        {!isReadOnly && (
+          <div className="panel-footer">
+            <MessageField value={message} onChange={setMessage} />
+            <Button
+              variant="primary"
+              disabled={showsImpact ? !maySave : !change || isRejected}
+              onClick={showsImpact ? () => change && write.mutate({ change, message }) : review}
+            >
+              {showsImpact ? "Save" : "Review impact"}
+            </Button>
+          </div>
+        )}
+      </Card>
+      {isDirty && <LeaveGuard onDiscard={forget} />}
+    </div>
+  );
+}
+
+function Introduction({ schema, isReadOnly }: { schema: Schema; isReadOnly: boolean }) {
+  const keys = [
+    ["Ctrl+Space", "Complete a field or a value"],
+    ["Ctrl+Enter", "Review the impact"],
+    ["Ctrl+F", "Search and replace"],
+    ["Esc, Tab", "Leave the editor"],
+  ];
+  return (
+    <>
+      <p>{schema.description}</p>
+      <p className="muted">
+        Point at a field to read what it does. {!isReadOnly && "Before anything is saved, you see which calls and which proxies your change affects."}
+      </p>
+      {!isReadOnly && (
+        <dl className="policy-keys">
+          {keys.map(([key, meaning]) => (
+            <div key={key}>
+              <dt>
+                <kbd>{key}</kbd>
+              </dt>
+              <dd className="muted">{meaning}</dd>
+            </div>
+          ))}
+        </dl>
+      )}
+    </>
+  );
+}

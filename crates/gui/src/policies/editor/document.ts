@@ -1,0 +1,78 @@
+// Turns a resource into the text of the editor, and that text back into a resource.
+
+import { type Document, isMap, isNode, isScalar, isSeq, parseDocument } from "yaml";
+import type { Path } from "./schema";
+
+export type Fields = Record<string, unknown>;
+
+export interface Problem {
+  from: number;
+  to: number;
+  severity: "error" | "warning";
+  message: string;
+  /** The field, as the API writes it. */
+  field?: string;
+}
+
+/** The control plane sets these. */
+const COMPUTED = ["creationTime", "modificationTime", "kri", "snis", "status"];
+/** The API sorts fields by name. People expect these first. */
+const FIRST = ["type", "kind", "mesh", "name", "labels", "targetRef", "selector", "selectors", "sources", "destinations", "match", "matches"];
+
+export const isFields = (value: unknown): value is Fields => typeof value === "object" && value !== null && !Array.isArray(value);
+
+function ordered(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(ordered);
+  if (!isFields(value)) return value;
+  const rank = (key: string) => (FIRST.includes(key) ? FIRST.indexOf(key) : FIRST.length);
+  const keys = Object.keys(value).sort((a, b) => rank(a) - rank(b) || (a < b ? -1 : 1));
+  return Object.fromEntries(keys.map((key) => [key, ordered(value[key])]));
+}
+
+/** The fields that a user writes, always in the same order. */
+export const editable = (resource: object) =>
+  ordered(Object.fromEntries(Object.entries(resource).filter(([key]) => !COMPUTED.includes(key)))) as Fields;
+
+export interface Parsed {
+  document: Document;
+  /** It is undefined if the text has mistakes of syntax. */
+  resource?: Fields;
+  problems: Problem[];
+}
+
+export function parse(text: string): Parsed {
+  const document = parseDocument(text, { prettyErrors: false, logLevel: "error" });
+  const mistake = (message: string, from = 0, to = from): Parsed => ({ document, problems: [{ from, to, severity: "error", message }] });
+  // Later errors usually follow from the first.
+  const [error] = document.errors;
+  if (error) {
+    const message =
+      error.code === "MULTIPLE_DOCS" ? "The editor takes one resource. Apply several with ikadactl apply --atomic." : `${error.message}.`;
+    return mistake(message, ...error.pos);
+  }
+  try {
+    const resource: unknown = JSON.parse(JSON.stringify(document.toJS() ?? null));
+    return isFields(resource) ? { document, resource, problems: [] } : mistake("A resource is a mapping with a type and a name.");
+  } catch (error) {
+    // An alias is unknown, contains itself, or expands too far.
+    return mistake(`The aliases cannot be resolved: ${error instanceof Error ? error.message.split("\n")[0] : error}`);
+  }
+}
+
+/** The place of a scalar, or else of the name of the field. For a missing field it is the place of its nearest parent. */
+export function locate(document: Document, path: Path, part: "name" | "value" = "value"): { from: number; to: number } {
+  let [node, place]: unknown[] = [document.contents];
+  for (const step of path) {
+    const pair = isMap(node) ? node.items.find(({ key }) => isScalar(key) && String(key.value) === step) : undefined;
+    const item = isSeq(node) && typeof step === "number" ? node.items[step] : undefined;
+    if (!pair && !item) return rangeOf(place);
+    node = pair ? pair.value : item;
+    place = pair?.key ?? (isMap(item) ? (item.items[0]?.key ?? item) : item);
+  }
+  return rangeOf(part === "value" && isScalar(node) && node.value !== null ? node : place);
+}
+
+function rangeOf(node: unknown) {
+  const [from = 0, to = 0] = (isNode(node) && node.range) || [];
+  return { from, to };
+}

@@ -1,0 +1,145 @@
+import { expect, test, vi } from "vitest";
+import { diffRows, linesOf, merge } from "../change/lines";
+import { progressOf } from "../change/progress";
+import { optionsAt } from "./assist";
+import { positionAt } from "./position";
+import type { Schema } from "./schema";
+import { check, withVerdict } from "./validate";
+
+vi.setConfig({ testTimeout: 120_000 });
+
+const mapping = (properties: Record<string, Schema>, required?: string[]): Schema => ({
+  type: "object",
+  additionalProperties: false,
+  properties,
+  required,
+});
+const targetRef = mapping({ kind: { type: "string", enum: ["Mesh", "Dataplane"] }, name: { type: "string" } }, ["kind"]);
+const conf = mapping({ idleTimeout: { type: "string", pattern: "^\\d+s$", examples: ["5s"] }, retries: { type: "integer", minimum: 0 } });
+const spec = mapping({ targetRef, to: { type: "array", items: mapping({ targetRef, default: conf }, ["targetRef"]) } });
+const schema = mapping({ type: { type: "string" }, name: { type: "string" }, kri: { type: "string", readOnly: true }, spec });
+const identity = { type: "T", name: "a" };
+
+/** A seeded generator of numbers below a limit. */
+function generator() {
+  let state = Number(process.env.IKADA_SEED ?? 0) % 2 ** 31;
+  return (limit: number) => {
+    state = (Math.imul(state, 1103515245) + 12345) >>> 0;
+    return (state >>> 8) % limit;
+  };
+}
+
+test.each([
+  ["|", ["type", "name", "spec"]],
+  ["type: T\n|\nspec: {}", ["name"]],
+  ["spec:\n  |", ["targetRef", "to"]],
+  ["spec:\n  to:\n  - |", ["targetRef", "default"]],
+  ["spec:\n  to:\n    - targetRef:\n        kind: Mesh\n\n      # a comment\n      |\n    - default: {}", ["default"]],
+  ["spec:\n  to:\n  - default: {}\n  - default:\n      retries: 1\n      |", ["idleTimeout"]],
+  ["spec:\n  to:\n  - targetRef:\n      kind: |", ["Mesh", "Dataplane"]],
+  ["spec:\n  to: [{targetRef: {kind: Mesh}, default: {|", ["idleTimeout", "retries"]],
+  ['spec:\n  targetRef: {name: "a, {b", kind: |}', ["Mesh", "Dataplane"]],
+  ["constructor:\n  |", []],
+])("completes %j", (text, labels) => {
+  const options = optionsAt(schema, positionAt(text.replace("|", ""), text.indexOf("|")));
+  expect(options.map(({ label }) => label)).toEqual(labels);
+});
+
+test.each([
+  ["spec: {targetRef: {kind: Mash}}", "Mash", "It must be one of Mesh, Dataplane."],
+  ["spec: {targetRef: {name: x}}", "targetRef", "It is required."],
+  ["spec: {targetRef: {kind: Mesh, name: 7}}", "7", "It must be a string. Put it in quotes."],
+  ["spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimout: 1s}}]}", "idleTimout", "There is no such field. Did you mean idleTimeout?"],
+  ["spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: soon}}]}", "soon", "It must be a value such as 5s."],
+  ["spec: {to: [{targetRef: {kind: Mesh}, default: {retries: -1}}]}", "-1", "It must be at least 0."],
+])("marks the mistake in %j", (body, marked, message) => {
+  const text = `type: T\nname: a\n${body}`;
+  expect(check(text, schema, identity).problems.map((one) => [text.slice(one.from, one.to), one.message])).toEqual([[marked, message]]);
+});
+
+test.each([
+  "type: T\nname: b",
+  "type: T\nname: a\n---\ntype: T",
+  "- a",
+  "",
+  "a: &a [*a]",
+  "a: *b",
+  "name: a\nname: a",
+  merge("a: 1", "a: 2", "a: 3"),
+])("does not send %j", (text) => {
+  const { resource, problems } = check(text, schema, identity);
+  expect([resource, problems[0]?.severity]).toEqual([undefined, "error"]);
+});
+
+test("the control plane's findings are placed, and its acceptance overrules the schema", () => {
+  const text = "type: T\nname: a\nspec:\n  to:\n  - targetRef: {kind: Other}\n    default: {idleTimeout: 0s}\n";
+  const shown = (errors: { field: string; reason: string }[], warnings: string[]) =>
+    withVerdict(check(text, schema, identity), { errors, warnings }).map(({ from, to, severity }) => `${severity} ${text.slice(from, to)}`);
+  expect(shown([{ field: "resources[0]: spec.to[0].default.idleTimeout", reason: "is zero" }], [])).toEqual(["error Other", "error 0s"]);
+  expect(shown([], ["spec.to: names nothing"])).toEqual(["warning to", "warning Other"]);
+});
+
+test("no text makes the checks or the completion throw", () => {
+  const next = generator();
+  const pieces = [
+    "\n",
+    "  ",
+    "- ",
+    ": ",
+    "{",
+    "}",
+    "[",
+    "]",
+    ", ",
+    '"',
+    "#",
+    "spec",
+    "to",
+    "type: T\nname: a\n",
+    "&a ",
+    "*a",
+    "__proto__",
+    "\t",
+    "? ",
+    "!!set ",
+  ];
+  for (let round = 0; round < 400; round++) {
+    const text = Array.from({ length: next(20) }, () => pieces[next(pieces.length)]).join("");
+    optionsAt(schema, positionAt(text, next(text.length + 1)));
+    for (const { from, to } of check(text, schema, identity).problems) expect(from >= 0 && from <= to, text).toBe(true);
+  }
+});
+
+test("a merge keeps both changes, and marks those that collide", () => {
+  const base = "a: 1\nb: 1\nc: 1\n";
+  expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 1\nb: 1\nc: 3\n")).toBe("a: 2\nb: 1\nc: 3\n");
+  expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 3\nb: 1\nc: 1\n")).toBe(
+    "<<<<<<< your text\na: 2\n=======\na: 3\n>>>>>>> saved meanwhile\nb: 1\nc: 1\n",
+  );
+});
+
+test("a merge loses no new line of either side, and a diff has both texts", () => {
+  const next = generator();
+  const old = Array.from({ length: 12 }, (_, index) => `line ${index}`);
+  const textOf = (lines: string[]) => `${lines.join("\n")}\n`;
+  const changed = (side: string) => old.flatMap((line, index) => [[], [`${side} ${index}`], [line, `${side} ${index}`]][next(12)] ?? [line]);
+  for (let round = 0; round < 300; round++) {
+    const [mine, theirs] = [changed("mine"), changed("theirs")];
+    const merged = linesOf(merge(textOf(old), textOf(mine), textOf(theirs)));
+    expect(merged).toEqual(expect.arrayContaining([...mine, ...theirs].filter((line) => !old.includes(line))));
+    expect(merge(textOf(old), textOf(mine), textOf(old))).toBe(textOf(mine));
+    const rows = diffRows(textOf(old), textOf(mine), Infinity);
+    const without = (sign: string) => rows.flatMap((row) => (row.sign === sign || row.sign === "gap" ? [] : [row.text]));
+    expect([without("+"), without("-")]).toEqual([old, mine]);
+  }
+});
+
+test("a rollout is complete only when every zone has reported", () => {
+  const title = (state: "applied" | "unreachable" | "unsupported") =>
+    progressOf({ acknowledged: 2, pending: 0, proxies: [], zones: [{ name: "west", state, acknowledged: 0, pending: 0 }] }).title;
+  expect([title("applied"), title("unreachable"), title("unsupported")]).toEqual([
+    "Rolled out: 2 proxies have acknowledged it",
+    "Waiting for 1 zone",
+    "Rolled out as far as is known: 1 zone does not report",
+  ]);
+});
