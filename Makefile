@@ -101,6 +101,14 @@ demo: setup programs ## Run a mesh of three real Envoys, apply policies and show
 demo-zones: setup programs ## Run a global and two zones, with traffic between the zones and a failover.
 	@$(TARGET)/debug/demo-zones
 
+.PHONY: demo-gui
+demo-gui: gui setup programs ## Run a shop in two zones with traffic until Ctrl-C, and print the URL of its GUI.
+	@$(TARGET)/debug/demo-gui
+
+.PHONY: screenshots
+screenshots: test-tools programs ## Run the browser tests, and write a light and a dark picture of every page to target/screenshots.
+	IKADA_BIN_DIR=$(abspath $(TARGET))/debug IKADA_SCREENSHOTS=$(abspath $(TARGET))/screenshots npm run --prefix $(GUI) --silent e2e -- $(ARGS)
+
 # Packages
 
 ARCH ?= $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))

@@ -146,6 +146,13 @@ class Run:
             Job("gui unit tests", ["npm", "run", "--silent", "test"], GUI, estimate=(4, 5), proof=" passed"),
         ]
 
+    def browser(self) -> list[Job]:
+        job = Job("gui in a browser", ["npm", "run", "--silent", "e2e"], GUI, estimate=(200, 200), timeout=2400, proof=" passed")
+        if obstacle := prerequisites.browser_obstacle():
+            self.skip([job.name], obstacle)
+            return []
+        return [job]
+
     def queue(self, todo: list[Job], phase: str = "tests") -> None:
         chosen = [job for job in todo if self.only in job.name]
         if len(chosen) < len(todo):
@@ -176,7 +183,7 @@ class Run:
 
     def test(self) -> None:
         self.lint(WORKSPACE)
-        self.queue(self.everyday(self.build(WORKSPACE)) + self.chaos(30) + self.deploy() + self.openapi("short", 60) + self.gui())
+        self.queue(self.everyday(self.build(WORKSPACE)) + self.chaos(30) + self.deploy() + self.openapi("short", 60) + self.gui() + self.browser())
 
     def conformance(self) -> None:
         tests = [test.job() for test in self.build(WORKSPACE) if test.reason == rust.NEEDS_SHARED]

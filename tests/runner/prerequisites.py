@@ -115,6 +115,13 @@ def deploy_obstacle(will_install: bool = False) -> str | None:
     return f"they need the packages {', '.join(packages)}" if not will_install and (packages := lacking(DEPLOY_PROGRAMS)) else None
 
 
+def browser_obstacle() -> str | None:
+    """Returns why the browser tests cannot run, or None if they can. crates/gui/playwright.config.ts looks for the same programs."""
+    if os.environ.get("IKADA_CHROMIUM") or any(map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))):
+        return None
+    return "they need chromium in PATH, or its path in IKADA_CHROMIUM"
+
+
 def node_problems() -> list[str]:
     if version(output("node", "--version") or "0") >= NODE and shutil.which("npm"):
         return []
@@ -157,6 +164,7 @@ def main(target: str) -> None:
         packages = [] if root_obstacle(will_install=True) else missing_packages()
         packages += [] if deploy_obstacle(will_install=True) else lacking(DEPLOY_PROGRAMS)
         packages += lacking({"curl": "curl", "shellcheck": "shellcheck"} | (SOAK_PROGRAMS if target == "soak-packages" else {}))
+        packages += ["chromium"] if browser_obstacle() else []
         if can_install() and packages and not install(packages):
             print("apt-get failed. The tests that need these packages will be skipped or fail.", flush=True)
         return
