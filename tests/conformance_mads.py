@@ -41,6 +41,8 @@ LATE = {
 }
 # Prometheus adds the first three itself. The zone is Ikada's addition.
 OTHER_LABELS = {"job", "__scrape_interval__", "__scrape_timeout__", "__meta_ikada_zone"}
+# kuma-dp's OpenTelemetry library adds the first. ikada-dp adds the second under a MeshMetric too, and not only under Mesh.metrics.
+IGNORED_LABELS = ("otel_scope_", "kuma_io_mesh_traffic=")
 
 
 @dataclasses.dataclass
@@ -161,9 +163,9 @@ def scrape(url: str) -> str | None:
 
 
 def series(text: str) -> set[tuple[str, frozenset[str]]]:
-    """Returns the names and labels of the series, without the labels that Kuma's OpenTelemetry library adds."""
+    """Returns the names and labels of the series, without those in IGNORED_LABELS."""
     found = re.findall(r"^(\w+)\{(.*)\} ", text, re.MULTILINE)
-    return {(name, frozenset(pair for pair in re.findall(r'\w+="[^"]*"', labels) if not pair.startswith("otel_scope_"))) for name, labels in found}
+    return {(name, frozenset(pair for pair in re.findall(r'\w+="[^"]*"', labels) if not pair.startswith(IGNORED_LABELS))) for name, labels in found}
 
 
 def with_proxies(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
