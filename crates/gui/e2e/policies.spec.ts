@@ -141,20 +141,17 @@ test("the rollout names a proxy that rejects a change, and the mesh is rolled ba
   await expect(rolloutOf(page)).toContainText("Rolled out");
 });
 
-test("a zone explains that the global's policy is read-only, and writes its own", async ({ page, gui, shop }) => {
-  await gui.open(`${M}/policies/meshtimeouts`, shop.zones.east);
-  await page.getByRole("link", { name: "payments", exact: true }).click();
+test("the global explains why a zone's policy is read-only", async ({ page, gui, shop }) => {
+  const path = `${shop.zones.east}${M}/meshtimeouts/own`;
+  await shop.api("PUT", path, { ...timeout("own", "1h"), labels: { "kuma.io/origin": "zone" } });
+  await gui.open(`${M}/policies/meshtimeouts`);
+  await page.getByRole("row", { name: "Zone east" }).getByRole("link", { name: "own", exact: true }).click();
   await page.getByRole("link", { name: "Read-only" }).click();
   await expect(editorOf(page)).toHaveAttribute("aria-readonly", "true");
-  await expect(page.getByText("It comes from the global. Change it there.")).toBeVisible();
+  await expect(page.getByText("It comes from zone east. Change it on that zone's control plane.")).toBeVisible();
   await expect(page.getByRole("button", { name: "Review impact" })).toHaveCount(0);
-
-  await gui.open(`${M}/new/meshtimeouts`, shop.zones.east);
-  await rewrite(page, (text) => text.replace("name: ", "name: own").replace("my-app", "catalog"));
-  await review(page);
-  await save(page);
-  await expect(rolloutOf(page)).toHaveText("Rolled out: 1 proxy has acknowledged it");
-  await shop.api("DELETE", `${shop.zones.east}${M}/meshtimeouts/own`);
+  await page.goto("about:blank");
+  await shop.api("DELETE", path);
 });
 
 test("the control plane accepts the example of every kind of policy", async ({ page, gui }) => {

@@ -82,7 +82,7 @@ fn introduce(shop: &Shop, token_file: &Path) {
     step(&format!("Open {}/gui/", api_url(&shop.global[0].cp)));
     fact(&format!("A browser on this machine is the administrator. From another machine, log in with the token in {}.", token_file.display()));
     for zone in &shop.zones {
-        fact(&format!("Zone {} has its own GUI at {}/gui/", zone.name, api_url(&zone.cp)));
+        fact(&format!("The API of zone {} is at {}", zone.name, api_url(&zone.cp)));
     }
     fact(&format!("The shop's gateway is at {}", shop.gateway_url()));
     step("Things to try");

@@ -67,10 +67,9 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
   const found = effects.query.data;
   const effect = (policy: Policy) => {
     const own = found?.items.find((item) => item.policy.name === policy.name)?.effect;
-    return own || found?.unchecked === 0 ? <EffectStatus policy={policy} effect={own ?? {}} /> : <span className="muted">–</span>;
+    return own || found?.unchecked === 0 ? <EffectStatus policy={policy} effect={own ?? { idle: false }} /> : <span className="muted">–</span>;
   };
-  const origin = ({ labels }: Policy) => labels?.["kuma.io/zone"] ?? (labels?.["kuma.io/origin"] === "zone" ? "This zone" : "Global");
-  const hasZones = config.mode === "global" || query.data?.items.some(({ labels }) => labels?.["kuma.io/origin"] === "global");
+  const origin = ({ labels }: Policy) => (labels?.["kuma.io/origin"] === "zone" ? `Zone ${labels["kuma.io/zone"]}` : "Global");
   return (
     <PagedTable
       label={kind.pluralDisplayName}
@@ -81,7 +80,7 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
         { header: "Name", cell: (policy) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink> },
         { header: "Applies to", cell: (policy) => <Lines lines={appliesTo(policy)} /> },
         { header: "Traffic", cell: (policy) => <Lines lines={traffic(policy)} otherwise="All" /> },
-        { header: "Written in", cell: origin, hidden: !hasZones },
+        { header: "Written in", cell: origin, hidden: config.mode !== "global" },
         { header: "Effect", cell: effect, hidden: !effects.enabled },
         { header: "Changed", cell: (policy) => <Time value={policy.modificationTime} /> },
       ]}

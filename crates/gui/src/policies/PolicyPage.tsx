@@ -50,7 +50,7 @@ function AffectedProxies({ policy }: { policy: Policy }) {
 function Overview({ policy, effect }: { policy: Policy; effect?: Schemas["Effect"] }) {
   const { type, mesh, name, labels, ...content } = editable(policy);
   const lines = (all: string[]) => all.length > 0 && all.map((line) => <div key={line}>{line}</div>);
-  const foreign = foreignReason(policy, config.mode, useAccess(policy.mesh).isFederated ?? false);
+  const foreign = foreignReason(policy);
   return (
     <>
       {effect && <EffectNotice effect={effect} />}

@@ -21,7 +21,7 @@ function Content({ kind, mesh, name }: { kind: Kind; mesh?: string; name?: strin
   const source = name ?? from;
   const stored = useStored(source ? { type, mesh, name: source } : undefined);
   const schema = useJson<Schema>(`/_schemas/${kind.path}`);
-  const { ready, user, isFederated, whyNot } = useAccess(mesh);
+  const { ready, user, whyNot } = useAccess(mesh);
   const identity = useMemo(() => ({ type, mesh, name }), [type, mesh, name]);
   // The editor begins with a fresh version, and stays open whatever happens to the resource or the connection later.
   const [first, setFirst] = useState<Version>();
@@ -34,7 +34,7 @@ function Content({ kind, mesh, name }: { kind: Kind; mesh?: string; name?: strin
   const body = () => {
     const error = (!schema.data && schema.error) || (!first && stored.error);
     if (error) return <ErrorState error={error} retry={() => (schema.error ? schema.refetch() : stored.refetch())} />;
-    if (!ready || isFederated === undefined || !schema.data || (source && !first)) return <Loading />;
+    if (!ready || !schema.data || (source && !first)) return <Loading />;
     if (source && !first?.resource) {
       return (
         <Empty title={`There is no ${type} ${source}`} icon={<SearchX />} action={<LinkButton to={listLink(type, mesh)}>Show the list</LinkButton>}>
@@ -54,7 +54,7 @@ function Content({ kind, mesh, name }: { kind: Kind; mesh?: string; name?: strin
           key={String(!reason)}
           identity={identity}
           schema={schema.data}
-          initial={resource && first ? first.text : startingText({ type, mesh, schema: schema.data, isFederated, original })}
+          initial={resource && first ? first.text : startingText({ type, mesh, schema: schema.data, original })}
           stored={name === undefined ? undefined : stored.data}
           reload={stored.refetch}
           draftKey={reason || type.endsWith("Secret") ? undefined : JSON.stringify(["ikada-draft", user, type, mesh, name, from])}

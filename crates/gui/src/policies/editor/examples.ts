@@ -43,8 +43,6 @@ interface Start {
   type: string;
   mesh?: string;
   schema: Schema;
-  /** A zone with a global takes only resources that are labelled as its own. */
-  isFederated: boolean;
   /** The resource to copy. */
   original?: Fields;
 }
@@ -58,10 +56,9 @@ function contentOf({ type, mesh, schema }: Start): Fields {
 }
 
 export function startingText(start: Start): string {
-  const { type, mesh, isFederated, original } = start;
+  const { type, mesh, original } = start;
   // The control plane sets the others, and they name the original's place.
   const own = Object.entries(isFields(original?.labels) ? original.labels : {}).filter(([key]) => !/kuma\.io\/(?!effect$)/.test(key));
-  const labels = { ...Object.fromEntries(own), ...(isFederated && { "kuma.io/origin": "zone" }) };
-  const resource = { ...(original ?? contentOf(start)), type, mesh, name: null, labels: Object.keys(labels).length ? labels : undefined };
+  const resource = { ...(original ?? contentOf(start)), type, mesh, name: null, labels: own.length ? Object.fromEntries(own) : undefined };
   return toYaml(editable(resource)).replace(/^([ -]*[\w-]+:) null$/gm, "$1 ");
 }
