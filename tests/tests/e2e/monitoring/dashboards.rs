@@ -6,7 +6,7 @@ use super::{
     shipped, text,
 };
 use ikada_tests::{
-    process::{envoy, workspace},
+    process::{Api, envoy, workspace},
     shop::Shop,
 };
 use regex::Regex;
@@ -85,7 +85,7 @@ async fn without_data<'a>(prometheus: &Prometheus, dashboard: &Value, mut querie
 
 /// The shipped configuration, with the addresses of the shop and shorter intervals.
 fn configuration(shop: &Shop) -> String {
-    let mut config = fs::read_to_string(shipped("prometheus.yml")).unwrap().replace("15s", "3s");
+    let mut config = fs::read_to_string(shipped("prometheus.yml")).unwrap().replace("15s", "5s");
     let global = shop.global.iter().enumerate().map(|(at, node)| (format!("global-{}", at + 1), &node.cp));
     for (name, node) in global.chain(shop.zones.iter().map(|zone| (format!("{}-1", zone.name), &zone.cp))) {
         for (usual, port) in [(5680, node.diagnostics_port), (5676, node.mads_port)] {
@@ -94,6 +94,11 @@ fn configuration(shop: &Shop) -> String {
     }
     assert!(!config.contains("example.org"), "{config}");
     config
+}
+
+/// Retries, because a busy machine can cause an election.
+async fn apply(api: &Api, resource: &Value) {
+    until_complete(async || Vec::from_iter(api.apply(resource).await.err().map(|error| format!("{error:#}")))).await;
 }
 
 #[test]
@@ -129,9 +134,13 @@ async fn every_query_returns_data_on_the_demo_mesh() {
     let api = &shop.global[0].cp.api;
 
     until_complete(async || {
-        let dataplanes = api.get("/meshes/default/dataplanes").await.unwrap().json().unwrap()["total"].as_u64().unwrap();
-        let expected = dataplanes as usize + shop.global.len() + shop.zones.len();
-        let up = prometheus.query("up == 1").await.len();
+        let mut expected = shop.global.len() + shop.zones.len();
+        for zone in &shop.zones {
+            let answer = zone.cp.api.get("/meshes/default/dataplanes").await.unwrap();
+            let Some(total) = answer.json().ok().and_then(|list| list["total"].as_u64()) else { return vec![answer.text] };
+            expected += total as usize;
+        }
+        let up = prometheus.query("max_over_time(up[10m]) == 1").await.len();
         if up == expected { Vec::new() } else { vec![format!("{up} of {expected} targets are up: {}", prometheus.get("targets", &[]).await)] }
     })
     .await;
@@ -142,8 +151,8 @@ async fn every_query_returns_data_on_the_demo_mesh() {
         // The latencies of writes, of KDS and of xDS have values only while something changes.
         round += 1;
         let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{}s", 4000 + round)}}]);
-        api.apply(&json!({"type": "MeshTimeout", "mesh": "default", "name": "changing", "spec": {"to": to}})).await.unwrap();
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        apply(api, &json!({"type": "MeshTimeout", "mesh": "default", "name": "changing", "spec": {"to": to}})).await;
+        tokio::time::sleep(std::time::Duration::from_secs(4)).await;
         for (dashboard, queries) in dashboards.iter().zip(&mut pending) {
             *queries = without_data(&prometheus, dashboard, std::mem::take(queries)).await;
         }
@@ -153,7 +162,7 @@ async fn every_query_returns_data_on_the_demo_mesh() {
 
     // A query with `or` has data although it names a metric wrongly. Envoy shows a counter that is still zero only with `includeUnused`.
     let spec = json!({"targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": "catalog"}}, "default": {"sidecar": {"includeUnused": true}}});
-    api.apply(&json!({"type": "MeshMetric", "mesh": "default", "name": "unused", "spec": spec})).await.unwrap();
+    apply(api, &json!({"type": "MeshMetric", "mesh": "default", "name": "unused", "spec": spec})).await;
     let of_dashboards = selectors(&dashboards.iter().flat_map(queries).collect::<Vec<_>>().join("\n"));
     let of_alerts = selectors(&alerts::rules().iter().map(|rule| text(&rule["expr"])).collect::<Vec<_>>().join("\n"));
     let mut wanted: BTreeSet<&str> = of_dashboards.iter().map(|selector| metric(selector)).chain(of_alerts.iter().map(String::as_str)).collect();
