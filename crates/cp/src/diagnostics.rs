@@ -12,6 +12,7 @@ use ikada_model::{Kind, forwarding};
 use ikada_proxies::Proxies;
 use ikada_raft::RaftStore;
 use ikada_world::Replicator;
+use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     net::IpAddr,
@@ -30,6 +31,8 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 pub struct Diagnostics {
     /// Metrics.
     pub metrics: Arc<Metrics>,
+    /// A reader empties and refills some families, so a scrape and the OTLP export take turns.
+    reading_metrics: Mutex<()>,
     /// `/debug/pprof`.
     pub debug: Debug,
     /// Whether the node serves.
@@ -66,6 +69,7 @@ impl Diagnostics {
     pub fn new(zone: &str, debug: Option<DebugEndpoints>) -> Arc<Self> {
         Arc::new(Diagnostics {
             metrics: Arc::new(Metrics::new(zone)),
+            reading_metrics: Mutex::default(),
             debug: Debug::new(debug),
             readiness: watch::channel(Readiness::waiting("starting")).0,
             stopping: AtomicBool::new(false),
@@ -108,8 +112,9 @@ impl Diagnostics {
         reply(status, TEXT, waits_for.into_iter().chain(alarms).map(|line| line + "\n").collect::<String>())
     }
 
-    /// The metrics, with the gauges set that are only computed when they are read.
-    pub fn refreshed_metrics(&self) -> &Metrics {
+    /// Sets the gauges that are only computed when they are read, and encodes all metrics.
+    pub fn read_metrics(&self, encode: fn(&Metrics) -> String) -> String {
+        let _turn = self.reading_metrics.lock();
         if let Some(store) = self.store.get() {
             self.metrics.raft.observe(&store.status(), &store.timings());
             self.metrics.leads(*store.leadership().borrow());
@@ -133,16 +138,16 @@ impl Diagnostics {
         if let Some(proxies) = self.proxies.get() {
             self.metrics.observe(proxies.observed());
         }
-        &self.metrics
+        encode(&self.metrics)
     }
 
     /// Answers in Prometheus' text format, in which Kuma's counters have their type, unless the client accepts only OpenMetrics.
     fn scrape(&self, headers: &HeaderMap) -> Reply {
         let accepts = |format: &str| headers.get_all(header::ACCEPT).iter().any(|value| value.to_str().is_ok_and(|value| value.contains(format)));
         if accepts("application/openmetrics-text") && !accepts("text/plain") {
-            reply(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", self.refreshed_metrics().encode())
+            reply(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", self.read_metrics(Metrics::encode))
         } else {
-            reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", self.refreshed_metrics().encode_text())
+            reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", self.read_metrics(Metrics::encode_text))
         }
     }
 

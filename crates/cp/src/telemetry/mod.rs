@@ -49,7 +49,7 @@ impl Telemetry {
         let otlp = &metrics.otlp;
         if let Some(settings) = settings.metrics {
             let source = diagnostics.clone();
-            let scrape = Arc::new(move || source.refreshed_metrics().encode_text());
+            let scrape = Arc::new(move || source.read_metrics(Metrics::encode_text));
             tracker
                 .spawn(tasks.named("OTLP metrics", export_metrics(settings, resource.clone(), scrape, otlp.metric_failures.clone(), stop.clone())));
         }
