@@ -45,7 +45,8 @@ impl Scrape {
     }
 }
 
-async fn counts(cp: &ControlPlane, family: &str, labels: &str) -> Result<Duration> {
+/// Waits until a series with these labels is above 0.
+pub(super) async fn counts(cp: &ControlPlane, family: &str, labels: &str) -> Result<Duration> {
     let is_counted = || async {
         tokio::time::sleep(Duration::from_millis(20)).await;
         Scrape::of(cp).await.is_ok_and(|scrape| scrape.sum(family, labels) > 0.0)

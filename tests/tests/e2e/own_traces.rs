@@ -86,8 +86,14 @@ fn timeout(seconds: u128) -> Value {
 async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, [free_port()?, free_port()?, free_port()?]);
     let collector = Collector::start(dir.path())?;
+    eventually("the collector answers", PATIENCE, || async { collector.received("traces").await.is_ok() }).await?;
     let [grpc, http] = [collector.grpc, collector.http].map(|port| format!("http://127.0.0.1:{port}"));
-    let common = [("KUMA_TRACING_OPENTELEMETRY_ENABLED", "true"), ("OTEL_BSP_SCHEDULE_DELAY", "100"), ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=sesame")];
+    let common = [
+        ("KUMA_TRACING_OPENTELEMETRY_ENABLED", "true"),
+        ("OTEL_BSP_SCHEDULE_DELAY", "100"),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "30000"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=sesame"),
+    ];
     let of_global = [
         ("KUMA_MODE", "global"),
         ("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false"),
@@ -102,12 +108,12 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
         ("OTEL_EXPORTER_OTLP_ENDPOINT", http.as_str()),
         ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
-        ("OTEL_METRIC_EXPORT_INTERVAL", "3000"),
+        ("OTEL_METRIC_EXPORT_INTERVAL", "10000"),
         ("OTEL_SERVICE_NAME", "mesh-cp"),
     ];
     let zone = Zone::start(dir.path(), "east", &[&common[..], &of_zone[..]].concat()).await?;
     let _proxy = zone.sidecar(&envoy(), &dataplane("web", free_port()?, free_port()?, &[])?).await?;
-    collector.finds("metrics", |metric| metric["name"] == "xds_delivery" && metric["histogram"]["data_points"][0]["count"].is_string()).await?;
+    super::own_metrics::counts(&zone.cp, "xds_delivery", "").await?;
 
     // The write enters at one follower, and the zone is connected to the other.
     write(api.clone(), timeout(1), 1, "00").await?;
@@ -146,7 +152,8 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     }
     for n in 10..20 {
         let all = trace(&collector, n, |spans| path_to(spans, "east: xds rollout").is_some()).await?;
-        assert_eq!(all.iter().filter(|span| span.span["name"] == "kds send").count(), 1, "{all:#?}");
+        let sends: BTreeSet<_> = all.iter().filter(|span| span.span["name"] == "kds send").map(|span| span.span["span_id"].as_str()).collect();
+        assert_eq!(sends.len(), 1, "{all:#?}");
     }
 
     // A write in the zone goes to the global, and a NACK is an error.
@@ -167,6 +174,8 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     assert!(spans(&collector, 1).await?.is_empty(), "the caller did not sample this trace");
     let shown = [collector.received("traces").await?.to_string(), zone.cp.api.get("/config").await?.text, global[1].process.output()];
     assert!(!shown.concat().contains("sesame"), "a header or a spec has leaked");
+
+    collector.finds("metrics", |metric| metric["name"] == "xds_delivery" && metric["histogram"]["data_points"][0]["count"].is_string()).await?;
 
     drop(collector);
     write(api.clone(), permission("Deny"), 4, "01").await?;
