@@ -18,8 +18,8 @@ use ikada_store::codec::CodecError;
 use ikada_world::{Applied, Author, Command, ProposeError, Rejection};
 use openraft::{
     async_runtime::watch::WatchReceiver,
-    error::{ClientWriteError, RaftError},
-    raft::{ClientWriteResponse, WriteResult},
+    error::ClientWriteError,
+    raft::WriteResult,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -268,12 +268,7 @@ impl RaftStore {
             Err(why) => return Ok(Written::Unavailable(why)),
         };
         let proposal = Proposal { promise: Some(Arc::new(promise)), ..record::proposal(bytes, command) };
-        let written = self.raft.client_write(proposal).await;
-        Ok(match written {
-            Ok(response) => done(response),
-            Err(RaftError::APIError(e)) => of_result(Err(e), done),
-            Err(RaftError::Fatal(_)) => Written::Unknown,
-        })
+        Ok(self.batcher.write(&self.raft, proposal, self.deadline).await)
     }
 
     /// Room in this node's log for an entry, or why it takes none.
@@ -338,14 +333,7 @@ impl RaftStore {
     }
 }
 
-fn done(response: ClientWriteResponse<TypeConfig>) -> Written {
-    match response.data.0 {
-        Some(outcome) => Written::Done { at: response.log_id.index, outcome },
-        None => Written::Unknown,
-    }
-}
-
-fn done_many(result: WriteResult<TypeConfig>) -> Written {
+pub(crate) fn done_many(result: WriteResult<TypeConfig>) -> Written {
     of_result(result, |response| match response.response.0 {
         Some(outcome) => Written::Done { at: response.log_id.index, outcome },
         None => Written::Unknown,

@@ -2,7 +2,7 @@
 //!
 //! This is the only crate that uses openraft, and none of openraft's types is public. A write takes these steps:
 //!
-//! 1. [`RaftStore`] encodes the command with the clock's time and hands it to openraft.
+//! 1. [`RaftStore`] encodes the command with the clock's time and hands it to openraft, together with other writes (`batch`).
 //! 2. `log`: one writer appends entries and votes in one order, syncs once for all that queued up, and only then reports.
 //! 3. `machine`: applies the entry to the world, publishes it and its change set, answers the proposer.
 //! 4. `cache`: writes the changed records to the state cache, later and off this path. Snapshots are written by `machine`.
@@ -12,6 +12,7 @@
 //! `settings` derives the timeouts.
 
 mod archive;
+mod batch;
 mod cache;
 pub mod connection;
 mod digests;

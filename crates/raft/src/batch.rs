@@ -1,0 +1,75 @@
+//! Hands the leader's own writes to openraft in batches.
+//!
+//! Each append costs a sync, a message to each follower and several wake-ups, however few entries it has. Writes that arrive while a batch is being
+//! replicated therefore wait, and form the next one. A write that finds no batch under way does not wait.
+
+use crate::{
+    forward::{Written, done_many},
+    machine::RaftNode,
+    types::Proposal,
+};
+use futures::StreamExt;
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::oneshot, time::timeout};
+
+/// The longest time for which a batch holds up the next. With slow disks or a long round trip, several batches are under way.
+const HOLD: Duration = Duration::from_millis(5);
+
+struct Waiting {
+    proposal: Proposal,
+    answer: oneshot::Sender<Written>,
+}
+
+/// The writes that wait for the next batch. It is `None` while no task sends batches.
+#[derive(Default)]
+pub(crate) struct Batcher(Mutex<Option<Vec<Waiting>>>);
+
+impl Batcher {
+    /// `limit` bounds the time for which a batch's outcomes are awaited.
+    pub(crate) async fn write(self: &Arc<Self>, raft: &RaftNode, proposal: Proposal, limit: Duration) -> Written {
+        let (answer, outcome) = oneshot::channel();
+        let is_first = {
+            let mut queue = self.0.lock();
+            let is_first = queue.is_none();
+            queue.get_or_insert_default().push(Waiting { proposal, answer });
+            is_first
+        };
+        if is_first {
+            tokio::spawn(self.clone().run(raft.clone(), limit));
+        }
+        outcome.await.unwrap_or(Written::Unknown)
+    }
+
+    /// The next batch, or `None` when the task that sends them is to end.
+    fn take(&self) -> Option<Vec<Waiting>> {
+        let mut queue = self.0.lock();
+        let mut batch = queue.take()?;
+        // A caller that gave up has asked another leader, or has reported an unknown outcome.
+        batch.retain(|waiting| !waiting.answer.is_closed());
+        if batch.is_empty() {
+            return None;
+        }
+        *queue = Some(Vec::new());
+        Some(batch)
+    }
+
+    async fn run(self: Arc<Self>, raft: RaftNode, limit: Duration) {
+        while let Some(batch) = self.take() {
+            let mut replicated = Box::pin(timeout(limit, replicate(raft.clone(), batch)));
+            if timeout(HOLD, &mut replicated).await.is_err() {
+                tokio::spawn(replicated);
+            }
+        }
+    }
+}
+
+/// An answer that is dropped leaves the outcome unknown.
+async fn replicate(raft: RaftNode, batch: Vec<Waiting>) {
+    let (proposals, answers): (Vec<_>, Vec<_>) = batch.into_iter().map(|waiting| (waiting.proposal, waiting.answer)).unzip();
+    let Ok(mut results) = raft.client_write_many(proposals).await else { return };
+    for answer in answers {
+        let Some(Ok(result)) = results.next().await else { return };
+        answer.send(done_many(result)).ok();
+    }
+}
