@@ -34,12 +34,14 @@ impl RaftStore {
     }
 
     pub(crate) async fn observed_write(&self, command: Command, author: Option<Arc<Author>>) -> Result<Applied, ProposeError> {
-        let first = command.ops.iter().enumerate().find_map(|(position, op)| match op {
+        let written = command.ops.iter().enumerate().filter_map(|(position, op)| match op {
             Op::Require { .. } => None,
             Op::Put(put) if put.expect == Expect::Absent => Some((position, put.key.kind, Operation::Create)),
             Op::Put(_) | Op::Status { .. } => Some((position, op.key().kind, Operation::Update)),
             Op::Delete { key, .. } => Some((position, key.kind, Operation::Delete)),
         });
+        // A command of KDS starts with the position of the sync, which is a Config.
+        let first = written.min_by_key(|(_, kind, _)| *kind == Kind::Config);
         let observed = self.published.observer.get().map(|observer| (observer, Instant::now()));
         let outcome = self.write(command, author).await;
         if let Some(((observer, began), (position, kind, operation))) = observed.zip(first) {

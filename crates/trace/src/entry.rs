@@ -85,7 +85,9 @@ impl Tracer {
         parents: &[SpanContext],
     ) -> Result<Applied, ProposeError> {
         let operations = command.ops.len();
-        let first = command.ops.iter().find(|op| !matches!(op, Op::Require { .. })).map(|op| op.key().clone());
+        // A command of KDS starts with the position of the sync, which is a Config.
+        let written = command.ops.iter().filter(|op| !matches!(op, Op::Require { .. })).map(Op::key);
+        let first = written.min_by_key(|key| key.kind == Kind::Config).cloned();
         let spans: Vec<Span> = parents.iter().take(MAX_PARENTS).map(|parent| Span::child(*parent, "raft commit", SpanKind::Internal)).collect();
         let mut marked = command.clone();
         marked.ops.extend(spans.iter().map(|span| marker(span.context)));

@@ -141,6 +141,7 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     assert!(path.iter().all(|span| span.span["status"].is_null()), "{path:#?}");
     assert_ne!(path[0].resource, path[3].resource);
     assert_eq!(attribute(&path[1].span, "ikada.resource.type"), "MeshTrafficPermission");
+    assert_ne!(attribute(&path[5].span, "ikada.resource.type"), "Config");
     assert_eq!((attribute(&path[7].span, "ikada.proxies.acknowledged"), attribute(&path[8].span, "ikada.proxy.name")), ("1", "web"));
     assert_eq!(path[7].span["end_time_unix_nano"], path[8].span["end_time_unix_nano"]);
     assert_eq!(attribute(&path[8].resource, "service.name"), "mesh-cp");
