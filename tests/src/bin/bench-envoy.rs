@@ -111,11 +111,11 @@ async fn create_mesh(api: &Api, options: &Options) -> Result<()> {
     eventually("every service has a virtual IP", LIMIT, is_complete).await.map(drop)
 }
 
-/// No firewall rule is needed, because no traffic is sent.
+/// No firewall rule is needed, because no traffic is sent. At 127.0.0.1 the control plane could not read its statistics.
 fn dataplane(name: &str) -> Result<Value> {
     let transparent = json!({"redirectPortInbound": free_port()?, "redirectPortOutbound": free_port()?, "ipFamilyMode": "IPv4"});
     let inbound = json!({"port": 8080, "tags": {"kuma.io/service": name}});
-    let networking = json!({"address": "127.0.0.1", "admin": {"port": free_port()?}, "inbound": [inbound], "transparentProxying": transparent});
+    let networking = json!({"address": "127.0.0.2", "admin": {"port": free_port()?}, "inbound": [inbound], "transparentProxying": transparent});
     Ok(json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": networking}))
 }
 

@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 /// A client that listens on the virtual IPs itself, so it needs no firewall rules.
 async fn start_client(cp: &ControlPlane, dir: &Path) -> Result<Process> {
     let mut client = dataplane("web", free_port()?, free_port()?);
+    // At 127.0.0.1 the control plane could not read its statistics.
+    client["networking"]["address"] = "127.0.0.2".into();
     client["networking"]["admin"] = json!({"port": free_port()?});
     cp.api.apply(&client).await?;
     let mut command = Command::new(program("ikada-dp")?);

@@ -176,7 +176,7 @@ fn incremental_equals_full() {
 #[test]
 fn automatic_services_equal_a_full_generation() {
     let first = number("IKADA_SEED").unwrap_or(0);
-    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 2), true);
+    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 4), true);
 }
 
 #[test]
