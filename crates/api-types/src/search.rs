@@ -14,6 +14,9 @@ pub struct SearchHit {
     pub mesh: Option<String>,
     /// Its name.
     pub name: String,
+    /// Its name without the hash that KDS appends.
+    #[serde(rename = "displayName")]
+    pub display_name: String,
     /// The zone that it comes from, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,

@@ -2,7 +2,10 @@
 
 use crate::{auth::Action, call::Call, error::ApiError, insights, reply::Json};
 use ikada_api_types::search::{SearchHit, SearchResult};
-use ikada_model::{Kind, Resource, labels::ZONE};
+use ikada_model::{
+    Kind, Resource,
+    labels::{DISPLAY_NAME, ZONE},
+};
 use ikada_world::World;
 
 const MOST_HITS: usize = 30;
@@ -20,11 +23,11 @@ struct Words(Vec<String>);
 impl Words {
     /// How well something matches, where less is better. Each word must be in its name or type, or be its mesh or one of its labels as `key=value`.
     fn rank(&self, kind: &str, mesh: &str, name: &str, resource: Option<&Resource>) -> Option<usize> {
-        let name = name.to_lowercase();
+        let (name, display_name) = (name.to_lowercase(), resource.and_then(|resource| resource.label(DISPLAY_NAME)));
         let rank = |word: &String| -> Option<usize> {
             match word.split_once('=') {
                 Some((key, value)) => (resource?.label(key) == Some(value)).then_some(0),
-                None if name == *word => Some(0),
+                None if name == *word || display_name == Some(word.as_str()) => Some(0),
                 None if name.starts_with(word.as_str()) => Some(1),
                 None if name.contains(word.as_str()) => Some(2),
                 None => (kind.contains(word.as_str()) || mesh == word.as_str()).then_some(3),
@@ -46,11 +49,12 @@ pub fn answer(call: &Call, world: &World) -> Result<Json<SearchResult>, ApiError
     let words = Words(text.split_whitespace().map(|word| if word.contains('=') { word.to_owned() } else { word.to_lowercase() }).collect());
 
     let mut found: Vec<(usize, SearchHit)> = Vec::new();
-    let hit = |kind: Kind, mesh: &str, name: &str, zone: Option<&str>| SearchHit {
+    let hit = |kind: Kind, mesh: &str, name: &str, resource: Option<&Resource>| SearchHit {
         kind: kind.name().to_owned(),
         mesh: (!mesh.is_empty()).then(|| mesh.to_owned()),
         name: name.to_owned(),
-        zone: zone.map(str::to_owned),
+        display_name: resource.and_then(|resource| resource.label(DISPLAY_NAME)).unwrap_or(name).to_owned(),
+        zone: resource.and_then(|resource| resource.label(ZONE)).map(str::to_owned),
     };
     for mesh in world.list(Kind::Mesh).filter(|mesh| caller.reads_all(Kind::ServiceInsight, Some(mesh.name()))) {
         let services = insights::services(world, mesh).unwrap_or_default();
@@ -64,11 +68,11 @@ pub fn answer(call: &Call, world: &World) -> Result<Json<SearchResult>, ApiError
         for resource in world.list(kind) {
             let rank = words.rank(&kind_name, &resource.key.mesh, resource.name(), Some(resource.as_ref()));
             if let Some(rank) = rank.filter(|_| reads_all || caller.sees(resource)) {
-                found.push((rank, hit(kind, &resource.key.mesh, resource.name(), resource.label(ZONE))));
+                found.push((rank, hit(kind, &resource.key.mesh, resource.name(), Some(resource.as_ref()))));
             }
         }
     }
     // A service's many proxies come after the service and its policies.
-    found.sort_by_cached_key(|(rank, hit)| (*rank + usize::from(*rank > 0 && hit.kind == "Dataplane") * 2, hit.name.len()));
+    found.sort_by_cached_key(|(rank, hit)| (*rank + usize::from(*rank > 0 && hit.kind == "Dataplane") * 2, hit.display_name.len()));
     Ok(Json(SearchResult { total: found.len(), items: found.into_iter().take(MOST_HITS).map(|(_, hit)| hit).collect() }))
 }

@@ -44,14 +44,38 @@ export class ApiError extends Error {
 /** It receives `refused` when a request gets 401 or 403, which may mean that the session has ended. */
 export const sessionEvents = new EventTarget();
 
-/** Every request goes through here. Without a quorum, reads show what the node has. */
-export async function send(request: Request): Promise<Response> {
-  const isRead = request.method === "GET";
-  if (!isRead) request.headers.set("X-Requested-With", "ikada-gui");
-  if (isRead && connection.get().state === "no-quorum") request.headers.set("Ikada-Read", "stale");
-  const response = await fetch(request).catch((error: unknown) => {
+/** The time after a change in which another node may still lack it. */
+const REPLICATION = 3000;
+let linearizableUntil = 0;
+
+/** Makes the next reads linearizable. Behind a load balancer, they may reach a node that has not yet applied a change that the tab knows of. */
+export function expectChange() {
+  linearizableUntil = Date.now() + REPLICATION;
+}
+
+const transmit = (request: Request) =>
+  fetch(request).catch((error: unknown) => {
     throw request.signal.aborted ? error : new ApiError(0, { title: "No answer", detail: "The control plane cannot be reached." });
   });
+
+/** A read takes what the node has, so that the GUI works without a quorum. The stream says if that is out of date. */
+async function read(request: Request): Promise<Response> {
+  if (Date.now() < linearizableUntil && connection.get().state === "live") {
+    const response = await transmit(request.clone());
+    if (response.status !== 503) return response;
+  }
+  request.headers.set("Ikada-Read", "stale");
+  return transmit(request);
+}
+
+function write(request: Request): Promise<Response> {
+  request.headers.set("X-Requested-With", "ikada-gui");
+  return transmit(request).finally(expectChange);
+}
+
+/** Every request goes through here. */
+export async function send(request: Request): Promise<Response> {
+  const response = await (request.method === "GET" ? read(request) : write(request));
   const isRefused = response.status === 401 || response.status === 403;
   if (isRefused && !request.url.endsWith("/who-am-i")) sessionEvents.dispatchEvent(new Event("refused"));
   return response;

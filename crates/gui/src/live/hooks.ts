@@ -24,7 +24,7 @@ export const queryClient = new QueryClient({
       // A control plane on this machine is reachable while the browser is offline.
       networkMode: "always",
       gcTime: 60_000,
-      retry: (failures, error) => failures < 1 && error instanceof ApiError && [0, 429, 503].includes(error.status),
+      retry: (failures, error) => failures < 1 && error instanceof ApiError && [0, 429].includes(error.status),
     },
     mutations: { networkMode: "always" },
   },

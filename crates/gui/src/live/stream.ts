@@ -1,6 +1,6 @@
 // The one stream of a tab. It says which kinds have changed, and whether the node has a quorum.
 
-import { request } from "../api/client";
+import { expectChange, request } from "../api/client";
 import { connection } from "./connection";
 import { eventParser, type ServerEvent } from "./events";
 import { queryClient } from "./hooks";
@@ -14,7 +14,10 @@ const LONGEST_PAUSE = 8000;
 const refresher = new Refresher(queryClient.getQueryCache());
 
 function handle({ name, data }: ServerEvent) {
-  if (name === "changed") refresher.changed((data as { changes: Change[] }).changes);
+  if (name === "changed") {
+    expectChange();
+    refresher.changed((data as { changes: Change[] }).changes);
+  }
   if (name === "synced" || name === "resync") refresher.changed();
   if (name === "status") {
     const [before, now] = [connection.get().state, (data as { quorum: boolean }).quorum ? "live" : "no-quorum"] as const;

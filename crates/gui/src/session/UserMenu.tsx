@@ -28,7 +28,7 @@ export function UserMenu({ session: { user } }: { session: Session }) {
           <Facts
             items={[
               ["User", user.name],
-              ["Groups", user.groups?.join(", ")],
+              ["Groups", user.groups?.map((group) => <div key={group}>{group}</div>)],
             ]}
           />
           {logout.error && <Notice tone="bad">{logout.error.message}</Notice>}

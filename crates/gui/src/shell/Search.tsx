@@ -75,7 +75,7 @@ function Palette({ onClose }: { onClose: () => void }) {
   const result = text ? search.data : undefined;
   const isCurrent = !text || (q === text && !search.isPlaceholderData && !search.isPending);
   const hits = (result?.items ?? []).map((hit) => ({
-    label: hit.name,
+    label: hit.displayName,
     kind: hit.type === "ServiceInsight" ? "Service" : hit.type,
     where: [hit.mesh, config.mode === "global" && hit.zone].filter(Boolean).join(" · "),
     to: resourceLink(hit),

@@ -15,7 +15,7 @@ import { Search } from "./Search";
 import { Sidebar } from "./Sidebar";
 import { useTheme } from "./theme";
 
-/** How long the first page waits to learn whether the node has a quorum. Without one, its reads must ask for stale data. */
+/** How long the first page waits for the stream. What it reads before the stream has started is read twice. */
 const STREAM_WAIT = 1000;
 
 const loadKinds = async (signal: AbortSignal) => {

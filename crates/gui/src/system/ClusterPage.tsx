@@ -112,6 +112,6 @@ const memberColumns = (cluster: Cluster): Column<Member>[] => [
   { header: "Lag", numeric: true, cell: ({ lag }) => orDash(lag, count) },
   { header: "Round trip", numeric: true, cell: ({ roundTripMs }) => orDash(roundTripMs, duration) },
   { header: "Last contact", numeric: true, cell: ({ lastContactMs }) => orDash(lastContactMs, (ms) => `${duration(ms)} ago`) },
-  { header: "Version", cell: ({ version }) => <span className="nowrap">{version ?? "–"}</span> },
+  { header: "Version", cell: ({ version }) => <span className={version ? "nowrap" : "muted"}>{version ?? "–"}</span> },
   { header: "Certificate expires", cell: ({ certificateExpires }) => <Time value={certificateExpires} /> },
 ];

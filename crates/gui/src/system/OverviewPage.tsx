@@ -1,17 +1,17 @@
 import { Box } from "lucide-react";
 import { Link } from "react-router";
-import { api, ok, type Schemas } from "../api/client";
+import type { Schemas } from "../api/client";
 import { config } from "../config";
 import { count, plural } from "../format";
 import { meshLink } from "../links";
-import { useGet, useLive } from "../live/hooks";
+import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
 import { Card, type Column, Empty, Forbidden, Loaded, Page, ResourceLink, Stat, Status, Table, Time } from "../ui";
 import { Findings, Verdict } from "./Findings";
 import { type Link as KdsLink, linksOf } from "./kds";
 import { Meter } from "./Meter";
 import { RecentChanges } from "./RecentChanges";
-import { useCluster, useZones } from "./reads";
+import { useChecks, useCluster, useZones } from "./reads";
 import "./system.css";
 
 const SHOWN = 8;
@@ -24,13 +24,8 @@ export function OverviewPage() {
   const zones = useZones();
   const links = linksOf(zones.query.data?.items ?? []);
   const totals = useGet("/global-insight", {}, { watch: COUNTED, enabled: can.action("INSPECT") });
-  // The checks read every policy and insight. They run seldom, and at once when a member or a zone changes its state.
-  const trigger = [cluster.data?.health.summary, links.map(({ name, state }) => name + state)];
-  const report = useLive(["check", trigger], (signal) => ok(api.GET("/_check", { signal })), {
-    poll: 30_000,
-    keepPrevious: true,
-    enabled: isAdmin && !cluster.isLoading && !zones.query.isLoading,
-  });
+  const states = JSON.stringify([cluster.data?.health.summary, links.map(({ name, state }) => name + state)]);
+  const report = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading);
   const seesMeshes = can.type("read", "Mesh");
   const seesChanges = can.readable !== "";
   return (
@@ -81,7 +76,18 @@ function proxiesOf({ dataplanes }: Schemas["GlobalInsight"]) {
   return { total: groups.reduce((sum, { total = 0 }) => sum + total, 0), online: groups.reduce((sum, { online = 0 }) => sum + online, 0) };
 }
 
-function OnlineStat({ label, total = 0, online = 0, to }: { label: string; total?: number; online?: number; to?: string }) {
+interface OnlineProps {
+  label: string;
+  total?: number;
+  online?: number;
+  to: string;
+  /** A zone is offline, so the global has only its last report. */
+  isUncertain?: boolean;
+}
+
+function OnlineStat({ label, total = 0, online = 0, to, isUncertain }: OnlineProps) {
+  if (isUncertain && total && total === online)
+    return <Stat label={label} value={count(total)} note="Online at last report" tone="neutral" to={to} />;
   const note = total === online ? "All online" : `${count(total - online)} not online`;
   return (
     <Stat label={label} value={count(total)} note={total ? note : "None yet"} tone={total ? (total === online ? "ok" : "warn") : undefined} to={to} />
@@ -94,13 +100,14 @@ function Totals({ totals }: { totals: Schemas["GlobalInsight"] }) {
   const external = (services.external.total ?? 0) + stored("MeshExternalService");
   // A mesh that is moving to MeshServices has each service in both forms.
   const internal = Math.max(services.internal.total ?? 0, stored("MeshService")) + stored("MeshMultiZoneService");
+  const isUncertain = zones.controlPlanes.online !== zones.controlPlanes.total;
   const [ingresses, egresses] = [zones.zoneIngresses, zones.zoneEgresses];
   const zoneProxies = { total: (ingresses.total ?? 0) + (egresses.total ?? 0), online: (ingresses.online ?? 0) + (egresses.online ?? 0) };
   return (
     <>
       {config.mode === "global" && <OnlineStat label="Zones" {...zones.controlPlanes} to="/zones" />}
-      {zoneProxies.total > 0 && <OnlineStat label="Zone proxies" {...zoneProxies} to="/zone-proxies" />}
-      <OnlineStat label="Proxies" {...proxiesOf(totals)} to="/meshes" />
+      {zoneProxies.total > 0 && <OnlineStat label="Zone proxies" {...zoneProxies} isUncertain={isUncertain} to="/zone-proxies" />}
+      <OnlineStat label="Proxies" {...proxiesOf(totals)} isUncertain={isUncertain} to="/meshes" />
       <Stat label="Services" value={count(internal + external)} note={`${count(external)} external`} to="/meshes" />
       <Stat label="Policies" value={count(policies.total ?? 0)} note={`in ${plural(meshes.total ?? 0, "mesh", "meshes")}`} to="/meshes" />
     </>

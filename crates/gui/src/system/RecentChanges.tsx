@@ -7,7 +7,7 @@ import { Card, Empty, Loaded, ResourceLink, Time } from "../ui";
 
 type Entry = Schemas["HistoryEntry"];
 
-const SHOWN = 10;
+const SHOWN = 8;
 const LOOKS = { created: [Plus, "ok"], updated: [Pencil, "info"], deleted: [Minus, "bad"], earlier: [Pencil, "neutral"] } as const;
 
 /** The first change of each revision, with the number of its others. */

@@ -1,5 +1,6 @@
 // The reads that the Overview and the Cluster page share.
 
+import { useEffect, useRef } from "react";
 import { config } from "../config";
 import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
@@ -11,4 +12,17 @@ export function useZones() {
   const can = useCan();
   const enabled = config.mode === "global" && can.type("read", "Zone");
   return { enabled, query: useGet("/zones/_overview", { query: { size: 1000 } }, { watch: ["Zone", "ZoneInsight"], enabled }) };
+}
+
+/** The checks read every policy and insight. They run seldom, and again whenever `states` changes, but never two at a time. */
+export function useChecks(states: string, enabled: boolean) {
+  const report = useGet("/_check", {}, { poll: 30_000, enabled });
+  const { isFetching, refetch } = report;
+  const checked = useRef<string>(undefined);
+  useEffect(() => {
+    if (!enabled || checked.current === states || (isFetching && checked.current)) return;
+    checked.current = states;
+    void refetch({ cancelRefetch: false });
+  }, [states, enabled, isFetching, refetch]);
+  return report;
 }

@@ -6,7 +6,7 @@ const LINE = /^([\s-]*)((?:"[^"]*"|[^\s"'#][^\s]*?):(?=\s|$))?(.*)$/s;
 
 function Line({ text }: { text: string }) {
   const [, indent, key, value = ""] = LINE.exec(text) ?? [];
-  const isLiteral = /^\s*(-?[\d.]+|true|false|null|\{\}|\[\])$/.test(value);
+  const isLiteral = /^\s*(-?\d+(\.\d+)?|true|false|null|\{\}|\[\])$/.test(value);
   return (
     <>
       {indent}

@@ -1,0 +1,172 @@
+// Login, roles, a reverse proxy and outages. These tests start their own nodes.
+
+import AxeBuilder from "@axe-core/playwright";
+import { expect, type Page, test } from "@playwright/test";
+import { admin, Bed, freePort } from "./node";
+
+const HOSTILE = '<img src=x onerror="document.title=1"><script>document.title=1</script>';
+
+const retry = (name: string, mesh = "default") => ({
+  type: "MeshRetry",
+  mesh,
+  name,
+  spec: { to: [{ targetRef: { kind: "Mesh" }, default: { http: { numRetries: 2 } } }] },
+});
+
+const navigation = (page: Page) => page.getByRole("navigation", { name: "Main" });
+const heading = (page: Page) => page.getByRole("heading", { level: 1 });
+
+async function expectAccessible(page: Page) {
+  const { violations } = await new AxeBuilder({ page }).analyze();
+  expect(violations.filter(({ impact }) => impact === "serious" || impact === "critical")).toEqual([]);
+}
+
+let errors: string[];
+
+test.beforeEach(async ({ page }) => {
+  errors = [];
+  page.on("pageerror", (error) => errors.push(error.message));
+  page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+  // The provider's login form asks for a web font.
+  await page.route(
+    ({ hostname }) => hostname !== "127.0.0.1",
+    (route) => route.fulfill({ body: "" }),
+  );
+});
+
+// The browser logs each refused request, and these tests cause some.
+test.afterEach(() => expect(errors.filter((error) => !error.startsWith("Failed to load resource"))).toEqual([]));
+
+test.describe("a closed API with roles", () => {
+  let bed: Bed;
+  let port: number;
+  let url: string;
+
+  const token = (name: string, group: string) => admin(port, "POST", "/tokens/user", { name, groups: [group], validFor: "1h" });
+
+  async function logIn(page: Page, token: string) {
+    await page.getByLabel("User token").fill(token);
+    await page.getByRole("button", { name: "Log in with the token" }).click();
+  }
+
+  test.beforeAll(async () => {
+    bed = new Bed();
+    port = await freePort();
+    url = await bed.reverseProxy("/mesh", port);
+    const oidc = await bed.provider(`${url}/auth/callback`);
+    await bed.node(port, {
+      apiServer: { rootUrl: url, gui: { rootUrl: `${url}/gui` }, authn: { anonymousAccess: "none", oidc } },
+      access: { type: "rbac", rbac: { restrictReads: true } },
+    });
+    const resources = [
+      { type: "Mesh", name: "finance" },
+      retry("shared-by-web"),
+      retry("shared-by-finance", "finance"),
+      { type: "AccessRole", name: "web", rules: [{ mesh: "default", types: ["Mesh", "MeshRetry"], access: ["READ"] }] },
+      { type: "AccessRoleBinding", name: "web", subjects: [{ type: "Group", name: "web" }], roles: ["web"] },
+    ];
+    await admin(port, "POST", "/_batch", { resources });
+  });
+  test.afterAll(() => bed.close());
+
+  test("a token logs in at a deep link, and a logout ends the session", async ({ page }) => {
+    await page.goto(`${url}/gui/configuration?q=anonymousAccess`);
+    await logIn(page, "not-a-token");
+    await expect(page.getByRole("alert")).toContainText(/\w/);
+    await expectAccessible(page);
+    await logIn(page, await token("root", "mesh-system:admin"));
+    await expect(page.getByRole("row", { name: /anonymousAccess/ })).toContainText("none");
+    expect(await page.evaluate(() => document.cookie + JSON.stringify([localStorage, sessionStorage]))).not.toContain("eyJ");
+
+    await page.getByRole("button", { name: "Account of root" }).click();
+    await page.getByRole("button", { name: "Log out" }).click();
+    await expect(heading(page)).toHaveText("Log in to Ikada");
+    await page.goto(`${url}/gui/cluster`);
+    await expect(heading(page)).toHaveText("Log in to Ikada");
+  });
+
+  test("a revoked token leads back to the login by itself", async ({ page }) => {
+    const revoked = await token("root", "mesh-system:admin");
+    await page.goto(`${url}/gui/configuration`);
+    await logIn(page, revoked);
+    await expect(page.getByRole("banner")).toContainText("Live");
+    const { jti } = JSON.parse(Buffer.from(revoked.split(".")[1] ?? "", "base64url").toString());
+    await admin(port, "PUT", "/global-secrets/user-token-revocations", { type: "GlobalSecret", name: "user-token-revocations", data: btoa(jti) });
+    await expect(page.getByText("Your session has ended")).toBeVisible();
+    await logIn(page, await token("root", "mesh-system:admin"));
+    await expect(heading(page)).toHaveText("Configuration");
+  });
+
+  test("a user of the OIDC provider sees only what the roles permit", async ({ page }) => {
+    await page.goto(`${url}/gui/cluster`);
+    await page.getByRole("link", { name: "Log in with single sign-on" }).click();
+    await page.locator("[name=login]").fill("ann+web");
+    await page.locator("[name=password]").fill("any");
+    await page.getByRole("button", { name: "Sign-in" }).click();
+    await page.getByRole("button", { name: "Continue" }).click();
+    await expect(page.getByRole("button", { name: "Account of ann@example.com" })).toBeVisible();
+    await expect(page.getByText("Only an administrator may see the cluster")).toBeVisible();
+    errors = [];
+
+    await expect(navigation(page).getByRole("link", { name: "Policies" })).toBeVisible();
+    await expect(navigation(page).getByRole("link", { name: /Cluster|Configuration|Proxies|Service map/ })).toHaveCount(0);
+    await expect(navigation(page).getByRole("option")).toHaveText(["default"]);
+    await navigation(page).getByRole("link", { name: "Overview" }).click();
+    await expect(page.getByRole("list", { name: "Recent changes" })).toContainText("default");
+    await expect(page.locator("body")).not.toContainText("finance");
+
+    await page.keyboard.press("/");
+    await page.keyboard.type("shared-by");
+    await expect(page.getByRole("listbox").getByRole("option")).toHaveText([/shared-by-web/]);
+    await expectAccessible(page);
+    await page.keyboard.press("Enter");
+    await expect(heading(page)).toHaveText("shared-by-web");
+    await expect(page.getByRole("link", { name: "Edit" })).toHaveCount(0);
+    expect(errors, "the GUI sends no request that the roles refuse").toEqual([]);
+  });
+});
+
+test.describe("a reverse proxy that the settings do not mention", () => {
+  let bed: Bed;
+  test.beforeAll(() => {
+    bed = new Bed();
+  });
+  test.afterAll(() => bed.close());
+
+  test("deep links and live updates work, labels stay text, and outages are announced", async ({ page }) => {
+    const [port, secondPort] = [await freePort(), await freePort()];
+    const url = await bed.reverseProxy("/tools/mesh", port);
+    const first = await bed.node(port, {});
+    const networking = { address: "192.0.2.1", inbound: [{ port: 80, tags: { "kuma.io/service": "web" } }] };
+    const write = (resource: object) => admin(port, "POST", "/_batch", { resources: [resource], message: HOSTILE });
+    await write({ type: "Dataplane", mesh: "default", name: "web-1", networking });
+
+    await page.goto(`${url}/gui`);
+    await expect(page.getByRole("banner")).toContainText("Live");
+    await write(retry("written-later"));
+    await expect(page.getByRole("listitem").filter({ hasText: "written-later" })).toContainText(HOSTILE);
+
+    await write({ type: "Dataplane", mesh: "default", name: "web-1", labels: { note: HOSTILE }, networking });
+    await page.goto(`${url}/gui/meshes/default/data-planes/web-1`);
+    await expect(page.getByText(HOSTILE).first()).toBeVisible();
+    await expect(page).toHaveTitle(/^web-1/);
+    await expect(page.locator("main img, main script")).toHaveCount(0);
+    await navigation(page).getByRole("link", { name: "Overview" }).click();
+    await expect(page).toHaveURL(/\/tools\/mesh\/gui\/?$/);
+    expect(errors).toEqual([]);
+
+    // Two voters have no quorum once one of them is gone.
+    const { token, addresses } = JSON.parse(await admin(port, "POST", "/cluster/join-tokens", { voter: false }));
+    const second = await bed.node(secondPort, { raft: { name: "second", join: { token, addresses } } });
+    const { items } = JSON.parse(await admin(port, "GET", "/cluster/members"));
+    await expect(() => admin(port, "POST", `/cluster/members/${items[1].id}:promote`, { force: true })).toPass();
+    second.kill("SIGKILL");
+    await expect(page.getByText("This node has no quorum")).toBeVisible();
+    await page.reload();
+    await expect(page.getByRole("list", { name: "Recent changes" })).toContainText("written-later");
+
+    first.kill("SIGKILL");
+    await expect(page.getByText("This page may be out of date")).toBeVisible();
+    await expect(page.getByRole("list", { name: "Recent changes" })).toContainText("written-later");
+  });
+});
