@@ -30,7 +30,7 @@ pub struct ReachableProposals {
     pub items: Vec<ReachableProposal>,
 }
 
-/// The lists of one workload, and their effect on its first proxy.
+/// The lists of one workload, and their effect on the proxy with the largest configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ReachableProposal {

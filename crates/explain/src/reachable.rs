@@ -19,6 +19,7 @@ use ikada_world::World;
 use memchr::memmem::Finder;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
     time::Instant,
 };
 
@@ -45,7 +46,7 @@ impl Explainer {
         deadline: Instant,
     ) -> Result<ReachableProposal, String> {
         let mut called = Called { clusters: workload.clusters.iter().map(|name| stat_name(name)).collect(), ..Called::default() };
-        let mut first = None;
+        let mut largest: Option<(String, Arc<Resource>, ConfigSize)> = None;
         for name in &workload.dataplanes {
             if Instant::now() > deadline {
                 return Err(format!("The configurations of {} proxies could not be generated in time.", workload.dataplanes.len()));
@@ -57,9 +58,12 @@ impl Explainer {
             let proxy = zone.world.get(&self.key_in_zone(stored)).ok_or_else(missing)?;
             let resources = generate(zone, proxy)?;
             called.add(&resources, zone_name).ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
-            first.get_or_insert_with(|| (zone_name.to_owned(), proxy.clone(), size(&resources)));
+            let before = size(&resources);
+            if largest.as_ref().is_none_or(|(.., most)| before.bytes > most.bytes) {
+                largest = Some((zone_name.to_owned(), proxy.clone(), before));
+            }
         }
-        let (zone, proxy, before) = first.ok_or("The workload has no Dataplane.")?;
+        let (zone, proxy, before) = largest.ok_or("The workload has no Dataplane.")?;
         let mode = world.mesh(mesh).and_then(|mesh| mesh.view::<Mesh>()).ok_or("The mesh cannot be read.")?.mesh_services.mode;
         let lists = called.lists(&proxy, mode);
         Ok(ReachableProposal { after: size(&generate(&zones[&zone], &with_lists(&proxy, &lists))?), lists, before, error: None })

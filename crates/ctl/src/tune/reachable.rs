@@ -59,7 +59,7 @@ struct NotAsked {
     reason: String,
 }
 
-/// The sizes are those of one proxy.
+/// The sizes are those of the proxy with the largest configuration.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Proposal {
@@ -214,7 +214,7 @@ impl Report {
         if self.has_changes() {
             let total = |of_proxy: fn(&Proposal) -> u64| size(self.workloads.iter().map(|entry| entry.saving(of_proxy)).fold(0, u64::saturating_add));
             let (bytes, memory) = (total(|p| p.before.bytes.saturating_sub(p.after.bytes)), total(|p| p.estimated_memory_saving_bytes));
-            writeln!(out, "In all, the lists save {bytes} of configuration and about {memory} of Envoy's memory.").ok();
+            writeln!(out, "In all, the lists save up to {bytes} of configuration and about {memory} of Envoy's memory.").ok();
             out += "A list lacks any service that the workload has not called in the observed time.\n";
         }
         if self.auto_reachable_services == Some(false) {
