@@ -11,9 +11,9 @@ use std::{
         Arc, OnceLock,
         mpsc::{self, Receiver, RecvTimeoutError},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 
 /// One evaluation stops after this time, and the next one continues. On a global it first computes each zone's resources, which is not counted.
 const TIME_LIMIT: Duration = Duration::from_secs(3);
