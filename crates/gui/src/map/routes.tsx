@@ -1,3 +1,4 @@
 import type { RouteObject } from "react-router";
+import { page } from "../lazy";
 
-export const routes: RouteObject[] = [];
+export const routes: RouteObject[] = [{ path: "meshes/:mesh/map", lazy: page(() => import("./MapPage"), "MapPage") }];

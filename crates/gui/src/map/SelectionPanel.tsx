@@ -1,0 +1,150 @@
+import { Crosshair } from "lucide-react";
+import { Link, useSearchParams } from "react-router";
+import { count, plural } from "../format";
+import { Badge, Empty, LinkButton, ResourceLink } from "../ui";
+import { CallList, CallState } from "./CallList";
+import { CoveragePanel } from "./Coverage";
+import { serviceLink } from "./links";
+import { type Call, callId, callsOf, type Index, isBusy, type Service } from "./model";
+import { Panel } from "./Panel";
+import { KINDS } from "./ServiceCard";
+import type { Scene } from "./scene";
+import { useSelectionLink } from "./selection";
+import { Charts, Figures } from "./TrafficView";
+import { Why } from "./Why";
+import { WhyForm } from "./WhyForm";
+
+interface Props {
+  mesh: string;
+  index: Index;
+  onClose(): void;
+}
+
+/** Says so if the rates of a service are scaled up from some of its proxies. */
+function Estimate({ service: { name, proxies } }: { service: Service }) {
+  if (!proxies.read || proxies.read >= proxies.online) return null;
+  return <p className="muted">The rates are estimated from {`${count(proxies.read)} of the ${count(proxies.online)} proxies of ${name}.`}</p>;
+}
+
+function ServicePanel({ mesh, index, service, onClose }: Props & { service: Service }) {
+  const link = useSelectionLink();
+  const { id, name, zone, traffic, proxies } = service;
+  const { callers, callees } = callsOf(index, new Set([id]));
+  const [health, page] = [index.health(service), serviceLink(mesh, service)];
+  const list = { index, link: ({ from, to }: Call) => link({ from, to }), empty: "No call is known." };
+  const online = proxies.total > 0 && `${count(proxies.online)} of ${plural(proxies.total, "proxy", "proxies")} online`;
+  const subtitle = [`${KINDS[service.kind].name}${zone && ` in ${zone}`}`, online].filter(Boolean).join(" · ");
+  return (
+    <Panel title={name} subtitle={subtitle} onClose={onClose}>
+      <div className="row">
+        <span className="grow">
+          <Badge tone={health.tone}>{health.text}</Badge>
+        </span>
+        <LinkButton to={link({ node: id, focus: name, focusZone: zone, q: "", zone: "", first: "", last: "", page: "" })}>
+          <Crosshair />
+          Focus
+        </LinkButton>
+        {page && <LinkButton to={page}>Open</LinkButton>}
+      </div>
+      {isBusy(traffic) && <Figures traffic={traffic} />}
+      <Estimate service={service} />
+      {service.remote && <p className="muted">It runs in another zone. The map of the global control plane shows its proxies and its own calls.</p>}
+      {service.members && (
+        <div className="map-section">
+          <h3>Members</h3>
+          <div className="row">
+            {service.members.map((node) => (
+              <Link key={node} to={link({ node })}>
+                {[index.services.get(node)?.name, index.services.get(node)?.zone].filter(Boolean).join(" in ")}
+              </Link>
+            ))}
+          </div>
+        </div>
+      )}
+      {(service.kind !== "gateway" || callers.length > 0) && (
+        <div className="map-section">
+          <h3>Called by</h3>
+          <CallList {...list} calls={callers} end="from" />
+        </div>
+      )}
+      {proxies.total > 0 && (
+        <div className="map-section">
+          <h3>Calls</h3>
+          <CallList {...list} calls={callees} end="to" />
+        </div>
+      )}
+      {traffic && (traffic.http || isBusy(traffic)) && <Charts id={id} traffic={traffic} />}
+      {service.proxy && (
+        <p className="muted">
+          Envoy's own statistics are on the page of a proxy, such as <ResourceLink to={{ type: "Dataplane", mesh, name: service.proxy }} />.
+        </p>
+      )}
+    </Panel>
+  );
+}
+
+function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
+  const link = useSelectionLink();
+  const [from, to] = [index.services.get(call.from), index.services.get(call.to)];
+  if (!from || !to) return null;
+  const [{ traffic, client }, service] = [call, call.service ?? to.name];
+  const end = ({ id, name }: Service) => <Link to={link({ node: id })}>{name}</Link>;
+  const zones = !to.zone ? `From ${from.zone}` : from.zone === to.zone ? `Within ${from.zone}` : `From ${from.zone} to ${to.zone}`;
+  return (
+    <Panel
+      title={
+        <>
+          {end(from)} → {end(to)}
+        </>
+      }
+      subtitle={
+        <span className="row">
+          {zones} <CallState call={call} />
+        </span>
+      }
+      onClose={onClose}
+    >
+      {traffic && <Figures traffic={traffic} />}
+      {call.state === "declared" && <p className="muted">The client lists this outbound, but no call was seen.</p>}
+      {traffic && <Estimate service={from} />}
+      {client ? (
+        <Why mesh={mesh} question={{ client, service, serviceZone: to.zone || undefined }} />
+      ) : (
+        <p className="muted">These calls go to addresses that are not services of the mesh. A MeshPassthrough policy can limit them.</p>
+      )}
+      {traffic && <Charts id={callId(call)} traffic={traffic} />}
+      {client && <Link to={link({ panel: "why", client, service })}>Explain a particular method and path</Link>}
+    </Panel>
+  );
+}
+
+/** The panel that the URL asks for, if any. */
+export function SelectionPanel({ scene, ...props }: Props & { scene: Scene }) {
+  const [params] = useSearchParams();
+  const link = useSelectionLink();
+  const { index, onClose } = props;
+  const [node, from, to, panel] = ["node", "from", "to", "panel"].map((name) => params.get(name));
+  if (panel === "why") return <WhyForm {...props} />;
+  if (panel === "coverage") return <CoveragePanel map={index.map} onClose={onClose} />;
+  if (!node && !(from && to)) return null;
+  const service = node ? index.services.get(node) : undefined;
+  if (service) return <ServicePanel key={service.id} {...props} service={service} />;
+  const call = index.map.edges.find((call) => call.from === from && call.to === to);
+  if (call) return <CallPanel key={callId(call)} {...props} call={call} />;
+  const line = scene.lines.find((line) => line.from === from && line.to === to);
+  const title = (id: string) => scene.cards.find((card) => card.id === id)?.title;
+  return line ? (
+    <Panel key={line.id} title={`${title(line.from)} → ${title(line.to)}`} subtitle={plural(line.calls.length, "call")} onClose={onClose}>
+      <CallList index={index} calls={line.calls} end="both" link={({ from, to }) => link({ from, to })} empty="No call is known." />
+    </Panel>
+  ) : (
+    <Panel title="Not on the map" onClose={onClose}>
+      <Empty
+        title={node ? "This service is gone" : "This call was not seen"}
+        action={<LinkButton to={link({ panel: "why" })}>Explain a call</LinkButton>}
+      >
+        {node ? "It was deleted, or nothing calls it any more." : "The client has restarted, or its statistics have not been read."}
+      </Empty>
+    </Panel>
+  );
+}

@@ -1,0 +1,154 @@
+import { Pencil, Plus } from "lucide-react";
+import { ApiError, type Schemas } from "../api/client";
+import { count, plural } from "../format";
+import { useGet } from "../live/hooks";
+import { createLink, editLink } from "../policies/links";
+import { useCan } from "../session/permissions";
+import { CopyButton, Facts, LinkButton, Loaded, Notice, ResourceLink, type Tone } from "../ui";
+
+type Policy = Schemas["ResourceId"];
+
+export interface Question {
+  client: string;
+  service: string;
+  serviceZone?: string;
+  port?: number;
+  method?: string;
+  path?: string;
+}
+
+export const VERDICTS: Record<Schemas["Verdict"], { tone: Tone; text: string }> = {
+  allowed: { tone: "ok", text: "Allowed" },
+  denied: { tone: "bad", text: "Denied" },
+  depends: { tone: "warn", text: "Depends" },
+  unreachable: { tone: "warn", text: "Unreachable" },
+  unknown: { tone: "neutral", text: "Unknown" },
+};
+
+const distinct = (policies: readonly Policy[]) => [...new Map(policies.map((policy) => [`${policy.type}/${policy.name}`, policy])).values()];
+
+function PolicyList({ mesh, title, policies }: { mesh: string; title: string; policies: readonly Policy[] }) {
+  const can = useCan(mesh);
+  if (!policies.length) return null;
+  return (
+    <div className="map-section">
+      <h3>{title}</h3>
+      <ul className="map-policies">
+        {distinct(policies).map((policy) => (
+          <li key={`${policy.type}/${policy.name}`}>
+            <span className="grow">
+              <ResourceLink to={policy} />
+              <span className="muted">{policy.type}</span>
+            </span>
+            {can.type("update", policy.type) && (
+              <LinkButton to={editLink(policy)} aria-label={`Edit ${policy.name}`}>
+                <Pencil />
+                Edit
+              </LinkButton>
+            )}
+          </li>
+        ))}
+      </ul>
+    </div>
+  );
+}
+
+function Permission({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Schemas["CallPath"] }) {
+  const can = useCan(mesh);
+  const { tone, text } = VERDICTS[call.verdict];
+  const others = call.permissions.filter(({ reason }) => reason !== call.reason);
+  const lacksPermission = call.permissions.some(({ verdict, policy }) => verdict === "denied" && !policy);
+  const identities = why.identities.filter((name) => name.startsWith("spiffe://"));
+  const candidates = call.permissions.flatMap(({ candidates }) => candidates ?? []);
+  return (
+    <>
+      <Notice tone={tone} title={text}>
+        {call.reason}
+        {others.map(({ reason, proxies }) => (
+          <div key={`${reason} ${proxies}`}>
+            {proxies.length > 0 && `${proxies.length > 3 ? plural(proxies.length, "proxy", "proxies") : proxies.join(", ")}: `}
+            {reason}
+          </div>
+        ))}
+      </Notice>
+      <PolicyList mesh={mesh} title="Decided by" policies={call.permissions.flatMap(({ policy }) => policy ?? [])} />
+      <PolicyList mesh={mesh} title="Permissions of the service" policies={candidates} />
+      {lacksPermission && identities.length > 0 && (
+        <div className="map-section">
+          <h3>Identity to allow</h3>
+          {identities.map((identity) => (
+            <div key={identity} className="row">
+              <code className="grow map-identity">{identity}</code>
+              <CopyButton text={identity} />
+            </div>
+          ))}
+          {!candidates.length && can.type("create", "MeshTrafficPermission") && (
+            <LinkButton to={createLink("MeshTrafficPermission", mesh)}>
+              <Plus />
+              Create a MeshTrafficPermission
+            </LinkButton>
+          )}
+        </div>
+      )}
+    </>
+  );
+}
+
+function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Schemas["CallPath"] }) {
+  const { route, backends } = call;
+  const endpoints = backends.flatMap((backend) => backend.endpoints);
+  const total = backends.reduce((sum, backend) => sum + backend.totalEndpoints, 0);
+  const limit = (duration?: string | null) => (duration === "0s" ? "None" : duration);
+  const endpoint = ({ address, proxy, zone }: Schemas["CallEndpoint"]) => (
+    <div key={`${address} ${zone}`}>
+      <code>{address}</code>{" "}
+      <span className="muted">{[proxy?.type === "Dataplane" ? proxy.name : proxy?.type, zone].filter(Boolean).join(", ")}</span>
+    </div>
+  );
+  const shown = [...new Map(endpoints.slice(0, 5).map((one) => [one.address, one])).values()];
+  return (
+    <details className="map-details">
+      <summary>Route, timeouts and endpoints</summary>
+      <div className="stack">
+        <Facts
+          items={[
+            ["Client", `${why.client} in ${why.zone}`],
+            ["Destination", call.destination],
+            ["Listener", call.listener && <code key="listener">{call.listener}</code>],
+            ["Route", route && (route.policy ? <ResourceLink key="route" to={route.policy} /> : route.matches ? "The default route" : "TCP")],
+            ["Timeout", limit(route?.timeout)],
+            ["Idle timeout", limit(route?.idleTimeout)],
+            ["Retries", route && `${route.retries}${route.retryOn ? ` on ${route.retryOn.replaceAll(",", ", ")}` : ""}`],
+            ["Endpoints", total > 0 && [...shown.map(endpoint), total > 5 && `and ${count(total - 5)} more`]],
+          ]}
+        />
+        <PolicyList mesh={mesh} title="Policies of the client" policies={call.policies} />
+      </div>
+    </details>
+  );
+}
+
+/** The control plane's explanation of a call. It follows changes of policies. */
+export function Why({ mesh, question }: { mesh: string; question: Question }) {
+  const result = useGet("/meshes/{mesh}/_why", { path: { mesh }, query: question }, { watch: ["policies", "Mesh"], mesh });
+  if (result.error instanceof ApiError && [400, 404, 409].includes(result.error.status)) {
+    return (
+      <Notice tone="warn" title="The call cannot be explained">
+        {result.error.message}
+      </Notice>
+    );
+  }
+  return (
+    <Loaded query={result}>
+      {(why) =>
+        [...new Map(why.calls.map((call) => [call.destination, call])).values()].map((call, _, all) => (
+          <div key={call.destination} className="stack">
+            {all.length > 1 && <h3>{call.destination}</h3>}
+            <Permission mesh={mesh} why={why} call={call} />
+            <Path mesh={mesh} why={why} call={call} />
+          </div>
+        ))
+      }
+    </Loaded>
+  );
+}

@@ -1,0 +1,149 @@
+import { describe, expect, test } from "vitest";
+import { historyOf, record } from "./history";
+import { CARD, type Layout, layOut } from "./layout";
+import { type Call, callHealth, indexOf, type Service, type ServiceMap, type Traffic } from "./model";
+import { type Scene, sceneOf } from "./scene";
+import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
+
+const ALL: Filters = { search: "", zone: "", problems: false };
+
+const http = (requests: number, errors = 0, forbidden = 0): Traffic => ({
+  http: { requests, errors, forbidden, clientErrors: forbidden },
+  ...{ connections: 0, failedConnections: 0, openConnections: 1, sentBytes: 0, receivedBytes: 0 },
+});
+const service = (name: string, zone = "east", rest: Partial<Service> = {}): Service => ({
+  ...{ id: name, name, zone, kind: "service", remote: false, proxies: { total: 1, online: 1, read: 1 } },
+  ...rest,
+});
+const call = (from: string, to: string, rest: Partial<Call> = {}): Call => ({
+  from,
+  to,
+  state: "active",
+  declared: false,
+  traffic: http(10),
+  ...rest,
+});
+const mapOf = (nodes: Service[], edges: Call[], time = 0): ServiceMap => ({ nodes, edges, time, statistics: "live", omittedEdges: 0, zones: [] });
+
+function draw(map: ServiceMap, filters: Partial<Filters> = {}): Scene {
+  const index = indexOf(map);
+  return sceneOf(index, scopeOf(index, { ...ALL, ...filters }));
+}
+
+const titles = (scene: Scene) => scene.cards.map((card) => card.title).sort();
+
+function overlaps({ cards }: Layout): boolean {
+  const all = [...cards.values()];
+  return all.some((a, i) => all.slice(0, i).some((b) => Math.abs(a.x - b.x) < CARD.width && Math.abs(a.y - b.y) < CARD.height));
+}
+
+const SHOP = mapOf(
+  [
+    service("web"),
+    service("api"),
+    service("cron"),
+    service("any-db", "", { kind: "multiZone", members: ["db"] }),
+    service("db", "west"),
+    service("lone"),
+  ],
+  [call("web", "api"), call("api", "any-db", { traffic: http(10, 2) }), call("cron", "api", { verdict: "denied" }), call("api", "api")],
+);
+
+function large(name: (i: number) => string): ServiceMap {
+  const nodes = Array.from({ length: 1000 }, (_, i) => service(name(i), i % 2 ? "east" : "west"));
+  const edges = nodes.flatMap(({ id }, i) => [1, 37, 411].map((step) => call(id, name((i + step) % 1000))));
+  return mapOf(nodes, edges);
+}
+
+test("a call's health says why it fails", () => {
+  const health = (rest: Partial<Call>) => Object.values(callHealth(call("a", "b", rest))).join(" ");
+  expect(health({ traffic: http(1000, 5) })).toBe("ok healthy");
+  expect(health({ traffic: http(100, 2) })).toBe("warn 2.0% errors");
+  expect(health({ traffic: http(10, 0, 10), verdict: "unknown" })).toBe("bad 100% forbidden");
+  expect(health({ traffic: { ...http(0), http: null, connections: 4, failedConnections: 1 } })).toBe("bad 25% errors");
+  expect(health({ verdict: "denied" })).toBe("bad denied");
+  expect(health({ verdict: "denied", state: "declared" })).toBe("neutral denied");
+});
+
+describe("filters", () => {
+  test("a focus passes through a multi-zone service in both directions", () => {
+    expect(titles(draw(SHOP, { focus: { name: "db", zone: "", depth: 1 } }))).toEqual(["any-db", "api", "db"]);
+    expect(titles(draw(SHOP, { focus: { name: "web", zone: "", depth: 1 } }))).toEqual(["api", "web"]);
+    expect(titles(draw(SHOP, { focus: { name: "web", zone: "", depth: 2 } }))).toEqual(["any-db", "api", "db", "web"]);
+  });
+  test("a search keeps the neighbours as context", () => {
+    expect(draw(SHOP, { search: "CRO" }).cards.map((card) => [card.title, card.isContext])).toEqual([
+      ["api", true],
+      ["cron", false],
+    ]);
+  });
+  test("problems are the denied and the failing calls", () => {
+    expect(draw(SHOP, { problems: true }).lines.map((line) => line.id)).toEqual(["api>any-db", "cron>api"]);
+  });
+});
+
+describe("a large map", { timeout: 120_000 }, () => {
+  const schemes: Record<string, (i: number) => string> = {
+    numbered: (i) => `svc-${String(i).padStart(4, "0")}`,
+    "by team": (i) => `${["billing", "search", "shop"][i % 3]}-${["api", "worker"][(i >> 2) % 2]}-${i}`,
+    "with one large team": (i) => (i < 900 ? `a-${i}` : `t${i}-x`),
+    "without separators": (i) => ((i * 7919) % 100_003).toString(36),
+  };
+  test.each(Object.entries(schemes))("with names %s leads to every service through a few groups", (_, name) => {
+    const map = large(name);
+    const open = (filters: Partial<Filters>, depth: number): string[] => {
+      const { cards } = draw(map, filters);
+      expect(cards.length).toBeLessThanOrEqual(MAX_CARDS);
+      expect(depth).toBeLessThanOrEqual(3);
+      return cards
+        .filter((card) => !card.isContext)
+        .flatMap(({ id, zone, services, isGroup }) => {
+          const keys = services.map(sortKey);
+          return isGroup ? open({ zone, range: [keys[0] ?? "", keys.at(-1) ?? ""] }, depth + 1) : [id];
+        });
+    };
+    expect(open({}, 0).sort()).toEqual(map.nodes.map((node) => node.id).sort());
+  });
+  test("keeps the service in focus out of the groups of its many callers", () => {
+    const { nodes } = large((i) => `team${i % 5}-${i}`);
+    const map = mapOf(
+      [...nodes, service("auth")],
+      nodes.map(({ id }) => call(id, "auth")),
+    );
+    const scene = draw(map, { focus: { name: "auth", zone: "", depth: 1 } });
+    expect([...new Set(titles(scene))]).toEqual(["auth", "team0-*", "team1-*", "team2-*", "team3-*", "team4-*"]);
+    expect(scene.lines.map((line) => line.traffic?.http?.requests)).toEqual(Array(10).fill(1000));
+  });
+});
+
+describe("the layout", { timeout: 120_000 }, () => {
+  test("does not depend on the numbers or on the order of the answer", () => {
+    const changed = mapOf(
+      SHOP.nodes.toReversed(),
+      SHOP.edges.toReversed().map((edge) => ({ ...edge, state: "idle", verdict: "allowed", traffic: http(0) })),
+    );
+    expect(layOut(draw(changed))).toEqual(layOut(draw(SHOP)));
+  });
+  test("keeps cards apart and inside their zones, in layers and in a grid", () => {
+    for (const [scene, hasLayers] of [
+      [draw(SHOP), true],
+      [draw(large((i) => `svc-${(i * 7919) % 1000}`)), false],
+    ] as const) {
+      const layout = layOut(scene);
+      expect([!!layout.routes, layout.cards.size, overlaps(layout)]).toEqual([hasLayers, scene.cards.length, false]);
+      for (const { id, zone } of scene.cards.filter((card) => card.zone)) {
+        const [card, box] = [layout.cards.get(id), layout.zones.get(zone)];
+        const margins =
+          card && box ? [card.x - box.x, card.y - box.y, box.x + box.width - card.x - CARD.width, box.y + box.height - card.y - CARD.height] : [-1];
+        expect(Math.min(...margins), id).toBeGreaterThan(0);
+      }
+    }
+  });
+});
+
+test("the history skips repeated answers, shows a pause as a gap, and forgets another mesh", () => {
+  for (const time of [1000, 1000, 6000, 90_000]) record("a", mapOf([], [call("x", "y", { traffic: http(time) })], time));
+  expect(historyOf("x>y").values.map((traffic) => traffic?.http?.requests)).toEqual([1000, 6000, undefined, 90_000]);
+  record("b", mapOf([], [], 95_000));
+  expect(historyOf("x>y").values).toEqual([undefined]);
+});
