@@ -21,12 +21,13 @@ use tokio::{net::TcpListener, task::JoinSet, time::sleep};
 use traffic::Application;
 
 /// The API is closed to other machines. Slow heartbeats keep an idle shop cheap, and let a busy machine keep its leaders.
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 6] = [
     ("IKADA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
     ("IKADA_RAFT_PROFILE", "custom"),
-    ("IKADA_RAFT_HEARTBEAT", "500ms"),
-    ("IKADA_RAFT_ELECTION_MIN", "2500ms"),
-    ("IKADA_RAFT_ELECTION_MAX", "4s"),
+    ("IKADA_RAFT_HEARTBEAT", "2s"),
+    ("IKADA_RAFT_ELECTION_MIN", "8s"),
+    ("IKADA_RAFT_ELECTION_MAX", "12s"),
+    ("IKADA_RAFT_PROPOSAL_DEADLINE", "25s"),
 ];
 
 /// The running shop. Dropping it stops all its processes.
