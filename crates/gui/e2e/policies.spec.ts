@@ -58,7 +58,7 @@ test("a new policy is completed, checked, guarded, saved and deleted", async ({ 
   await expect(page.getByRole("button", { name: "Review impact" })).toBeDisabled();
   await page.keyboard.press("Enter");
   await page.keyboard.type("back");
-  await expect(page.getByRole("option")).toHaveText(["backOff", "rateLimitedBackOff"]);
+  await expect(page.getByRole("listbox").getByRole("option")).toHaveText(["backOff", "rateLimitedBackOff"]);
   await gui.check("editor-completion");
   await page.getByRole("option", { name: "backOff", exact: true }).click();
   await page.getByRole("option", { name: "baseInterval" }).click();

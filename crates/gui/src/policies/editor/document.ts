@@ -40,16 +40,21 @@ export interface Parsed {
   problems: Problem[];
 }
 
+/** Replaces the parser's most common errors, which it words in the terms of YAML's specification. */
+const PLAIN_ERRORS: Record<string, string> = {
+  "Implicit map keys need to be followed by map values": "The name of a field needs a colon after it.",
+  MULTILINE_IMPLICIT_KEY: "The name of a field needs a colon and a space after it, and the same indentation as the fields beside it.",
+  BLOCK_AS_IMPLICIT_KEY: "A value cannot have fields. Check the indentation of the next line, or quote a value that contains a colon.",
+  DUPLICATE_KEY: "This field appears twice.",
+  MULTIPLE_DOCS: "The editor takes one resource. Apply several with ikadactl apply --atomic.",
+};
+
 export function parse(text: string): Parsed {
   const document = parseDocument(text, { prettyErrors: false, logLevel: "error" });
   const mistake = (message: string, from = 0, to = from): Parsed => ({ document, problems: [{ from, to, severity: "error", message }] });
   // Later errors usually follow from the first.
   const [error] = document.errors;
-  if (error) {
-    const message =
-      error.code === "MULTIPLE_DOCS" ? "The editor takes one resource. Apply several with ikadactl apply --atomic." : `${error.message}.`;
-    return mistake(message, ...error.pos);
-  }
+  if (error) return mistake(PLAIN_ERRORS[error.message] ?? PLAIN_ERRORS[error.code] ?? `${error.message}.`, ...error.pos);
   try {
     const resource: unknown = JSON.parse(JSON.stringify(document.toJS() ?? null));
     return isFields(resource) ? { document, resource, problems: [] } : mistake("A resource is a mapping with a type and a name.");
