@@ -39,7 +39,7 @@ impl Transport {
     /// The address cannot be resolved, the bundle cannot be used.
     pub async fn new(nodes: &str, ca: Option<&str>) -> Result<Transport> {
         let mut addresses: Vec<SocketAddr> = Vec::new();
-        for node in nodes.split(',') {
+        for node in nodes.split(',').map(str::trim) {
             addresses.extend(tokio::net::lookup_host(node).await.with_context(|| format!("cannot resolve {node}"))?);
         }
         if addresses.is_empty() {
