@@ -10,7 +10,7 @@ use ikada_loadgen::scenario::Step;
 use std::{fs, path::Path, process::Command, time::Duration};
 
 /// The mesh is small, because a program is about 50 times slower under valgrind.
-pub const SIZE: Size = Size { sidecars: 120, services: 60 };
+pub const SIZE: Size = Size { sidecars: 60, services: 60 };
 const OUTPUT: &str = "callgrind.out";
 
 pub fn is_available() -> bool {
@@ -38,7 +38,9 @@ impl Counter {
 
 /// The instructions of each step, by its name.
 pub async fn measure(program: &Program, dir: &Path) -> Result<Vec<(&'static str, f64)>> {
-    let wrapper = ["valgrind", "--tool=callgrind", "--fair-sched=yes", &format!("--callgrind-out-file={OUTPUT}")].map(str::to_owned).to_vec();
+    // Under valgrind, registrations would miss the usual deadline, and their retries would be counted.
+    let wrapper = format!("env IKADA_RAFT_PROPOSAL_DEADLINE=2m valgrind --tool=callgrind --fair-sched=yes --callgrind-out-file={OUTPUT}");
+    let wrapper = wrapper.split(' ').map(str::to_owned).collect();
     let bed = Bed::start(&Program { wrapper, ..program.clone() }, dir, &mesh(SIZE.services, SIZE.sidecars)?).await?;
     let (mut counter, mut counts) = (Counter::default(), Vec::new());
     counter.take(&bed).await?;
