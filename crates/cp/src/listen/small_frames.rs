@@ -3,6 +3,8 @@
 //! h2's read buffer has 8 KiB. It grows when a larger frame arrives and never shrinks, and every Envoy sends such frames in its first request.
 //! HTTP/2 has no setting for frames below 16 KiB. The boundaries of DATA frames have no meaning, and flow control counts only their payload, so
 //! h2 sees the same request. Every other frame passes unchanged, and h2 still does all the validation.
+//!
+//! h2's queue of received frames never shrinks either, so the connection lets the streams read after every few frames.
 
 use std::{
     io::{self, IoSlice},
@@ -22,6 +24,8 @@ const PADDED: u8 = 0x8;
 const MAX_PART: usize = (8 << 10) - HEADER;
 /// The largest payload that the server allows. A larger frame must reach h2 as it is, to be rejected.
 const MAX_FRAME: usize = 16 << 10;
+/// How many DATA frames h2 gets in a row before other tasks run.
+const FRAMES_PER_TURN: u8 = 6;
 
 /// The server's side of an HTTP/2 connection.
 pub struct SmallFrames<I> {
@@ -30,6 +34,8 @@ pub struct SmallFrames<I> {
     header: [u8; HEADER],
     /// The bytes of that frame's payload that belong to later parts.
     later: usize,
+    /// The DATA frames that were passed on since the connection last waited.
+    in_this_turn: u8,
     state: State,
 }
 
@@ -45,7 +51,7 @@ enum State {
 impl<I> SmallFrames<I> {
     /// `io` must be at the start of the connection.
     pub fn new(io: I) -> Self {
-        SmallFrames { io, header: [0; HEADER], later: 0, state: State::Copy(PREFACE) }
+        SmallFrames { io, header: [0; HEADER], later: 0, in_this_turn: 0, state: State::Copy(PREFACE) }
     }
 
     /// Takes the next part off the current frame. The parts have about the same size, and only the last one ends the stream.
@@ -54,6 +60,7 @@ impl<I> SmallFrames<I> {
         let can_split = kind == DATA && flags & PADDED == 0 && self.later <= MAX_FRAME;
         let payload = if can_split { self.later.div_ceil(self.later.div_ceil(MAX_PART).max(1)) } else { self.later };
         self.later -= payload;
+        self.in_this_turn += u8::from(kind == DATA);
         let [.., high, middle, low] = payload.to_be_bytes();
         let mut header = self.header;
         header[..5].copy_from_slice(&[high, middle, low, kind, if self.later > 0 { flags & !END_STREAM } else { flags }]);
@@ -64,33 +71,47 @@ impl<I> SmallFrames<I> {
 impl<I: AsyncRead + Unpin> AsyncRead for SmallFrames<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        let read = this.read_some(cx, buf);
+        if read.is_pending() {
+            this.in_this_turn = 0;
+        }
+        read
+    }
+}
+
+impl<I: AsyncRead + Unpin> SmallFrames<I> {
+    fn read_some(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
-            match &mut this.state {
+            match &mut self.state {
                 State::ReadHeader(HEADER) => {
-                    let [high, middle, low, ..] = this.header;
-                    this.later = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-                    this.state = this.next_part();
+                    let [high, middle, low, ..] = self.header;
+                    self.later = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
+                    self.state = self.next_part();
                 }
                 State::ReadHeader(read) => {
-                    let mut rest = ReadBuf::new(&mut this.header[*read..]);
-                    ready!(Pin::new(&mut this.io).poll_read(cx, &mut rest))?;
+                    let mut rest = ReadBuf::new(&mut self.header[*read..]);
+                    ready!(Pin::new(&mut self.io).poll_read(cx, &mut rest))?;
                     if rest.filled().is_empty() {
                         return Poll::Ready(if *read == 0 { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) });
                     }
                     *read += rest.filled().len();
                 }
-                State::WriteHeader { written: HEADER, payload, .. } => this.state = State::Copy(*payload),
+                State::WriteHeader { written: HEADER, payload, .. } => self.state = State::Copy(*payload),
                 State::WriteHeader { header, written, .. } => {
                     let count = buf.remaining().min(HEADER - *written);
                     buf.put_slice(&header[*written..][..count]);
                     *written += count;
                     return Poll::Ready(Ok(()));
                 }
-                State::Copy(0) => this.state = if this.later > 0 { this.next_part() } else { State::ReadHeader(0) },
+                State::Copy(0) if self.in_this_turn >= FRAMES_PER_TURN => {
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                State::Copy(0) => self.state = if self.later > 0 { self.next_part() } else { State::ReadHeader(0) },
                 State::Copy(left) => {
                     let most = buf.remaining().min(*left);
                     let mut part = ReadBuf::new(buf.initialize_unfilled_to(most));
-                    ready!(Pin::new(&mut this.io).poll_read(cx, &mut part))?;
+                    ready!(Pin::new(&mut self.io).poll_read(cx, &mut part))?;
                     let count = part.filled().len();
                     buf.advance(count);
                     *left -= count;
@@ -181,6 +202,21 @@ mod tests {
                 assert!(parts.iter().all(|part| part.kind == DATA && part.payload.len() <= MAX_PART));
                 assert_eq!(parts.into_iter().flat_map(|part| part.payload).collect::<Vec<_>>(), data.payload);
             }
+        }
+    }
+
+    #[test]
+    fn a_burst_of_frames_is_passed_on_in_turns() {
+        let frames = vec![frame(DATA, 0, 100); 2 * usize::from(FRAMES_PER_TURN) + 1];
+        let bytes = encode(&frames);
+        let (mut server, mut cx) = (SmallFrames::new(&bytes[..]), Context::from_waker(std::task::Waker::noop()));
+        let mut room = vec![0; 2 * bytes.len()];
+        let mut read = ReadBuf::new(&mut room);
+        for turn in 1..=2 {
+            while Pin::new(&mut server).poll_read(&mut cx, &mut read).is_ready() {
+                assert!(read.filled().len() < bytes.len());
+            }
+            assert_eq!(decode(read.filled()), frames[..turn * usize::from(FRAMES_PER_TURN)]);
         }
     }
 
