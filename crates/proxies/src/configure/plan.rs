@@ -131,8 +131,10 @@ impl Plan {
         }
     }
 
-    fn wake(&mut self, ids: Vec<ProxyId>, what: impl Fn(&ProxyId) -> Changed) {
+    fn wake(&mut self, mut ids: Vec<ProxyId>, what: impl Fn(&ProxyId) -> Changed) {
         let turn = if ids.len() > LARGE { Priority::Many } else { Priority::Few };
+        // The instances of a workload have similar names and share most resources. One after the other, they find those in the CPU's cache.
+        ids.sort_unstable();
         for id in ids {
             let what = what(&id);
             self.queue.add(id, turn, what);
