@@ -17,7 +17,10 @@ const navigation = (page: Page) => page.getByRole("navigation", { name: "Main" }
 const heading = (page: Page) => page.getByRole("heading", { level: 1 });
 
 async function expectAccessible(page: Page) {
-  const { violations } = await new AxeBuilder({ page }).analyze();
+  const { violations } = await new AxeBuilder({ page })
+    .setLegacyMode()
+    .options({ resultTypes: ["violations"] })
+    .analyze();
   expect(violations.filter(({ impact }) => impact === "serious" || impact === "critical")).toEqual([]);
 }
 
@@ -26,7 +29,7 @@ let errors: string[];
 test.beforeEach(async ({ page }) => {
   errors = [];
   page.on("pageerror", (error) => errors.push(error.message));
-  page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+  page.on("console", (message) => message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`));
   // The provider's login form asks for a web font.
   await page.route(
     ({ hostname }) => hostname !== "127.0.0.1",
@@ -146,7 +149,11 @@ test.describe("a reverse proxy that the settings do not mention", () => {
     await write(retry("written-later"));
     await expect(page.getByRole("listitem").filter({ hasText: "written-later" })).toContainText(HOSTILE);
 
-    await write({ type: "Dataplane", mesh: "default", name: "web-1", labels: { note: HOSTILE }, networking });
+    // The API rejects such a label, so the test adds it to the response.
+    await page.route("**/dataplanes/web-1/_overview", async (route) => {
+      const proxy = await (await route.fetch()).json();
+      await route.fulfill({ json: { ...proxy, labels: { ...proxy.labels, note: HOSTILE } } });
+    });
     await page.goto(`${url}/gui/meshes/default/data-planes/web-1`);
     await expect(page.getByText(HOSTILE).first()).toBeVisible();
     await expect(page).toHaveTitle(/^web-1/);

@@ -5,6 +5,7 @@ import { kindByPath, type ResourceRef, resourcePath } from "../api/kinds";
 import { config } from "../config";
 import { listLink, meshLink, resourceLink } from "../links";
 import { useJson } from "../live/hooks";
+import { useCan } from "../session/permissions";
 import { NotFound } from "../shell/Problems";
 import { Badge, Card, Empty, Facts, Labels, LinkButton, Loaded, Notice, Page, Pager, ResourceLink, Table, Tabs, Time } from "../ui";
 import { YamlText } from "../ui/CodeView";
@@ -51,6 +52,7 @@ function Overview({ policy, effect }: { policy: Policy; effect?: Schemas["Effect
   const { type, mesh, name, labels, ...content } = editable(policy);
   const lines = (all: string[]) => all.length > 0 && all.map((line) => <div key={line}>{line}</div>);
   const foreign = foreignReason(policy);
+  const mayInspect = useCan(policy.mesh).action("INSPECT");
   return (
     <>
       {effect && <EffectNotice effect={effect} />}
@@ -74,7 +76,7 @@ function Overview({ policy, effect }: { policy: Policy; effect?: Schemas["Effect
               ]}
             />
           </Card>
-          <AffectedProxies policy={policy} />
+          {mayInspect && <AffectedProxies policy={policy} />}
         </div>
         <Card flush title="Configuration">
           <YamlText label="Configuration" text={toYaml(content.spec ?? content)} />
@@ -88,7 +90,8 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
   const { type, mesh, name } = resource;
   const query = useJson<Policy>(resourcePath(resource), undefined, { watch: [type], mesh });
   const policy = query.error ? undefined : query.data;
-  const effect = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, { watch: EFFECT_SOURCES, mesh, enabled: !!policy }).data;
+  const enabled = useCan(mesh).action("INSPECT") && !!policy;
+  const effect = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, { watch: EFFECT_SOURCES, mesh, enabled }).data;
   const { ready, whyNot } = useAccess(mesh);
   const here = resourceLink(resource);
   return (
