@@ -123,7 +123,7 @@ async fn measure(cp: &ControlPlane, dir: &Path, name: &str, services: usize, con
     let (file, readiness) = (dir.join("dataplane.json"), free_port()?);
     fs::write(&file, dataplane(name)?.to_string())?;
     let mut command = Command::new(program("ikada-dp")?);
-    command.args(["run", "--skip-verify", "--dns-enabled=false", "--drain-time=0s", "--envoy-log-level=warning"]);
+    command.args(["run", "--skip-verify", "--dns-enabled=false", "--drain-time=0s", "--envoy-hang-timeout=0s", "--envoy-log-level=warning"]);
     command.arg(format!("--cp-address=https://localhost:{}", cp.dp_port)).arg(format!("--concurrency={concurrency}"));
     command.arg("--dataplane-file").arg(&file).arg("--binary-path").arg(find_envoy()?).arg("--work-dir").arg(dir.join(name));
     command.env("KUMA_DATAPLANE_RUNTIME_TOKEN", cp.api.dataplane_token("default", name).await?).env("KUMA_READINESS_PORT", readiness.to_string());
