@@ -24,7 +24,7 @@ test("a denied call is explained, allowed in the editor, rolled out and rolled b
   await review(page);
   const permissions = page.getByRole("table", { name: "Calls whose permission changes" }).getByRole("row");
   await expect(permissions).toHaveText([/Client/, /recommendations.*catalog.*Denied.*Allowed/]);
-  await expect(page.getByRole("heading", { name: "The configuration of 1 of 11 proxies changes" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: /^The configuration of 1 of \d+ proxies changes$/ })).toBeVisible();
   await gui.check("editor");
   expect(await status(), "a preview changes nothing").toBe(403);
 

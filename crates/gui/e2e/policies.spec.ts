@@ -23,6 +23,10 @@ test("the policies say what they affect, and which have no effect", async ({ pag
   await expect(page.getByRole("table", { name: "Policies without effect" })).toContainText("no Dataplane has the labels app=search");
   await gui.check("policies");
 
+  await kinds.getByRole("link", { name: "MeshTrace" }).click();
+  await expect(page.getByText("This mesh has no MeshTrace")).toBeVisible();
+  await gui.check("policy-list-empty");
+
   await kinds.getByRole("link", { name: "MeshTimeout" }).click();
   await expect(page.getByRole("row", { name: /^payments/ })).toContainText(/Dataplane app=checkout.*To MeshService payments.*In effect/);
   await gui.check("policy-list");

@@ -36,19 +36,18 @@ export type Row = { sign: " " | "+" | "-"; text: string } | { sign: "gap"; count
 export function diffRows(before: string, after: string, context: number): Row[] {
   const old = linesOf(before);
   const marked = (sign: " " | "+" | "-", lines: string[]): Row[] => lines.map((text) => ({ sign, text }));
-  const unchanged = (from: number, to: number): Row[] => {
-    const [head, tail] = [from === 0 ? 0 : context, to === old.length ? 0 : context];
+  const unchanged = (from: number, to: number, head: number, tail: number): Row[] => {
     const count = to - from - head - tail;
     if (count <= 2 || context === Infinity) return marked(" ", old.slice(from, to));
     return [...marked(" ", old.slice(from, from + head)), { sign: "gap", count }, ...marked(" ", old.slice(to - tail, to))];
   };
   const all = edits(old, linesOf(after));
   const changed = ({ start, end, lines }: Edit, index: number) => [
-    ...unchanged(all[index - 1]?.end ?? 0, start),
+    ...unchanged(all[index - 1]?.end ?? 0, start, index ? context : 0, context),
     ...marked("-", old.slice(start, end)),
     ...marked("+", lines),
   ];
-  return [...all.flatMap(changed), ...unchanged(all.at(-1)?.end ?? 0, old.length)];
+  return [...all.flatMap(changed), ...unchanged(all.at(-1)?.end ?? 0, old.length, all.length ? context : 0, 0)];
 }
 
 export const CONFLICT = /^(<{7} your text|={7}|>{7} saved meanwhile)$/m;

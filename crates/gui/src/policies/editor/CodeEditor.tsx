@@ -38,6 +38,15 @@ const theme = EditorView.theme({
   ".cm-button, .cm-textfield": { border: "1px solid var(--border-strong)", background: "var(--surface)", fontSize: "inherit" },
 });
 
+/** If the browser replaces a selection itself, it keeps the colour with a style attribute, which the Content-Security-Policy forbids. */
+const typeOverSelection = EditorView.domEventHandlers({
+  beforeinput({ inputType, data }, view) {
+    if (inputType !== "insertText" || data === null || view.state.selection.main.empty || view.state.readOnly) return false;
+    view.dispatch(view.state.replaceSelection(data), { userEvent: "input.type", scrollIntoView: true });
+    return true;
+  },
+});
+
 export interface EditorHandle {
   /** Replaces the text in a way that the user can undo. */
   replace(text: string): void;
@@ -74,7 +83,7 @@ export function CodeEditor({ ref, initial, schema, problems, isReadOnly, onChang
       EditorView.updateListener.of((update) => update.docChanged && changed(update.state.doc.toString())),
       EditorState.readOnly.of(isReadOnly),
       [lineNumbers(), lintGutter(), highlightActiveLine(), highlightSpecialChars(), bracketMatching(), history(), search({ top: true })],
-      [yaml(), syntaxHighlighting(colours), theme],
+      [yaml(), syntaxHighlighting(colours), theme, typeOverSelection],
       [autocompletion({ override: [completions(schema)], icons: false }), hoverHelp(schema)],
       keymap.of([...keys, ...defaultKeymap, ...historyKeymap, ...searchKeymap, ...lintKeymap]),
     ];

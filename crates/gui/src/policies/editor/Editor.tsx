@@ -104,7 +104,8 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
       {!isDirty && <Introduction schema={schema} isReadOnly={isReadOnly} />}
     </>
   );
-  const conflict = hasConflict && (
+  // The change may be this page's own write, which the stream reports before its response arrives.
+  const conflict = hasConflict && !write.isPending && !write.isSuccess && (
     <>
       <div role="alert">
         <Notice tone="warn" title="Somebody else has changed this resource">
@@ -161,7 +162,8 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
             <Button
               variant="primary"
               disabled={showsImpact ? !maySave : !change || isRejected}
-              onClick={showsImpact ? () => change && write.mutate({ change, message }) : review}
+              // The second click of a double click must not save.
+              onClick={showsImpact ? ({ detail }) => detail < 2 && change && write.mutate({ change, message }) : review}
             >
               {showsImpact ? "Save" : "Review impact"}
             </Button>

@@ -134,6 +134,12 @@ test("a merge loses no new line of either side, and a diff has both texts", () =
   }
 });
 
+test("a diff shows the lines around a change at either end", () => {
+  const signs = (before: string, after: string) => diffRows([...before].join("\n"), [...after].join("\n"), 1).map(({ sign }) => sign);
+  expect(signs("abcdef", "abcdefg")).toEqual(["gap", " ", "+"]);
+  expect(signs("abcdef", "zabcdef")).toEqual(["+", " ", "gap"]);
+});
+
 test("a rollout is complete only when every zone has reported", () => {
   const title = (state: "applied" | "unreachable" | "unsupported") =>
     progressOf({ acknowledged: 2, pending: 0, proxies: [], zones: [{ name: "west", state, acknowledged: 0, pending: 0 }] }).title;
