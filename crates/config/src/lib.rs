@@ -385,7 +385,7 @@ impl Config {
             idle_timeout: v.duration("metrics.dataplane.idleTimeout")?,
             cleanup_age: v.duration("runtime.universal.dataplaneCleanupAge")?,
         };
-        let mut config = Config {
+        let config = Config {
             data_dir: v.text("raft.dataDir").into(),
             raft: replication::replication(&v)?,
             mode,
@@ -396,7 +396,7 @@ impl Config {
             tls_names: tls_names(&v)?,
             api,
             dp,
-            mads: None,
+            mads: Mads::read(&mut v, mode)?,
             diagnostics,
             diagnostics_tls: DiagnosticsTls::read(&mut v)?,
             debug: networks::DebugEndpoints::read(&v)?,
@@ -435,7 +435,6 @@ impl Config {
             disable_origin_label_validation: v.flag("multizone.zone.disableOriginLabelValidation"),
             settings: v.tree(),
         };
-        config.mads = Mads::read(&mut v, &config)?;
         Ok((config, v.warnings))
     }
 

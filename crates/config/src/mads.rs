@@ -4,7 +4,7 @@ use crate::{Config, TlsFiles, load::Values, servers::tls_files, tls::TlsRules};
 use anyhow::{Result, bail};
 use ikada_model::Mode;
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
 };
 
@@ -16,8 +16,10 @@ const VERSIONS: &str = "monitoringAssignmentServer.apiVersions";
 /// The MADS server.
 #[derive(Debug, Clone)]
 pub struct Mads {
-    /// Where it listens.
-    pub address: SocketAddr,
+    /// The address that the operator chose. See [`Config::mads_address`].
+    pub interface: Option<IpAddr>,
+    /// Its port.
+    pub port: u16,
     /// The operator chose the port, so the node must not start without it.
     pub is_port_set: bool,
     /// `None` = plain HTTP.
@@ -30,24 +32,32 @@ pub struct Mads {
     pub default_fetch_timeout: Duration,
 }
 
+impl Config {
+    /// Whether MADS serves only this machine. It lists Dataplanes without authentication, so unless the operator has chosen its address, it serves
+    /// other machines only if the API shows them Dataplanes too.
+    pub fn is_mads_local(&self) -> bool {
+        self.mads.as_ref().is_some_and(|mads| mads.interface.is_none()) && !self.allows_anonymous_reads()
+    }
+
+    /// Where MADS listens; `None` = off.
+    pub fn mads_address(&self) -> Option<SocketAddr> {
+        let mads = self.mads.as_ref()?;
+        let interface = mads.interface.or(self.is_mads_local().then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        Some(interface.map_or_else(|| crate::everywhere(mads.port), |ip| SocketAddr::new(ip, mads.port)))
+    }
+}
+
 impl Mads {
-    /// `config` has the settings of the API. MADS lists every Dataplane without authentication, so by default it reaches other machines only if
-    /// the API shows them Dataplanes too.
-    pub(super) fn read(v: &mut Values, config: &Config) -> Result<Option<Mads>> {
-        if config.mode == Mode::Global || !v.flag("monitoringAssignmentServer.enabled") {
+    pub(super) fn read(v: &mut Values, mode: Mode) -> Result<Option<Mads>> {
+        if mode == Mode::Global || !v.flag("monitoringAssignmentServer.enabled") {
             return Ok(None);
         }
         let port: u16 = v.number(PORT)?;
         if port == 0 {
             return Ok(None);
         }
-        let address = match v.optional(INTERFACE) {
-            None if config.allows_anonymous_reads() => crate::everywhere(port),
-            None => (Ipv4Addr::LOCALHOST, port).into(),
-            Some(text) => match text.parse() {
-                Ok(ip) => SocketAddr::new(ip, port),
-                Err(_) => bail!("{INTERFACE}{}: {text:?} is not an IP address", v.origin(INTERFACE)),
-            },
+        let Ok(interface) = v.optional(INTERFACE).map(|text| text.parse::<IpAddr>()).transpose() else {
+            bail!("{INTERFACE}{}: {:?} is not an IP address", v.origin(INTERFACE), v.text(INTERFACE))
         };
         if let Some(other) = v.list(VERSIONS).unwrap_or_default().iter().find(|version| *version != "v1") {
             v.warnings.push(format!("{VERSIONS}{}: {other:?} is not supported, and \"v1\" is served", v.origin(VERSIONS)));
@@ -57,7 +67,8 @@ impl Mads {
             false => (None, None),
         };
         Ok(Some(Mads {
-            address,
+            interface,
+            port,
             is_port_set: !v.origin(PORT).is_empty(),
             tls_rules,
             tls,
@@ -72,14 +83,14 @@ mod tests {
     use super::*;
     use crate::Flags;
 
-    fn load(env: &[(&str, &str)]) -> Result<Option<Mads>> {
+    fn load(env: &[(&str, &str)]) -> Result<Config> {
         let env = env.iter().map(|(name, value)| (format!("KUMA_{}", name.replace("MADS", "MONITORING_ASSIGNMENT_SERVER")), (*value).to_owned()));
-        Ok(Config::load(None, env, &Flags::default())?.0.mads)
+        Ok(Config::load(None, env, &Flags::default())?.0)
     }
 
     #[test]
     fn mads_is_local_when_the_api_denies_anonymous_reads() {
-        let ip = |env: &[(&str, &str)]| load(env).unwrap().unwrap().address.ip();
+        let ip = |env: &[(&str, &str)]| load(env).unwrap().mads_address().unwrap().ip();
         let closed = ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
         assert!(ip(&[]).is_unspecified() && ip(&[("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "read")]).is_unspecified());
         assert!(ip(&[closed]).is_loopback());
@@ -91,8 +102,8 @@ mod tests {
     #[test]
     fn mads_can_be_off_and_knows_who_chose_its_port() {
         for off in [("MODE", "global"), ("MADS_ENABLED", "false"), ("MADS_PORT", "0")] {
-            assert!(load(&[off]).unwrap().is_none(), "{off:?}");
+            assert!(load(&[off]).unwrap().mads_address().is_none(), "{off:?}");
         }
-        assert!(!load(&[]).unwrap().unwrap().is_port_set && load(&[("MADS_PORT", "5676")]).unwrap().unwrap().is_port_set);
+        assert!(!load(&[]).unwrap().mads.unwrap().is_port_set && load(&[("MADS_PORT", "5676")]).unwrap().mads.unwrap().is_port_set);
     }
 }

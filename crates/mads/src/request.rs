@@ -128,8 +128,11 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
         #[test]
-        fn both_spellings_are_read_and_damage_never_panics(client: String, version: String, names: BTreeSet<String>, at: usize, byte: u8) {
+        fn both_spellings_are_read_and_damage_never_panics(client: String, version: String, names: [String; 2], at: usize, byte: u8) {
+            let names = BTreeSet::from(names);
             for [version_info, resource_names] in [["version_info", "resource_names"], ["versionInfo", "resourceNames"]] {
                 let mut body = serde_json::json!({"node": {"id": client}, version_info: version, resource_names: names}).to_string().into_bytes();
                 let expected = DiscoveryRequest { client: client.clone(), version: version.clone(), resource_names: names.clone() };

@@ -100,7 +100,7 @@ struct Client {
 impl Client {
     fn of(store: &Arc<Store>) -> Client {
         let (options, stop) =
-            (Options { refresh_interval: Duration::ZERO, default_fetch_timeout: 10 * DEADLINE, waiters: 2 }, CancellationToken::new());
+            (Options { refresh_interval: Duration::ZERO, default_fetch_timeout: 10 * DEADLINE, waiters: 3 }, CancellationToken::new());
         Client { server: Arc::new(Server::new(store.clone(), options, Load::default(), stop.clone())), stop }
     }
 
@@ -218,7 +218,7 @@ async fn waiters_and_bodies_are_bounded() {
     let store = Store::new();
     let client = Client::of(&store);
     let version = client.version().await;
-    let polls = [client.poll(&version), client.poll(&version), client.poll(&version)];
+    let polls = [client.poll(&version), client.poll(&version), client.poll(&version), client.poll(&version)];
     until(|| polls.iter().any(JoinHandle::is_finished)).await;
     assert_eq!(polls.iter().filter(|poll| poll.is_finished()).count(), 1);
     assert_eq!(client.fetch("", json!({"version_info": "other"})).await.0, 200, "a request that need not wait is still served");

@@ -6,14 +6,14 @@ use super::{
 };
 use crate::{
     diagnostics::Diagnostics,
-    listen::{self, Places, Timeouts, reply},
+    listen::{self, Peer, Places, Timeouts, reply},
     tls::Identity,
 };
 use anyhow::Result;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use ikada_config::Mads;
+use ikada_config::Config;
 use ikada_mads::{HTTP_SD_PATH, MADS_PATH, Options, Server};
 use std::{
     sync::{
@@ -24,19 +24,26 @@ use std::{
 };
 use tokio::net::TcpListener;
 
+const TEXT: &str = "text/plain; charset=utf-8";
+const ONLY_LOCAL: &str = "this cluster denies anonymous reads; set monitoringAssignmentServer.interface to serve other machines\n";
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUTS: Timeouts = Timeouts { idle: Duration::from_secs(120), write: Duration::from_secs(30) };
 
 /// Several nodes on one machine start without naming a port for MADS, so only a port that the operator chose must be free.
-pub(super) fn bind(mads: Option<&Mads>) -> Result<Option<TcpListener>> {
-    let Some(mads) = mads else { return Ok(None) };
-    match listen::bind(mads.address, "MADS", "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT") {
+pub(super) fn bind(config: &Config) -> Result<Option<TcpListener>> {
+    let Some((mads, address)) = config.mads.as_ref().zip(config.mads_address()) else { return Ok(None) };
+    match listen::bind(address, "MADS", "KUMA_MONITORING_ASSIGNMENT_SERVER_PORT") {
         Err(e) if !mads.is_port_set => {
             tracing::warn!("MADS server not started; Prometheus cannot discover proxies through this node: {e:#}");
             Ok(None)
         }
         bound => bound.map(Some),
     }
+}
+
+/// The strictest access settings of all members apply, so a node that listens on all addresses may have to serve only its own machine.
+fn is_allowed(agreed: &Config, peer: Option<&Peer>) -> bool {
+    !agreed.is_mads_local() || peer.is_some_and(|peer| peer.address.ip().is_loopback())
 }
 
 impl Node {
@@ -57,13 +64,17 @@ impl Node {
         let options = listen::Options { name: "mads", tls, is_grpc: false, head: HEAD_TIMEOUT, timeouts: Some(TIMEOUTS), places, grace: API_GRACE };
         let limits = Options { refresh_interval: mads.refresh_interval, default_fetch_timeout: mads.default_fetch_timeout, waiters: connections / 2 };
         let server = Arc::new(Server::new(self.store.clone(), limits, self.load.clone(), self.stop.clone()));
-        let metrics = diagnostics.metrics.clone();
+        let (metrics, agreement) = (diagnostics.metrics.clone(), self.agreement.clone());
         let handler = move |request: Request<Incoming>| {
             let server = open.load(Ordering::Relaxed).then(|| server.clone());
             let path = [MADS_PATH, HTTP_SD_PATH].into_iter().find(|path| *path == request.uri().path());
             let (measured, method) = (path.map(|path| metrics.mads_server.begin(path)), request.method().clone());
+            let allowed = is_allowed(&agreement.current(), request.extensions().get::<Peer>());
             async move {
-                let Some(server) = server else { return reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET) };
+                let Some(server) = server else { return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, NOT_YET) };
+                if !allowed {
+                    return reply(StatusCode::FORBIDDEN, TEXT, ONLY_LOCAL);
+                }
                 let response = server.handle(request).await;
                 if let Some(measured) = measured {
                     measured.finish(method.as_str(), response.status().as_u16(), Some(response.body().len() as u64));
@@ -80,15 +91,31 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_config::{Config, Flags};
+    use ikada_config::Flags;
+
+    fn config(env: &[(&str, &str)]) -> Config {
+        let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Config::load(None, env, &Flags::default()).unwrap().0
+    }
+
+    const INTERFACE: (&str, &str) = ("KUMA_MONITORING_ASSIGNMENT_SERVER_INTERFACE", "127.0.0.1");
 
     #[tokio::test]
     async fn a_taken_mads_port_stops_the_start_only_if_it_was_set() {
         let holder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let default = Config::load(None, Vec::new(), &Flags::default()).unwrap().0.mads.unwrap();
-        let taken = Mads { address: holder.local_addr().unwrap(), ..default };
-        assert!(bind(Some(&taken)).unwrap().is_none());
-        let error = bind(Some(&Mads { is_port_set: true, ..taken })).unwrap_err().to_string();
+        let port = holder.local_addr().unwrap().port().to_string();
+        let mut taken = config(&[INTERFACE, ("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT", port.as_str())]);
+        let error = bind(&taken).unwrap_err().to_string();
         assert!(error.contains("KUMA_MONITORING_ASSIGNMENT_SERVER_PORT"), "{error}");
+        taken.mads.as_mut().unwrap().is_port_set = false;
+        assert!(bind(&taken).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_closed_cluster_denies_other_machines_unless_the_address_was_chosen() {
+        let [local, remote] = ["127.0.0.1:1", "192.0.2.1:1"].map(|address| Peer { address: address.parse().unwrap(), tls: false });
+        let closed = ("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
+        assert!(is_allowed(&config(&[]), Some(&remote)) && is_allowed(&config(&[closed, INTERFACE]), Some(&remote)));
+        assert!(is_allowed(&config(&[closed]), Some(&local)) && !is_allowed(&config(&[closed]), Some(&remote)));
     }
 }

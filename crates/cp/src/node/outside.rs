@@ -55,7 +55,7 @@ impl Listeners {
             dp: one(c.dp.as_ref().map(|d| d.address), "DP server", "KUMA_DP_SERVER_PORT")?,
             kds: bind_kds(c.multizone.server.as_ref().map(|s| s.address), USUAL_KDS_PORT)?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,
-            mads: super::mads::bind(c.mads.as_ref())?,
+            mads: super::mads::bind(c)?,
         })
     }
 }
