@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_tests::{
     collector::Collector,
-    process::{Api, envoy, eventually, free_port, path_of},
+    process::{Api, ControlPlane, envoy, eventually, free_port, path_of},
     zones::{PATIENCE, Zone, dataplane, mesh, permission, shows},
 };
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
         ("OTEL_EXPORTER_OTLP_ENDPOINT", http.as_str()),
         ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"),
-        ("OTEL_METRIC_EXPORT_INTERVAL", "10000"),
+        ("OTEL_METRICS_EXPORTER", "none"),
         ("OTEL_SERVICE_NAME", "mesh-cp"),
     ];
     let zone = Zone::start(dir.path(), "east", &[&common[..], &of_zone[..]].concat()).await?;
@@ -176,11 +176,25 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     let shown = [collector.received("traces").await?.to_string(), zone.cp.api.get("/config").await?.text, global[1].process.output()];
     assert!(!shown.concat().contains("sesame"), "a header or a spec has leaked");
 
-    collector.finds("metrics", |metric| metric["name"] == "xds_delivery" && metric["histogram"]["data_points"][0]["count"].is_string()).await?;
-
     drop(collector);
     write(api.clone(), permission("Deny"), 4, "01").await?;
     shows(&zone.cp, "/meshes/default/meshtrafficpermissions", |list| list.to_string().contains("Deny")).await?;
     eventually("the warning", PATIENCE, || async { global[1].process.output().contains("OTLP export of traces failed") }).await?;
+    Ok(())
+}
+
+/// The collector answers each query with all that it has, so this test gives it few exports.
+#[tokio::test]
+async fn an_endpoint_alone_turns_the_export_of_metrics_on() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let collector = Collector::start(dir.path())?;
+    eventually("the collector answers", PATIENCE, || async { collector.received("metrics").await.is_ok() }).await?;
+    let endpoint = format!("http://127.0.0.1:{}", collector.grpc);
+    let env = [("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()), ("OTEL_METRIC_EXPORT_INTERVAL", "5000")];
+    let cp = ControlPlane::start(dir.path(), &env, &[]).await?;
+    collector.finds("metrics", |metric| metric["name"] == "store" && metric["histogram"]["data_points"][0]["count"].is_string()).await?;
+    drop(cp);
+    collector.finds("metrics", |metric| metric["name"] == "process_cpu_seconds_total" && metric["sum"]["is_monotonic"] == true).await?;
+    assert_eq!(collector.received("traces").await?, json!([]));
     Ok(())
 }
