@@ -5,6 +5,7 @@ import { kindByName, type ResourceRef, resourcePath } from "../../api/kinds";
 import { config } from "../../config";
 import { listLink, resourceLink } from "../../links";
 import { useJson } from "../../live/hooks";
+import { ResourceActions } from "../../policies/ResourceActions";
 import { useCan } from "../../session/permissions";
 import { Badge, type Crumb, Loaded, Notice, Page, ResourceLink, Time } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
@@ -45,7 +46,7 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
       </Page>
     );
   }
-  const { badges, ...details } = children(data);
+  const { badges, actions, ...details } = children(data);
   const zone = zoneOf(data) && <Badge>Zone {zoneOf(data)}</Badge>;
   const allBadges = (
     <>
@@ -53,7 +54,13 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
       {zone}
     </>
   );
-  return <TabbedPage title={displayName(data)} crumbs={crumbs} base={base} badges={allBadges} {...details} />;
+  const allActions = (
+    <>
+      {actions}
+      {kindByName(resource.type)?.readOnly === false && <ResourceActions resource={{ ...resource, labels: data.labels }} />}
+    </>
+  );
+  return <TabbedPage title={displayName(data)} crumbs={crumbs} base={base} badges={allBadges} actions={allActions} {...details} />;
 }
 
 export const yamlTab = (resource: ResourceRef): PageTab => ({ path: "config", label: "YAML", content: <ResourceYaml resource={resource} /> });

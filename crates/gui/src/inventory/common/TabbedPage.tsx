@@ -9,6 +9,8 @@ export interface PageTab {
   count?: number;
   /** It is not offered, but its URL still works. */
   hidden?: boolean;
+  /** The buttons of the page while this tab is open, if the page has none of its own. */
+  actions?: ReactNode;
   content: ReactNode;
 }
 
@@ -29,7 +31,7 @@ export function TabbedPage({ base, tabs, notices, ...page }: Props) {
   if (!current) return <Navigate to={link((tabs.find(({ hidden }) => !hidden) ?? tabs[0])?.path) + search} replace />;
   const links = tabs.map((one) => ({ label: one.label, count: one.count, hidden: one.hidden && one !== current, to: link(one.path), end: true }));
   return (
-    <Page {...page}>
+    <Page actions={current.actions} {...page}>
       {notices}
       {tabs.length > 1 && <Tabs label={`Parts of ${page.title}`} tabs={links} />}
       <div className="stack" key={`${base}/${tab}`}>

@@ -37,7 +37,7 @@ function entryOf(item: unknown, [type, listed, field]: readonly [string, string,
   const version = state ? at(item, `${state.toLowerCase()}_state`) : item;
   const error = textOf(at(item, "error_state", "details")) || undefined;
   const body = at(version, field) ?? at(item, "error_state", "failed_configuration") ?? item;
-  const name = textOf(at(item, "name") ?? at(body, "name") ?? at(body, "cluster_name"));
+  const name = textOf(at(item, "name") ?? at(body, "name") ?? at(body, "cluster_name") ?? at(listOf(at(body, "virtual_hosts"))[0], "name"));
   const updated = textOf(at(version, "last_updated") ?? at(item, "error_state", "last_update_attempt")) || undefined;
   return { type, name, state: error ? "Rejected" : (state ?? listed), updated, error, body };
 }

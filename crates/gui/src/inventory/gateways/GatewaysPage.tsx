@@ -1,5 +1,6 @@
 import type { Schemas } from "../../api/client";
 import { meshLink } from "../../links";
+import { CreateButton } from "../../policies/ResourceActions";
 import { type Column, Empty, Labels } from "../../ui";
 import { usePathParam } from "../../url";
 import { Chips } from "../common/names";
@@ -26,7 +27,12 @@ export function GatewaysPage() {
     </Empty>
   );
   const tabs = [
-    { path: "builtin", label: "Builtin", content: <ResourceList type="MeshGateway" mesh={mesh} byZone columns={COLUMNS} empty={noBuiltin} /> },
+    {
+      path: "builtin",
+      label: "Builtin",
+      actions: <CreateButton type="MeshGateway" mesh={mesh} />,
+      content: <ResourceList type="MeshGateway" mesh={mesh} byZone columns={COLUMNS} empty={noBuiltin} />,
+    },
     { path: "delegated", label: "Delegated", content: <TagServiceList mesh={mesh} type="gateway_delegated" empty={noDelegated} /> },
   ];
   return <TabbedPage title="Gateways" base={meshLink(mesh, "gateways")} tabs={tabs} />;

@@ -1,6 +1,7 @@
 import { Link } from "react-router";
 import { count, plural } from "../../format";
 import { listLink, meshLink } from "../../links";
+import { ResourceActions } from "../../policies/ResourceActions";
 import { Card, Facts, LinkButton, Loaded, Notice, Page, Stat, Status, Table } from "../../ui";
 import { usePathParam } from "../../url";
 import { Share, toneOf, useMesh, useMeshInsight } from "../common/counts";
@@ -156,6 +157,11 @@ export function MeshPage() {
   const content = <Loaded query={query}>{(mesh) => <Overview mesh={mesh} />}</Loaded>;
   if (!query.data) return <Page title={name}>{content}</Page>;
   return (
-    <TabbedPage title={name} base={meshLink(name, "overview")} tabs={[{ path: "", label: "Summary", content }, yamlTab({ type: "Mesh", name })]} />
+    <TabbedPage
+      title={name}
+      actions={<ResourceActions resource={query.data} />}
+      base={meshLink(name, "overview")}
+      tabs={[{ path: "", label: "Summary", content }, yamlTab({ type: "Mesh", name })]}
+    />
   );
 }

@@ -1,5 +1,6 @@
 import { count } from "../../format";
 import { useGet } from "../../live/hooks";
+import { CreateButton } from "../../policies/ResourceActions";
 import { useCan } from "../../session/permissions";
 import { type Column, Empty, Page, PagedTable, ResourceLink, Status } from "../../ui";
 import { useListParams } from "../../url";
@@ -42,7 +43,7 @@ export function MeshesPage() {
     </Empty>
   );
   return (
-    <Page title="Meshes">
+    <Page title="Meshes" actions={<CreateButton type="Mesh" />}>
       <PagedTable
         label="Meshes"
         searchLabel="Filter by name"

@@ -5,6 +5,7 @@ import type { Schemas } from "../../api/client";
 import { kindByPath, type ResourceRef, resourcePath } from "../../api/kinds";
 import { resourceLink } from "../../links";
 import { useJson } from "../../live/hooks";
+import { CreateButton } from "../../policies/ResourceActions";
 import { NotFound } from "../../shell/Problems";
 import { Badge, Button, Card, type Column, Empty, Facts, Labels, Page, Time } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
@@ -60,7 +61,7 @@ export function ResourcesPage() {
     </Empty>
   );
   return (
-    <Page title={type} crumbs={[browserCrumb(mesh)]}>
+    <Page title={type} crumbs={[browserCrumb(mesh)]} actions={<CreateButton type={type} mesh={mesh} />}>
       <ResourceList
         key={`${mesh}/${type}`}
         type={type}

@@ -6,6 +6,7 @@ import type { List, Schemas } from "../../api/client";
 import { listPath, type ResourceRef, resourcePath } from "../../api/kinds";
 import { meshLink, resourceLink } from "../../links";
 import { useJson } from "../../live/hooks";
+import { ServiceCalls } from "../../map/ServiceCalls";
 import { useCan } from "../../session/permissions";
 import { Badge, Card, type Column, Empty, Facts, Labels, Loaded, Notice, Table } from "../../ui";
 import { DetailPage, EffectNotices, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
@@ -47,6 +48,10 @@ function About({ service, facts }: { service: Named; facts: readonly Fact[] }) {
     </Card>
   );
 }
+
+const Calls = ({ service }: { service: Named }) => (
+  <ServiceCalls mesh={service.mesh ?? ""} service={displayName(service)} zone={zoneOf(service) || undefined} />
+);
 
 interface ServicePort {
   port: number;
@@ -125,6 +130,7 @@ export function MeshServicePage() {
                 <HostnamesCard resource={resource} />
               </div>
             </div>
+            <Calls service={service} />
             <h2>Proxies</h2>
             <ProxyList mesh={service.mesh} query={{ meshService: service.name }} empty={noProxies} />
           </>
@@ -201,10 +207,13 @@ export function MeshExternalServicePage() {
           virtualIps([service.status?.vip]),
         ];
         const overview = (
-          <div className="columns">
-            <About service={service} facts={facts} />
-            <HostnamesCard resource={resource} />
-          </div>
+          <>
+            <div className="columns">
+              <About service={service} facts={facts} />
+              <HostnamesCard resource={resource} />
+            </div>
+            <Calls service={service} />
+          </>
         );
         return {
           badges: <Badge>External</Badge>,
@@ -246,6 +255,7 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
             <Card title={isGateway ? "Delegated gateway" : "Service"}>
               <Facts items={[...factsOf(TAG_SERVICE, service), ["Certificates from", issuers.join(", ")]]} />
             </Card>
+            <Calls service={service} />
             <h2>Proxies</h2>
             <ProxyList
               mesh={service.mesh}

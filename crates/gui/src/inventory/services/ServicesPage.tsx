@@ -1,4 +1,5 @@
 import { meshLink } from "../../links";
+import { CreateButton } from "../../policies/ResourceActions";
 import { useCan } from "../../session/permissions";
 import { Empty, Loaded, Page } from "../../ui";
 import { usePathParam } from "../../url";
@@ -23,7 +24,11 @@ export function ServicesPage() {
   }
   const mode = query.data && (query.data.meshServices?.mode ?? "Disabled");
   const total = (type: string) => insight && (insight.resources?.[type]?.total ?? 0);
-  const tab = (type: string, isUnused = false) => ({ count: total(type), hidden: !can.type("read", type) || (isUnused && !total(type)) });
+  const tab = (type: string, isUnused = false) => ({
+    actions: <CreateButton type={type} mesh={mesh} />,
+    count: total(type),
+    hidden: !can.type("read", type) || (isUnused && !total(type)),
+  });
   const tabs: PageTab[] = [
     {
       path: "mesh-services",
