@@ -117,7 +117,7 @@ export function MeshServicePage() {
         ];
         const noProxies =
           service.labels?.["kuma.io/origin"] === "global" && zoneOf(service) ? (
-            <Empty title={`Its proxies run in zone ${zoneOf(service)}`}>Open the GUI of that zone, or that of the global.</Empty>
+            <Empty title={`Its proxies run in zone ${zoneOf(service)}`}>The global lists them.</Empty>
           ) : (
             <Empty title="It selects no proxy">Start a proxy that its selector matches.</Empty>
           );
