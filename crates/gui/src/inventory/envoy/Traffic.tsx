@@ -5,7 +5,7 @@ import { None } from "../common/names";
 import { recentTraffic, type Sample, type Traffic, trafficBetween } from "./stats";
 
 const figure = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
-const perSecond = (rate: number) => `${figure.format(rate)}/s`;
+const perSecond = (rate: number) => `${figure.format(Math.round(rate * 100) / 100)}/s`;
 const percent = (part: number) => `${figure.format(Math.round(part * 1000) / 10)}%`;
 const throughput = (rate: number) => `${bytes(rate)}/s`;
 

@@ -36,6 +36,11 @@ test("rates cover only the latest half minute", () => {
   expect(recentTraffic(history, LISTENER)?.requests).toBe(1);
 });
 
+test("a quiet interval keeps the latency of the one before", () => {
+  const quiet = parseSample(page(2, 0).replace("P50(20,5) P95(40.5,9)", "P50(nan,5) P95(nan,9)"), 5000);
+  expect(recentTraffic([parseSample(page(1, 0), 0), quiet], LISTENER)).toMatchObject({ p50: 20, p95: 40.5 });
+});
+
 test("only counters have rates", () => {
   expect(growingCounters("a.total: 1\nb.cx_active: 1\n", "a.total: 11\nb.cx_active: 9\nc.total: 1\nd: P0(1,1)\n", 5)).toBe(
     "a.total: 2/s\nc.total: 0.2/s",

@@ -107,7 +107,11 @@ export function withSample(history: readonly Sample[], sample: Sample): Sample[]
 export function recentTraffic(history: readonly Sample[], prefixes: readonly string[]): Traffic | undefined {
   const [last, earlier] = [history.at(-1), history.slice(0, -1)];
   const first = earlier.find(({ time }) => last && last.time - time <= WINDOW) ?? earlier.at(-1);
-  return last && first && trafficBetween(first, last, prefixes);
+  if (!last || !first) return undefined;
+  // With little traffic, Envoy's latest interval often has no request. The latency is then that of the last interval that had one.
+  const timed = history.findLast(({ time, scopes }) => time >= first.time && prefixes.some((prefix) => scopes.get(prefix)?.p95 !== undefined));
+  const { p50, p95 } = trafficBetween(first, timed ?? last, prefixes);
+  return { ...trafficBetween(first, last, prefixes), p50, p95 };
 }
 
 /** The text page does not say which statistics are gauges, so they are known by their names. */

@@ -83,7 +83,7 @@ function SettingRows({ setting: { path, value, source, overrides = [] } }: { set
 }
 
 function KindCard({ kind, sections }: { kind: string; sections: readonly Section[] }) {
-  const hasConditions = sections.some(({ when }) => condition(when));
+  const hasConditions = sections.some(({ when }) => condition(when)) || (kind === "MeshTrafficPermission" && sections.length > 1);
   return (
     <Card flush title={kind} actions={sections.every(({ sources }) => !sources.length) && <Badge>No policy</Badge>}>
       <table className="table inv-settings" aria-label={kind}>

@@ -44,7 +44,7 @@ function factsOf<T>(columns: readonly Column<T>[], service: T): Fact[] {
 function About({ service, facts }: { service: Named; facts: readonly Fact[] }) {
   return (
     <Card title="Service">
-      <Facts items={[...facts, ...metaFacts({ ...service, labels: undefined }), ["Labels", labelsFact(ownLabels(service.labels))]]} />
+      <Facts items={[...facts, ...metaFacts(service).filter(([name]) => name !== "Labels"), ["Labels", labelsFact(ownLabels(service.labels))]]} />
     </Card>
   );
 }
