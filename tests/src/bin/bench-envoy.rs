@@ -30,7 +30,7 @@ struct Options {
     #[arg(long, default_value_t = 2)]
     concurrency: u32,
     /// How often each proxy is started.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 3)]
     runs: usize,
 }
 
