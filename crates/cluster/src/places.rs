@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Pause between two rounds of calls.
 const PAUSE: Duration = Duration::from_millis(500);
+/// The same on the only member, which has nobody to look for. A change of the membership ends it.
+const PAUSE_WITHOUT_PEERS: Duration = Duration::from_secs(10);
 /// Longest call, the connection included.
 const CALL: Duration = Duration::from_secs(2);
 /// Most addresses that are called, and most places that are heard.
@@ -83,7 +85,7 @@ impl NodeContext {
     /// Looks for the others for as long as no leader is heard.
     pub(crate) async fn run_places(self: Arc<Self>, stop: CancellationToken) {
         let lines = LogLimit::default();
-        let mut lonely = None::<Instant>;
+        let (mut lonely, mut changes) = (None::<Instant>, self.store.watch_status());
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -91,6 +93,13 @@ impl NodeContext {
             }
             if self.store.contact().is_recent() {
                 lonely = None;
+                changes.mark_unchanged();
+                if self.others().0.is_empty() {
+                    tokio::select! {
+                        () = stop.cancelled() => return,
+                        _ = timeout(PAUSE_WITHOUT_PEERS, changes.changed()) => {}
+                    }
+                }
                 continue;
             }
             let met = tokio::select! {

@@ -38,6 +38,8 @@ use tonic::Code;
 const CONNECT: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(8)];
 /// The pause after a round over all addresses: it doubles from the first to the last.
 const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+/// How often a zone checks its standing although neither the store nor its settings have changed.
+const RECHECK: Duration = Duration::from_secs(10);
 /// A link that has lasted so long was a success.
 const STEADY: Duration = Duration::from_secs(5);
 /// Between two health checks, where Kuma asks for nothing else.
@@ -116,10 +118,14 @@ impl Zone<'_> {
     /// Until it has another standing.
     async fn leaves(&self, standing: Standing) {
         let store = &self.node.options.store;
-        let mut changes = store.subscribe();
+        let (mut changes, mut dialing) = (store.subscribe(), self.dialing.clone());
         while self.standing(&store.world()) == standing {
-            // The address may also come from the settings of another node, without a change of the store.
-            if matches!(timeout(TICK, changes.recv()).await, Ok(Err(RecvError::Closed))) {
+            let is_closed = tokio::select! {
+                change = timeout(RECHECK, changes.recv()) => matches!(change, Ok(Err(RecvError::Closed))),
+                // The address may also come from the settings of another node, without a change of the store.
+                Ok(()) = dialing.changed() => false,
+            };
+            if is_closed {
                 std::future::pending::<()>().await;
             }
             // A busy store is not followed entry by entry.
