@@ -7,9 +7,15 @@ const MAP = "/meshes/default/map";
 
 const button = (page: Page, name: RegExp) => page.getByRole("button", { name });
 
-test("the map shows the shop's calls from real Envoys, and explains them", async ({ gui, page }) => {
+test("the map shows the shop's calls from real Envoys, and explains them", async ({ gui, page, shop }) => {
   await gui.open(MAP);
   await expect(page.getByRole("link", { name: "Live from 9 proxies" })).toBeVisible();
+  // On a busy machine, the shop's own traffic is too light to show an error soon.
+  const showsErrors = async () => {
+    await Promise.all([shop.call("catalog", "inventory"), ...[1, 2, 3].map(() => shop.call("checkout", "payments"))]);
+    return button(page, /^Service payments in west, .*% errors/).isVisible();
+  };
+  await expect.poll(showsErrors).toBe(true);
   for (const name of [
     /^Gateway edge in east, .* req\/s/,
     /^edge to frontend, .* req\/s/,
@@ -18,7 +24,6 @@ test("the map shows the shop's calls from real Envoys, and explains them", async
     /^payments to card-network, .* req\/s/,
     /^catalog to inventory, .* req\/s/,
     /^Multi-zone service inventory/,
-    /^Service payments in west, .*% errors/,
   ]) {
     await expect(button(page, name)).toBeVisible();
   }

@@ -1,10 +1,10 @@
 import { Ban, Split } from "lucide-react";
 import { useMemo, useState } from "react";
 import { Link } from "react-router";
-import { count, plural } from "../format";
+import { plural } from "../format";
 import type { Shape } from "./cells";
 import { CARD, directPath, layOut } from "./layout";
-import { amount, bytesOf, callHealth, errorShare, type Index, isBusy, isProblem, millis, percent, rateOf } from "./model";
+import { amount, bytesOf, errorShare, type Index, isBusy, isProblem, millis, percent, rateOf } from "./model";
 import { ServiceCard } from "./ServiceCard";
 import type { Card, Line, Scene } from "./scene";
 import { useSelectionLink } from "./selection";
@@ -42,7 +42,8 @@ const classes = (all: Record<string, unknown>) =>
     .filter((name) => all[name])
     .join(" ");
 
-export function MapCanvas({ index, scene: { cards, lines }, figure, selected, onCard, onLine, onBackground }: Props) {
+export function MapCanvas({ index, scene, figure, selected, onCard, onLine, onBackground }: Props) {
+  const { cards, lines } = scene;
   const shape = JSON.stringify({
     cards: cards.map(({ id, zone }) => ({ id, zone })),
     lines: lines.map(({ id, from, to, hasLabel }) => ({ id, from, to, hasLabel })),
@@ -136,7 +137,10 @@ export function MapCanvas({ index, scene: { cards, lines }, figure, selected, on
             ),
         )}
       </Viewport>
-      <div className="map-legend">{layout.routes || !lines.length ? <Legend /> : <TilesNote lines={lines} />}</div>
+      <div className="map-legend">
+        {(layout.routes || !lines.length) && <Legend />}
+        <Omissions scene={scene} isTiled={!layout.routes} />
+      </div>
     </>
   );
 }
@@ -161,14 +165,16 @@ function Legend() {
   ));
 }
 
-function TilesNote({ lines }: { lines: readonly Line[] }) {
+/** Says which calls are not drawn, and how to see them. */
+function Omissions({ scene: { cards, lines, hiddenCalls, problems }, isTiled }: { scene: Scene; isTiled: boolean }) {
   const link = useSelectionLink();
-  const calls = lines.flatMap((line) => line.calls);
-  const problems = calls.filter((call) => isProblem(callHealth(call))).length;
+  const hasUndrawnLines = isTiled && lines.length > 0;
+  if (!hasUndrawnLines && !hiddenCalls && !(problems && cards.some((card) => card.isGroup))) return null;
   return (
     <p>
-      The {count(calls.length)} calls between these cards are too many to draw. Point at a card to see its own, or focus on one service.{" "}
-      {problems > 0 && <Link to={link({ show: "problems" })}>Show the {plural(problems, "call")} with problems</Link>}
+      {hasUndrawnLines && "The calls between these cards are too many to draw. Point at a card to see its own. "}
+      {hiddenCalls > 0 && `The map leaves out ${plural(hiddenCalls, "call")} to and from other services. Focus on a service to see all of its own. `}
+      {problems > 0 && <Link to={link({ show: "problems", view: "calls" })}>List the {plural(problems, "call")} with problems</Link>}
     </p>
   );
 }

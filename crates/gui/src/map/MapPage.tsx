@@ -145,6 +145,10 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
 
 export function MapPage() {
   const mesh = usePathParam("mesh");
+  return <MeshMap key={mesh} mesh={mesh} />;
+}
+
+function MeshMap({ mesh }: { mesh: string }) {
   const [shown] = useParam("show");
   const link = useSelectionLink();
   const { result, index } = useServiceMap(mesh, { declared: shown === "declared" || undefined });

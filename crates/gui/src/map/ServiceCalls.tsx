@@ -16,7 +16,7 @@ interface Props {
 
 /** A card with the callers and callees of a service, for its page. A user who may not see the map gets nothing. */
 export function ServiceCalls(props: Props) {
-  return useCan(props.mesh).action("INSPECT") ? <Calls {...props} /> : null;
+  return useCan(props.mesh).action("INSPECT") ? <Calls key={`${props.mesh}/${props.service}`} {...props} /> : null;
 }
 
 function Calls({ mesh, service, zone }: Props) {

@@ -12,6 +12,8 @@ export const KINDS: Record<Service["kind"], { name: string; Icon: LucideIcon }> 
   passthrough: { name: "Passthrough", Icon: Unplug },
 };
 
+const TAGS: Partial<Record<Service["kind"], string>> = { gateway: "gateway", multiZone: "multi-zone", external: "external" };
+
 /** The characters that fit below a card's name. Beyond them, what is wrong matters more than the rate. */
 const MAX_FIGURES = 19;
 
@@ -37,6 +39,7 @@ export function ServiceCard({ index, card, className, ...button }: { index: Inde
   const label = [`${name} ${card.title}${card.zone && ` in ${card.zone}`}`, figure, detail].filter(Boolean).join(", ");
   return (
     <button type="button" className={`map-card tone-${tone} ${className}`} aria-label={label} title={label} {...button}>
+      {only && TAGS[only.kind] && <span className="map-kind">{TAGS[only.kind]}</span>}
       <span className="map-icon">
         <Icon />
       </span>

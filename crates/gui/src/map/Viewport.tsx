@@ -88,13 +88,13 @@ export function Viewport({ width, height, selected, onBackground, children }: Pr
         </div>
       </section>
       <div className="map-zoom">
-        <Button aria-label="Zoom in" onClick={() => zoom(1.25)}>
+        <Button variant="quiet" aria-label="Zoom in" onClick={() => zoom(1.25)}>
           <Plus />
         </Button>
-        <Button aria-label="Zoom out" onClick={() => zoom(0.8)}>
+        <Button variant="quiet" aria-label="Zoom out" onClick={() => zoom(0.8)}>
           <Minus />
         </Button>
-        <Button aria-label="Fit to the window" onClick={() => setChosen(undefined)}>
+        <Button variant="quiet" aria-label="Fit to the window" onClick={() => setChosen(undefined)}>
           <Maximize />
         </Button>
       </div>

@@ -104,6 +104,11 @@ describe("a large map", { timeout: 120_000 }, () => {
     };
     expect(open({}, 0).sort()).toEqual(map.nodes.map((node) => node.id).sort());
   });
+  test("says how many calls leave an opened group", () => {
+    const map = large((i) => `svc-${String(i).padStart(4, "0")}`);
+    const { cards, lines, hiddenCalls } = draw(map, { zone: "east", range: ["svc-0001", "svc-0019"] });
+    expect([cards.length, lines.length, hiddenCalls]).toEqual([10, 0, 60]);
+  });
   test("keeps the service in focus out of the groups of its many callers", () => {
     const { nodes } = large((i) => `team${i % 5}-${i}`);
     const map = mapOf(

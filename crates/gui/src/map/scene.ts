@@ -33,6 +33,10 @@ export interface Line {
 export interface Scene {
   cards: Card[];
   lines: Line[];
+  /** The calls to and from services that are too many to have cards. */
+  hiddenCalls: number;
+  /** The calls with problems, including the hidden ones and those within a group. */
+  problems: number;
 }
 
 export const byText = (a: string, b: string) => (a < b ? -1 : a > b ? 1 : 0);
@@ -129,5 +133,6 @@ export function sceneOf({ services }: Index, scope: Scope): Scene {
     ...lineOf(from.id, to.id, calls, !from.isGroup && !to.isGroup),
     hasLabel: calls.length > 0,
   }));
-  return { cards, lines: lines.sort((a, b) => byText(a.id, b.id)) };
+  const hiddenCalls = scope.calls.filter(({ from, to }) => !cardOf.has(from) || !cardOf.has(to)).length;
+  return { cards, lines: lines.sort((a, b) => byText(a.id, b.id)), hiddenCalls, problems: scope.calls.map(callHealth).filter(isProblem).length };
 }

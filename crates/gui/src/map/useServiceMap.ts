@@ -13,6 +13,6 @@ export function useServiceMap(mesh: string, query: { service?: string; declared?
     setStarting(map.statistics === "starting");
     return map;
   };
-  const result = useLive(["service-map", mesh, query], read, { poll: isStarting ? 1500 : 4000 });
+  const result = useLive(["service-map", mesh, query], read, { poll: isStarting ? 1500 : 4000, keepPrevious: true });
   return { result, index: useMemo(() => result.data && indexOf(result.data), [result.data]) };
 }
