@@ -5,7 +5,7 @@
 
 use crate::{envoy, limits::Limits, lines};
 use ikada_model::{Json, Key, Kind, Labels, Violations, decode, ident, kinds, labels};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 /// Names are held to less than on REST: older resources, and those that control planes make, have `_` and capitals in theirs.
 fn check_meta(key: &Key, all: &Labels, out: &mut Violations) {
@@ -34,6 +34,20 @@ pub(crate) fn check_labels(limits: Limits, kind: Kind, all: &Labels, out: &mut V
     }
 }
 
+/// Keeps `lastError` and `warnings` of a proxy's insight, within limits. Kuma's message lacks them, but a global must be able to show them.
+fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
+    const MAX_TEXT: usize = 4096;
+    const MAX_WARNINGS: usize = 20;
+    let shortened = |text: &Value| text.as_str().map(|text| Value::from(&text[..text.floor_char_boundary(MAX_TEXT)]));
+    if let Some(error) = shortened(&insight["lastError"]) {
+        canonical.insert("lastError".to_owned(), error);
+    }
+    let warnings: Vec<Value> = insight["warnings"].as_array().into_iter().flatten().filter_map(shortened).take(MAX_WARNINGS).collect();
+    if !warnings.is_empty() {
+        canonical.insert("warnings".to_owned(), warnings.into());
+    }
+}
+
 /// The form in which both sides have a spec.
 ///
 /// # Errors
@@ -43,6 +57,9 @@ pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, String> {
     // Its zone has not looked yet: the default would say that the service is down.
     if let (Kind::MeshService, None, Some(fields)) = (kind, spec.get("state"), canonical.as_object_mut()) {
         fields.remove("state");
+    }
+    if let (Kind::DataplaneInsight | Kind::ZoneIngressInsight | Kind::ZoneEgressInsight, Some(fields)) = (kind, canonical.as_object_mut()) {
+        keep_problems(spec, fields);
     }
     Ok(canonical)
 }
@@ -66,4 +83,20 @@ pub fn check(key: &Key, labels: &Labels, spec: Value) -> Result<Value, String> {
         out.extend(envoy::check_blocking(key.kind, &Json::from_value(&spec)));
     }
     if out.is_empty() { Ok(spec) } else { Err(lines(&out.into_vec())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_problems_of_a_proxy_reach_the_global_within_limits() {
+        let sync = |insight: Value| check(&Key::new(Kind::DataplaneInsight, "m", "web"), &Labels::new(), insight).unwrap();
+        let insight = json!({"lastError": "cannot bind", "warnings": ["Envoy is too old"]});
+        assert_eq!(sync(insight.clone()), insight);
+        assert_eq!(sync(json!({"lastError": 7, "warnings": [{}], "other": "x"})), json!({}));
+        let long = sync(json!({"lastError": "€".repeat(5000), "warnings": vec!["w"; 100]}));
+        assert_eq!((long["lastError"].as_str().unwrap().len(), long["warnings"].as_array().unwrap().len()), (4095, 20));
+        assert_eq!(sync(long.clone()), long);
+    }
 }
