@@ -1,5 +1,9 @@
 // The pages of policies, the editor and the history. Each test removes what it has created.
 
+import type { Kind } from "../src/api/kinds";
+import { startingText } from "../src/policies/editor/examples";
+import type { Schema } from "../src/policies/editor/schema";
+import { check } from "../src/policies/editor/validate";
 import { editorOf, review, rewrite, rolloutOf, save } from "./editing";
 import { expect, test } from "./fixtures";
 
@@ -98,19 +102,19 @@ test("a new policy is completed, checked, guarded, saved and deleted", async ({ 
 test("a change by somebody else is merged with unsaved text", async ({ page, gui, shop }) => {
   const path = `${M}/meshtimeouts/shared`;
   gui.allowError(/status of 412/);
-  await shop.api("PUT", path, timeout("shared", "1h"));
+  await shop.api("PUT", path, timeout("shared", "11s"));
   await gui.open(`${M}/edit/meshtimeouts/shared`);
-  await expect(editorOf(page)).toContainText("idleTimeout: 1h");
-  await shop.api("PUT", path, timeout("shared", "2h"));
-  await expect(editorOf(page)).toContainText("idleTimeout: 2h");
+  await expect(editorOf(page)).toContainText("idleTimeout: 11s");
+  await shop.api("PUT", path, timeout("shared", "12s"));
+  await expect(editorOf(page)).toContainText("idleTimeout: 12s");
 
-  await rewrite(page, (text) => text.replace("2h", "3h"));
+  await rewrite(page, (text) => text.replace("12s", "13s"));
   await review(page);
   // The other write comes after the editor has sent its own, so only the control plane can notice.
   await page.route(
     "**/_batch",
     async (route) => {
-      await shop.api("PUT", path, timeout("shared", "2h", "7s"));
+      await shop.api("PUT", path, timeout("shared", "12s", "7s"));
       await route.continue();
     },
     { times: 1 },
@@ -122,7 +126,7 @@ test("a change by somebody else is merged with unsaved text", async ({ page, gui
   await review(page);
   await save(page);
   await expect(rolloutOf(page)).toContainText("Rolled out");
-  expect(await shop.api("GET", path)).toMatchObject(timeout("shared", "3h", "7s"));
+  expect(await shop.api("GET", path)).toMatchObject(timeout("shared", "13s", "7s"));
   await shop.api("DELETE", path);
 });
 
@@ -131,7 +135,7 @@ test("the rollout names a proxy that rejects a change, and the mesh is rolled ba
   const address = { socketAddress: { address: "127.0.0.1", portValue: Number(new URL(shop.global[0]).port) } };
   const listener = { operation: "Add", value: JSON.stringify({ name: "taken", address, filterChains: [{}] }) };
   const spec = { targetRef: { kind: "Dataplane", labels: { app: "postgres" } }, default: { appendModifications: [{ listener }] } };
-  const resources = [{ type: "MeshProxyPatch", mesh: "default", name: "taken", spec }, timeout("beside", "1h")];
+  const resources = [{ type: "MeshProxyPatch", mesh: "default", name: "taken", spec }, timeout("beside", "11s")];
   const { revision } = await shop.api<{ revision: number }>("POST", "/_batch", { resources, message: "Add a listener" });
   await gui.open(`${M}/history/${revision}`);
   await expect(rolloutOf(page)).toContainText("1 proxy cannot use this change");
@@ -147,7 +151,7 @@ test("the rollout names a proxy that rejects a change, and the mesh is rolled ba
 
 test("the global explains why a zone's policy is read-only", async ({ page, gui, shop }) => {
   const path = `${shop.zones.east}${M}/meshtimeouts/own`;
-  await shop.api("PUT", path, { ...timeout("own", "1h"), labels: { "kuma.io/origin": "zone" } });
+  await shop.api("PUT", path, { ...timeout("own", "11s"), labels: { "kuma.io/origin": "zone" } });
   await gui.open(`${M}/policies/meshtimeouts`);
   await page.getByRole("row", { name: "Zone east" }).getByRole("link", { name: "own", exact: true }).click();
   await page.getByRole("link", { name: "Read-only" }).click();
@@ -158,19 +162,15 @@ test("the global explains why a zone's policy is read-only", async ({ page, gui,
   await shop.api("DELETE", path);
 });
 
-test("the control plane accepts the example of every kind of policy", async ({ page, gui }) => {
-  await gui.open(`${M}/policies`);
-  const kinds = page.getByRole("navigation", { name: "Kinds of policies" }).getByRole("link", { name: /^Mesh/ });
-  await expect(kinds).toHaveCount(16);
-  for (let index = 0; index < 16; index++) {
-    await kinds.nth(index).click();
-    const type = await kinds.nth(index).locator(".grow").innerText();
-    await page.getByRole("link", { name: `New ${type}` }).click();
-    await expect(editorOf(page)).toContainText(`type: ${type}`);
-    const answer = page.waitForResponse("**/_preview");
-    await rewrite(page, (text) => text.replace("name: ", "name: example"));
-    expect.soft((await answer).status(), `${type}: ${await (await answer).text()}`).toBe(200);
-    await page.getByRole("link", { name: "Close" }).click();
-    await page.getByRole("button", { name: "Discard" }).click();
+test("the control plane and the editor's checks accept the example of every kind of policy", async ({ shop }) => {
+  const { resources: kinds } = await shop.api<{ resources: Kind[] }>("GET", "/_resources");
+  const resources = [];
+  for (const { name: type, path, scope } of kinds.filter(({ name, policy }) => policy?.isTargetRef || ["Mesh", "MeshExternalService"].includes(name))) {
+    const [schema, mesh] = [await shop.api<Schema>("GET", `/_schemas/${path}`), scope === "Mesh" ? "default" : undefined];
+    const { resource, problems } = check(startingText({ type, mesh, schema }).replace("name: ", "name: example"), schema, { type, mesh });
+    expect(problems, type).toEqual([]);
+    resources.push(resource);
   }
+  const { items } = await shop.api<{ items: unknown[] }>("POST", "/_batch", { resources, dryRun: true });
+  expect(items).toHaveLength(18);
 });
