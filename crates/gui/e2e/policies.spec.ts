@@ -165,7 +165,9 @@ test("the global explains why a zone's policy is read-only", async ({ page, gui,
 test("the control plane and the editor's checks accept the example of every kind of policy", async ({ shop }) => {
   const { resources: kinds } = await shop.api<{ resources: Kind[] }>("GET", "/_resources");
   const resources = [];
-  for (const { name: type, path, scope } of kinds.filter(({ name, policy }) => policy?.isTargetRef || ["Mesh", "MeshExternalService"].includes(name))) {
+  for (const { name: type, path, scope } of kinds.filter(
+    ({ name, policy }) => policy?.isTargetRef || ["Mesh", "MeshExternalService"].includes(name),
+  )) {
     const [schema, mesh] = [await shop.api<Schema>("GET", `/_schemas/${path}`), scope === "Mesh" ? "default" : undefined];
     const { resource, problems } = check(startingText({ type, mesh, schema }).replace("name: ", "name: example"), schema, { type, mesh });
     expect(problems, type).toEqual([]);

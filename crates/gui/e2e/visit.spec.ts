@@ -17,9 +17,14 @@ test("every page that is linked opens without an error, and passes axe", async (
       .slice(2)
       .map((part, index, parts) => {
         if (kinds.has(part) && ["policies", "resources", "new", "edit"].includes(parts[index - 1] ?? "")) return "kind";
-        return names.has(decodeURIComponent(part)) || /^\d+$/.test(part) || parts[index - 2] === "policies" ? "x" : part;
+        return names.has(decodeURIComponent(part)) || /^\d+$/.test(part) ? "x" : part;
       })
       .join("-");
+  /** The history links to policies that earlier tests have deleted. */
+  const isDeleted = (path: string) => {
+    const name = /\/policies\/[^/]+\/([^/]+)/.exec(path)?.[1];
+    return name !== undefined && !names.has(decodeURIComponent(name));
+  };
   const checked = new Set([...checkedPaths].map(shapeOf));
   const found = new Map([["", "/gui/"]]);
 
@@ -45,7 +50,7 @@ test("every page that is linked opens without an error, and passes axe", async (
       if (!checked.has(shapeOf(new URL(page.url()).pathname))) await gui.check(`page-${shape || "overview"}`);
       checked.add(shapeOf(new URL(page.url()).pathname));
       const links = await page.locator("a[href]").evaluateAll((all: HTMLAnchorElement[]) => all.map(({ pathname }) => pathname));
-      for (const link of links) if (link.startsWith("/gui/") && !found.has(shapeOf(link))) found.set(shapeOf(link), link);
+      for (const link of links) if (link.startsWith("/gui/") && !isDeleted(link) && !found.has(shapeOf(link))) found.set(shapeOf(link), link);
     });
   }
   expect([...found.keys()]).toEqual(expect.arrayContaining(["cluster", "zones-x", "history", "meshes-x-map", "meshes-x-edit-kind-x"]));
