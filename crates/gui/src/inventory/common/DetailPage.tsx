@@ -57,7 +57,9 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
   const allActions = (
     <>
       {actions}
-      {kindByName(resource.type)?.readOnly === false && <ResourceActions resource={{ ...resource, labels: data.labels }} />}
+      {kindByName(resource.type)?.readOnly === false && (
+        <ResourceActions resource={{ ...resource, mesh: resource.mesh ?? undefined, labels: data.labels }} />
+      )}
     </>
   );
   return <TabbedPage title={displayName(data)} crumbs={crumbs} base={base} badges={allBadges} actions={allActions} {...details} />;
