@@ -82,9 +82,12 @@ async fn a_zone_records_what_the_global_sends_and_follows_its_rollback() {
     let newest = zone.cp.api.get("/_history?type=MeshTimeout&content=true").await.unwrap().json().unwrap();
     assert_eq!(newest["items"][0]["after"]["spec"], timeout("1s")["spec"], "the wait ends only when the zone has the change");
     has("1s").await.unwrap();
-    let acknowledged =
-        |report: &serde_json::Value| report["changes"].as_array().is_some_and(|all| all.iter().any(|change| change["acknowledged"] == 1));
-    shows(&global.cp, "/_propagation?zone=west", acknowledged).await.unwrap();
+    let has_timeout = |report: &serde_json::Value| {
+        report["changes"].as_array().is_some_and(|all| all.iter().any(|change| change["resources"][0]["type"] == "MeshTimeout"))
+    };
+    shows(&global.cp, "/_propagation?zone=west", has_timeout).await.unwrap();
+    let relayed = global.cp.api.get("/_propagation?zone=west").await.unwrap().json().unwrap();
+    assert_eq!(relayed["instance"], zone.cp.api.get("/_propagation").await.unwrap().json().unwrap()["instance"], "the report is the zone's");
 
     let mut own = timeout("3s");
     own["labels"] = json!({"kuma.io/origin": "zone"});
