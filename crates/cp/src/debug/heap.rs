@@ -16,7 +16,7 @@ use std::{
 use tikv_jemalloc_ctl::{profiling, raw};
 
 /// Options that the allocator starts with; `_RJEM_MALLOC_CONF` in the environment wins over them. Without the background thread an idle process
-/// would never give back what a storm of connections needed. `cache_oblivious` would add a page to every large allocation, such as h2's buffers.
+/// would never give back what a storm of connections needed.
 #[repr(transparent)]
 pub struct Conf(*const c_char);
 
@@ -28,7 +28,7 @@ unsafe impl Sync for Conf {}
 #[expect(unsafe_code, reason = "the symbol by which the allocator finds its options")]
 // SAFETY: the name is the allocator's own for this purpose, and the type is what it declares, `const char *`.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-pub static CONF: Conf = Conf(c"prof:true,prof_active:false,lg_prof_sample:19,background_thread:true,cache_oblivious:false".as_ptr());
+pub static CONF: Conf = Conf(c"prof:true,prof_active:false,lg_prof_sample:19,background_thread:true".as_ptr());
 
 /// Largest dump that is read, in bytes.
 const MAX_DUMP: u64 = 256 << 20;
