@@ -9,13 +9,16 @@ use ikada_access::audit::{Activity, Outcome, Record, ResourceId};
 use ikada_model::{Kind, kinds::access::Access};
 use ikada_world::World;
 
+/// The reads of administrators that monitoring and the GUI repeat every few seconds.
+const STATUS_PAGES: [&str; 5] = ["/cluster", "/cluster/members", "/cluster/storage", "/zone", "/_check"];
+
 /// Whether an action is recorded when it is allowed. Of the reads, only those that can reveal secrets or a proxy's internals are.
 pub fn is_recorded_when_allowed(action: &Action<'_>, method: &Method, path: &str) -> bool {
     match action {
         Action::Resource { verb: Verb::Get | Verb::List | Verb::ListAll, kind, .. } => kind.descriptor().admin_only,
         Action::ConfigDump { .. } | Action::Envoy { .. } => true,
         // Status pages are polled. A caller cannot choose another spelling to hide a download.
-        Action::Cluster => !method.is_safe() || !["/cluster", "/cluster/members", "/zone", "/_check"].iter().any(|status| path.ends_with(status)),
+        Action::Cluster => !method.is_safe() || !STATUS_PAGES.iter().any(|status| path.ends_with(status)),
         _ => false,
     }
 }
@@ -48,5 +51,21 @@ pub fn describe<'a>(world: &World, action: &Action<'a>, result: Outcome) -> Reco
         Action::ConfigDump { mesh, name } => on(Access::ViewConfigDump, ResourceId { kind: Kind::Dataplane, mesh, name }),
         Action::Envoy { page, kind, mesh, name } => on(page_access(page), ResourceId { kind, mesh, name }),
         Action::Cluster => Record::new(Activity::AdministerCluster, result),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{endpoints, permission::Permission};
+
+    /// A new read of administrators must be added here or to `STATUS_PAGES`.
+    #[test]
+    fn the_reads_of_administrators_are_recorded_unless_they_are_polled() {
+        let reads = endpoints::all().filter(|row| row.method == Method::GET && matches!(row.permission, Permission::Do(Action::Cluster)));
+        let mut recorded: Vec<&str> =
+            reads.map(|row| row.path).filter(|path| is_recorded_when_allowed(&Action::Cluster, &Method::GET, path)).collect();
+        recorded.sort_unstable();
+        assert_eq!(recorded, ["/cluster/join-tokens", "/cluster/snapshot", "/zone/export", "/zone/synced"]);
     }
 }
