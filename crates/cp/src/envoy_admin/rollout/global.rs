@@ -17,12 +17,17 @@ use ikada_world::Replicator;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
+    collections::HashMap,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
-use tokio::{sync::Mutex, task::JoinSet, time::timeout};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    task::JoinSet,
+    time::timeout,
+};
 
-/// How long a zone may take to answer. It waits up to 2 s for its own nodes.
+/// How long a question waits for its turn, and then for its answer. A zone waits up to 2 s for its own nodes.
 const ANSWER: Duration = Duration::from_secs(5);
 /// The limit of a zone's answer, in bytes.
 const MAX_ANSWER: usize = 1024 * 1024;
@@ -35,13 +40,27 @@ pub struct GlobalRollouts {
     store: Arc<dyn Replicator>,
     zones: Arc<RemoteEnvoys>,
     sync: OnceLock<Weak<Global>>,
-    /// One question at a time, so that clients who poll do not multiply the calls to the zones.
-    turn: Mutex<()>,
+    turns: Arc<Turns>,
+}
+
+/// Each zone gets one question at a time, so that clients who poll do not multiply its work. A zone that hangs delays no other.
+#[derive(Default)]
+struct Turns(parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>);
+
+impl Turns {
+    async fn take(&self, zone: &str, limit: Duration) -> Option<OwnedMutexGuard<()>> {
+        let turn = {
+            let mut turns = self.0.lock();
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            turns.entry(zone.to_owned()).or_default().clone()
+        };
+        timeout(limit, turn.lock_owned()).await.ok()
+    }
 }
 
 impl GlobalRollouts {
     pub fn new(store: Arc<dyn Replicator>, zones: Arc<RemoteEnvoys>) -> Arc<GlobalRollouts> {
-        Arc::new(GlobalRollouts { store, zones, sync: OnceLock::new(), turn: Mutex::default() })
+        Arc::new(GlobalRollouts { store, zones, sync: OnceLock::new(), turns: Arc::default() })
     }
 
     /// Learns from this KDS server which writes are sent to zones. Without one, all count as sent.
@@ -72,7 +91,8 @@ fn unsynced(insight: &Value) -> Option<String> {
     example("refusedByPeer", "it has refused a resource").or_else(|| example("notSent", "a resource is not sent to it"))
 }
 
-async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, zone: &str, request: AdminRequest) -> Result<A, String> {
+async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, turns: &Turns, zone: &str, request: AdminRequest) -> Result<A, String> {
+    let _turn = turns.take(zone, ANSWER).await.ok_or("it is still answering earlier questions")?;
     let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), ..request };
     let asked = Forwarded { zone: zone.to_owned(), operation: OPERATION.to_owned(), request };
     let answer = timeout(ANSWER, zones.call(&asked)).await.map_err(|_| format!("it did not answer within {ANSWER:?}"))?;
@@ -101,7 +121,6 @@ fn add(rollout: &mut Rollout, name: &str, warning: Option<String>, answer: Resul
 #[async_trait]
 impl RolloutSource for GlobalRollouts {
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
-        let _turn = self.turn.lock().await;
         let is_sent = self.may_sync(revision).await;
         let question = serde_json::to_vec(&Question { revision, meshes }).unwrap_or_default();
         let (world, mut rollout, mut calls) = (self.store.world(), Rollout::default(), JoinSet::new());
@@ -111,9 +130,9 @@ impl RolloutSource for GlobalRollouts {
             if insight["sync"]["protocol"] == "kuma" {
                 rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unsupported, "it runs Kuma, which does not report rollouts"));
             } else if is_sent && is_online(&insight) {
-                let (zones, question, warning) = (self.zones.clone(), question.clone(), unsynced(&insight));
+                let (zones, turns, question, warning) = (self.zones.clone(), self.turns.clone(), question.clone(), unsynced(&insight));
                 let request = AdminRequest { rollout: question, ..AdminRequest::default() };
-                calls.spawn(async move { (ask::<Answer>(&zones, &name, request).await, name, warning) });
+                calls.spawn(async move { (ask::<Answer>(&zones, &turns, &name, request).await, name, warning) });
             } else if is_sent {
                 rollout.zones.push(without_proxies(&name, ZoneRolloutState::Unreachable, "it is offline, and gets the change when it reconnects"));
             }
@@ -134,8 +153,7 @@ impl RolloutSource for GlobalRollouts {
             return Err("it is offline".to_owned());
         }
         let propagation = u32::try_from(last.unwrap_or(PROPAGATED_CHANGES)).unwrap_or(u32::MAX).max(1);
-        let _turn = self.turn.lock().await;
-        ask(&self.zones, zone, AdminRequest { propagation, ..AdminRequest::default() }).await
+        ask(&self.zones, &self.turns, zone, AdminRequest { propagation, ..AdminRequest::default() }).await
     }
 }
 
@@ -143,6 +161,17 @@ impl RolloutSource for GlobalRollouts {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[tokio::test]
+    async fn a_zone_that_hangs_holds_up_only_its_own_questions() {
+        let turns = Turns::default();
+        let hanging = turns.take("west", Duration::ZERO).await.unwrap();
+        assert!(turns.take("east", Duration::ZERO).await.is_some());
+        assert!(turns.take("west", Duration::ZERO).await.is_none());
+        drop(hanging);
+        assert!(turns.take("west", Duration::ZERO).await.is_some());
+        assert_eq!(turns.0.lock().len(), 1);
+    }
 
     #[test]
     fn a_zone_reports_only_on_itself() {
