@@ -519,8 +519,10 @@ fn absolute(path: &std::path::Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
 }
 
-async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, request: Request<Incoming>) -> Reply {
+async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, mut request: Request<Incoming>) -> Reply {
+    let observed = ApiRequest::begin(telemetry, &mut request);
     if let Some(reply) = gui::reply(&state.options, &request) {
+        observed.finish(&reply);
         return reply;
     }
     let mut request = request.map(axum::body::Body::new);
@@ -530,7 +532,6 @@ async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, request: R
             request.extensions_mut().insert(OverTls);
         }
     }
-    let observed = ApiRequest::begin(telemetry, &mut request);
     let response: Reply = ikada_api::handle(state, request).await.map(|b| b.map_err(Into::into).boxed_unsync());
     observed.finish(&response);
     response
