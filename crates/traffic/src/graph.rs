@@ -123,10 +123,17 @@ impl Graph {
                 }
             }
         }
+        // A thousand services that all list each other declare a million edges, so those beyond the limit are only counted.
+        let mut unbuilt = BTreeSet::new();
         for (index, proxy) in directory.proxies.iter().enumerate() {
             for destination in &proxy.declared {
                 let Some(target) = directory.target(destination) else { continue };
-                let calls = all.entry((proxy.node, target.node)).or_default();
+                let pair = (proxy.node, target.node);
+                if all.len() >= max_edges && !all.contains_key(&pair) {
+                    unbuilt.insert(pair);
+                    continue;
+                }
+                let calls = all.entry(pair).or_default();
                 calls.is_declared = true;
                 if !calls.is_observed {
                     calls.add_route(directory, index, destination);
@@ -142,8 +149,8 @@ impl Graph {
             )
         };
         let mut edges: Vec<(MapEdge, Vec<Route>)> = all.into_iter().map(edge).collect();
-        let omitted_edges = edges.len().saturating_sub(max_edges);
-        if omitted_edges > 0 {
+        let omitted_edges = edges.len().saturating_sub(max_edges) + unbuilt.len();
+        if edges.len() > max_edges {
             // The bits of numbers that are not negative have the order of the numbers.
             let rate = |edge: &MapEdge| edge.traffic.as_ref().map_or(0.0, |t| t.http.as_ref().map_or(t.connections, |http| http.requests));
             edges.sort_by_key(|(edge, _)| (edge.state, Reverse(rate(edge).to_bits())));

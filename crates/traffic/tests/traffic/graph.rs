@@ -162,3 +162,16 @@ fn a_sample_has_every_service_and_every_version_within_its_budget() {
     assert_eq!(chosen(3, ""), ["api-0", "web-00", "web-z"]);
     assert_eq!(chosen(1, "web-00"), ["api-0", "web-01"]);
 }
+
+#[test]
+fn declared_edges_beyond_the_limit_are_counted_and_observed_ones_stay() {
+    let caller = |i: usize| {
+        let mut proxy = sidecar(&format!("s{i}-0"), &format!("s{i}"));
+        proxy["networking"]["outbound"] = (0..11).map(|to| json!({"port": 10000 + to, "tags": {"kuma.io/service": format!("s{to}")}})).collect();
+        proxy
+    };
+    let directory = Directory::of(&world((0..11).map(caller)), "default", Some("east"));
+    let graph = graph(&directory, &[("s9-0", &meter(&[String::new(), requests("s8", 50)]))]);
+    assert_eq!((graph.edges.len(), graph.omitted_edges), (100, 21));
+    assert!(graph.edges.iter().any(|(edge, _)| edge.state == EdgeState::Active && edge.declared));
+}
