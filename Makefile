@@ -61,11 +61,11 @@ GUI := crates/gui
 GUI_SOURCES := $(shell find $(addprefix $(GUI)/,src build public index.html vite.config.ts tsconfig.json) -type f ! -name schema.d.ts ! -name '*.test.ts')
 
 $(GUI)/node_modules/.done: $(GUI)/package-lock.json
-	npm ci --prefix $(GUI) --loglevel error
+	npm ci --prefix $(GUI) --include=dev --loglevel error
 	@touch $@
 
 $(GUI)/dist/.done: $(GUI)/node_modules/.done $(GUI_SOURCES)
-	npm run --prefix $(GUI) --silent build -- --logLevel warn
+	NODE_ENV=production npm run --prefix $(GUI) --silent build -- --logLevel warn
 	@touch $@
 
 .PHONY: gui
@@ -73,7 +73,8 @@ gui: can-gui $(GUI)/dist/.done ## Build the GUI, which the next build of ikada-c
 
 .PHONY: gui-if-possible
 gui-if-possible:
-	@if $(PYTHON) tests/runner/prerequisites.py gui; then $(MAKE) --no-print-directory -s gui; else echo "ikada-cp is built without a new GUI."; fi
+	@if $(PYTHON) tests/runner/prerequisites.py gui && $(MAKE) --no-print-directory -s $(GUI)/node_modules/.done; \
+	then $(MAKE) --no-print-directory -s gui; else echo "ikada-cp is built without a new GUI."; fi
 
 .PHONY: gui-preview
 gui-preview: gui ## Serve the GUI of the working tree for the control plane at IKADA_API=http://127.0.0.1:5681, without a Rust build.

@@ -19,7 +19,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PYTHON = (3, 11)
-NODE = (20, 19)
+# Vite runs on Node.js 20 from the first of these versions, and on all from the second.
+NODE_20, NODE = (20, 19), (22, 12)
 # Debian's package of each program that the tests with network namespaces run.
 ROOT_PROGRAMS = {
     "ip": "iproute2",
@@ -123,9 +124,11 @@ def browser_obstacle() -> str | None:
 
 
 def node_problems() -> list[str]:
-    if version(output("node", "--version") or "0") >= NODE and shutil.which("npm"):
+    found = version(output("node", "--version") or "0")
+    if (NODE_20 <= found < (21,) or found >= NODE) and shutil.which("npm"):
         return []
-    return [f"The GUI and the tests need Node.js {NODE[0]}.{NODE[1]} or later with npm. Install it from https://nodejs.org."]
+    versions = f"{NODE_20[0]}.{NODE_20[1]} or a later 20, or {NODE[0]}.{NODE[1]} or later"
+    return [f"The GUI and the tests need npm and Node.js {versions}. Install them from https://nodejs.org."]
 
 
 def problems(target: str) -> list[str]:
@@ -164,9 +167,10 @@ def main(target: str) -> None:
         packages = [] if root_obstacle(will_install=True) else missing_packages()
         packages += [] if deploy_obstacle(will_install=True) else lacking(DEPLOY_PROGRAMS)
         packages += lacking({"curl": "curl", "shellcheck": "shellcheck"} | (SOAK_PROGRAMS if target == "soak-packages" else {}))
-        packages += ["chromium"] if browser_obstacle() else []
-        if can_install() and packages and not install(packages):
-            print("apt-get failed. The tests that need these packages will be skipped or fail.", flush=True)
+        # Some distributions cannot install Chromium with apt-get, and that must not hold up the other packages.
+        for group in (packages, ["chromium"] if browser_obstacle() else []):
+            if can_install() and group and not install(group):
+                print("apt-get failed. The tests that need these packages will be skipped or fail.", flush=True)
         return
     if found := problems(target):
         sys.exit("\n".join(found))
