@@ -86,9 +86,19 @@ export function EffectNotices({ resource }: { resource: ResourceRef }) {
   const mesh = resource.mesh ?? undefined;
   const enabled = useCan(mesh).action("INSPECT") && kindByName(resource.type) !== undefined;
   const { data } = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, { watch: ["*"], mesh, enabled });
-  return data?.warnings?.map((warning) => (
-    <Notice key={warning} tone="warn" title="A part of it has no effect">
-      {warning}
+  const [first, ...others] = data?.warnings ?? [];
+  if (!first) return null;
+  return (
+    <Notice tone="warn" title={others.length ? "Parts of it have no effect" : "A part of it has no effect"}>
+      {first}
+      {others.length > 0 && (
+        <details>
+          <summary>{others.length} more</summary>
+          {others.map((warning) => (
+            <div key={warning}>{warning}</div>
+          ))}
+        </details>
+      )}
     </Notice>
-  ));
+  );
 }

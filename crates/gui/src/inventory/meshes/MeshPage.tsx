@@ -141,7 +141,7 @@ function Overview({ mesh }: { mesh: Mesh }) {
           <div className="columns">
             <Features mesh={mesh} insight={insight} />
             <div className="stack">
-              <Security mesh={mesh.name} insight={insight} />
+              <Security mesh={mesh.name} hasCa={enabledCa(mesh) !== undefined} insight={insight} />
               <Versions insight={insight} />
             </div>
           </div>

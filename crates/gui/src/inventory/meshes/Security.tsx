@@ -72,10 +72,10 @@ function Authorities({ mesh, insight }: { mesh: string; insight?: MeshInsight })
   );
 }
 
-export function Security({ mesh, insight }: { mesh: string; insight?: MeshInsight }) {
+export function Security({ mesh, hasCa, insight }: { mesh: string; hasCa: boolean; insight?: MeshInsight }) {
   return (
     <>
-      <Authorities mesh={mesh} insight={insight} />
+      {hasCa && <Authorities mesh={mesh} insight={insight} />}
       <FirstOfKind type="MeshIdentity" title="MeshIdentities" mesh={mesh} columns={IDENTITY_COLUMNS} />
       <FirstOfKind type="MeshTrust" title="MeshTrusts" mesh={mesh} columns={TRUST_COLUMNS} />
     </>

@@ -6,7 +6,7 @@ export function ProxiesPage() {
   const mesh = usePathParam("mesh");
   const empty = (
     <Empty title="This mesh has no proxies" command={`ikadactl enroll web --mesh ${mesh} --port 8080`}>
-      Enroll a service in one of its zones, and run the printed command on the service's machine.
+      Enroll a service, and run the printed command on its machine.
     </Empty>
   );
   return (
