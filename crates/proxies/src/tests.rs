@@ -129,6 +129,9 @@ impl Bench {
         self.try_connect(proxies, name, metadata, resumes).await.unwrap()
     }
     async fn try_connect(&self, proxies: &Arc<Proxies>, name: &str, metadata: &Value, resumes: bool) -> Result<session::ProxySession, Status> {
+        ProxySource(proxies.clone()).open(self.opening(name, metadata, resumes)).await
+    }
+    fn opening(&self, name: &str, metadata: &Value, resumes: bool) -> StreamOpen {
         use envoy_types::pb::google::protobuf::{Struct, Value as Pb, value::Kind};
         let fields = metadata.as_object().unwrap().iter().map(|(k, v)| (k.clone(), Pb { kind: Some(Kind::StringValue(v.as_str().unwrap().into())) }));
         let node = envoy_types::pb::envoy::config::core::v3::Node {
@@ -137,9 +140,7 @@ impl Bench {
             ..Default::default()
         };
         let stream_id = self.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1;
-        let open =
-            StreamOpen { stream_id, node, credential: None, delta: true, resumes, returns: resumes, peer: None, handle: StreamHandle::default() };
-        ProxySource(proxies.clone()).open(open).await
+        StreamOpen { stream_id, node, credential: None, delta: true, resumes, returns: resumes, peer: None, handle: StreamHandle::default() }
     }
     fn proxy(&self, name: &str) -> Arc<Proxy> {
         self.proxies.connected(&self.id(name)).unwrap()

@@ -34,8 +34,12 @@ struct Share {
     proxies: usize,
 }
 
+fn total(own: usize, others: &[usize]) -> usize {
+    others.iter().fold(own, |sum, n| sum.saturating_add(*n))
+}
+
 fn mean(own: usize, others: &[usize]) -> usize {
-    others.iter().fold(own, |sum, n| sum.saturating_add(*n)).div_ceil(others.len() + 1)
+    total(own, others).div_ceil(others.len() + 1)
 }
 
 /// How many proxies a node releases in one round: at most a tenth, and none while it is within 2 % of the mean.
@@ -60,6 +64,8 @@ struct Pace {
     backoff: u32,
     /// The deficit at the start of the current trial, and the rounds since.
     trial: Option<(usize, u32)>,
+    /// How many proxies all nodes have once half of those of the last round are back, and the rounds in which they had fewer.
+    awaited: Option<(usize, u32)>,
 }
 
 impl Pace {
@@ -73,7 +79,16 @@ impl Pace {
     }
 
     /// How many proxies to release in this round. It backs off when the emptier nodes gain nothing, because the proxies cannot reach them.
+    /// It stops while released proxies reach no node at all, because their Dataplanes are then deleted.
     fn round(&mut self, own: usize, others: &[usize]) -> usize {
+        let total = total(own, others);
+        if let Some((least, rounds)) = self.awaited.take().filter(|(least, _)| total < *least) {
+            if rounds == TRIAL_ROUNDS {
+                tracing::warn!(connected = own, ?others, "released proxies have not reconnected to any node; rebalancing stops until they do");
+            }
+            self.awaited = Some((least, rounds.saturating_add(1)));
+            return 0;
+        }
         if self.wait > 0 {
             self.wait -= 1;
             return 0;
@@ -98,7 +113,11 @@ impl Pace {
                 None
             }
         };
-        if self.trial.is_some() { wanted } else { 0 }
+        if self.trial.is_none() {
+            return 0;
+        }
+        self.awaited = Some((total - wanted / 2, 0));
+        wanted
     }
 }
 
@@ -208,6 +227,17 @@ mod tests {
             let moves = simulate(&mut nodes, known, 4000);
             assert!(moves[1000..].iter().filter(|n| **n > 0).count() <= 40, "{moves:?}");
         }
+    }
+
+    #[test]
+    fn no_more_proxies_are_released_until_the_last_ones_have_reconnected() {
+        let (mut pace, mut own) = (Pace::default(), 900);
+        for _ in 0..1000 {
+            own -= pace.round(own, &[0, 0]);
+        }
+        assert_eq!(own, 810);
+        assert_eq!(pace.round(own, &[40, 0]), 0);
+        assert_eq!(pace.round(own, &[40, 40]), 81);
     }
 
     #[test]

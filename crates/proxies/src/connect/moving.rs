@@ -3,7 +3,11 @@
 //! xDS cannot redirect a client. A released proxy dials again, and one that knows only this node comes back.
 
 use crate::{Proxies, Proxy, ProxyId};
-use std::{collections::HashMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 /// A proxy that came back this often stays. A load balancer in front of three nodes returns one proxy in 27 that often.
 const ATTEMPTS: u8 = 3;
@@ -18,6 +22,14 @@ pub(crate) struct Moves {
     last_round: HashMap<ProxyId, u64>,
 }
 
+impl Proxy {
+    /// Whether its token is still valid when it has found a node. An open stream outlives its token, but a new one is rejected.
+    fn can_return(&self, now: SystemTime) -> bool {
+        let latest = (now + RETURN).duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        self.token_validity.is_none_or(|(_, end)| u64::try_from(end).is_ok_and(|end| end > latest))
+    }
+}
+
 impl Proxies {
     /// The number of connected proxies.
     pub fn count(&self) -> usize {
@@ -25,10 +37,10 @@ impl Proxies {
     }
 
     /// Starts a round, and returns the addresses of up to `wanted` proxies whose connections the caller is to close. Proxies that were never
-    /// released come first. One that waits for its first configuration is left alone.
+    /// released come first. One that waits for its first configuration, or whose token has expired, is left alone.
     pub fn release(&self, wanted: usize) -> Vec<SocketAddr> {
-        let mut candidates = self.all();
-        candidates.retain(|proxy| proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended());
+        let (mut candidates, now) = (self.all(), SystemTime::now());
+        candidates.retain(|proxy| proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended() && proxy.can_return(now));
         let mut moves = self.connect.moves.lock();
         let attempts = |proxy: &Proxy| moves.attempts.get(&proxy.id).copied().unwrap_or(0);
         candidates.retain(|proxy| attempts(proxy) < ATTEMPTS);

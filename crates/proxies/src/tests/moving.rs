@@ -131,6 +131,32 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_is_released_three_times_and_only_while_its_token_is_valid() {
+    use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+    let b = bench("1h").await;
+    let node = Node::start(&b, "one");
+    let now = SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+    let address = |port: u16| std::net::SocketAddr::from(([10, 1, 2, 3], port));
+    let mut sessions = Vec::new();
+    for (name, port, end) in [("expired", 1, now - 1), ("expiring", 2, now + 60), ("valid", 3, now + 3600)] {
+        // This node requires no token, so it reads only the claims.
+        let token = format!("header.{}.signature", URL_SAFE_NO_PAD.encode(json!({ "exp": end }).to_string()));
+        let open = StreamOpen { credential: Some(token), peer: Some(address(port)), ..b.opening(name, &metadata(name), false) };
+        let session = ProxySource(node.proxies.clone()).open(open).await.unwrap();
+        own(&session).await;
+        sessions.push(session);
+    }
+    for _ in 0..3 {
+        assert_eq!(node.proxies.release(10), [address(3)]);
+        node.proxies.end_release();
+    }
+    assert!(node.proxies.release(10).is_empty());
+    node.proxies.forget_releases();
+    assert_eq!(node.proxies.release(10), [address(3)]);
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_causes_a_generation_only_if_one_has_waited_for_it() {
     let b = bench("1h").await;
     let claim = HashMap::from([(IDENTITY.to_owned(), "unknown".to_owned())]);
