@@ -14,6 +14,7 @@ use ikada_model::{
     labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE, ZONE},
     mesh::MeshServicesMode,
 };
+use ikada_policy::find_by_kri;
 use ikada_traffic::stat_name;
 use ikada_world::World;
 use memchr::memmem::Finder;
@@ -46,7 +47,7 @@ impl Explainer {
         deadline: Instant,
     ) -> Result<ReachableProposal, String> {
         let mut called = Called { clusters: workload.clusters.iter().map(|name| stat_name(name)).collect(), ..Called::default() };
-        let mut largest: Option<(String, Arc<Resource>, ConfigSize)> = None;
+        let mut largest: Option<(String, Arc<Resource>, Vec<Generated>, ConfigSize)> = None;
         for name in &workload.dataplanes {
             if Instant::now() > deadline {
                 return Err(format!("The configurations of {} proxies could not be generated in time.", workload.dataplanes.len()));
@@ -57,21 +58,31 @@ impl Explainer {
             let zone = &*zones.entry(zone_name.to_owned()).or_insert_with(|| self.zone(world, zone_name));
             let proxy = zone.world.get(&self.key_in_zone(stored)).ok_or_else(missing)?;
             let resources = generate(zone, proxy)?;
-            called.add(&resources, zone_name).ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
+            called.add(&resources, zone).ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
             let before = size(&resources);
             if largest.as_ref().is_none_or(|(.., most)| before.bytes > most.bytes) {
-                largest = Some((zone_name.to_owned(), proxy.clone(), before));
+                largest = Some((zone_name.to_owned(), proxy.clone(), resources, before));
             }
         }
-        let (zone, proxy, before) = largest.ok_or("The workload has no Dataplane.")?;
+        let (zone, proxy, resources, before) = largest.ok_or("The workload has no Dataplane.")?;
         let mode = world.mesh(mesh).and_then(|mesh| mesh.view::<Mesh>()).ok_or("The mesh cannot be read.")?.mesh_services.mode;
+        let needed = called.among(&resources);
         let lists = called.lists(&proxy, mode);
-        Ok(ReachableProposal { after: size(&generate(&zones[&zone], &with_lists(&proxy, &lists))?), lists, before, error: None })
+        let after = generate(&zones[&zone], &with_lists(&proxy, &lists))?;
+        let left: HashSet<&str> = clusters(&after).collect();
+        if let Some(lost) = needed.iter().find(|name| !left.contains(**name)) {
+            return Err(format!("The cluster {lost:?} was called, but no outbound is known to lead to it. Write this workload's lists by hand."));
+        }
+        Ok(ReachableProposal { after: size(&after), lists, before, error: None })
     }
 }
 
 fn generate(zone: &Zone, proxy: &Resource) -> Result<Vec<Generated>, String> {
     zone.generate(proxy).map_err(|error| format!("The configuration of {:?} cannot be generated: {error}.", proxy.name()))
+}
+
+fn clusters(resources: &[Generated]) -> impl Iterator<Item = &str> {
+    resources.iter().filter(|resource| resource.type_url == type_urls::CLUSTER).map(|cluster| &*cluster.name)
 }
 
 fn size(resources: &[Generated]) -> ConfigSize {
@@ -98,19 +109,24 @@ struct Called {
 }
 
 impl Called {
+    /// The names of a proxy's clusters that were called.
+    fn among<'a>(&self, resources: &'a [Generated]) -> Vec<&'a str> {
+        clusters(resources).filter(|name| self.clusters.contains(&stat_name(name))).collect()
+    }
+
     /// Adds the outbounds of one proxy. It is `None` if one of them cannot be read.
-    fn add(&mut self, resources: &[Generated], zone: &str) -> Option<()> {
-        let clusters = resources.iter().filter(|r| r.type_url == type_urls::CLUSTER && self.clusters.contains(&stat_name(&r.name)));
-        let finders: Vec<Finder<'static>> = clusters.map(|cluster| Finder::new(&encoded(&cluster.name)).into_owned()).collect();
+    fn add(&mut self, resources: &[Generated], zone: &Zone) -> Option<()> {
+        let finders: Vec<Finder<'static>> = self.among(resources).into_iter().map(|name| Finder::new(&encoded(name)).into_owned()).collect();
+        let exists = |kri: &Kri| find_by_kri(&zone.world, kri).is_some();
         for listener in listeners(resources) {
             if !self.searched.insert(listener.version) || finders.iter().all(|finder| finder.find(&listener.bytes).is_none()) {
                 continue;
             }
             let listener = read(listener)?;
             let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
-            match tags["kuma.io/unified-name"].as_str().and_then(|name| name.parse::<Kri>().ok()) {
+            match tags["kuma.io/unified-name"].as_str().and_then(|name| Kri::parse_existing(name, exists).ok()) {
                 _ if listener["trafficDirection"] != "OUTBOUND" => {}
-                Some(kri) => drop(self.backends.insert(backend(&kri, zone))),
+                Some(kri) => drop(self.backends.insert(backend(&kri, zone.name()))),
                 None => self.services.extend(tags[TAG_SERVICE].as_str().map(str::to_owned)),
             }
         }

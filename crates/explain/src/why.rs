@@ -150,7 +150,8 @@ impl Investigation<'_> {
         let named = listeners(self.resources).filter(|listener| memchr::memmem::find(&listener.bytes, service.as_bytes()).is_some());
         named.filter_map(read).filter(|listener| listener["trafficDirection"] == "OUTBOUND").filter_map(move |listener| {
             let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
-            let kri = tags["kuma.io/unified-name"].as_str().and_then(|name| name.parse::<Kri>().ok());
+            let exists = |kri: &Kri| ikada_policy::find_by_kri(&self.zone.world, kri).is_some();
+            let kri = tags["kuma.io/unified-name"].as_str().and_then(|name| Kri::parse_existing(name, exists).ok());
             let is_named = kri.as_ref().map_or(tags[TAG_SERVICE] == **service, |kri| self.question.names(kri));
             let has_port =
                 port.is_none_or(|port| u64::from(port) == port_of(&listener) || kri.as_ref().is_some_and(|kri| self.port(kri) == Some(port)));

@@ -200,7 +200,7 @@ impl Report {
     /// The table, the total, and the reasons for missing proposals, each with at most `limit` rows.
     pub fn summary(&self, limit: usize) -> String {
         if self.workloads.is_empty() {
-            return "No such proxy is transparent. A proxy with explicit outbounds needs no list.\n".to_owned();
+            return "None of these proxies is transparent. A proxy with explicit outbounds needs no list.\n".to_owned();
         }
         let header = ["MESH", "ZONE", "WORKLOAD", "ASKED", "OBSERVED", "CLUSTERS", "CONFIGURATION", "SAVES PER ENVOY"];
         let mut out = bounded_table(&header, self.workloads.iter().map(Entry::row).collect(), limit) + "\n";

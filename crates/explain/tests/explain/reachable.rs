@@ -354,3 +354,16 @@ fn a_proposal_keeps_the_outbounds_whose_routes_lead_to_a_called_cluster() {
     assert_eq!((none.before.listeners - none.after.listeners, none.before.clusters - none.after.clusters), (5, 5));
     assert_eq!(propose("Exclusive", "gone", &[]).error.as_deref(), Some("Dataplane \"gone\" does not exist."));
 }
+
+#[test]
+fn why_and_proposals_find_the_services_of_a_zone_with_an_underscore() {
+    let resources = [transparent("web-1", "web", 1), transparent("db-1", "db", 2), mesh_in("Exclusive")];
+    let world = settle(with(&World::empty(), resources), &ServiceOptions { zone: "eu_west".into(), ..ServiceOptions::default() });
+    let settings = Settings { zone: "eu_west".into(), readiness_port: 9902, ..Settings::default() };
+    let explainer = Explainer { settings: Arc::new(settings), ..Explainer::default() };
+    let workload = ObservedWorkload { dataplanes: vec!["web-1".into()], clusters: vec!["default_db__eu_west_msvc_8080".into()] };
+    let lists = explainer.reachable(&world, "default", &[workload]).remove(0).lists;
+    assert_eq!(json!(lists), json!({"reachableBackends": {"refs": [{"kind": "MeshService", "name": "db"}]}}));
+    let calls = explainer.why(&world, &Question { service: "db".into(), ..asking("web-1") }).unwrap().calls;
+    assert!(calls[0].listener.is_some(), "{}", calls[0].reason);
+}
