@@ -80,7 +80,7 @@ async fn group<F: Future<Output = Result<Vec<Row>>>>(
 
 async fn run(args: &StoreArgs) -> Result<()> {
     let target = ikada_tests::process::workspace().join("target/bench");
-    let dir = args.dir.clone().unwrap_or_else(|| target.join("store-data"));
+    let dir = args.dir.as_ref().unwrap_or(&target).join("store-data");
     std::fs::remove_dir_all(&dir).ok();
     let mut rows = Vec::new();
     let only = args.only.as_deref();

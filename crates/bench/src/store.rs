@@ -40,7 +40,7 @@ pub struct StoreArgs {
     /// Writes of the group history-bound.
     #[arg(long, default_value_t = 1_000_000)]
     pub history_writes: usize,
-    /// Where data goes; must be on the disk that is to be measured. Default: a directory beside the report that is removed afterwards.
+    /// A directory on the disk that is to be measured. The data goes into its folder store-data, which is emptied first. Default: target/bench.
     #[arg(long)]
     pub dir: Option<std::path::PathBuf>,
 }

@@ -16,7 +16,7 @@ mod writers;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Parser;
 use ikada_bench::{
     control_plane::Program,
@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", conflicts_with = "base")]
     kuma_cp: Option<PathBuf>,
     /// Compare with this ikada-cp instead, in the groups peer, full, writers and instructions. Writes target/bench/compare.json.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "docs")]
     base: Option<PathBuf>,
     /// The ikada-cp that is compared with --base. Default: the one beside this program.
     #[arg(long, value_name = "FILE", requires = "base")]
@@ -67,7 +67,7 @@ pub struct Args {
     /// Measure nothing: take the rows of this report.
     #[arg(long, requires = "docs")]
     from: Option<PathBuf>,
-    /// Where data goes; must be on the disk that is to be measured. Default: a directory beside the report that is removed afterwards.
+    /// A directory on the disk that is to be measured. The data goes into its folder xds-data, which is emptied first. Default: target/bench.
     #[arg(long)]
     dir: Option<PathBuf>,
 }
@@ -101,8 +101,15 @@ async fn run(args: &Args) -> Result<()> {
     if let Some(from) = &args.from {
         return document(args, &report::read(from)?);
     }
+    for &wanted in &args.only {
+        match (wanted, args.base.is_some()) {
+            (Group::Writers | Group::Instructions, false) => bail!("the groups writers and instructions need --base"),
+            (Group::Scale | Group::Reachable | Group::Spread, true) => bail!("a comparison has only the groups peer, full, writers and instructions"),
+            _ => {}
+        }
+    }
     let target = ikada_tests::process::workspace().join("target/bench");
-    let dir = args.dir.clone().unwrap_or_else(|| target.join("xds-data"));
+    let dir = args.dir.as_ref().unwrap_or(&target).join("xds-data");
     std::fs::remove_dir_all(&dir).ok();
     if let Some(base) = &args.base {
         let rows = compare::run(base, args, &dir).await?;
