@@ -54,15 +54,21 @@ impl Config {
         self.access_control.uses_rbac && !self.access_control.rbac.default_groups.iter().any(|g| anonymous.groups.contains(g))
     }
 
-    /// Whether the API shows resources to callers without a credential.
+    /// The ports of the API that other machines reach without a client certificate.
+    fn reachable_api_ports(&self) -> Vec<String> {
+        let https = self.api.https.filter(|_| !self.api.tls_rules.requires_client_certificate());
+        self.api.http.into_iter().chain(https).filter(is_reachable).map(|address| address.port().to_string()).collect()
+    }
+
+    /// Whether the API shows resources to callers on other machines who have no credential.
     pub(crate) fn allows_anonymous_reads(&self) -> bool {
-        matches!(self.api.anonymous_access, AnonymousAccess::Read | AnonymousAccess::Write) && !self.is_closed_by_roles()
+        let is_allowed = matches!(self.api.anonymous_access, AnonymousAccess::Read | AnonymousAccess::Write) && !self.is_closed_by_roles();
+        is_allowed && !self.reachable_api_ports().is_empty()
     }
 
     fn open_api(&self) -> Option<OpenPort> {
         let (api, access) = (&self.api, &self.access);
-        let https = api.https.filter(|_| !api.tls_rules.requires_client_certificate());
-        let ports: Vec<String> = api.http.into_iter().chain(https).filter(is_reachable).map(|address| address.port().to_string()).collect();
+        let ports = self.reachable_api_ports();
         let anonymous = User::anonymous();
         let issues_tokens =
             [&access.generate_dp_token, &access.generate_user_token, &access.generate_zone_token].iter().any(|a| a.contains(&anonymous));

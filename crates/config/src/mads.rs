@@ -11,6 +11,7 @@ use std::{
 const SECTION: &str = "monitoringAssignmentServer";
 const INTERFACE: &str = "monitoringAssignmentServer.interface";
 const PORT: &str = "monitoringAssignmentServer.port";
+const DEFAULT_PORT: u16 = 5676;
 const VERSIONS: &str = "monitoringAssignmentServer.apiVersions";
 
 /// The MADS server.
@@ -20,7 +21,7 @@ pub struct Mads {
     pub interface: Option<IpAddr>,
     /// Its port.
     pub port: u16,
-    /// The operator chose the port, so the node must not start without it.
+    /// The operator chose another port than the default, so the node must not start without it.
     pub is_port_set: bool,
     /// `None` = plain HTTP.
     pub tls_rules: Option<TlsRules>,
@@ -69,7 +70,8 @@ impl Mads {
         Ok(Some(Mads {
             interface,
             port,
-            is_port_set: !v.origin(PORT).is_empty(),
+            // Several nodes on one machine may share a file in which Kuma's defaults are written out.
+            is_port_set: port != DEFAULT_PORT,
             tls_rules,
             tls,
             refresh_interval: v.duration("monitoringAssignmentServer.assignmentRefreshInterval")?,
@@ -94,6 +96,10 @@ mod tests {
         let closed = ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
         assert!(ip(&[]).is_unspecified() && ip(&[("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "read")]).is_unspecified());
         assert!(ip(&[closed]).is_loopback());
+        let plain_is_local = ("API_SERVER_HTTP_INTERFACE", "127.0.0.1");
+        assert!(ip(&[plain_is_local]).is_unspecified());
+        assert!(ip(&[plain_is_local, ("API_SERVER_HTTPS_INTERFACE", "::1")]).is_loopback());
+        assert!(ip(&[plain_is_local, ("API_SERVER_HTTPS_ENABLED", "false")]).is_loopback());
         assert!(ip(&[("ACCESS_TYPE", "rbac"), ("ACCESS_RBAC_DEFAULT_ADMIN_ROLE_GROUPS", "mesh-system:admin")]).is_loopback());
         assert_eq!(ip(&[closed, ("MADS_INTERFACE", "10.0.0.1")]).to_string(), "10.0.0.1");
         assert!(load(&[("MADS_INTERFACE", "eth0")]).unwrap_err().to_string().contains("is not an IP address"));
@@ -104,6 +110,7 @@ mod tests {
         for off in [("MODE", "global"), ("MADS_ENABLED", "false"), ("MADS_PORT", "0")] {
             assert!(load(&[off]).unwrap().mads_address().is_none(), "{off:?}");
         }
-        assert!(!load(&[]).unwrap().mads.unwrap().is_port_set && load(&[("MADS_PORT", "5676")]).unwrap().mads.unwrap().is_port_set);
+        let is_set = |env: &[(&str, &str)]| load(env).unwrap().mads.unwrap().is_port_set;
+        assert!(!is_set(&[]) && !is_set(&[("MADS_PORT", "5676")]) && is_set(&[("MADS_PORT", "5677")]));
     }
 }
