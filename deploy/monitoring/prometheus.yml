@@ -28,8 +28,18 @@ scrape_configs:
         refresh_interval: 15s
     relabel_configs:
       # These are the proxy's tags. Under a MeshMetric there are none here, because the sidecar adds them to each series.
+      # A tag must not replace one of Prometheus' own labels, such as __address__, job or instance.
       - action: labelmap
-        regex: __meta_kuma_label_(.+)
+        regex: __meta_kuma_label_([a-zA-Z].*)
+      - target_label: job
+        replacement: kuma-dataplanes
+      - source_labels: [__meta_kuma_dataplane]
+        target_label: instance
+      # The dashboards find gateways by this label, which the sidecar adds only under a MeshMetric.
+      - source_labels: [__meta_kuma_label_kuma_io_mesh_gateway]
+        regex: .+
+        target_label: kuma_proxy_role
+        replacement: gateway
       - source_labels: [__meta_kuma_mesh]
         target_label: mesh
       - source_labels: [__meta_kuma_service]
