@@ -28,6 +28,7 @@ pub enum Figure {
     ConfiguredCpu,
     MeshPolicyCpu,
     ResumeCpu,
+    FirstMinute,
     Idle,
     Memory,
     MemoryPerProxy,
@@ -48,7 +49,8 @@ impl Figure {
             Figure::ConfiguredCpu => "CPU to configure all",
             Figure::MeshPolicyCpu => "CPU of a mesh-wide policy",
             Figure::ResumeCpu => "CPU when all reconnect to a restarted node with initial_resource_versions",
-            Figure::Idle => "idle CPU",
+            Figure::FirstMinute => "idle CPU in the minute after they connect",
+            Figure::Idle => "idle CPU after that minute",
             Figure::Memory => "resident memory",
             Figure::MemoryPerProxy => "memory per proxy, above an empty node",
         }
@@ -58,7 +60,7 @@ impl Figure {
     pub fn show(self, value: f64) -> String {
         match self {
             Figure::Configured | Figure::ConfiguredCpu | Figure::MeshPolicyCpu | Figure::ResumeCpu => format!("{value:.2} s"),
-            Figure::Idle => format!("{value:.2} % of a core"),
+            Figure::FirstMinute | Figure::Idle => format!("{value:.2} % of a core"),
             Figure::Memory => format!("{:.0} MiB", value / MIB),
             Figure::MemoryPerProxy => format!("{:.0} KiB", value / 1024.0),
             _ => format!("{value:.1} ms"),
@@ -88,6 +90,8 @@ pub async fn measure(program: &Program, size: Size, restarts: bool, args: &Args,
     let mut bed = Bed::start(program, dir, &scenario).await?;
     let connected = bed.connect().await?;
     bed.settle().await;
+    // Ikada writes its state cache within a minute of a change.
+    let first_minute = bed.step(Step::Idle(Span(Duration::from_secs(60)))).await;
     let idle = bed.step(Step::Idle(Span(Duration::from_secs(args.idle)))).await;
     ensure!(idle.streams == scenario.sidecars(), "only {} of {} proxies stayed connected", idle.streams, scenario.sidecars());
     let resident = memory(&idle).0;
@@ -108,6 +112,7 @@ pub async fn measure(program: &Program, size: Size, restarts: bool, args: &Args,
         (Figure::Configured, seconds(&connected)),
         (Figure::ConfiguredCpu, cpu(&connected)),
         (Figure::MeshPolicyCpu, cpu(&step) / changes as f64),
+        (Figure::FirstMinute, 100.0 * cpu(&first_minute) / first_minute.seconds),
         (Figure::Idle, 100.0 * cpu(&idle) / idle.seconds),
         (Figure::Memory, resident),
         (Figure::MemoryPerProxy, (resident - bed.empty.resident as f64) / scenario.sidecars() as f64),

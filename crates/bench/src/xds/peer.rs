@@ -48,7 +48,7 @@ fn factor(figure: Figure) -> f64 {
     match figure {
         Configured => 1.0,
         Memory | MemoryPerProxy => 10.0,
-        ConfiguredCpu | MeshPolicyCpu | ResumeCpu | Idle => 50.0,
+        ConfiguredCpu | MeshPolicyCpu | ResumeCpu | FirstMinute | Idle => 50.0,
         _ => 100.0,
     }
 }
