@@ -2,6 +2,7 @@
 
 import AxeBuilder from "@axe-core/playwright";
 import { expect, type Page, test } from "@playwright/test";
+import { editorOf, rewrite } from "./editing";
 import { admin, Bed, freePort } from "./node";
 
 const HOSTILE = '<img src=x onerror="document.title=1"><script>document.title=1</script>';
@@ -77,7 +78,9 @@ test.describe("a closed API with roles", () => {
     await logIn(page, "not-a-token");
     await expect(page.getByRole("alert")).toContainText(/\w/);
     await expectAccessible(page);
+    await page.route("**/auth/permissions", (route) => route.fulfill({ status: 503, json: {} }), { times: 1 });
     await logIn(page, await token("root", "mesh-system:admin"));
+    await page.getByRole("button", { name: "Try again" }).click();
     await expect(page.getByRole("row", { name: /anonymousAccess/ })).toContainText("none");
     expect(await page.evaluate(() => document.cookie + JSON.stringify([localStorage, sessionStorage]))).not.toContain("eyJ");
 
@@ -88,16 +91,22 @@ test.describe("a closed API with roles", () => {
     await expect(heading(page)).toHaveText("Log in to Ikada");
   });
 
-  test("a revoked token leads back to the login by itself", async ({ page }) => {
+  test("a revoked token leads back to the login by itself, and unsaved text survives", async ({ page }) => {
     const revoked = await token("root", "mesh-system:admin");
-    await page.goto(`${url}/gui/configuration`);
+    await page.goto(`${url}/gui/meshes/default/edit/meshretries/shared-by-web`);
     await logIn(page, revoked);
     await expect(page.getByRole("banner")).toContainText("Live");
+    await rewrite(page, (text) => text.replace("numRetries: 2", "numRetries: 7"));
+    await expect(page.getByText("The control plane accepts this text")).toBeVisible();
     const { jti } = JSON.parse(Buffer.from(revoked.split(".")[1] ?? "", "base64url").toString());
     await admin(port, "PUT", "/global-secrets/user-token-revocations", { type: "GlobalSecret", name: "user-token-revocations", data: btoa(jti) });
     await expect(page.getByText("Your session has ended")).toBeVisible();
     await logIn(page, await token("root", "mesh-system:admin"));
-    await expect(heading(page)).toHaveText("Configuration");
+    await expect(editorOf(page)).toContainText("numRetries: 7");
+
+    await navigation(page).getByRole("combobox").selectOption("finance");
+    await page.getByRole("button", { name: "Discard" }).click();
+    await expect(heading(page)).toHaveText("finance");
   });
 
   test("a user of the OIDC provider sees only what the roles permit", async ({ page }) => {

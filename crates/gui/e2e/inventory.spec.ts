@@ -26,8 +26,7 @@ test("a mesh shows its features and leads to its services", async ({ page, gui }
   await gui.check("services");
   await page.getByRole("searchbox").fill("invent");
   await page.getByRole("combobox", { name: "Zone" }).selectOption("west");
-  await expect(link(page, "catalog")).toHaveCount(0);
-  await expect(link(page, "inventory")).toHaveCount(1);
+  await expect(row(page, "Mesh Services", "Available")).toHaveText([/^inventorywest/]);
   await link(page, "inventory").click();
   // Zone east has an instance with the same tags.
   await expect(row(page, "Dataplanes", "Online")).toHaveCount(1);

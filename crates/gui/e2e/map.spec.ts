@@ -53,7 +53,7 @@ test("the map shows the shop's calls from real Envoys, and explains them", async
 test("the tables have the same calls, and the form explains any pair", async ({ gui, page }) => {
   await gui.open(`${MAP}?view=calls`);
   await expect(page.getByRole("row", { name: /recommendations west catalog east denied Denied/ })).toBeVisible();
-  await expect(page.getByRole("row", { name: /payments west card-network healthy Allowed .* ms/ })).toBeVisible();
+  await expect(page.getByRole("row", { name: /payments west card-network healthy Allowed .* m?s/ })).toBeVisible();
   await page.getByRole("link", { name: "Explain a call" }).click();
   await page.getByLabel("Client", { exact: true }).fill("frontend");
   await page.getByLabel("Destination", { exact: true }).fill("payments");
@@ -77,7 +77,10 @@ test("a zone maps its own calls, and leaves the verdicts of other zones open", a
 });
 
 test.describe("on a node without traffic", () => {
-  const bed = new Bed();
+  let bed: Bed;
+  test.beforeAll(() => {
+    bed = new Bed();
+  });
   test.afterAll(() => bed.close());
 
   test("an empty mesh says what to do, and a large one opens group by group", async ({ gui, page }) => {

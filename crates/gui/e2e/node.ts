@@ -17,10 +17,15 @@ async function listen(server: Server): Promise<number> {
   return (server.address() as AddressInfo).port;
 }
 
+/** The kernel may offer a port again before its node has bound it. */
+const given = new Set<number>();
+
 export async function freePort(): Promise<number> {
   const server = createServer();
   const port = await listen(server);
   await once(server.close(), "close");
+  if (given.has(port)) return freePort();
+  given.add(port);
   return port;
 }
 

@@ -114,6 +114,7 @@ test("a change by somebody else is merged with unsaved text", async ({ page, gui
   await page.route(
     "**/_batch",
     async (route) => {
+      await expect(page.locator(".policy-code"), "nothing can be typed during a save").toHaveAttribute("inert");
       await shop.api("PUT", path, timeout("shared", "12s", "7s"));
       await route.continue();
     },

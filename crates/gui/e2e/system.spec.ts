@@ -49,7 +49,7 @@ test("the keyboard alone finds a page, a setting and a policy", async ({ page, g
   await page.keyboard.press("Enter");
   await page.getByRole("searchbox").fill("apiServer.gui");
   await expect(page).toHaveURL(/configuration\?q=apiServer\.gui$/);
-  await expect(page.getByRole("row", { name: "basePath" })).toContainText("/gui");
+  await expect(page.getByRole("row", { name: /gui\. ?basePath/ })).toContainText("/gui");
   await gui.check("configuration");
 
   await page.keyboard.press("Control+k");

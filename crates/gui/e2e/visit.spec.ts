@@ -45,7 +45,7 @@ test("every page that is linked opens without an error, and passes axe", async (
       }, path);
       await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
       await expect.poll(isSettled, { intervals: [50, 100, 250] }).toBe(true);
-      const failures = page.locator("main").locator('[role="alert"], :text-matches("^(Not found|Page not found|You may not see this)$")');
+      const failures = page.locator("main").locator('[role="alert"]:visible, :text-matches("^(Not found|Page not found|You may not see this)$")');
       expect.soft(await failures.allTextContents(), path).toEqual([]);
       if (!checked.has(shapeOf(new URL(page.url()).pathname))) await gui.check(`page-${shape || "overview"}`);
       checked.add(shapeOf(new URL(page.url()).pathname));

@@ -2,6 +2,7 @@ import { X } from "lucide-react";
 import type { List, Resource } from "../api/client";
 import { allKinds } from "../api/kinds";
 import { useJson } from "../live/hooks";
+import { useCan } from "../session/permissions";
 import { Button, Card, Page, SelectFilter } from "../ui";
 import { useParam, useSetParams } from "../url";
 import { Changes } from "./HistoryTable";
@@ -16,8 +17,10 @@ const choices = (all: string, values: string[], chosen: string) => [
 export function HistoryPage() {
   const [[mesh], [type], [name]] = [useParam("mesh"), useParam("type"), useParam("name")];
   const setParams = useSetParams();
-  const meshes = useJson<List<Resource>>("/meshes", { size: 1000 }, { watch: ["Mesh"] }).data?.items.map((mesh) => mesh.name) ?? [];
-  const types = allKinds().flatMap((kind) => (hasHistory({ type: kind.name }) ? [kind.name] : []));
+  const can = useCan();
+  const live = { watch: ["Mesh"], enabled: can.type("read", "Mesh") };
+  const meshes = useJson<List<Resource>>("/meshes", { size: 1000 }, live).data?.items.map((mesh) => mesh.name) ?? [];
+  const types = allKinds().flatMap((kind) => (hasHistory({ type: kind.name }) && can.type("read", kind.name) ? [kind.name] : []));
   const filters = (
     <>
       <SelectFilter label="Mesh" param="mesh" options={choices("All meshes", meshes, mesh)} />

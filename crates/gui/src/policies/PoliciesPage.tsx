@@ -25,7 +25,7 @@ function useEffects(mesh: string, type?: string) {
 
 function KindMenu({ mesh, current }: { mesh: string; current?: Kind }) {
   const can = useCan(mesh);
-  const { data } = useGet("/mesh-insights/{name}", { path: { name: mesh } }, { watch: ["policies"], mesh });
+  const { data } = useGet("/mesh-insights/{name}", { path: { name: mesh } }, { watch: ["policies"], mesh, enabled: can.type("read", "MeshInsight") });
   const total = (kind: Kind) => data?.resources?.[kind.name]?.total ?? 0;
   const readable = allKinds().filter((kind) => kind.policy && can.type("read", kind.name));
   const legacy = readable.filter((kind) => !kind.policy?.isTargetRef && (total(kind) > 0 || kind === current));

@@ -19,9 +19,12 @@ export interface Can {
   action(action: Action): boolean;
 }
 
+export const usePermissions = (mesh?: string) =>
+  useGet("/auth/permissions", { query: { mesh } }, { watch: ["AccessRole", "AccessRoleBinding"], poll: 60_000 });
+
 /** What the user may do in a mesh, or everywhere. */
 export function useCan(mesh?: string): Can {
-  const { data, isPending } = useGet("/auth/permissions", { query: { mesh } }, { watch: ["AccessRole", "AccessRoleBinding"], poll: 60_000 });
+  const { data, isPending } = usePermissions(mesh);
   return useMemo(
     () => ({
       ready: !isPending,

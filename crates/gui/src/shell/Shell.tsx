@@ -6,7 +6,7 @@ import { setKinds } from "../api/kinds";
 import { useConnection } from "../live/connection";
 import { useLive } from "../live/hooks";
 import { followChanges } from "../live/stream";
-import { useCan } from "../session/permissions";
+import { useCan, usePermissions } from "../session/permissions";
 import type { Session } from "../session/session";
 import { UserMenu } from "../session/UserMenu";
 import { Button, Loaded, Loading } from "../ui";
@@ -26,7 +26,8 @@ const loadKinds = async (signal: AbortSignal) => {
 
 export function Shell({ session }: { session: Session }) {
   const kinds = useLive(["kinds"], loadKinds);
-  const { ready, readable } = useCan();
+  const permissions = usePermissions();
+  const { readable } = useCan();
   const isConnecting = useConnection().state === "connecting";
   const [hasWaited, setHasWaited] = useState(false);
   // A stream has the kinds that the user could read at its start.
@@ -35,7 +36,8 @@ export function Shell({ session }: { session: Session }) {
     const timer = setTimeout(setHasWaited, STREAM_WAIT, true);
     return () => clearTimeout(timer);
   }, []);
-  return <Loaded query={kinds}>{() => (ready && (hasWaited || !isConnecting || !readable) ? <Frame session={session} /> : <Loading />)}</Loaded>;
+  if (!permissions.data) return <Loaded query={permissions}>{() => null}</Loaded>;
+  return <Loaded query={kinds}>{() => (hasWaited || !isConnecting || !readable ? <Frame session={session} /> : <Loading />)}</Loaded>;
 }
 
 function Frame({ session }: { session: Session }) {

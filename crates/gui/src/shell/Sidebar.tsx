@@ -87,7 +87,9 @@ const Links = ({ items }: { items: Destination[] }) =>
 export function Sidebar() {
   const { mesh, meshes, top, inMesh, system } = useDestinations();
   const navigate = useNavigate();
-  const [, first, , section] = useLocation().pathname.split("/");
+  const [, first, , section = ""] = useLocation().pathname.split("/");
+  // The editor and a revision have no page of that kind in another mesh.
+  const sameSection = first === "meshes" && inMesh.some(({ to }) => to.endsWith(`/${section}`)) ? section : "overview";
   return (
     <nav className="sidebar" id="navigation" aria-label="Main">
       <Link to="/" className="brand">
@@ -99,7 +101,7 @@ export function Sidebar() {
       {mesh && (
         <label className="sidebar-group">
           Mesh
-          <select value={mesh} onChange={({ target }) => navigate(meshLink(target.value, (first === "meshes" && section) || "overview"))}>
+          <select value={mesh} onChange={({ target }) => navigate(meshLink(target.value, sameSection))}>
             {meshes.map((name) => (
               <option key={name}>{name}</option>
             ))}

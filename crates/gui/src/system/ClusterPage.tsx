@@ -49,6 +49,7 @@ export function ClusterPage() {
 function Summary({ cluster: { health, members, leader, term, warnings } }: { cluster: Cluster }) {
   const applied = Math.max(0, ...members.map((member) => member.applied ?? 0));
   const lag = Math.max(0, ...members.map((member) => member.lag ?? 0));
+  const noLag = members.every(({ reachable }) => reachable) ? "No member lags" : "No member that answers lags";
   const isAlone = members.length === 1;
   return (
     <>
@@ -75,7 +76,7 @@ function Summary({ cluster: { health, members, leader, term, warnings } }: { clu
           note={isAlone ? "Three nodes tolerate one" : health.tolerates ? `${plural(health.tolerates, "more voter")} may fail` : "No voter may fail"}
           tone={health.tolerates || isAlone ? undefined : "warn"}
         />
-        <Stat label="Applied index" value={count(applied)} note={lag ? `The largest lag is ${plural(lag, "entry", "entries")}` : "No member lags"} />
+        <Stat label="Applied index" value={count(applied)} note={lag ? `The largest lag is ${plural(lag, "entry", "entries")}` : noLag} />
       </div>
     </>
   );

@@ -2,6 +2,7 @@
 
 import { Search } from "lucide-react";
 import { useEffect, useRef, useState } from "react";
+import { useNavigation } from "react-router";
 import { useParam, useSetParams } from "../url";
 
 export function SearchBox({ label = "Filter by name or label=value", param = "q" }: { label?: string; param?: string }) {
@@ -9,19 +10,21 @@ export function SearchBox({ label = "Filter by name or label=value", param = "q"
   const setParams = useSetParams();
   const [text, setText] = useState(value);
   const sent = useRef(value);
+  // A change of the URL would cancel the navigation to a page that is still loading.
+  const isLeaving = useNavigation().state !== "idle";
   useEffect(() => {
     // The URL changed by other means, such as the Back button.
     if (value !== sent.current) setText(value);
     sent.current = value;
   }, [value]);
   useEffect(() => {
-    if (text === sent.current) return;
+    if (text === sent.current || isLeaving) return;
     const timer = setTimeout(() => {
       sent.current = text;
       setParams({ [param]: text, ...(param === "q" && { page: undefined }) }, { replace: true });
     }, 200);
     return () => clearTimeout(timer);
-  }, [text, param, setParams]);
+  }, [text, param, setParams, isLeaving]);
   return (
     <label className="search-box">
       <Search />

@@ -171,6 +171,7 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
   const denied = impact.permissions.filter(({ after }) => after === "denied" || after === "unreachable").length;
   const warnings = resources.flatMap(({ name, warnings = [] }) => warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)));
   const lines = (texts: readonly string[]) => <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>;
+  const soFar = impact.incomplete.length ? " in what was compared" : "";
   const proxies = `${count(impact.proxies.length)} of ${plural(impact.checked, "proxy", "proxies")}`;
   return (
     <div className="stack">
@@ -190,10 +191,12 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
           {lines(impact.incomplete)}
         </Notice>
       )}
-      <Section title={impact.permissions.length ? `The permission of ${plural(impact.permissions.length, "call")} changes` : "No permission changes"}>
+      <Section
+        title={impact.permissions.length ? `The permission of ${plural(impact.permissions.length, "call")} changes` : `No permission changes${soFar}`}
+      >
         {impact.permissions.length > 0 && <Permissions changes={impact.permissions} />}
       </Section>
-      <Section title={impact.proxies.length ? `The configuration of ${proxies} changes` : "No proxy's configuration changes"}>
+      <Section title={impact.proxies.length ? `The configuration of ${proxies} changes` : `No proxy's configuration changes${soFar}`}>
         <Proxies impact={impact} />
       </Section>
       <Resources resources={resources} />

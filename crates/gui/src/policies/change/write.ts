@@ -27,5 +27,5 @@ export function useWrite(onSuccess: (result: Schemas["BatchResult"]) => void, on
   return useMutation({ mutationFn, onSuccess, onError });
 }
 
-/** Whether a failed write may have taken effect. */
-export const isOutcomeUnknown = (error: Error) => error instanceof ApiError && [0, 502, 504].includes(error.status);
+/** Whether a failed write may have taken effect. That includes a response that breaks off. */
+export const isOutcomeUnknown = (error: Error) => !(error instanceof ApiError) || [0, 500, 502, 504].includes(error.status);

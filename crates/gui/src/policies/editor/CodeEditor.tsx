@@ -61,12 +61,14 @@ interface Props {
   schema: Schema;
   problems: readonly Problem[];
   isReadOnly: boolean;
+  /** The text is being saved, so anything that is typed now would be lost. */
+  isLocked: boolean;
   onChange: (text: string) => void;
   /** Called for Ctrl-S and Ctrl-Enter. */
   onSubmit: () => void;
 }
 
-export function CodeEditor({ ref, initial, schema, problems, isReadOnly, onChange, onSubmit }: Props) {
+export function CodeEditor({ ref, initial, schema, problems, isReadOnly, isLocked, onChange, onSubmit }: Props) {
   const frame = useRef<HTMLDivElement>(null);
   const view = useRef<EditorView>(null);
   const changed = useEffectEvent(onChange);
@@ -108,5 +110,5 @@ export function CodeEditor({ ref, initial, schema, problems, isReadOnly, onChang
       view.current?.focus();
     },
   }));
-  return <div className="policy-code" ref={frame} />;
+  return <div className="policy-code" ref={frame} inert={isLocked} />;
 }

@@ -89,7 +89,7 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
   const verdict = JSON.stringify(verdictOf(validation, !stored));
   const problems = useMemo(() => (verdict ? withVerdict(parsed, JSON.parse(verdict)) : parsed.problems), [parsed, verdict]);
   const isRejected = !!verdict && !!validation.error;
-  const failed = [validation, impact].find(({ error }) => error && !isRejected && !isOutdated(error));
+  const failed = [validation, impact].find(({ error }) => error && !isRejected);
   const review = () => {
     write.reset();
     setReviewed(text);
@@ -140,6 +140,7 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
           schema={schema}
           problems={problems}
           isReadOnly={isReadOnly}
+          isLocked={write.isPending || write.isSuccess}
           onChange={(text) => setDraft(({ base }) => ({ base, text }))}
           onSubmit={review}
         />

@@ -7,9 +7,11 @@ export const SAVED = "saved";
 
 /** Asks before unsaved text is left. Render it while there is some. */
 export function LeaveGuard({ onDiscard }: { onDiscard: () => void }) {
-  const blocker = useBlocker(
-    ({ currentLocation, nextLocation }) => nextLocation.state !== SAVED && currentLocation.pathname !== nextLocation.pathname,
-  );
+  const blocker = useBlocker(({ currentLocation, nextLocation, historyAction }) => {
+    // The browser's history keeps the state of an earlier save.
+    const isSaved = nextLocation.state === SAVED && historyAction !== "POP";
+    return !isSaved && currentLocation.pathname !== nextLocation.pathname;
+  });
   useEffect(() => {
     const warn = (event: BeforeUnloadEvent) => event.preventDefault();
     window.addEventListener("beforeunload", warn);
