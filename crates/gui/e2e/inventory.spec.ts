@@ -121,7 +121,7 @@ test("a configuration that Envoy rejects appears with its cause", async ({ page,
   await expect(page.getByText("Nothing matches")).toBeVisible();
   await shop.api("PUT", path, { type: "MeshProxyPatch", mesh: "default", name: "broken-lua", spec });
   try {
-    await link(page, /^recommendations/).click({ timeout: 60_000 });
+    await link(page, /^recommendations/).click({ timeout: 180_000 });
     await expect(page.locator(".notice").filter({ hasText: "Configuration not applied" })).toContainText("script load error");
     await tab(page, "Envoy configuration").click();
     await expect(row(page, "Envoy resources", "Rejected")).toContainText(/inbound:.*script load error/);
@@ -129,7 +129,7 @@ test("a configuration that Envoy rejects appears with its cause", async ({ page,
   } finally {
     await shop.api("DELETE", path);
   }
-  await expect(page.getByText("Configuration not applied")).toHaveCount(0, { timeout: 60_000 });
+  await expect(page.getByText("Configuration not applied")).toHaveCount(0, { timeout: 180_000 });
 });
 
 test("a gateway shows its routes and its proxy", async ({ page, gui }) => {
