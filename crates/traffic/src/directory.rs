@@ -350,7 +350,7 @@ impl Directory {
             let of_kind = candidates.into_iter().map(|index| all[index]).filter(|r| r.kind().name() == wanted.kind);
             let found = if wanted.labels.is_empty() {
                 let is_own = |r: &'w Resource| place.zone_of(r) == zone;
-                of_kind.filter(|r| is_own(*r) || r.kind() != Kind::MeshService).min_by_key(|r| !is_own(*r))?
+                of_kind.filter(|r| is_own(r) || r.kind() != Kind::MeshService).min_by_key(|r| !is_own(r))?
             } else {
                 of_kind.filter(|r| has_labels(r, &wanted.labels)).min_by_key(|r| r.creation_time)?
             };

@@ -14,9 +14,11 @@ const MAX_IDLE_TICKS: u64 = 10_000;
 /// Each mesh has its own lock, so that evaluating one does not hold up the others.
 type Slot = Arc<Mutex<Option<Graph>>>;
 
+type GraphKey = (Arc<str>, bool);
+
 /// By mesh, and by whether shadow policies count. Each has the tick of its last use.
 #[derive(Default)]
-pub(crate) struct Graphs(Mutex<HashMap<(Arc<str>, bool), (u64, Slot)>>);
+pub(crate) struct Graphs(Mutex<HashMap<GraphKey, (u64, Slot)>>);
 
 impl Graphs {
     /// The services of the proxy's mesh in its world.

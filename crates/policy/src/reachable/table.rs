@@ -18,6 +18,8 @@ pub type Kept<'a> = HashSet<(Option<Kind>, &'a str)>;
 /// The position of a permission in the table, and of an item in that permission.
 type ItemId = (usize, usize);
 
+type Positions = Vec<(usize, usize)>;
+
 /// The services of a mesh that have a virtual address, at one revision.
 #[derive(Default)]
 pub struct Table {
@@ -26,7 +28,7 @@ pub struct Table {
     /// Each guard's [`Guard::by_rules`], and the services that have it.
     guards: Vec<(bool, Vec<Service>)>,
     /// Each permission with the guards that have it, and its position in each.
-    permissions: Vec<(Arc<Permission>, Vec<(usize, usize)>)>,
+    permissions: Vec<(Arc<Permission>, Positions)>,
     /// Items by their first name or their prefix. The empty name has the items for every client.
     items: HashMap<String, Vec<ItemId>>,
     prefix_lengths: BTreeSet<usize>,
