@@ -112,7 +112,9 @@ fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
     let has_http = std::cell::LazyCell::new(|| {
         selected(check, spec, |proxy, ports| {
             let mut inbounds = proxy.dataplane.networking.inbound.iter().filter(|inbound| ports.contains(&inbound.port));
-            is_zone_proxy(proxy) || inbounds.any(|inbound| inbound.protocol().is_some_and(|protocol| HTTP.contains(&protocol)))
+            // The listeners of a builtin gateway take the timeouts of `from` and `rules`.
+            let is_gateway = kind == Kind::MeshTimeout && proxy.dataplane.is_builtin_gateway();
+            is_gateway || is_zone_proxy(proxy) || inbounds.any(|inbound| inbound.protocol().is_some_and(|protocol| HTTP.contains(&protocol)))
         })
     });
     for list in ["from", "rules"] {
