@@ -53,6 +53,8 @@ test("a cut zone appears, keeps its traffic, and gets a change when it returns",
   await shop.command("cut west");
   await expect(west).toContainText("Offline");
   expect(await shop.call("checkout", "inventory")).toBe(200);
+  await page.getByRole("link", { name: "Proxies", exact: true }).click();
+  await expect(page.getByText("This page shows the last report of west")).toBeVisible();
 
   await gui.open("/meshes/default/new/meshretries");
   await rewrite(page, (text) => text.replace("name: ", "name: while-cut").replace("my-app", "payments"));

@@ -11,6 +11,7 @@ import { Badge, type Crumb, Loaded, Notice, Page, ResourceLink, Time } from "../
 import { ResourceYaml } from "../../ui/YamlView";
 import { usePathParam } from "../../url";
 import { displayName, labelsFact, type Named, zoneOf } from "./names";
+import { OfflineZones } from "./OfflineZones";
 import { type PageTab, TabbedPage } from "./TabbedPage";
 
 /** The resource that the route names. */
@@ -46,7 +47,7 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
       </Page>
     );
   }
-  const { badges, actions, ...details } = children(data);
+  const { badges, actions, notices, tabs } = children(data);
   const zone = zoneOf(data) && <Badge>Zone {zoneOf(data)}</Badge>;
   const allBadges = (
     <>
@@ -62,7 +63,15 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
       )}
     </>
   );
-  return <TabbedPage title={displayName(data)} crumbs={crumbs} base={base} badges={allBadges} actions={allActions} {...details} />;
+  const allNotices = (
+    <>
+      {zoneOf(data) && <OfflineZones of={[data]} />}
+      {notices}
+    </>
+  );
+  return (
+    <TabbedPage title={displayName(data)} crumbs={crumbs} base={base} badges={allBadges} actions={allActions} notices={allNotices} tabs={tabs} />
+  );
 }
 
 export const yamlTab = (resource: ResourceRef): PageTab => ({ path: "config", label: "YAML", content: <ResourceYaml resource={resource} /> });

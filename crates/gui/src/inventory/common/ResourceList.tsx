@@ -11,6 +11,7 @@ import { type Column, Drawer, Empty, Facts, LinkButton, PagedTable, SelectFilter
 import { ResourceYaml } from "../../ui/YamlView";
 import { useListParams, useParam } from "../../url";
 import { displayName, labelsFact, type Named, None, ZONE, zoneOf } from "./names";
+import { OfflineZones } from "./OfflineZones";
 
 interface Props<T> {
   type: string;
@@ -69,6 +70,7 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
   );
   return (
     <>
+      {byZone && <OfflineZones of={query.data?.items ?? []} />}
       <PagedTable
         label={kindByName(type)?.pluralDisplayName ?? type}
         list={list}
