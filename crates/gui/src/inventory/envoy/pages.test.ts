@@ -18,6 +18,15 @@ test("a rejected listener comes first, with Envoy's reason", () => {
   expect(entries[0]).toMatchObject({ error: "cannot bind", body: { name: "b" } });
 });
 
+test("a rejected update appears once, beside the version that still runs", () => {
+  const error_state = { details: "bad script", failed_configuration: { name: "a", version: 2 } };
+  const dynamic_listeners = [{ name: "a", active_state: { listener: { name: "a", version: 1 } }, error_state }, { error_state }];
+  expect(dumpEntries({ configs: [{ dynamic_listeners }] })).toMatchObject([
+    { name: "a", state: "Rejected", body: { version: 2 } },
+    { name: "a", state: "Active", body: { version: 1 }, error: undefined },
+  ]);
+});
+
 test("an endpoint says why it gets no traffic", () => {
   const host = {
     address: { socket_address: { address: "::1", port_value: 80 } },

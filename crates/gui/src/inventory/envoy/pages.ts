@@ -31,15 +31,21 @@ const LISTS: Record<string, readonly [string, string, string]> = {
 };
 export const DUMP_TYPES = ["Listener", "Route", "Cluster", "Endpoints", "Secret", "Bootstrap"];
 
-function entryOf(item: unknown, [type, listed, field]: readonly [string, string, string]): Omit<DumpEntry, "id"> {
+/** The version of a resource that Envoy runs, and the one that it rejected. */
+function entriesOf(item: unknown, [type, listed, field]: readonly [string, string, string]): Omit<DumpEntry, "id">[] {
+  const entry = (state: string, body: unknown, updated: unknown, error?: string) => {
+    const name = textOf(at(item, "name") ?? at(body, "name") ?? at(body, "cluster_name") ?? at(listOf(at(body, "virtual_hosts"))[0], "name"));
+    return { type, name, state, updated: textOf(updated) || undefined, error, body };
+  };
   // A dynamic listener has a version for each state that it is in.
   const state = ["Warming", "Active", "Draining"].find((name) => at(item, `${name.toLowerCase()}_state`));
   const version = state ? at(item, `${state.toLowerCase()}_state`) : item;
-  const error = textOf(at(item, "error_state", "details")) || undefined;
-  const body = at(version, field) ?? at(item, "error_state", "failed_configuration") ?? item;
-  const name = textOf(at(item, "name") ?? at(body, "name") ?? at(body, "cluster_name") ?? at(listOf(at(body, "virtual_hosts"))[0], "name"));
-  const updated = textOf(at(version, "last_updated") ?? at(item, "error_state", "last_update_attempt")) || undefined;
-  return { type, name, state: error ? "Rejected" : (state ?? listed), updated, error, body };
+  const running = entry(state ?? listed, at(version, field) ?? item, at(version, "last_updated"));
+  const failure = at(item, "error_state");
+  const error = textOf(at(failure, "details"));
+  if (!error) return [running];
+  const rejected = entry("Rejected", at(failure, "failed_configuration") ?? item, at(failure, "last_update_attempt"), error);
+  return at(version, field) ? [running, rejected] : [rejected];
 }
 
 /** The resources of a dump. Those that Envoy rejected come first. */
@@ -47,7 +53,12 @@ export function dumpEntries(dump: unknown): DumpEntry[] {
   const found: Omit<DumpEntry, "id">[] = [];
   for (const section of listOf(at(dump, "configs")).filter(isObject)) {
     if (section.bootstrap) found.push({ type: "Bootstrap", name: "bootstrap", state: "Static", body: section.bootstrap });
-    for (const [list, kind] of Object.entries(LISTS)) for (const item of listOf(section[list])) found.push(entryOf(item, kind));
+    for (const [list, kind] of Object.entries(LISTS)) {
+      for (const entry of listOf(section[list]).flatMap((item) => entriesOf(item, kind))) {
+        // Envoy lists a rejected listener twice.
+        if (!entry.error || !found.some(({ name, error }) => name === entry.name && error === entry.error)) found.push(entry);
+      }
+    }
   }
   const rank = ({ type, error }: Omit<DumpEntry, "id">) => (error ? -1 : DUMP_TYPES.indexOf(type));
   found.sort((a, b) => rank(a) - rank(b) || (a.name < b.name ? -1 : Number(a.name > b.name)));
