@@ -39,7 +39,9 @@ impl Counter {
 /// The instructions of each step, by its name.
 pub async fn measure(program: &Program, dir: &Path) -> Result<Vec<(&'static str, f64)>> {
     // Under valgrind, registrations would miss the usual deadline, and their retries would be counted.
-    let wrapper = format!("env IKADA_RAFT_PROPOSAL_DEADLINE=2m valgrind --tool=callgrind --fair-sched=yes --callgrind-out-file={OUTPUT}");
+    // The periodic write of the insights would fall into one step or another by chance.
+    let settings = "IKADA_RAFT_PROPOSAL_DEADLINE=2m KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL=1h";
+    let wrapper = format!("env {settings} valgrind --tool=callgrind --fair-sched=yes --callgrind-out-file={OUTPUT}");
     let wrapper = wrapper.split(' ').map(str::to_owned).collect();
     let bed = Bed::start(&Program { wrapper, ..program.clone() }, dir, &mesh(SIZE.services, SIZE.sidecars)?).await?;
     let (mut counter, mut counts) = (Counter::default(), Vec::new());
