@@ -16,11 +16,7 @@ use futures::StreamExt;
 use ikada_model::Timestamp;
 use ikada_store::codec::CodecError;
 use ikada_world::{Applied, Author, Command, ProposeError, Rejection};
-use openraft::{
-    async_runtime::watch::WatchReceiver,
-    error::ClientWriteError,
-    raft::WriteResult,
-};
+use openraft::{async_runtime::watch::WatchReceiver, error::ClientWriteError, raft::WriteResult};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
