@@ -147,7 +147,7 @@ class Run:
         ]
 
     def browser(self) -> list[Job]:
-        job = Job("gui in a browser", ["npm", "run", "--silent", "e2e"], GUI, estimate=(500, 500), timeout=2400, proof=" passed")
+        job = Job("gui in a browser", ["npm", "run", "--silent", "e2e"], GUI, estimate=(380, 380), timeout=2400, proof=" passed")
         if obstacle := prerequisites.browser_obstacle():
             self.skip([job.name], obstacle)
             return []
