@@ -4,7 +4,7 @@ use crate::body;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use ikada_api_types::common::{Cause, ErrorBody};
-use ikada_intake::Busy;
+use ikada_request_budget::Busy;
 use ikada_world::{ProposeError, Reason};
 use std::fmt;
 

@@ -10,8 +10,8 @@ use crate::{
 use async_trait::async_trait;
 use ikada_access::{audit::Audit, login::Provider, rbac::Rbac};
 use ikada_api_types::propagation::PropagationReport;
-use ikada_intake::Load;
 use ikada_model::{Key, Mode, Resource, Timestamp};
+use ikada_request_budget::Load;
 use ikada_world::Replicator;
 use serde_json::Value;
 use std::{

@@ -8,9 +8,9 @@ use crate::{
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use ikada_enroll::check_in;
-use ikada_intake::read_body;
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{EnrollmentError, Proxies};
+use ikada_request_budget::read_body;
 use std::time::Duration;
 
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -12,11 +12,6 @@ use http::{HeaderMap, Request, StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use ikada_envoy::bootstrap::{self, BootstrapError, BootstrapParams, BootstrapRequest, ServerCertificate, Subject};
-use ikada_intake::{
-    BodyError, Load,
-    grpc::{Intake, Rejection, has_grpc_content_type},
-    read_body,
-};
 use ikada_model::{
     Dataplane, Key, Kind, Resource,
     decode::{self, DecodeError},
@@ -26,6 +21,11 @@ use ikada_pki::CertInfo;
 use ikada_proxies::{
     Proxies, ProxySource,
     health::{self, Hds},
+};
+use ikada_request_budget::{
+    BodyError, Load,
+    grpc::{Intake, Rejection, has_grpc_content_type},
+    read_body,
 };
 use ikada_world::Replicator;
 use ikada_xds::PeerAddr;

@@ -31,10 +31,10 @@ use ikada_api::{ApiOptions, ApiState, Index, OverTls};
 use ikada_cluster::ClusterNode;
 use ikada_config::{Config, ProxyAuth};
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_intake::Load;
 use ikada_model::Mode;
 use ikada_proxies::{Inspector, Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
+use ikada_request_budget::Load;
 use ikada_world::Replicator;
 use outside::{Certificates, Listeners, Outside, StopSignals, shown};
 use std::{

@@ -173,7 +173,7 @@ async fn send(address: &str, kept: &mut Option<TcpStream>, text: &str) -> anyhow
     let is_open = |stream: &TcpStream| stream.try_read(&mut [0; 1024]).map_or_else(|e| e.kind() == std::io::ErrorKind::WouldBlock, |read| read > 0);
     let mut stream = match kept.take().filter(is_open) {
         Some(stream) => stream,
-        None => ikada_dial::connect(address).await?,
+        None => ikada_tcp_connect::connect(address).await?,
     };
     stream.write_all(text.as_bytes()).await?;
     *kept = Some(stream);

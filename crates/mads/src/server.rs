@@ -8,8 +8,8 @@ use http::{
     request::Parts,
 };
 use http_body::Body;
-use ikada_intake::{Load, SMALL, read_body};
 use ikada_model::go;
+use ikada_request_budget::{Load, SMALL, read_body};
 use ikada_world::Replicator;
 use percent_encoding::percent_decode_str;
 use serde_json::json;

@@ -41,7 +41,7 @@ pub use dataplane::Dataplane;
 pub use dataplane_insight::DataplaneInsight;
 pub use decode::{DecodeError, Decoded};
 pub use duration::GoDuration;
-pub use ikada_go::{self as go, json as go_json, regex as go_regex, template as go_template};
+pub use ikada_go_compat::{self as go, json as go_json, regex as go_regex, template as go_template};
 pub use kind::{Kind, Scope};
 pub use kinds::{dataplane, dataplane_insight, mesh, mesh_service};
 pub use kri::Kri;

@@ -5,7 +5,7 @@ mod derive;
 pub mod wire;
 
 pub use derive::{Proto, Unread, message};
-pub use ikada_describe::Proto;
+pub use ikada_model_derive::Proto;
 
 use crate::{go, unknown::Unknown, violation::Path};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};

@@ -6,7 +6,7 @@ mod derive;
 mod json;
 
 pub use derive::Describe;
-pub use ikada_describe::Describe;
+pub use ikada_model_derive::Describe;
 
 use crate::{
     go,

@@ -161,7 +161,7 @@ fn machine(variant: Variant) -> Machine {
 /// Reads a stream to its end as the task of a stream does. Gives the requests that were taken, or why it was refused.
 async fn read<P: Protocol>(bytes: &[u8], piece: usize) -> Result<usize, Status> {
     let pieces: Vec<_> = bytes.chunks(piece).map(|c| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(c)))).collect();
-    let mut requests = ikada_intake::grpc::Intake::new(Default::default(), LIMIT).messages(StreamBody::new(tokio_stream::iter(pieces)));
+    let mut requests = ikada_request_budget::grpc::Intake::new(Default::default(), LIMIT).messages(StreamBody::new(tokio_stream::iter(pieces)));
     let mut machine = machine(P::VARIANT);
     let mut now = Instant::now();
     let mut taken = 0;

@@ -1,4 +1,4 @@
-//! The response side of a gRPC stream: responses in pieces, and a status at the end. `ikada_intake` reads the requests.
+//! The response side of a gRPC stream: responses in pieces, and a status at the end. `ikada_request_budget` reads the requests.
 //!
 //! tonic would keep two buffers of 8 KiB and more per stream, and the bytes of the last response as long as the stream is idle. Here an idle
 //! stream keeps no bytes at all.

@@ -1,7 +1,7 @@
 //! What can be set.
 
 use crate::{counts::CallCounts, machine::Variant};
-use ikada_intake::Load;
+use ikada_request_budget::Load;
 use std::{sync::Arc, time::Duration};
 
 /// Settings of the service.

@@ -9,7 +9,7 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Body;
-use ikada_intake::grpc::{Intake, Messages};
+use ikada_request_budget::grpc::{Intake, Messages};
 use std::{
     convert::Infallible,
     future::{Ready, ready},

@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use envoy_types::pb::envoy::config::core::v3 as envoy_core;
 use http_body::Body;
-use ikada_intake::grpc::{Messages, is_transport_error};
+use ikada_request_budget::grpc::{Messages, is_transport_error};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
@@ -423,8 +423,8 @@ mod tests {
         assert!(!task.is_finished());
     }
 
-    fn intake() -> ikada_intake::grpc::Intake {
-        ikada_intake::grpc::Intake::new(Default::default(), 1 << 20)
+    fn intake() -> ikada_request_budget::grpc::Intake {
+        ikada_request_budget::grpc::Intake::new(Default::default(), 1 << 20)
     }
 
     #[test]

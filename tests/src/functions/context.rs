@@ -8,8 +8,8 @@ use crate::corpus::{self, Case};
 use anyhow::{Context, Result, bail, ensure};
 use ikada_envoy::{Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_traced};
 use ikada_model::{Dataplane, Json, Key, Kind, ProxyId, Resource, labels::TAG_SERVICE};
-use ikada_plan::{Outcome, Planner};
 use ikada_world::{Change, World};
+use ikada_xds_planner::{Outcome, Planner};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
 

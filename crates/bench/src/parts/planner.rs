@@ -2,8 +2,8 @@
 
 use ikada_envoy::{Reach, Read};
 use ikada_model::{Json, Key, Kind, Labels, ProxyId, Timestamp};
-use ikada_plan::{Outcome, Planner};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
+use ikada_xds_planner::{Outcome, Planner};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 

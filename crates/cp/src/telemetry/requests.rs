@@ -118,7 +118,7 @@ pub struct DpRequest {
 impl DpRequest {
     /// Starts to measure a request. It returns `None` for gRPC, which its service counts.
     pub fn begin<B>(metrics: &Metrics, request: &Request<B>) -> Option<DpRequest> {
-        if ikada_intake::grpc::has_grpc_content_type(request.headers()) {
+        if ikada_request_budget::grpc::has_grpc_content_type(request.headers()) {
             return None;
         }
         let handler = ["/bootstrap", check_in::PATH, check_in::CA_PATH].into_iter().find(|path| *path == request.uri().path());

@@ -16,8 +16,8 @@ use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use ikada_admission::zones::{self, GlobalAccess, Membership};
-use ikada_intake::grpc::Intake;
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
 use std::{
     fmt, io,
@@ -138,7 +138,7 @@ async fn secure(tcp: Metered<TcpStream>, host: &str, access: &GlobalAccess) -> R
 async fn closed_early(address: &str, detail: &str) -> LinkError {
     if let Ok((false, host, port)) = parse_address(address) {
         let (host, access) = (host.trim_matches(['[', ']']), GlobalAccess { skip_verify: true, ..GlobalAccess::default() });
-        if let Ok(tcp) = ikada_dial::connect((host, port)).await
+        if let Ok(tcp) = ikada_tcp_connect::connect((host, port)).await
             && secure(Metered(tcp, Activity::default()), host, &access).await.is_ok()
         {
             return diagnosis::NEEDS_TLS.into();
@@ -180,7 +180,7 @@ impl Connection {
         let (is_secure, host, port) = parse_address(address).map_err(LinkError)?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
-        let tcp = ikada_dial::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
+        let tcp = ikada_tcp_connect::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();
         let activity = Activity::default();
         let tcp = Metered(tcp, activity.clone());

@@ -267,8 +267,8 @@ impl Global {
         if method.is_none() && !is_probe && head.uri.path() != HEALTH_CHECK {
             return Status::unimplemented(NOT_A_METHOD).into_http();
         }
-        if !ikada_intake::grpc::has_grpc_content_type(&head.headers) {
-            return ikada_intake::grpc::Rejection::of_content_type().into_http();
+        if !ikada_request_budget::grpc::has_grpc_content_type(&head.headers) {
+            return ikada_request_budget::grpc::Rejection::of_content_type().into_http();
         }
         let entered = async {
             let call = self.let_in(&head.headers, address)?;

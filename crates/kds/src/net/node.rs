@@ -44,7 +44,7 @@ pub struct Options {
     /// On a global: the bytes that all zones together may store.
     pub max_stored: Arc<dyn Fn() -> usize + Send + Sync>,
     /// The memory budget that messages share with the other services of the process.
-    pub load: ikada_intake::Load,
+    pub load: ikada_request_budget::Load,
     /// A link whose message has no answer for so long is ended.
     pub patience: Duration,
     /// Labels that are not sent.
@@ -63,8 +63,8 @@ pub struct Options {
 
 impl Options {
     /// The rules for incoming messages, on both sides and in both protocols.
-    pub(super) fn intake(&self) -> ikada_intake::grpc::Intake {
-        ikada_intake::grpc::Intake::new(self.load.clone(), self.max_message).with_gzip()
+    pub(super) fn intake(&self) -> ikada_request_budget::grpc::Intake {
+        ikada_request_budget::grpc::Intake::new(self.load.clone(), self.max_message).with_gzip()
     }
 }
 

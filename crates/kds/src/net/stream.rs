@@ -89,7 +89,7 @@ pub fn methods() -> impl Iterator<Item = (&'static str, bool)> {
 }
 
 /// The incoming messages of a stream. Each holds its share of the process's memory budget until it is dropped.
-pub type Messages = ikada_intake::grpc::Messages<tonic::body::Body>;
+pub type Messages = ikada_request_budget::grpc::Messages<tonic::body::Body>;
 
 /// One end of an open stream, in encoded messages.
 pub struct Pipe {

@@ -7,8 +7,8 @@ use crate::{
 };
 use ikada_envoy::Settings;
 use ikada_model::Key;
-use ikada_plan::{Outcome, Planner};
 use ikada_world::{Change, ChangeSet};
+use ikada_xds_planner::{Outcome, Planner};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
@@ -114,7 +114,7 @@ impl Plan {
         let sets = self.take_changes(last).await;
         self.tell(&woken, &sets, last);
         for (key, ids) in woken {
-            self.wake(ids, |id| if ikada_plan::has_only_endpoints(&key, id) { Changed::Others } else { Changed::Anything });
+            self.wake(ids, |id| if ikada_xds_planner::has_only_endpoints(&key, id) { Changed::Others } else { Changed::Anything });
         }
         if !inbox.resolved.is_empty() {
             let woken = self.planner.resolved(&inbox.resolved);

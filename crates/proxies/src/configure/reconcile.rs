@@ -14,9 +14,9 @@ use crate::{
 };
 use ikada_envoy::{GenerateError, Generation, Memo, ProxyContext, Settings, generate_traced, version_warnings};
 use ikada_model::{Mesh, ProxyKind};
-use ikada_plan::Outcome;
 use ikada_world::World;
 use ikada_xds::Snapshot;
+use ikada_xds_planner::Outcome;
 use std::{
     collections::BTreeMap,
     panic::AssertUnwindSafe,

@@ -74,7 +74,7 @@ impl Source for ProxySource {
         let brought = match metadata.dataplane_resource.clone() {
             Some(text) => {
                 // What is large is read when the token is good for anything at all.
-                if text.len() > ikada_intake::SMALL {
+                if text.len() > ikada_request_budget::SMALL {
                     self.0.authenticate_alone(&id, open.credential.as_deref()).inspect_err(refused)?;
                 }
                 let (of, text) = (id.clone(), Arc::<str>::from(text));

@@ -161,7 +161,7 @@ fn run(seed: u64, steps: u64, is_automatic: bool, precision: &mut BTreeMap<Strin
             let test = if is_automatic { "automatic_services_equal" } else { "equals_full" };
             panic!(
                 "a proxy that should have been woken was not, after step {step} of seed {seed}:\n{difference}\n\
-                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-plan {test}"
+                 again, with all changes: IKADA_SHOW=1 IKADA_SEED={seed} IKADA_SEEDS=1 IKADA_STEPS={step} cargo test -p ikada-xds-planner {test}"
             );
         }
     }

@@ -3,9 +3,9 @@
 use crate::authorities::CAS;
 use ikada_envoy::{Assignments, Generation, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_traced};
 use ikada_model::{Json, Key, Kind, Labels, Mesh, ProxyId, Timestamp, mesh::builtin_ca_cert_secret};
-use ikada_plan::{Outcome, Planner};
 use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use ikada_xds_planner::{Outcome, Planner};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -189,7 +189,7 @@ impl Node {
         let mut woken: BTreeMap<ProxyId, bool> = BTreeMap::new();
         for (key, ids) in self.planner.advance(self.world.clone()) {
             for id in ids {
-                let more = !ikada_plan::has_only_endpoints(&key, &id);
+                let more = !ikada_xds_planner::has_only_endpoints(&key, &id);
                 *woken.entry(id).or_default() |= more;
             }
         }
