@@ -55,6 +55,7 @@ def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Pac
             f"usr/share/bash-completion/completions/{name}": release.run(name, "completion", "bash").encode(),
             f"usr/share/zsh/site-functions/_{name}": release.run(name, "completion", "zsh").encode(),
             f"usr/share/fish/vendor_completions.d/{name}.fish": release.run(name, "completion", "fish").encode(),
+            f"usr/share/doc/{name}/NOTICE": ROOT / "NOTICE",
             f"usr/share/doc/{name}/THIRD-PARTY-NOTICES.gz": compressed(dependencies.notices(crates, name)),
         }
         for folder, destination in (("systemd", UNITS), ("sysusers.d", "usr/lib/sysusers.d"), ("tmpfiles.d", "usr/lib/tmpfiles.d")):
