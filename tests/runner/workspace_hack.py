@@ -36,7 +36,12 @@ def manifest() -> str:
     for package in json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]:
         if package["name"] == NAME:
             continue
-        if not any(dependency["name"] == NAME for dependency in package["dependencies"]):
+        uses_hack = any(dependency["name"] == NAME for dependency in package["dependencies"])
+        if any("proc-macro" in target["kind"] for target in package["targets"]):
+            # It would turn on the hack's features for build scripts, and `cargo test` would compile the C libraries and all members again.
+            if uses_hack:
+                sys.exit(f"{package['manifest_path']}: a procedural macro must not depend on {NAME}")
+        elif not uses_hack:
             sys.exit(f"{package['manifest_path']}: add `{NAME}.workspace = true` to [dev-dependencies]")
         for dependency in package["dependencies"]:
             if dependency["source"]:
