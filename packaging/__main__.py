@@ -28,8 +28,6 @@ FORMATS: dict[str, Callable[[Release, list[payload.Package]], list[Path]]] = {
     "tar": archives.write_tarball,
     "oci": oci.write,
 }
-# The programs that each format needs, and Debian's package of each.
-TOOLS = {"deb": ("dpkg-deb", "dpkg"), "rpm": ("rpmbuild", "rpm")}
 CHECKSUMS = "SHA256SUMS"
 
 
@@ -56,9 +54,6 @@ def main() -> None:
     parser.add_argument("--formats", nargs="+", choices=FORMATS, default=list(FORMATS), help="the formats to write [all]")
     parser.add_argument("--compression", type=int, choices=range(10), default=9, metavar="LEVEL", help="the level of gzip, from 0 to 9 [9]")
     options = parser.parse_args()
-    for tool, package in (TOOLS[name] for name in options.formats if name in TOOLS):
-        if not shutil.which(tool):
-            raise PackagingError(f"{tool} is missing. Install the package {package}, or leave that format out with FORMATS=.")
     os.umask(0o022)
     with tempfile.TemporaryDirectory(prefix="ikada-packages-") as work:
         release = Release.of(options.programs.resolve(), ARCHITECTURES[options.arch], Path(work), options.compression)

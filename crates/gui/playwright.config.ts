@@ -25,9 +25,9 @@ export default defineConfig({
   // All tests share one mesh, and some change it.
   workers: 1,
   forbidOnly: !!process.env.CI,
-  // A starved node answers 503, and any error in the console fails a test. The report names a test that needed its retry as flaky.
+  // A starved node answers 503, and any error in the console fails a test. The summary of the run names every test that was retried.
   retries: process.env.CI ? 1 : 0,
-  reporter: "list",
+  reporter: [["list"], ["./e2e/retries.ts"]],
   // The deadlines only end a test that hangs. They are far beyond what a busy machine needs.
   timeout: 600_000,
   expect: { timeout: 60_000 },

@@ -1,6 +1,6 @@
 """Installs the packages on machines that run systemd, by the commands of the manual. It counts the commands and the failed requests.
 
-It needs root. `make test` runs the scenarios `short` and `formats`, and `make test-deploy` runs all.
+It needs root. CI runs the scenarios `short` and `formats`. `make test-system` and `make test-deploy` run all.
 """
 
 import argparse

@@ -1,45 +1,42 @@
 """Runs one tier of the tests. The make targets of the same names install what it needs and then call it.
 
-check        Format, clippy and the quick tests of the changed crates and their dependents.
-test         Linters and every test that needs only the clone.
+lint         Formatting, lints, types, licenses and features.
+check        The linters, and the quick tests of the changed crates and their dependents.
+test         Every test that needs only the clone: neither root nor a system package.
+test-system  The suites that need heavy components or root. The variable SUITES selects some of them.
 conformance  Everything that reads Kuma's test data and recordings.
-soak         Many simulation seeds, long chaos, slow tests, the packages on systemd machines and the benchmarks.
+soak         Slow tests, the system suites, many simulation seeds, reproducible packages and the benchmarks.
 """
 
 import argparse
 import os
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import jobs
 import prerequisites
-import prometheus
 import rust
+import suites
+import targets
+import tools
 from jobs import Job
-from prerequisites import ROOT
+from prerequisites import ROOT, Need
 from report import Report
+from suites import GUI, SUITES
 
 TOOLS = Path(sys.executable).parent
-GUI = ROOT / "crates/gui"
-WORKSPACE = ["--workspace"]
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
-OTHER_TIER = {rust.NEEDS_SHARED: "they run in `make conformance`", rust.SOAK: "they run in `make soak`"}
+TYPED_PYTHON = ("tests/runner", "tests/deploy", "tests/openapi", "tests/bench_lists.py", "packaging")
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
 BENCHMARKS = ["bench-store", "bench-xds", "bench-policies", "bench-zones"]
-
-
-def sh(*command: str | Path) -> None:
-    print("$", shlex.join(map(str, command)), flush=True)
-    subprocess.run(command, cwd=ROOT, check=True)
 
 
 def git(*arguments: str) -> str | None:
@@ -61,132 +58,132 @@ def changed_files(base: str | None) -> list[str]:
     return [name for name in (changed + (git("ls-files", "--others", "--exclude-standard", "-z") or "")).split("\0") if name]
 
 
+def linter(name: str, *command: str | Path, seconds: float = 1) -> Job:
+    return Job(name, list(map(str, command)), ROOT, estimate=(seconds, seconds))
+
+
+def gui_jobs() -> list[Job]:
+    """The type check generates the client from the built ikada-cp, so it cannot be one of the linters."""
+    return [
+        Job("gui types", ["npm", "run", "--silent", "types"], GUI, estimate=(30, 30), background=True),
+        Job("gui unit tests", ["npm", "run", "--silent", "test"], GUI, estimate=(4, 5), proof=" passed"),
+    ]
+
+
 @dataclass
 class Run:
     report: Report
     only: str
     cores: float
     base: str | None
+    short: bool
     # Tests that this machine cannot run fail the run, as CI wants it.
     no_skips: bool
 
-    def skip(self, names: list[str], obstacle: str) -> None:
-        self.report.skipped[obstacle] += names
+    def skip(self, todo: list[Job], reason: str) -> None:
+        for job in todo:
+            self.report.skipped[reason].append(job.name)
+
+    def given(self, needs: tuple[Need, ...], todo: list[Job]) -> list[Job]:
+        """Returns the jobs if this machine has what they need, and otherwise reports them as skipped."""
+        if not (obstacle := prerequisites.obstacle(needs)):
+            return todo
+        self.skip(todo, obstacle)
         if self.no_skips:
-            self.report.error = f"IKADA_NO_SKIPS is set, and tests were skipped because {obstacle}"
+            self.report.errors.append(f"IKADA_NO_SKIPS is set, and tests were skipped. {obstacle}")
+        return []
 
-    def lint(self, selection: list[str]) -> None:
-        with self.report.phase("lint"):
-            sh("cargo", "fmt", "--all", "--check")
-            sh(TOOLS / "ruff", "format", "--check", "--quiet", "--no-cache")
-            sh(TOOLS / "ruff", "check", "--quiet", "--no-cache")
-            for program in ("tests/runner", "tests/deploy", "tests/openapi", "tests/bench_lists.py", "packaging"):
-                sh(TOOLS / "mypy", "--strict", "--no-error-summary", f"--cache-dir={rust.programs('mypy')}/{program}", program)
-            if shutil.which("shellcheck"):
-                sh("shellcheck", *sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh")))
-            else:
-                self.skip(["shellcheck"], "shellcheck is not installed")
-            sh(TOOLS.parent / "oidc/node_modules/.bin/oxlint", "--deny-warnings", "tests/oidc")
-            sh("npm", "run", "--prefix", GUI.relative_to(ROOT), "--silent", "lint")
-            sh("make", "--no-print-directory", "check-features")
-            if selection:
-                sh("cargo", "clippy", "--locked", "--lib", "--bins", "--tests", *selection, "--", "-D", "warnings")
-
-    def build(self, selection: list[str]) -> list[rust.Test]:
+    def build(self, packages: list[str]) -> list[rust.Test]:
         with self.report.phase("build"):
-            return rust.build(selection)
+            return rust.build(packages)
 
     def everyday(self, tests: list[rust.Test]) -> list[Job]:
-        """Returns the jobs of the tests that belong to no other tier and can run on this machine."""
-        chosen, obstacle = [], prerequisites.root_obstacle()
-        for test in tests:
-            if test.reason in OTHER_TIER:
-                self.report.skipped[OTHER_TIER[test.reason]].append(test.job().name)
-            elif test.reason == rust.NEEDS_ROOT and obstacle:
-                self.skip([test.job().name], obstacle)
-            elif test.reason == rust.NEEDS_PROMETHEUS and (why := prometheus.obstacle()):
-                self.skip([test.job().name], why)
-            elif test.reason == rust.NEEDS_KUMA_SD and (why := prometheus.kuma_sd_obstacle()):
-                # IKADA_NO_SKIPS allows this, because no package of Debian has that build.
-                self.report.skipped[why].append(test.job().name)
-            else:
-                chosen.append(test.job())
-        return chosen
-
-    def chaos(self, seconds: int) -> list[Job]:
-        command = [str(rust.programs() / "ikada-chaos"), "run", f"--time={seconds}", f"--seed={seed()}", f"--out={rust.programs('chaos')}"]
-        both = [
-            Job(f"ikada-chaos {seconds} s, {name}", command + more, ROOT, estimate=(seconds + 15, seconds), timeout=seconds + 600, show_output=True)
-            for name, more in (("one cluster", []), ("zones", ["--zones"]))
-        ]
-        if obstacle := prerequisites.chaos_obstacle():
-            self.skip([job.name for job in both], obstacle)
-            return []
-        return both
-
-    def deploy(self) -> list[Job]:
-        command = [sys.executable, "tests/deploy"]
-        both = [
-            Job("deploy short", [*command, "short"], ROOT, estimate=(150, 170), timeout=900, show_output=True),
-            Job("deploy formats", [*command, "formats"], ROOT, estimate=(25, 22)),
-        ]
-        if obstacle := prerequisites.deploy_obstacle():
-            self.skip([job.name for job in both], obstacle)
-            return []
-        return both
-
-    def openapi(self, length: str, seconds: int) -> list[Job]:
-        command = [sys.executable, "tests/openapi", length]
-        return [Job(f"openapi {length}", command, ROOT, estimate=(seconds, seconds), timeout=seconds * 10 + 600)]
-
-    def gui(self) -> list[Job]:
-        """The type check generates the client from the built ikada-cp, so it cannot be part of the lint phase."""
-        return [
-            Job("gui types", ["npm", "run", "--silent", "types"], GUI, estimate=(25, 30)),
-            Job("gui unit tests", ["npm", "run", "--silent", "test"], GUI, estimate=(4, 5), proof=" passed"),
-        ]
-
-    def browser(self) -> list[Job]:
-        job = Job("gui in a browser", ["npm", "run", "--silent", "e2e"], GUI, estimate=(380, 380), timeout=2400, proof=" passed")
-        if obstacle := prerequisites.browser_obstacle():
-            self.skip([job.name], obstacle)
-            return []
-        return [job]
+        """Returns the jobs of the tests that belong to no other tier."""
+        for reason, target in rust.TARGET_OF_REASON.items():
+            self.skip([test.job() for test in tests if test.reason == reason], f"They run in `make {target}`.")
+        return [test.job() for test in tests if not test.reason]
 
     def queue(self, todo: list[Job], phase: str = "tests") -> None:
-        chosen = [job for job in todo if self.only in job.name]
-        if len(chosen) < len(todo):
-            self.report.skipped[f"their names lack {self.only!r}"] += [job.name for job in todo if self.only not in job.name]
+        self.skip([job for job in todo if self.only not in job.name], f"Their names lack {self.only!r}.")
+        first, target = str(seed()), rust.target_directory()
+
+        def filled(job: Job) -> Job:
+            return replace(job, command=[part.replace("{seed}", first).replace("{target}", str(target)) for part in job.command])
+
+        chosen = [filled(job) for job in todo if self.only in job.name]
         with self.report.phase(phase), tempfile.TemporaryDirectory(prefix="ikada-tests-") as logs:
-            print(f"Running {len(chosen)} tests on {self.cores:g} cores with IKADA_SEED={seed()}.", flush=True)
+            print(f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.", flush=True)
             for name in [name for name in os.environ if FOREIGN_VARIABLE.fullmatch(name)]:
                 del os.environ[name]
-            first = str(seed())
-            os.environ.update(IKADA_BIN_DIR=str(rust.programs()), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1")
+            os.environ.update(
+                IKADA_BIN_DIR=str(target / "debug"), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1"
+            )
             jobs.run(chosen, self.cores, Path(logs), self.report.add)
+
+    def clippy(self, packages: list[str]) -> None:
+        with self.report.phase("clippy"):
+            if warnings := rust.lint(packages):
+                self.report.errors.append(f"clippy: {warnings} warnings")
+
+    def linters(self) -> list[Job]:
+        scripts = sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh"))
+        mypy = (TOOLS / "mypy", "--strict", "--no-error-summary")
+        # Jobs run without the caller's proxy settings, so the downloads come first.
+        subprocess.run(["cargo", "fetch", "--quiet", "--locked"], cwd=ROOT, check=True)
+        prerequisites.obstacle([tools.CARGO_DENY])
+        # The check of advisories is left out: it needs the network, and its result changes without a commit.
+        deny = linter("cargo deny", tools.cargo_deny() or "", "--locked", "check", "licenses", "bans", "sources", seconds=9)
+        return [
+            linter("rustfmt", "cargo", "fmt", "--all", "--check", seconds=8),
+            linter("ruff format", TOOLS / "ruff", "format", "--check", "--quiet", "--no-cache"),
+            linter("ruff check", TOOLS / "ruff", "check", "--quiet", "--no-cache"),
+            *(linter(f"mypy {program}", *mypy, f"--cache-dir={{target}}/mypy/{program}", program, seconds=4) for program in TYPED_PYTHON),
+            linter("oxlint", TOOLS.parent / "oidc/node_modules/.bin/oxlint", "--deny-warnings", "tests/oidc"),
+            linter("biome", "npm", "run", "--prefix", GUI, "--silent", "lint"),
+            linter("features", sys.executable, "tests/runner/workspace_hack.py", "check"),
+            *self.given((prerequisites.SHELLCHECK,), [linter("shellcheck", "shellcheck", ".ci/run", *scripts)]),
+            *self.given((tools.CARGO_DENY,), [deny]),
+        ]
+
+    def lint(self) -> None:
+        self.clippy([])
+        self.queue(self.linters(), "linters")
 
     def check(self) -> None:
         packages = rust.affected(changed_files(self.base))
         print(f"Affected crates: {', '.join(packages) or 'none'}")
-        # Without the hack, a plain `cargo build -p` would choose other features.
-        selection = [f"--package={name}" for name in sorted({*packages, "ikada-workspace-hack"})] if packages else []
-        self.lint(selection)
-        if not packages:
-            return
-        recorded, quick = jobs.read_durations(), []
-        for job in self.everyday(self.build(selection)):
-            if job.name.startswith(rust.END_TO_END) or recorded.get(job.name, job.estimate)[0] > QUICK:
-                self.report.skipped[f"they start programs or take over {QUICK} s, and run in `make test`"].append(job.name)
-            else:
-                quick.append(job)
-        self.queue(quick + (self.gui() if "ikada-cp" in packages else []))
+        todo = self.linters()
+        if packages:
+            self.clippy(packages)
+            recorded = jobs.read_durations()
+            for job in self.everyday(self.build(packages)):
+                if job.name.startswith(rust.END_TO_END) or recorded.get(job.name, job.estimate)[0] > QUICK:
+                    self.skip([job], f"They start programs or take over {QUICK} s, and run in `make test`.")
+                else:
+                    todo.append(job)
+        self.queue(todo + (gui_jobs() if "ikada-cp" in packages else []))
 
     def test(self) -> None:
-        self.lint(WORKSPACE)
-        self.queue(self.everyday(self.build(WORKSPACE)) + self.chaos(30) + self.deploy() + self.openapi("short", 60) + self.gui() + self.browser())
+        own = Job("runner", [sys.executable, "tests/runner/test_runner.py"], ROOT, estimate=(10, 8))
+        chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
+        self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own])
+
+    def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
+        todo, named = [], suites.named()
+        for name, suite in SUITES.items():
+            own = [*(suite.short if self.short else suite.full), *(test.job() for test in tests if test.reason == suite.reason)]
+            if named and name not in named:
+                self.skip(own, "SUITES leaves them out.")
+            else:
+                todo += self.given(suite.needs, own)
+        tools.link_monitoring_programs()
+        return todo
+
+    def test_system(self) -> None:
+        self.queue(self.system_jobs(self.build([])))
 
     def conformance(self) -> None:
-        tests = [test.job() for test in self.build(WORKSPACE) if test.reason == rust.NEEDS_SHARED]
+        tests = [test.job() for test in self.build([]) if test.reason == rust.NEEDS_SHARED]
         corpus = [sys.executable, "tests/conformance.py"]
         tests.append(Job("corpus", corpus, ROOT, estimate=(150, 200), timeout=1800, show_output=True))
         tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
@@ -195,34 +192,30 @@ class Run:
         mads = [sys.executable, "tests/conformance_mads.py"]
         tests.append(Job("recorded MADS", mads, ROOT, estimate=(45, 4)))
         scraped = Job("recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15))
-        if obstacle := prerequisites.root_obstacle():
-            self.skip([scraped.name], obstacle)
-        else:
-            tests.append(scraped)
-        self.queue(tests)
+        self.queue(tests + self.given(prerequisites.FIREWALL, [scraped]))
 
     def soak(self) -> None:
+        tests = self.build([])
         replay = Job("recorded requests", [sys.executable, "tests/recorded_requests.py"], ROOT, estimate=(200, 200), timeout=1800)
-        tests = [test.job() for test in self.build(WORKSPACE) if test.reason == rust.SOAK] + self.chaos(300) + self.openapi("long", 2400)
-        if prerequisites.shared("recorded").is_dir():
-            tests.append(replay)
-        else:
-            self.skip([replay.name], "the recordings are missing: set IKADA_SHARED_DIR")
-        self.queue(tests)
-        for target in ("test-deploy", "reproducible", "sim", *BENCHMARKS):
-            if target == "test-deploy" and (obstacle := prerequisites.deploy_obstacle()):
-                self.skip([target], obstacle)
-            elif self.only in target:
+        slow = [replace(test.job(), timeout=7200) for test in tests if test.reason == rust.SOAK]
+        self.queue(slow + self.system_jobs(tests) + self.given((prerequisites.shared_folder("recorded"),), [replay]))
+        for target in ("reproducible", "sim", *BENCHMARKS):
+            job = Job(target, ["make", "--no-print-directory", target], ROOT)
+            if self.only not in target:
+                self.skip([job], f"Their names lack {self.only!r}.")
+            elif self.given(targets.table()[target].needs, [job]):
                 with self.report.phase(target):
-                    sh("make", "--no-print-directory", target)
-            else:
-                self.report.skipped[f"their names lack {self.only!r}"].append(target)
+                    subprocess.run(job.command, cwd=ROOT, check=True)
+
+
+TIERS = {"lint": Run.lint, "check": Run.check, "test": Run.test, "test-system": Run.test_system, "conformance": Run.conformance, "soak": Run.soak}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("tier", choices=["lint", "check", "test", "conformance", "soak"])
+    parser.add_argument("tier", choices=TIERS)
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the tests whose names contain this text")
+    parser.add_argument("--short", action="store_true", help="run the short form of each suite of `test-system`")
     parser.add_argument("--base", metavar="COMMIT", help="what `check` compares the working tree with")
     parser.add_argument("--cores", type=float, default=len(os.sched_getaffinity(0)), help="how many cores to keep busy [%(default)s]")
     parser.add_argument("--record", action="store_true", help="write the measured times to tests/runner/durations.json")
@@ -230,20 +223,22 @@ def main() -> int:
     if options.cores <= 0:
         parser.error("--cores must be positive")
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-    report = Report(options.tier)
-    run = Run(report, options.only, options.cores, options.base, bool(os.environ.get("IKADA_NO_SKIPS")))
-    tiers = {"lint": lambda: run.lint(WORKSPACE), "check": run.check, "test": run.test, "conformance": run.conformance, "soak": run.soak}
+    report = Report(options.tier + ("-short" if options.short else ""))
+    is_whole_tier = False
     try:
-        tiers[options.tier]()
+        TIERS[options.tier](Run(report, options.only, options.cores, options.base, options.short, bool(os.environ.get("IKADA_NO_SKIPS"))))
+        is_whole_tier = not (options.only or suites.named())
     except subprocess.CalledProcessError as error:
-        report.error = f"{shlex.join(map(str, error.cmd))}: exit code {error.returncode}"
+        report.errors.append(f"{shlex.join(map(str, error.cmd))}: exit code {error.returncode}")
     except KeyboardInterrupt:
-        report.error = "the run was interrupted"
-    if options.only and not report.jobs and options.tier != "soak":
-        report.error = report.error or f"no test has {options.only!r} in its name"
+        report.errors.append("the run was interrupted")
+    if options.only and not report.jobs and not report.errors and options.tier != "soak":
+        report.errors.append(f"no test has {options.only!r} in its name")
     print("\n".join(report.summary()))
-    if options.record and not report.failures():
-        jobs.record_durations(report.jobs)
+    if options.record:
+        # The tests of `check` are a part of those of `test`.
+        is_check = options.tier == "check"
+        jobs.record_durations("test" if is_check else report.tier, report.jobs, is_whole_tier and not is_check)
     return 1 if report.failures() else 0
 
 

@@ -1,4 +1,7 @@
-"""Runs test processes from one queue: the longest first, and more at a time than there are cores when they mostly wait."""
+"""Runs test processes from one queue: the longest first, and more at a time than there are cores when they mostly wait.
+
+Jobs that only compute run beside the queue at a low priority. They take the CPU time that the others leave while they wait.
+"""
 
 import contextlib
 import json
@@ -15,6 +18,8 @@ DURATIONS = Path(__file__).with_name("durations.json")
 RECORDED_FROM = 1.0
 # Even a test that only waits needs some CPU at the moment when it acts.
 LEAST_LOAD = 0.3
+# A background job may have to wait until the whole queue has run.
+BACKGROUND_TIMEOUT = 3600
 
 
 @dataclass
@@ -31,22 +36,34 @@ class Job:
     # The output must contain this text. It keeps a filter that matches no test from passing.
     proof: str = ""
     show_output: bool = False
+    # It only computes and has no deadlines, so it may get CPU time last.
+    background: bool = False
     wall: float = 0
     cpu: float = 0
     failure: str | None = None
     output: str = ""
 
+    def seconds(self) -> float:
+        """Returns how long it took. The wall time of a background job says only how busy the machine was."""
+        return self.cpu if self.background else self.wall
+
 
 def read_durations() -> dict[str, tuple[float, float]]:
-    return {name: (wall, cpu) for name, (wall, cpu) in json.loads(DURATIONS.read_text()).items()}
+    return {name: (wall, cpu) for tier in json.loads(DURATIONS.read_text()).values() for name, (wall, cpu) in tier.items()}
 
 
-def record_durations(jobs: list[Job]) -> None:
-    """Replaces the recorded times of these jobs with the measured ones."""
-    ran = {job.name for job in jobs}
-    times = {name: pair for name, pair in read_durations().items() if name not in ran}
-    times |= {job.name: (round(job.wall, 1), round(job.cpu, 1)) for job in jobs if job.wall >= RECORDED_FROM}
-    DURATIONS.write_text("{\n" + ",\n".join(f"{json.dumps(name)}: {json.dumps(pair)}" for name, pair in sorted(times.items())) + "\n}\n")
+def record_durations(tier: str, jobs: list[Job], is_whole_tier: bool) -> None:
+    """Records the times of the jobs that passed. After a whole tier, it forgets the tests that the tier no longer has."""
+    tiers, ran = json.loads(DURATIONS.read_text()), {job.name: job for job in jobs}
+    times = {name: pair for name, pair in tiers.get(tier, {}).items() if (ran[name].failure if name in ran else not is_whole_tier)}
+    tiers[tier] = times | {
+        job.name: [round(job.seconds(), 1), round(job.cpu, 1)] for job in jobs if job.seconds() >= RECORDED_FROM and not job.failure
+    }
+
+    def lines(times: dict[str, list[float]]) -> str:
+        return ",\n".join(f"  {json.dumps(name)}: {json.dumps(pair)}" for name, pair in sorted(times.items()))
+
+    DURATIONS.write_text("{\n" + ",\n".join(f"{json.dumps(name)}: {{\n{lines(times)}\n}}" for name, times in sorted(tiers.items())) + "\n}\n")
 
 
 @dataclass
@@ -68,8 +85,8 @@ class Running:
         job.wall = time.monotonic() - self.started
         pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
         if not pid:
-            if job.wall > job.timeout:
-                job.failure = f"it was killed after {job.timeout:.0f} s"
+            if job.wall > (BACKGROUND_TIMEOUT if job.background else job.timeout):
+                job.failure = f"it was killed after {job.wall:.0f} s"
                 self.kill()
             return False
         self.kill()
@@ -84,9 +101,14 @@ class Running:
 
 
 def start(job: Job, log: Path, load: float) -> Running:
+    command = ["nice", "-n", "10", *job.command] if job.background else job.command
     with log.open("wb") as out:
         env = os.environ | job.env
-        process = subprocess.Popen(job.command, cwd=job.cwd, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
+        process = subprocess.Popen(command, cwd=job.cwd, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
+    if job.background:
+        # Some kernels share the CPU among sessions first, and then a session has a priority of its own.
+        with contextlib.suppress(OSError):
+            Path(f"/proc/{process.pid}/autogroup").write_text("10")
     return Running(job, process, log, load, time.monotonic())
 
 
@@ -99,9 +121,9 @@ def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None
     running: list[Running] = []
     try:
         while waiting or running:
-            free = cores - sum(one.load for one in running)
+            free = {lane: cores - sum(one.load for one in running if one.job.background == lane) for lane in (False, True)}
             # A job may overshoot by half of its load. Otherwise one waiting test would keep a whole core idle.
-            if job := next((job for job in waiting if loads[job.name] / 2 <= free), None):
+            if job := next((job for job in waiting if loads[job.name] / 2 <= free[job.background]), None):
                 waiting.remove(job)
                 running.append(start(job, logs / f"{len(waiting)}.log", loads[job.name]))
                 continue

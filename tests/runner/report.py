@@ -30,8 +30,10 @@ class Report:
     jobs: list[Job] = field(default_factory=list)
     # The names of what did not run, by reason.
     skipped: dict[str, list[str]] = field(default_factory=lambda: collections.defaultdict(list))
-    # A command outside the queue that failed and ended the run.
-    error: str | None = None
+    # The names of the tests that ran again after they had failed.
+    retried: list[str] = field(default_factory=list)
+    # What failed outside of the queue.
+    errors: list[str] = field(default_factory=list)
 
     @contextlib.contextmanager
     def phase(self, name: str) -> Iterator[None]:
@@ -46,17 +48,18 @@ class Report:
         self.jobs.append(job)
         # A test reports an optional part that it left out with such a line.
         for part in set(re.findall(r"SKIPPED: (.*)", job.output)):
-            self.skipped[f"a part of the test did not run ({part})"].append(job.name)
+            self.skipped[f"A part of the test did not run: {part}."].append(job.name)
+        self.retried += [f"{job.name}: {test}" for test in re.findall(r"RETRIED: (.*)", job.output)]
         if job.failure or job.show_output:
             print("\n".join(job.output.splitlines()[-LAST_LINES:]))
-        print(f"{'FAILED' if job.failure else 'ok':6} {job.wall:6.1f} s  {job.name}", flush=True)
+        print(f"{'FAILED' if job.failure else 'ok':6} {job.wall:6.1f} s {job.cpu:6.1f} CPU s  {job.name}", flush=True)
 
     def failures(self) -> list[str]:
-        return [f"{job.name}: {job.failure}" for job in self.jobs if job.failure] + ([self.error] if self.error else [])
+        return [f"{job.name}: {job.failure}" for job in self.jobs if job.failure] + self.errors
 
     def times(self) -> Iterator[str]:
         budgets: dict[str, int] = tomllib.loads(BUDGETS.read_text()).get(self.tier, {})
-        yield f"{'make ' + self.tier:24} {'wall s':>8} {'CPU s':>8} {'CPU budget':>11}"
+        yield f"{self.tier:24} {'wall s':>8} {'CPU s':>8} {'CPU budget':>11}"
         for name, wall, cpu in self.phases:
             yield f"{name:24} {wall:8.0f} {cpu:8.0f} {budgets.get(name, '-'):>11}"
         yield f"{'total':24} {sum(phase[1] for phase in self.phases):8.0f} {sum(phase[2] for phase in self.phases):8.0f}"
@@ -67,15 +70,17 @@ class Report:
     def summary(self) -> Iterator[str]:
         if self.jobs:
             yield f"\n{'wall s':>8} {'CPU s':>8}  slowest tests"
-            yield from (f"{job.wall:8.1f} {job.cpu:8.1f}  {job.name}" for job in sorted(self.jobs, key=lambda job: -job.wall)[:SLOWEST])
+            yield from (f"{job.wall:8.1f} {job.cpu:8.1f}  {job.name}" for job in sorted(self.jobs, key=Job.seconds, reverse=True)[:SLOWEST])
         yield ""
         yield from self.times()
         yield ""
         for reason, names in self.skipped.items():
-            yield f"Skipped {len(names)}, because {reason}:"
+            yield f"Skipped {len(names)}. {reason}"
             suites = collections.Counter(name.split()[0] for name in names)
             yield from (f"  {line}" for line in (names if len(names) <= 20 else (f"{count} in {suite}" for suite, count in suites.items())))
         if not self.skipped:
             yield "Nothing was skipped."
+        yield from (f"RETRIED {name}" for name in self.retried)
         yield from (f"FAILED {failure}" for failure in self.failures())
-        yield f"{sum(not job.failure for job in self.jobs)} passed, {len(self.failures())} failed, {sum(map(len, self.skipped.values()))} skipped"
+        passed, skipped = sum(not job.failure for job in self.jobs), sum(map(len, self.skipped.values()))
+        yield f"{passed} passed, {len(self.failures())} failed, {len(self.retried)} retried, {skipped} skipped"

@@ -1,6 +1,7 @@
 """Asks cargo which packages a change affects, builds their tests, and lists them."""
 
 import json
+import os
 import re
 import subprocess
 from dataclasses import dataclass
@@ -10,11 +11,14 @@ from typing import Any
 
 from jobs import Job
 from prerequisites import ROOT
+from suites import SUITES
 
 # The reasons that `#[ignore = "…"]` may give. crates/testkit says what each means.
-NEEDS_ROOT, NEEDS_SHARED, SOAK, CHILD = "needs root", "needs shared", "soak", "child process"
-NEEDS_PROMETHEUS, NEEDS_KUMA_SD = "needs prometheus", "needs kuma_sd"
+NEEDS_SHARED, SOAK, CHILD = "needs shared", "soak", "child process"
+TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {suite.reason: "test-system" for suite in SUITES.values() if suite.reason}
 END_TO_END = "ikada-tests/e2e"
+# These suites have neither real time nor real sockets.
+COMPUTE_ONLY = ("ikada-raft/sim", "ikada-xds-planner/planner")
 
 
 @cache
@@ -22,9 +26,8 @@ def metadata() -> Any:
     return json.loads(subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT))
 
 
-def programs(profile: str = "debug") -> Path:
-    """Returns the folder of the built programs, wherever the target directory is."""
-    return Path(metadata()["target_directory"]) / profile
+def target_directory() -> Path:
+    return Path(metadata()["target_directory"])
 
 
 def affected(files: list[str]) -> list[str]:
@@ -42,6 +45,7 @@ def affected(files: list[str]) -> list[str]:
     return sorted(found)
 
 
+@cache
 def cargo_variables(folder: Path) -> dict[str, str]:
     """Returns those variables of `cargo test` that tests read, for the package in this folder."""
     package = next(package for package in metadata()["packages"] if Path(package["manifest_path"]).parent == folder)
@@ -61,7 +65,8 @@ class Test:
     def job(self) -> Job:
         command = [str(self.program), "--exact", self.name, "--include-ignored", "--nocapture"]
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
-        return Job(f"{self.suite} {self.name}", command, self.folder, cargo_variables(self.folder), estimate, proof=" 1 passed;")
+        name, variables = f"{self.suite} {self.name}", cargo_variables(self.folder)
+        return Job(name, command, self.folder, variables, estimate, proof=" 1 passed;", background=self.suite in COMPUTE_ONLY and not self.reason)
 
 
 def ask(program: Path, *arguments: str) -> str:
@@ -76,22 +81,48 @@ def tests_of(program: Path, folder: Path, suite: str) -> list[Test]:
     if ignored := listed("--ignored"):
         # The harness prints the reasons only when it is asked to run the tests.
         reasons = dict(re.findall(r"^test (\S+).* \.\.\. ignored, (.*)$", ask(program, "--exact", *ignored), re.MULTILINE))
-        known = (NEEDS_ROOT, NEEDS_SHARED, NEEDS_PROMETHEUS, NEEDS_KUMA_SD, SOAK, CHILD)
+        known = (*TARGET_OF_REASON, CHILD)
         if unknown := [name for name in ignored if reasons.get(name) not in known]:
             raise SystemExit(f"No make target would run {suite} {', '.join(unknown)}. The reason in #[ignore = …] must be one of {known}.")
     return [Test(program, folder, suite, name, reasons.get(name)) for name in listed() if reasons.get(name) != CHILD]
 
 
-def build(selection: list[str]) -> list[Test]:
-    """Builds the programs and tests of the packages that the cargo arguments select, and returns the tests."""
-    # `cargo test` builds the programs of a package only if that package has integration tests.
-    subprocess.run(["cargo", "build", "--locked", *selection], cwd=ROOT, check=True)
-    command = ["cargo", "test", "--no-run", "--locked", "--message-format=json-render-diagnostics", *selection]
+def cargo(command: str, packages: list[str], *arguments: str) -> tuple[list[Any], int]:
+    """Compiles the libraries and tests of these packages, or of all. Returns the artifacts, and the number of warnings."""
+    # Without the hack, a plain `cargo build -p` would choose other features.
+    selection = [f"--package={name}" for name in sorted({*packages, "ikada-workspace-hack"})] if packages else ["--workspace"]
+    line = ["cargo", command, "--locked", "--keep-going", "--message-format=json", *selection, "--lib", "--tests", *arguments]
+    artifacts, warnings, seen = [], 0, set()
+    with subprocess.Popen(line, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
+        for message in map(json.loads, process.stdout or ()):
+            if message["reason"] == "compiler-artifact":
+                artifacts.append(message)
+            # Cargo repeats the messages about what it does not compile again. A library and its unit tests share theirs.
+            elif message["reason"] == "compiler-message" and (text := message["message"]["rendered"]) not in seen:
+                seen.add(text)
+                print(text, end="", flush=True)
+                warnings += message["message"]["level"] == "warning" and message["package_id"] in metadata()["workspace_members"]
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, line)
+    return artifacts, warnings
+
+
+def lint(packages: list[str]) -> int:
+    """Returns the number of clippy's warnings. Where clippy is the compiler, as in CI, they come from the build that the tests use."""
+    is_compiler = Path(os.environ.get("RUSTC_WORKSPACE_WRAPPER", "")).name == "clippy-driver"
+    return cargo("build" if is_compiler else "clippy", packages, "--bins")[1]
+
+
+def build(packages: list[str]) -> list[Test]:
+    """Builds the tests of these packages, or of all, and their programs except the benchmarks. Returns the tests."""
+    chosen = [package for package in metadata()["packages"] if package["name"] in packages or not packages]
+    programs = [target["name"] for package in chosen for target in package["targets"] if target["kind"] == ["bin"]]
+    artifacts, _ = cargo("build", packages, *(f"--bin={name}" for name in programs if not name.startswith("bench-")))
     names = {package["manifest_path"]: package["name"] for package in metadata()["packages"]}
     tests = []
-    for message in map(json.loads, subprocess.check_output(command, cwd=ROOT).splitlines()):
-        if message.get("executable") and message["profile"]["test"]:
-            target, manifest = message["target"], message["manifest_path"]
+    for artifact in artifacts:
+        if artifact["executable"] and artifact["profile"]["test"]:
+            target, manifest = artifact["target"], artifact["manifest_path"]
             suite = names[manifest] + (f"/{target['name']}" if target["kind"] == ["test"] else "")
-            tests += tests_of(Path(message["executable"]), Path(manifest).parent, suite)
+            tests += tests_of(Path(artifact["executable"]), Path(manifest).parent, suite)
     return tests

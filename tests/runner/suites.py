@@ -1,0 +1,60 @@
+"""The suites of `make test-system`. A suite that needs a heavy component or root is one row of SUITES."""
+
+import os
+import sys
+from dataclasses import dataclass
+
+import tools
+from jobs import Job
+from prerequisites import CHROMIUM, DISKS, FAKETIME, FIREWALL, NAMESPACES, ROOT, SYSTEMD_MACHINES, Need
+
+GUI = ROOT / "crates/gui"
+
+
+@dataclass(frozen=True)
+class Suite:
+    needs: tuple[Need, ...]
+    # The Rust tests with `#[ignore = "…"]` for this reason belong to both forms of the suite.
+    reason: str = ""
+    # The other jobs of the full form, and those of the short form, which CI runs.
+    full: tuple[Job, ...] = ()
+    short: tuple[Job, ...] = ()
+
+
+def chaos(seconds: int, zones: bool) -> Job:
+    command = ["{target}/debug/ikada-chaos", "run", f"--time={seconds}", "--seed={seed}", "--out={target}/chaos", *(["--zones"] if zones else [])]
+    name = f"chaos {seconds} s, {'zones' if zones else 'one cluster'}"
+    return Job(name, command, ROOT, estimate=(seconds + 15, seconds), timeout=seconds + 600, show_output=True)
+
+
+def browser(*files: str, seconds: int) -> Job:
+    command = ["npm", "run", "--silent", "e2e", "--", *files]
+    return Job(f"browser {' '.join(files) or 'all'}", command, GUI, estimate=(seconds, seconds), timeout=2400, proof=" passed", show_output=True)
+
+
+def script(folder: str, *arguments: str, seconds: int, cores: int = 1) -> Job:
+    name, command = f"{folder} {' '.join(arguments) or 'all'}", [sys.executable, f"tests/{folder}", *arguments]
+    return Job(name, command, ROOT, estimate=(seconds, seconds * cores), timeout=seconds * 5 + 600, show_output=folder == "deploy")
+
+
+SUITES = {
+    "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("journeys", "visit", seconds=200),)),
+    "systemd": Suite(
+        SYSTEMD_MACHINES,
+        full=(script("deploy", seconds=3000, cores=2),),
+        short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
+    ),
+    "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
+    "root": Suite(FIREWALL, "needs root"),
+    "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
+    "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
+    "openapi": Suite((), full=(script("openapi", "long", seconds=2400),), short=(script("openapi", "short", seconds=60),)),
+}
+
+
+def named() -> list[str]:
+    """Returns the suites that the variable SUITES names."""
+    names = os.environ.get("SUITES", "").replace(",", " ").split()
+    if unknown := [name for name in names if name not in SUITES]:
+        sys.exit(f"There is no suite {', '.join(unknown)}. The suites are {', '.join(SUITES)}.")
+    return names

@@ -1,0 +1,124 @@
+"""Checks the prerequisites of make targets. The Makefile runs it for its goals before any rule, and rejects a goal that has no row here.
+
+Usage: targets.py [--dry-run] TARGET...
+
+It runs before the virtual environment exists, so it may use only the standard library.
+"""
+
+import os
+import platform
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import suites
+import tools
+from prerequisites import (
+    CHROMIUM,
+    FIREWALL,
+    GIT,
+    NAMESPACES,
+    NODE,
+    PACKAGERS,
+    READELF,
+    RUST,
+    RUST_LINTERS,
+    SHELLCHECK,
+    SYSTEMD_MACHINES,
+    VENV,
+    Need,
+    cross_compiler,
+    program,
+    shared_folder,
+)
+
+
+@dataclass(frozen=True)
+class Target:
+    needs: tuple[Need, ...]
+    # Without one of these, the target skips some tests and lists them. With IKADA_NO_SKIPS they are needed too.
+    wants: tuple[Need, ...] = ()
+    # As root, it installs missing packages with apt-get.
+    installs: bool = False
+
+
+def packages() -> tuple[Need, ...]:
+    formats = os.environ.get("FORMATS", "").split() or PACKAGERS
+    machine = {"amd64": "x86_64", "arm64": "aarch64"}.get(os.environ.get("ARCH", ""), platform.machine())
+    date = () if os.environ.get("SOURCE_DATE_EPOCH") else (GIT,)
+    return (*RUST, NODE, READELF, *date, *cross_compiler(machine), *(PACKAGERS[name] for name in formats if name in PACKAGERS))
+
+
+def table() -> dict[str, Target]:
+    demo = (*RUST, *VENV)
+    tests = (*demo, NODE, program("curl"))
+    linters = Target((*demo, NODE, RUST_LINTERS, GIT), (SHELLCHECK, tools.CARGO_DENY), installs=True)
+    every_suite = tuple(need for suite in suites.SUITES.values() for need in suite.needs)
+    named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
+    reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
+    rust_only = ("build", "programs", "docs", "proto", "sim", "bench-store", "bench-xds", "bench-policies", "bench-lists", "bench-parts")
+    return {
+        **dict.fromkeys(rust_only, Target(RUST)),
+        **dict.fromkeys(("demo", "demo-zones", "golden", "bench-zones", "bench-envoy"), Target(demo)),
+        **dict.fromkeys(("sim-mutants", "bench-compare"), Target((*RUST, GIT))),
+        **dict.fromkeys(("gui", "gui-preview"), Target((NODE,))),
+        **dict.fromkeys(("lint", "check"), linters),
+        "setup": Target(VENV),
+        "gui-if-possible": Target(()),
+        "demo-gui": Target((*demo, NODE)),
+        "test-tools": Target((*VENV, NODE)),
+        "fmt": Target((*demo, NODE, RUST_LINTERS)),
+        "screenshots": Target((*tests, CHROMIUM), installs=True),
+        "packages": Target(packages()),
+        "test": Target(tests, NAMESPACES),
+        "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
+        "conformance": Target((*tests, *map(shared_folder, ("conformance", "live", "recorded"))), FIREWALL, installs=True),
+        "soak": Target(tests, (*reproducible, *every_suite, shared_folder("recorded")), installs=True),
+        "test-deploy": Target((*tests, *SYSTEMD_MACHINES), installs=True),
+        "reproducible": Target(reproducible, installs=True),
+        "chaos": Target((*RUST, *NAMESPACES)),
+    }
+
+
+def install(needs: list[Need]) -> None:
+    missing = list(dict.fromkeys(need.package for need in needs if need.package and not need.is_met()))
+    if not missing or os.geteuid() != 0 or not shutil.which("apt-get"):
+        return
+    print(f"Installing system packages with apt-get: {' '.join(missing)}", flush=True)
+
+    def apt(*arguments: str) -> bool:
+        env = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
+        return subprocess.run(["apt-get", "-qq", *arguments], check=False, env=env, stdout=subprocess.DEVNULL).returncode == 0
+
+    # One broken source fails the update, and the packages may be available all the same.
+    apt("update")
+    command = ("install", "--yes", "--no-install-recommends")
+    # A package that this distribution lacks must not hold up the others.
+    if not apt(*command, *missing):
+        for package in missing:
+            apt(*command, package)
+
+
+def problems(needs: list[Need]) -> list[str]:
+    return [
+        f"  {problem}" for problem in dict.fromkeys(need.problem for need in dict.fromkeys(needs) if not (need.is_met() or need.can_be_fetched()))
+    ]
+
+
+def check(goals: list[str], may_install: bool) -> None:
+    known = table()
+    if unknown := [goal for goal in goals if goal not in known]:
+        sys.exit(f"There is no target {', '.join(unknown)}. `make help` lists the targets, and a new one needs a row in tests/runner/targets.py.")
+    targets, command = [known[goal] for goal in goals], f"`make {' '.join(goals)}`"
+    if may_install:
+        install([need for target in targets if target.installs for need in target.needs + target.wants])
+    needs, wants = [need for target in targets for need in target.needs], [need for target in targets for need in target.wants]
+    if found := problems(needs + wants if os.environ.get("IKADA_NO_SKIPS") else needs):
+        sys.exit("\n".join([f"{command} cannot run on this machine:", *found]))
+    if found := problems(wants):
+        print(f"{command} will skip some tests:", *found, sep="\n", flush=True)
+
+
+if __name__ == "__main__":
+    check([argument for argument in sys.argv[1:] if argument != "--dry-run"], may_install="--dry-run" not in sys.argv)

@@ -1,0 +1,78 @@
+"""Fetches programs into .venv that PyPI and npm do not have. It needs no root, and installs no service. A program in PATH is used as it is."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from prerequisites import ROOT, Need, output
+
+# The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
+MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
+DENY = ROOT / ".venv/cargo-deny"
+PROGRAMS = ("prometheus", "promtool")
+WITH_KUMA_SD = "prometheus-kuma"
+
+
+def unpack_debian(package: str, folder: Path) -> None:
+    print(f"Unpacking Debian's package {package} into {folder}.", flush=True)
+    folder.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="ikada-download-") as downloads:
+
+        def download() -> bool:
+            return subprocess.run(["apt-get", "-qq", "download", package], cwd=downloads, check=False, capture_output=True).returncode == 0
+
+        if not download() and os.geteuid() == 0:
+            output("apt-get", "-qq", "update")
+            download()
+        for file in Path(downloads).glob("*.deb"):
+            output("dpkg-deb", "--extract", str(file), str(folder))
+
+
+def install_conda(package: str, folder: Path) -> None:
+    print(f"Installing conda-forge's {package} into {folder}.", flush=True)
+    subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", folder.absolute(), "--channel", "conda-forge", package], check=False)
+
+
+def cargo_deny() -> str | None:
+    return shutil.which("cargo-deny") or shutil.which(DENY / "bin/cargo-deny")
+
+
+def monitoring_program(name: str) -> Path | None:
+    """Finds one of the three programs. Debian's Prometheus lacks Kuma's discovery, and conda-forge's has it."""
+    real = "prometheus" if name == WITH_KUMA_SD else name
+    candidates = (MONITORING / name, shutil.which(real), MONITORING / "debian/usr/bin" / real, MONITORING / "conda/bin" / real)
+    files = (Path(candidate) for candidate in candidates if candidate and Path(candidate).is_file())
+    return next((file for file in files if name == real or b"kuma.observability.v1.MonitoringAssignment" in file.read_bytes()), None)
+
+
+def link_monitoring_programs() -> None:
+    """Links the programs that were found to where the tests look for them."""
+    for name in (*PROGRAMS, WITH_KUMA_SD):
+        if (found := monitoring_program(name)) and found != MONITORING / name:
+            MONITORING.mkdir(parents=True, exist_ok=True)
+            (MONITORING / name).unlink(missing_ok=True)
+            (MONITORING / name).symlink_to(found.absolute())
+
+
+def unpack_prometheus() -> None:
+    # Up to Debian 12, promtool is part of the package prometheus.
+    for name in PROGRAMS:
+        if not monitoring_program(name):
+            unpack_debian(name, MONITORING / "debian")
+
+
+CARGO_DENY = Need(cargo_deny, "cargo-deny is missing. Install it, or micromamba.", "", lambda: install_conda("cargo-deny", DENY), "micromamba")
+PROMETHEUS = Need(
+    lambda: all(map(monitoring_program, PROGRAMS)),
+    "prometheus or promtool is missing. Put both into PATH.",
+    fetch=unpack_prometheus,
+    fetcher="apt-get",
+)
+KUMA_SD = Need(
+    lambda: monitoring_program(WITH_KUMA_SD),
+    "No prometheus with kuma_sd_configs was found. Put one into PATH, or install micromamba.",
+    fetch=lambda: install_conda("prometheus", MONITORING / "conda"),
+    fetcher="micromamba",
+)
