@@ -1,69 +1,15 @@
 //! Warnings about certificates that make requests fail. Kuma takes all of these writes, so none is refused.
 
-use crate::{hidden, mesh_ca, system_time};
+use crate::hidden;
+use ikada_ca::{Issuer, mesh_ca::enabled_backend};
 use ikada_envoy::{CredentialsFlaw, credentials_flaw};
-use ikada_model::{Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, mesh::CaBackend};
-use ikada_pki::{CertInfo, parse_chain, verify_trial_certificate};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
-use std::time::Duration;
 
 /// Kinds that have certificates for an egress.
 pub const SERVICES: [Kind; 2] = [Kind::MeshExternalService, Kind::ExternalService];
-/// The end of a CA is announced so many days before.
-const NOTICE_DAYS: u64 = 30;
 /// Warnings about one write.
 const MOST: usize = 5;
-
-/// The CA that issues in a mesh.
-pub struct Issuer {
-    mesh: String,
-    backend: String,
-    /// Empty when it is not there, or not made yet.
-    chain: Vec<CertInfo>,
-    /// Why nothing can be issued with its certificate and key.
-    flaw: Option<String>,
-}
-
-fn enabled_backend<'w>(world: &'w World, mesh: &str) -> Option<&'w CaBackend> {
-    world.mesh(mesh)?.view::<Mesh>()?.enabled_backend()
-}
-
-impl Issuer {
-    /// `None`: mTLS is off.
-    pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
-        let backend = enabled_backend(world, mesh)?;
-        let pair = mesh_ca::load(world, mesh, backend).ok();
-        let chain = pair.as_ref().and_then(|ca| parse_chain(&ca.cert_pem).ok()).unwrap_or_default();
-        let flaw = pair.and_then(|ca| verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh).err()).map(|e| e.to_string());
-        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain, flaw })
-    }
-
-    /// A certificate that is renewed with its key is no other CA, nor is another intermediate one under the same root.
-    fn replaces(&self, before: &Issuer) -> bool {
-        let is_same = |(a, b): (&CertInfo, &CertInfo)| a.subject == b.subject && a.public_key == b.public_key;
-        let ends = [self.chain.first().zip(before.chain.first()), self.chain.last().zip(before.chain.last())];
-        self.backend == before.backend && !before.chain.is_empty() && !ends.into_iter().flatten().any(is_same)
-    }
-
-    /// About its key and its dates, and that it has taken the place of another one without a rotation.
-    pub fn warnings(&self, before: Option<&Issuer>, now: Timestamp) -> Vec<String> {
-        let now = system_time(now);
-        let untimely = |(i, certificate): (usize, &CertInfo)| match certificate.not_after.duration_since(now) {
-            Err(_) => Some(format!("cert[{i}] has expired, so proxies reject certificates that depend on it")),
-            Ok(_) if now < certificate.not_before => Some(format!("cert[{i}] is not valid yet, so proxies reject certificates that depend on it")),
-            Ok(left) if left < Duration::from_secs(NOTICE_DAYS * 86_400) => {
-                Some(format!("cert[{i}] expires within {NOTICE_DAYS} days: see `ikadactl ca status`"))
-            }
-            Ok(_) => None,
-        };
-        let replaced = before.filter(|before| self.replaces(before)).map(|_| {
-            "it is replaced without overlap, so requests fail until all proxies have the new one. `ikadactl ca rotate` avoids that".to_owned()
-        });
-        let unusable = self.flaw.as_ref().map(|why| format!("it cannot issue, so proxies get no changes and no new certificates: {why}"));
-        let all = unusable.into_iter().chain(replaced).chain(self.chain.iter().enumerate().filter_map(untimely));
-        all.map(|what| format!("CA {:?} of mesh {:?}: {what}", self.backend, self.mesh)).collect()
-    }
-}
 
 /// About a resource of one of [`SERVICES`].
 pub fn of_service(world: &World, service: &Resource) -> Option<String> {
@@ -117,15 +63,16 @@ pub fn of_write(world: &World, mode: Mode, key: &Key, spec: &Json, now: Timestam
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secrets;
     use ikada_pki::PemPair;
+    use ikada_world::secrets;
     use serde_json::{Value, json};
+    use std::time::Duration;
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
     const DAY: i64 = 86_400_000_000_000;
 
     fn pair() -> PemPair {
-        ikada_pki::identity_ca("m", system_time(NOW)).unwrap()
+        ikada_pki::identity_ca("m", NOW.system_time()).unwrap()
     }
 
     fn write(world: &mut World, kind: Kind, name: &str, spec: &Value) -> String {
@@ -180,7 +127,7 @@ mod tests {
     #[test]
     fn the_dates_of_a_whole_chain_are_looked_at() {
         for (age, said) in [(400, "cert[1] has expired"), (-2, "cert[1] is not valid yet"), (350, "cert[1] expires within 30 days")] {
-            let root = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), system_time(Timestamp(NOW.0 - age * DAY))).unwrap();
+            let root = ikada_pki::builtin_ca("m", 0, Duration::from_secs(365 * 86_400), Timestamp(NOW.0 - age * DAY).system_time()).unwrap();
             let own = pair();
             let found = mesh(&mut World::empty(), "provided", &json!({"inlineString": own.cert_pem + &root.cert_pem}), &own.key_pem);
             assert!(found.contains(said) && !found.contains("cert[0]"), "{found}");
@@ -192,7 +139,7 @@ mod tests {
         let sources = json!({"enabled": true, "clientCert": {"secret": "cert"}, "clientKey": {"secret": "key"}, "caCert": {"secret": "ca"}});
         let specs = [json!({"tls": {"enabled": true, "verification": sources}}), json!({"networking": {"tls": sources}})];
         for (kind, spec) in SERVICES.into_iter().zip(specs) {
-            let (world, own) = (&mut World::empty(), ikada_pki::Ca::from_pair(&pair()).unwrap().admin_client_certificate(system_time(NOW)).unwrap());
+            let (world, own) = (&mut World::empty(), ikada_pki::Ca::from_pair(&pair()).unwrap().admin_client_certificate(NOW.system_time()).unwrap());
             write(world, Kind::Mesh, "m", &json!({}));
             assert!(write(world, kind, "db", &spec).contains("clientCert: there is no Secret \"cert\""));
             assert_eq!(secret(world, "unrelated", "x"), "");

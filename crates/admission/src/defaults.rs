@@ -1,19 +1,14 @@
 //! Resources that have to exist.
 
-use super::{Refusal, Settings, blocking, create, mesh::create_mesh, mesh::default_policies, system_time};
-use crate::secrets;
-use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp, labels};
+use crate::{Refusal, Settings, create, mesh::create_mesh, mesh::default_policies};
+use ikada_ca::{ENVOY_ADMIN_CA, generate};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp, access::ADMIN, labels};
 use ikada_pki::token::{KeyScope, SigningKey, UserClaims, generate_signing_key, issue};
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World, secrets};
+use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// The internal Config with the id of the whole deployment.
-pub const CLUSTER_ID: &str = "kuma-cluster-id";
-/// The administrator: the name of the user, and of the group.
-pub const ADMIN: &str = "mesh-system:admin";
-/// GlobalSecret with the CA of Envoy admin listeners: PEM certificate, then PEM key.
-pub const ENVOY_ADMIN_CA: &str = "envoy-admin-ca";
 /// GlobalSecret with the first administrator's token.
 pub const ADMIN_USER_TOKEN: &str = "admin-user-token";
 /// Life of that token: ten years.
@@ -67,7 +62,7 @@ pub async fn ensure_defaults(o: &DefaultsOptions, world: &World, now: Timestamp)
     }
     if !o.skip_tenant_resources {
         if zone && missing(Kind::GlobalSecret, ENVOY_ADMIN_CA) {
-            let pair = blocking(move || ikada_pki::envoy_admin_ca(system_time(now))).await?;
+            let pair = generate(move || ikada_pki::envoy_admin_ca(now.system_time())).await?;
             add("Envoy admin CA", vec![global_secret(ENVOY_ADMIN_CA, pair.bundle().as_bytes())]);
         }
         if zone {
@@ -83,7 +78,7 @@ pub async fn ensure_defaults(o: &DefaultsOptions, world: &World, now: Timestamp)
         }
         if !federated && !has_key(world, &KeyScope::Zone) {
             let name = KeyScope::Zone.default_secret_name();
-            add("zone token signing key", vec![global_secret(&name, blocking(generate_signing_key).await?.as_bytes())]);
+            add("zone token signing key", vec![global_secret(&name, generate(generate_signing_key).await?.as_bytes())]);
         }
         if !o.skip_hostname_generators {
             add("hostname generators", hostname_generators(zone, world));
@@ -173,7 +168,7 @@ async fn admin_token(o: &DefaultsOptions, world: &World, now: Timestamp) -> Resu
     let mut keys = secrets::all(world, "");
     if !has_key(world, &KeyScope::User) && !o.skip_tenant_resources {
         let name = KeyScope::User.default_secret_name();
-        let pem = blocking(generate_signing_key).await?;
+        let pem = generate(generate_signing_key).await?;
         ops.push(global_secret(&name, pem.as_bytes()));
         keys.push((name, pem.into_bytes()));
     }
@@ -181,7 +176,7 @@ async fn admin_token(o: &DefaultsOptions, world: &World, now: Timestamp) -> Resu
         let key = SigningKey::latest(&KeyScope::User, keys.iter().map(|(n, d)| (n.as_str(), d.as_slice())))?;
         if let Some(key) = key {
             let claims = UserClaims { name: ADMIN.to_owned(), groups: vec![ADMIN.to_owned()] };
-            let token = issue(&claims, &key, ADMIN_TOKEN_LIFE, system_time(now))?;
+            let token = issue(&claims, &key, ADMIN_TOKEN_LIFE, now.system_time())?;
             ops.push(global_secret(ADMIN_USER_TOKEN, token.as_bytes()));
         }
     }

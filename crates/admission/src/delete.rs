@@ -1,8 +1,10 @@
 //! Rules of deletion.
 
-use crate::{Settings, rotation::Rotation, zone_state::zone_online};
+use crate::Settings;
+use ikada_ca::rotation::Rotation;
 use ikada_model::{Kind, Mesh, Resource, Violation};
 use ikada_world::{Expect, Op, World};
+use ikada_zone_state::zone_online;
 
 /// Operations that delete a resource; what it owns goes with it.
 ///

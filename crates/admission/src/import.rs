@@ -3,12 +3,13 @@
 //! They are held to the rules of synced resources, and keep their labels, times and virtual IPs. Nothing is generated for them: a mesh gets no
 //! new CA, signing key or default policies, because it brings its own.
 
-use crate::{CLUSTER_ID, limits::Limits, lines, synced};
+use crate::{limits::Limits, lines, synced};
 use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, hidden, kinds::external_service::ExternalService, labels, rest,
 };
 use ikada_policy::legacy::addresses;
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -11,42 +11,26 @@ pub mod display_name;
 mod envoy;
 mod external_services;
 pub mod hidden;
-pub mod history;
-pub mod holds;
-pub mod identity_ca;
 pub mod import;
 pub mod limits;
 mod mesh;
-pub mod mesh_ca;
 mod native;
 pub mod own_fields;
 mod put;
 mod registration;
-pub mod rename;
 pub mod restore;
 pub mod revocations;
-pub mod rotation;
-pub mod secrets;
 pub mod synced;
-mod zone_state;
-pub mod zones;
 
-pub use defaults::{ADMIN, CLUSTER_ID, DefaultsOptions, ENVOY_ADMIN_CA, Ensure, ensure_defaults};
+pub use defaults::{DefaultsOptions, Ensure, ensure_defaults};
 pub use delete::delete;
 pub use mesh::{create_mesh, default_policies};
 pub use native::PatchRemarks;
 pub use put::{Author, Wish, computed_labels, put};
-pub use zone_state::zone_online;
 
-use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp, Violation, labels};
+use ikada_ca::CaError;
+use ikada_model::{Json, Key, Kind, Labels, Mode, Violation, labels};
 use ikada_world::{Expect, Op, Put};
-use std::time::{Duration, SystemTime};
-use tokio::sync::Semaphore;
-
-/// Keys that are made at a time: each takes a core, some for a second.
-static KEYS: Semaphore = Semaphore::const_new(2);
-/// How long a request waits for its turn.
-const TURN: Duration = Duration::from_secs(10);
 
 /// What counts besides the world.
 #[derive(Clone, Debug)]
@@ -121,35 +105,17 @@ impl From<ikada_pki::Error> for Refusal {
     }
 }
 
+impl From<CaError> for Refusal {
+    fn from(e: CaError) -> Self {
+        match e {
+            CaError::Invalid(violations) => Refusal::Invalid(violations),
+            CaError::Failed(why) => Refusal::Failed(why),
+            CaError::Busy => Refusal::Busy,
+        }
+    }
+}
+
 /// A put of something that must not be there yet.
 fn create(key: Key, labels: Labels, spec: Json, owner: Option<Key>) -> Op {
     Op::Put(Put { owner, expect: Expect::Absent, ..Put::new(key, labels, spec) })
-}
-
-/// Runs slow cryptography off the async threads, when it is its turn.
-async fn blocking<T: Send + 'static>(f: impl FnOnce() -> ikada_pki::Result<T> + Send + 'static) -> Result<T, Refusal> {
-    let Ok(Ok(turn)) = tokio::time::timeout(TURN, KEYS.acquire()).await else { return Err(Refusal::Busy) };
-    let made = move || {
-        // Also when nobody waits for it any more.
-        let _turn = turn;
-        f()
-    };
-    let done = tokio::task::spawn_blocking(made).await.map_err(|e| Refusal::Failed(format!("a key could not be generated: {e}")))?;
-    Ok(done?)
-}
-
-/// As the standard library counts time.
-pub fn system_time(t: Timestamp) -> SystemTime {
-    SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::try_from(t.0).unwrap_or(0))
-}
-
-/// The inverse of [`system_time`].
-pub fn timestamp(at: SystemTime) -> Timestamp {
-    let nanos = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_nanos());
-    Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
-}
-
-/// Reads the wall clock.
-pub fn now() -> Timestamp {
-    timestamp(SystemTime::now())
 }

@@ -1,13 +1,16 @@
 //! Meshes.
 
-use super::{Refusal, Settings, blocking, create, system_time};
-use crate::{mesh_ca::source_text, secrets};
+use crate::{Refusal, Settings, create};
+use ikada_ca::{
+    generate,
+    mesh_ca::{builtin_pair, source_text},
+};
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
-    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret, parse_lifetime},
+    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret},
 };
 use ikada_pki::token::{KeyScope, generate_signing_key};
-use ikada_world::{Op, Put, World};
+use ikada_world::{Op, Put, World, secrets};
 use serde_json::{Value, json};
 
 /// CAs that one write may have made.
@@ -28,7 +31,7 @@ pub async fn create_mesh(settings: &Settings, world: &World, put: Put, now: Time
     let key_name = KeyScope::Dataplane { mesh: name.clone() }.default_secret_name();
     let key = Key::new(Kind::Secret, &name, &key_name);
     if world.get(&key).is_none() {
-        let pem = blocking(generate_signing_key).await?;
+        let pem = generate(generate_signing_key).await?;
         ops.push(create(key, Labels::new(), secrets::spec(pem.as_bytes()), Some(owner.clone())));
     }
     let skip = &mesh.skip_creating_initial_policies;
@@ -97,27 +100,6 @@ async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> R
         }
     }
     Ok(ops)
-}
-
-/// A new CA for the builtin backend at this place of `mtls.backends`.
-pub(crate) async fn builtin_pair(name: &str, i: usize, backend: &CaBackend, now: Timestamp) -> Result<ikada_pki::PemPair, Refusal> {
-    let conf = backend.conf.as_ref().and_then(|c| c.get("caCert"));
-    let bits = conf.and_then(|c| c.get("RSAbits")).and_then(Value::as_f64).map_or(0, |b| b as u32);
-    let expiry = conf
-        .and_then(|c| c.get("expiration"))
-        .and_then(Value::as_str)
-        .and_then(parse_lifetime)
-        .filter(|d| !d.is_zero())
-        .unwrap_or(ikada_pki::DEFAULT_CA_EXPIRY);
-    let mesh_name = name.to_owned();
-    blocking(move || match ikada_pki::builtin_ca(&mesh_name, bits, expiry, system_time(now)) {
-        // What only making it shows to be wrong with the request.
-        Err(e @ ikada_pki::Error::Time) => Ok(Err(("expiration", e.to_string()))),
-        Err(e @ ikada_pki::Error::RsaBits(_)) => Ok(Err(("RSAbits", e.to_string()))),
-        made => made.map(Ok),
-    })
-    .await?
-    .map_err(|(field, reason)| Refusal::Invalid(vec![Violation::new(format!("mtls.backends[{i}].conf.caCert.{field}"), reason)]))
 }
 
 /// The CA of `provided` backends must be a usable pair.
@@ -212,6 +194,7 @@ pub fn default_policies(mesh: &str, routing: bool) -> Vec<(Kind, String, Value)>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_ca::rotation::{Rotation, SecuredMesh};
     use ikada_world::{Command, EntryMeta, Expect};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
@@ -287,6 +270,19 @@ mod tests {
         assert!(matches!(e, Refusal::Invalid(p) if p[0].field == "mtls.enabledBackend"));
         let off = Resource::new(Key::new(Kind::Mesh, "", "m"), Json::default());
         assert_eq!(update_mesh(&World::empty(), &off, mesh_put(spec("b"), Expect::Any), NOW).await.unwrap().len(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_rotation_protects_its_secrets_and_ends_with_mtls() {
+        let spec = json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
+        let world = apply(&World::empty(), create_mesh(&settings(), &World::empty(), mesh_put(spec, Expect::Absent), NOW).await.unwrap());
+        let (mesh, start) = (world.mesh("m").unwrap(), serde_json::from_value(json!({"step": "start"})).unwrap());
+        let rotating = apply(&world, SecuredMesh::of(&world, settings().mode, mesh).unwrap().step(&start, NOW).await.unwrap());
+        for name in ["m.ca-rotation", "m.ca-builtin-key-ca-2"] {
+            assert!(crate::delete(&settings(), &rotating, rotating.find(Kind::Secret, "m", name).unwrap()).is_err(), "{name}");
+        }
+        let off = apply(&rotating, update_mesh(&rotating, mesh, mesh_put(json!({}), Expect::Any), NOW).await.unwrap());
+        assert!(Rotation::of(&off, "m", "ca").is_none());
     }
 
     #[tokio::test]

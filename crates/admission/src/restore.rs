@@ -3,15 +3,14 @@
 //! Both sides list these resources in one form, so that they can be compared. The global then stores the zone's versions as they are: it made
 //! their defaults, labels and keys itself when they were first written, and must not make new ones.
 
-use crate::{
-    Settings, hidden,
-    holds::Authority,
-    lines, synced,
-    zones::{keeps_name, may_cross},
-};
+use crate::{Settings, hidden, lines, synced};
 use ikada_api_types::zone::{RestoreChange, SyncedResource};
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, kri, labels};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::{
+    holds::Authority,
+    zones::{keeps_name, may_cross},
+};
 use serde_json::json;
 
 /// Zones get only the public half of these keys, which cannot bring back the private one.

@@ -3,7 +3,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Json, Key, Kind, Resource, Violation};
 use ikada_pki::token::{KeyScope, RevocationEntry, Revocations};
-use ikada_world::World;
+use ikada_world::{World, secrets};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ pub fn merged(own: &Resource, other: &Json) -> Option<Json> {
         all.push(b',');
         all.extend(entry);
     }
-    let spec = (all.len() > before).then(|| crate::secrets::spec(&all))?;
+    let spec = (all.len() > before).then(|| secrets::spec(&all))?;
     (crate::limits::size(&own.key, &own.labels, &spec, None) <= crate::limits::MAX_SYNCED_BYTES).then_some(spec)
 }
 

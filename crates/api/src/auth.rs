@@ -1,7 +1,7 @@
 //! Who is asking and what they may do.
 
 use crate::state::EnvoyPage;
-use ikada_admission::ADMIN;
+use ikada_model::access::ADMIN;
 use ikada_model::{Key, Kind, Resource};
 use ikada_pki::token::{DataplaneClaims, UserClaims};
 use ikada_world::World;

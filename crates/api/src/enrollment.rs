@@ -137,7 +137,7 @@ pub async fn create(call: Call, Json(mut request): Json<EnrollmentRequest>) -> R
     let claims = serde_json::to_value(&request).unwrap_or_default();
     let enrolled = enroller.enroll(ApprovedEnrollment { request, credential: credential.clone(), valid_for, renew_for }).await;
     let enrolled = enrolled.map_err(|e| ApiError { title: TITLE.into(), ..ApiError::from(e) })?;
-    let expires_at = ikada_admission::timestamp(SystemTime::now() + valid_for);
+    let expires_at = ikada_model::Timestamp::from(SystemTime::now() + valid_for);
     call.caller.record_grant(&action, Token { id: enrolled.id.clone(), expires_at, claims });
     Ok(Created(enrolled))
 }

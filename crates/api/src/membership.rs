@@ -8,17 +8,15 @@ use crate::{
     state::ApiState,
 };
 use http::{StatusCode, Uri};
-use ikada_admission::{
-    hidden, secrets,
-    zones::{self, GlobalAccess, Membership, Peer},
-};
+use ikada_admission::hidden;
 use ikada_api_types::{
     common::Empty,
     zone::{ConfirmRequest, JoinRequest, ProbeRequest, ProbeResults, RestoreRequest, SyncedResources, ZoneExport, ZoneLink, ZoneState},
 };
 use ikada_model::{Key, Kind, Labels, Mode, Resource, kind::kds, labels::ORIGIN, rest};
 use ikada_pki::token::generate_signing_key;
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World, secrets};
+use ikada_zone_state::zones::{self, GlobalAccess, Membership, Peer};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest, Sha256};

@@ -9,11 +9,11 @@ use crate::{
     write::check_writable,
 };
 use http::StatusCode;
-use ikada_admission::{
-    Refusal,
+use ikada_api_types::ca::{CaStatus, RotationRequest};
+use ikada_ca::{
+    CaError,
     rotation::{Obstacle, Rotation, SecuredMesh},
 };
-use ikada_api_types::ca::{CaStatus, RotationRequest};
 use ikada_model::Kind;
 use ikada_world::World;
 
@@ -24,8 +24,8 @@ pub const LARGEST_REQUEST: usize = 128 << 10;
 fn error(title: &str, obstacle: Obstacle) -> ApiError {
     match obstacle {
         Obstacle::Early(why) => ApiError::new(StatusCode::CONFLICT, title, why),
-        Obstacle::Refused(Refusal::Invalid(all)) => ApiError::invalid(title, all.into_iter().map(|v| Parameter::new(v.field, v.message)).collect()),
-        Obstacle::Refused(e @ Refusal::Busy) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
+        Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(title, all.into_iter().map(|v| Parameter::new(v.field, v.message)).collect()),
+        Obstacle::Refused(e @ CaError::Busy) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
         Obstacle::Refused(e) => ApiError::internal(title, e),
     }
 }

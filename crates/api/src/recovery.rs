@@ -5,10 +5,11 @@ use crate::{
     membership::{TITLE, conflict, invalid},
     state::ApiState,
 };
-use ikada_admission::{CLUSTER_ID, holds::NAME_CLAIMED, restore, zone_online, zones};
+use ikada_admission::restore;
 use ikada_api_types::zone::{ConfirmRequest, RestoreRequest, SyncedResources};
 use ikada_model::{Kind, Mode};
 use ikada_world::{Op, World};
+use ikada_zone_state::{CLUSTER_ID, holds::NAME_CLAIMED, zone_online, zones};
 use serde_json::Value;
 use std::sync::Arc;
 

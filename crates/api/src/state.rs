@@ -10,14 +10,15 @@ use crate::{
 use async_trait::async_trait;
 use ikada_access::{audit::Audit, login::Provider, rbac::Rbac};
 use ikada_api_types::propagation::PropagationReport;
-use ikada_model::{Key, Mode, Resource, Timestamp};
+pub use ikada_model::now;
+use ikada_model::{Key, Mode, Resource};
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
 use serde_json::Value;
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 use tokio::sync::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
@@ -335,7 +336,7 @@ impl ApiState {
     }
     /// For one request: a zone joins and leaves its global while it runs.
     pub(crate) fn in_current_mode(mut self: Arc<Self>) -> Arc<Self> {
-        let mode = ikada_admission::zones::mode(self.options.mode, &self.replicator.world());
+        let mode = ikada_zone_state::zones::mode(self.options.mode, &self.replicator.world());
         if mode != self.options.mode {
             Arc::make_mut(&mut Arc::make_mut(&mut self).options).mode = mode;
         }
@@ -365,10 +366,4 @@ impl ApiState {
     pub fn with_cluster(self, cluster: Arc<dyn ClusterAdmin>) -> Self {
         ApiState { cluster: Some(cluster), ..self }
     }
-}
-
-/// The wall clock.
-pub fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }

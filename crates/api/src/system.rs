@@ -8,13 +8,13 @@ use crate::{
     state::ApiState,
 };
 use http::StatusCode;
-use ikada_admission::CLUSTER_ID;
 use ikada_api_types::{
     propagation::PropagationReport,
     system::{KindInfo, KindList, KindScope, PolicyForm, PolicyKind, PolicyKindList, ServerInfo, WhoAmI},
 };
 use ikada_model::{Kind, Mode, access, kind::Descriptor, kind::Scope, kind::kds};
 use ikada_world::World;
+use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Map, Value};
 
 /// `GET /`. It answers without a leader unless the request names a read level, because clients look here for a control plane at all.

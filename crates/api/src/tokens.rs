@@ -9,13 +9,12 @@ use crate::{
     state::{ApiState, now},
 };
 use http::StatusCode;
-use ikada_admission::{secrets, system_time};
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use ikada_model::{Kind, ProxyKind, go};
 use ikada_pki::token::{
     Claims, DataplaneClaims, KeyScope, Revocations, SigningKey, TokenError, UserClaims, VerificationKeys, ZoneClaims, issue, validate,
 };
-use ikada_world::World;
+use ikada_world::{World, secrets};
 use std::time::Duration;
 
 /// Life of tokens that do not say: ten years.
@@ -50,7 +49,7 @@ pub fn authenticate(state: &ApiState, world: &World, token: &str) -> Result<(Use
     if let Some(data) = list {
         revoked.add(&data);
     }
-    let valid = validate::<UserClaims>(token, &verification, &revoked, system_time(now())).map_err(|e| refused(&e))?;
+    let valid = validate::<UserClaims>(token, &verification, &revoked, now().system_time()).map_err(|e| refused(&e))?;
     Ok((User::authenticated(valid.claims.name, valid.claims.groups), valid.expires))
 }
 
@@ -163,7 +162,7 @@ async fn sign<C: Claims>(
         let e = TokenError::signing_key_not_found(scope, "1");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "Signing Key not found", e.to_string()));
     };
-    let token = issue(claims, &key, life, system_time(now())).map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
+    let token = issue(claims, &key, life, now().system_time()).map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
     call.caller.record_token(&action, &token);
     Ok(body::with_type(StatusCode::OK, "text/plain", token.into_bytes()).into())
 }

@@ -207,7 +207,7 @@ pub fn check_meta(state: &ApiState, key: &Key, d: &Decoded) -> Result<(), ApiErr
 }
 
 fn frozen_zones(state: &ApiState, world: &World, key: &Key) -> Option<String> {
-    (state.options.mode == ikada_model::Mode::Global).then(|| ikada_admission::holds::write_warning(world, key.kind)).flatten()
+    (state.options.mode == ikada_model::Mode::Global).then(|| ikada_zone_state::holds::write_warning(world, key.kind)).flatten()
 }
 
 /// Warnings of a body, and of what it does together with what is stored.

@@ -1,7 +1,8 @@
 //! Names in the log the certificates that make requests fail, however that came about: by a write, a deletion, the sync, or time.
 
-use ikada_admission::certificates::{Issuer, SERVICES, of_service};
-use ikada_admission::now;
+use ikada_admission::certificates::{SERVICES, of_service};
+use ikada_ca::Issuer;
+use ikada_model::now;
 use ikada_model::{Kind, Mode, Timestamp};
 use ikada_world::{Replicator, World};
 use std::{
@@ -85,7 +86,7 @@ mod tests {
             watch.look(&world, Mode::Zone { federated: false }, Timestamp(began.0 + hours * 3_600_000_000_000)).join("; ")
         };
         let mesh = || {
-            let ca = ikada_pki::identity_ca("m", ikada_admission::system_time(began)).unwrap();
+            let ca = ikada_pki::identity_ca("m", began.system_time()).unwrap();
             let conf = json!({"cert": {"inlineString": ca.cert_pem}, "key": {"inlineString": ca.key_pem}});
             put(Kind::Mesh, "", "m", json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "provided", "conf": conf}]}}))
         };

@@ -5,8 +5,7 @@
 //! proxies keep what they have. So a live mesh changes who vouches for it, and back, without a refused connection.
 
 use super::mesh_services::Plan;
-use ikada_admission::identity_ca;
-use ikada_admission::{secrets, system_time, zones::Peer};
+use ikada_ca::identity_ca;
 use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Kri, Labels, Mesh, Resource, Timestamp,
     kinds::{
@@ -21,7 +20,8 @@ use ikada_model::{
 };
 use ikada_pki::{Ca, PemPair, identity_ca, parse_chain, tls::check_member};
 use ikada_policy::identity::{has_identities, notice, trusts};
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World, secrets};
+use ikada_zone_state::zones::Peer;
 use std::{
     collections::HashMap,
     sync::Arc,
@@ -247,7 +247,7 @@ impl Subject<'_> {
         }
         // What was verified once ends all the same, and nothing in the world changes then.
         if let Some(end) = parse_chain(&ca.cert_pem).unwrap_or_default().iter().map(|c| c.not_after).min() {
-            let left = end.duration_since(system_time(self.now.0)).map_err(|_| "the certificate of the CA has expired")?;
+            let left = end.duration_since(self.now.0.system_time()).map_err(|_| "the certificate of the CA has expired")?;
             look_again(plan, later(self.now.0, left));
         }
         self.is_verified(&ca, trusted, memory).inspect_err(|_| look_again(plan, later(self.now.0, PATIENCE)))?;
@@ -263,7 +263,7 @@ impl Subject<'_> {
         if memory.verified.get(&self.identity.key) == Some(&about) {
             return Ok(());
         }
-        let now = system_time(self.now.0);
+        let now = self.now.0.system_time();
         let leaf = Ca::from_pair(ca).and_then(|ca| ca.identity_certificate(&format!("{}/trial", self.pattern()), TRIAL, now));
         let found = leaf.and_then(|leaf| check_member(&about.0, &leaf.chain_pem, now));
         found.map_err(|e| format!("by the MeshTrusts of {} proxies would not accept certificates of the CA: {e}", self.domain))?;
@@ -284,7 +284,7 @@ impl Subject<'_> {
                 );
                 return Err(("ProviderInitializationError", why));
             }
-            let pair = identity_ca(&self.domain, system_time(self.now.0)).map_err(|e| ("ProviderInitializationError", e.to_string()))?;
+            let pair = identity_ca(&self.domain, self.now.0.system_time()).map_err(|e| ("ProviderInitializationError", e.to_string()))?;
             for (key, pem) in keys.into_iter().zip([&pair.cert_pem, &pair.key_pem]) {
                 let expect = self.world.get(&key).map_or(Expect::Absent, |r| Expect::Version(r.version));
                 let owner = Some(self.identity.key.clone());

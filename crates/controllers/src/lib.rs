@@ -24,9 +24,8 @@ pub use ingresses::run_ingresses;
 pub use settle::settle;
 
 use derived::Derived;
-use ikada_admission::now;
 use ikada_metrics::{Component, Metrics};
-use ikada_model::{Dataplane, Key, Kind, Mesh, Resource, Timestamp, mesh::MeshServicesMode};
+use ikada_model::{Dataplane, Key, Kind, Mesh, Resource, Timestamp, mesh::MeshServicesMode, now};
 use ikada_policy::gateway::cross_mesh::is_offered;
 use ikada_world::{Change, ChangeSet, Command, Op, ProposeError, Put, Replicator, World};
 use legacy_vips::LegacyVips;

@@ -29,7 +29,7 @@ pub fn settle(mut world: World, options: &ServiceOptions) -> World {
 
 fn apply(world: &mut World, ops: Vec<Op>) {
     if !ops.is_empty() {
-        let entry = EntryMeta { index: world.index() + 1, time: ikada_admission::now() };
+        let entry = EntryMeta { index: world.index() + 1, time: ikada_model::now() };
         // A rejected command changes nothing, and the next round plans it again.
         let _ = world.advance(entry, &Command { id: u128::from(entry.index).to_be_bytes(), ops });
     }

@@ -1,7 +1,7 @@
 //! Trust between zones, on the leader of a global. A MeshTrust of a zone reaches the global and no further; one of the global reaches every zone,
 //! stock ones too. So the global keeps a copy of its own of what a zone publishes for the trust domains that are this zone's.
 
-use ikada_admission::identity_ca;
+use ikada_ca::identity_ca;
 use ikada_model::{
     Json, Key, Kind, Labels, Resource,
     kinds::{

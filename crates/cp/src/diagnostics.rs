@@ -121,7 +121,7 @@ impl Diagnostics {
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
             let world = store.world();
-            let cluster_id = world.find(Kind::Config, "", ikada_admission::CLUSTER_ID).and_then(|id| id.spec.value()["config"].as_str());
+            let cluster_id = world.find(Kind::Config, "", ikada_zone_state::CLUSTER_ID).and_then(|id| id.spec.value()["config"].as_str());
             self.metrics.identified(instance_id, cluster_id.unwrap_or_default());
             self.metrics.store.observe(&world, &config.data_dir);
             if config.telemetry.counts_resources {

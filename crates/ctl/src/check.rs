@@ -39,7 +39,7 @@ fn topic(name: &str) -> Result<Topic, String> {
 }
 
 fn unavailable(subject: &str, message: String, fix: &str) -> CheckReport {
-    let mut report = CheckReport::new(ikada_admission::now().to_string(), false);
+    let mut report = CheckReport::new(ikada_model::now().to_string(), false);
     report.add(Topic::Api, &[Topic::Api.finding(Severity::Critical, subject, message, fix)]);
     report
 }
@@ -48,7 +48,7 @@ fn unavailable(subject: &str, message: String, fix: &str) -> CheckReport {
 pub async fn report(root: &Root) -> Result<CheckReport, CheckReport> {
     let misconfigured = |e: anyhow::Error| unavailable("ikadactl", format!("{e:#}"), "Correct the flags, or see `ikadactl config view`.");
     let client = Client::new(root).map_err(misconfigured)?;
-    let asked = ikada_admission::now();
+    let asked = ikada_model::now();
     let answer = client.get("/_check").await.map_err(|e| {
         let fix = "Check another node with --address. On this node's machine, read `journalctl -u ikada-cp`, and `curl localhost:5680/ready`, \
                    which says what a starting node waits for. Proxies keep their configuration meanwhile.";
@@ -61,7 +61,7 @@ pub async fn report(root: &Root) -> Result<CheckReport, CheckReport> {
     };
     let read = answer.ok().and_then(|answer| Ok(serde_json::from_str::<CheckReport>(&answer.body)?));
     let mut report = read.map_err(|e| unavailable(client.address(), format!("it did not run the checks: {e:#}"), fix))?;
-    let answered = ikada_admission::now().seconds();
+    let answered = ikada_model::now().seconds();
     if let Ok(time) = Timestamp::parse(&report.time).map(Timestamp::seconds) {
         let offset = (time - time.clamp(asked.seconds(), answered.max(asked.seconds()))).abs();
         let message = format!("its clock differs from the node's by {offset} s");

@@ -7,12 +7,12 @@ use crate::{
     proto::ikada::Position,
     rules::{Direction, has_flags},
 };
-use ikada_admission::{
+use ikada_model::{Key, Kind, Resource, kind::kds, labels};
+use ikada_world::World;
+use ikada_zone_state::{
     history,
     zones::{DataOwner, Peer},
 };
-use ikada_model::{Key, Kind, Resource, kind::kds, labels};
-use ikada_world::World;
 use imbl::{OrdMap, ordmap::DiffItem};
 use std::{
     collections::{BTreeSet, HashMap},

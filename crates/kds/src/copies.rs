@@ -1,9 +1,9 @@
 //! In a zone: the copies of the global's resources, and the zone's own resources beside them.
 
 use crate::rules::Direction;
-use ikada_admission::holds::Authority;
 use ikada_model::{Key, Kind, Resource, labels};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::holds::Authority;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// A copy that somebody else than the link has deleted or changed in a zone. REST allows that for the older kinds, as Kuma's does.

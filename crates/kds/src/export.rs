@@ -5,10 +5,10 @@ use crate::{
     rules::{Direction, attribute, has_flags, hashed_name, keeps_name, may_cross},
 };
 use bytes::Bytes;
-use ikada_admission::{secrets, synced};
+use ikada_admission::synced;
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_pki::token::{KeyScope, public_key_pem};
-use ikada_world::World;
+use ikada_world::{World, secrets};
 use serde_json::Value;
 use std::sync::OnceLock;
 

@@ -14,12 +14,12 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
-use ikada_admission::{
+use ikada_model::{Key, Kind, ident};
+use ikada_world::World;
+use ikada_zone_state::{
     holds::{Authority, HoldReason},
     zones::{self, Peer},
 };
-use ikada_model::{Key, Kind, ident};
-use ikada_world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an operator does about a frozen zone.

@@ -6,9 +6,9 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
-use ikada_admission::{holds::NAME_CLAIMED, zones::Peer};
 use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::{holds::NAME_CLAIMED, zones::Peer};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 

@@ -13,12 +13,13 @@ use crate::{
     rules::{Direction, attribute, has_flags, hashed_name, may_cross},
     unsynced::{Obstacle, Unsynced},
 };
-use ikada_admission::{
-    history, revocations, synced,
-    zones::{self, Membership, Peer},
-};
+use ikada_admission::{revocations, synced};
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::{
+    history,
+    zones::{self, Membership, Peer},
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,13 +6,13 @@ use crate::{
     proto::ikada::{Mark, Position},
     rules::Direction,
 };
-use ikada_admission::{
+use ikada_model::{Json, Key, Resource, labels};
+use ikada_world::{ChangeSet, Op, World};
+use ikada_zone_state::{
     history::{self, Histories},
     holds::Authority,
     zones::Peer,
 };
-use ikada_model::{Json, Key, Resource, labels};
-use ikada_world::{ChangeSet, Op, World};
 use serde_json::json;
 use std::sync::Arc;
 

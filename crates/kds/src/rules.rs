@@ -1,13 +1,13 @@
 //! What may cross a link, and whose it is.
 
-use ikada_admission::CLUSTER_ID;
-pub(crate) use ikada_admission::zones::{keeps_name, may_cross};
 use ikada_model::{
     Key, Kind, Labels, Resource,
     kind::{Body, kds},
     kri, labels,
 };
 use ikada_world::World;
+use ikada_zone_state::CLUSTER_ID;
+pub(crate) use ikada_zone_state::zones::{keeps_name, may_cross};
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The operations on the store, and what it holds.
 
 use super::{MOST_LABELS, MeshLabel, ResourceType, Timed, http::seconds_histogram, number, plain::Plain};
-use ikada_admission::mesh_ca;
+use ikada_ca::mesh_ca;
 use ikada_model::{Kind, Mesh};
 use ikada_world::World;
 use parking_lot::Mutex;

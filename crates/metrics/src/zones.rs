@@ -1,9 +1,9 @@
 //! The state of each zone's KDS connection. It is read from the replicated ZoneInsights, so every node reports it, also for a zone that is down.
 
 use super::MOST_LABELS;
-use ikada_admission::zones;
 use ikada_model::{Kind, Mode, Timestamp};
 use ikada_world::World;
+use ikada_zone_state::zones;
 use prometheus_client::{
     metrics::{family::Family, gauge::Gauge},
     registry::Registry,

@@ -5,6 +5,9 @@ use crate::{
     labels::Mode,
 };
 
+/// The name of the administrator, both as a user and as a group.
+pub const ADMIN: &str = "mesh-system:admin";
+
 /// Whether PUT and DELETE of `kind` are refused here. `api_read_only` is the setting `apiServer.readOnly`.
 pub fn is_read_only(mode: Mode, kind: Kind, api_read_only: bool) -> bool {
     let d = kind.descriptor();

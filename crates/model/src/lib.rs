@@ -56,5 +56,5 @@ pub use policy::{
 pub use proxy::{ProxyId, ProxyKind};
 pub use resource::{Json, Key, Resource, View};
 pub use shared_labels::SharedLabels;
-pub use time::Timestamp;
+pub use time::{Timestamp, now};
 pub use violation::{Violation, Violations};

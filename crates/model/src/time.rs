@@ -1,7 +1,10 @@
 //! Wall-clock instants as Kuma prints them.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::fmt;
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
 use time::{OffsetDateTime, UtcOffset, format_description::well_known::Rfc3339};
 
 /// Nanoseconds since the Unix epoch, UTC. [`Timestamp::ZERO`] is Go's zero time (`0001-01-01T00:00:00Z`).
@@ -24,12 +27,28 @@ impl Timestamp {
     pub fn seconds(self) -> i64 {
         self.0.div_euclid(1_000_000_000)
     }
+    /// The same instant as the standard library counts it. Times before 1970 count as zero.
+    pub fn system_time(self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
+    }
     /// RFC 3339 text, any offset. Times before 1970 count as zero.
     pub fn parse(text: &str) -> Result<Self, String> {
         let t = OffsetDateTime::parse(text, &Rfc3339).map_err(|e| format!("cannot parse {text:?} as RFC 3339 time: {e}"))?;
         let n = t.unix_timestamp_nanos();
         Ok(if n <= 0 { Timestamp::ZERO } else { Timestamp(i64::try_from(n).unwrap_or(i64::MAX)) })
     }
+}
+
+impl From<SystemTime> for Timestamp {
+    fn from(at: SystemTime) -> Self {
+        let nanos = at.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |d| d.as_nanos());
+        Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
+    }
+}
+
+/// Reads the wall clock.
+pub fn now() -> Timestamp {
+    SystemTime::now().into()
 }
 
 impl fmt::Display for Timestamp {

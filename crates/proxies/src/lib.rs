@@ -17,11 +17,10 @@ pub use configure::inspect::Inspector;
 pub use connect::enrollment::EnrollmentError;
 pub use connect::open::ProxySource;
 
-#[cfg(test)]
-use ikada_admission::now;
-use ikada_admission::timestamp;
 use ikada_envoy::{Assignments, Settings};
 use ikada_metrics::Metrics;
+#[cfg(test)]
+use ikada_model::now;
 use ikada_model::{DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight};
 use ikada_request_budget::Load;
 use ikada_world::Replicator;

@@ -15,6 +15,7 @@ mod history;
 mod outcome;
 pub mod record;
 mod replicator;
+pub mod secrets;
 mod stripes;
 pub mod versions;
 mod world;

@@ -11,7 +11,7 @@ pub use file::{FileBackend, Rotation};
 pub use record::{Activity, Actor, Outcome, Record, ResourceId, Token};
 
 use file::AuditFile;
-use ikada_model::{Kind, Resource, Timestamp, kinds::access::AccessAudit};
+use ikada_model::{Kind, Resource, Timestamp, kinds::access::AccessAudit, now};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
@@ -22,7 +22,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
         mpsc::{self, RecvTimeoutError, SyncSender},
     },
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
 
@@ -150,10 +150,6 @@ impl Audit {
         self.send(Message::Sync(done)).await;
         is_done.await.ok();
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
 }
 
 /// The writer's thread. It exits when the [`Audit`] is dropped.

@@ -11,14 +11,12 @@ mod tests;
 
 pub use rights::{Denial, Rights, Scope};
 
-use ikada_model::{Json, Key, Kind, Labels, Resource, kinds::access::Access};
+use ikada_model::{Json, Key, Kind, Labels, Resource, access::ADMIN, kinds::access::Access};
 use ikada_world::{Expect, Op, Put, World};
 use index::Index;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The name of the built-in administrator, and of the group that it is in.
-const ADMIN: &str = "mesh-system:admin";
 /// The group of all callers without a credential.
 const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
 

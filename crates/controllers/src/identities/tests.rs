@@ -185,7 +185,7 @@ fn secrets_of_others_are_not_touched() {
 
 #[test]
 fn keys_are_not_published() {
-    let pair = identity_ca("m", system_time(Timestamp::from_millis(1_000_000))).unwrap();
+    let pair = identity_ca("m", Timestamp::from_millis(1_000_000).system_time()).unwrap();
     let both = put(Kind::Secret, "m", "both", secrets::spec(pair.bundle().as_bytes()).value().clone());
     let source = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "both"}});
     let given = json!({"ca": {"certificate": source, "privateKey": source}, "insecureAllowSelfSigned": true});
@@ -203,7 +203,7 @@ fn keys_are_not_published() {
 
 #[test]
 fn given_cas() {
-    let pair = identity_ca("m", system_time(Timestamp::from_millis(1_000_000))).unwrap();
+    let pair = identity_ca("m", Timestamp::from_millis(1_000_000).system_time()).unwrap();
     let inline = |pem: &str| json!({"type": "InsecureInline", "insecureInline": {"value": pem}});
     let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "key"}});
     let with = |self_signed: bool| {
@@ -222,7 +222,7 @@ fn given_cas() {
     };
     // One of the domain does not do, if it has another CA.
     let mut leader = Leader::new();
-    let other = leader.settled(trust(&identity_ca("m", system_time(Timestamp::from_millis(1_000_000))).unwrap().cert_pem));
+    let other = leader.settled(trust(&identity_ca("m", Timestamp::from_millis(1_000_000).system_time()).unwrap().cert_pem));
     is(&leader.after(PATIENCE, other), READY, Truth::False, "PartiallyReady");
     ready(trust(&pair.cert_pem));
 }

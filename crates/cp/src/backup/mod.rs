@@ -7,10 +7,9 @@ mod folder;
 pub use folder::disk_space;
 
 use folder::{BackupError, Folder};
-use ikada_admission::now;
 use ikada_config::Backup;
 use ikada_metrics::BackupMetrics;
-use ikada_model::Timestamp;
+use ikada_model::{Timestamp, now};
 use ikada_raft::{Keys, RaftStore};
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc, time::Duration};

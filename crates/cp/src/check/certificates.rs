@@ -1,14 +1,11 @@
 //! The CAs, client certificates and tokens in the replicated state.
 
 use super::Validity;
-use ikada_admission::{
-    ENVOY_ADMIN_CA,
-    certificates::{SERVICES, of_service},
-    identity_ca, mesh_ca, secrets,
-};
+use ikada_admission::certificates::{SERVICES, of_service};
 use ikada_api_types::check::{Finding, Severity::Critical, Topic};
+use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
 use ikada_model::{Key, Kind, Mesh, Mode, Timestamp, kinds::mesh_identity::MeshIdentity, pem};
-use ikada_world::World;
+use ikada_world::{World, secrets};
 
 fn of_chain(subject: &Key, text: &str, now: Timestamp, fix: &str) -> Vec<Finding> {
     let chain = ikada_pki::parse_chain(&pem::certificates(text)).unwrap_or_default();

@@ -46,7 +46,7 @@ pub(super) fn members(status: &ClusterStatus) -> Vec<Finding> {
         let fix = "See \"Disk failures\" in docs/operate/backup.md.";
         all.extend(member.alarms.iter().map(|alarm| Topic::Disks.finding(Critical, label(member), alarm, fix)));
         let expires = member.certificate_expires.as_deref().and_then(|time| Timestamp::parse(time).ok());
-        if expires.is_some_and(|expires| expires <= ikada_admission::now()) {
+        if expires.is_some_and(|expires| expires <= ikada_model::now()) {
             let fix = "Check its clock and its disk: a node renews this certificate by itself.";
             all.push(Topic::Certificates.finding(Critical, label(member), "its certificate for other nodes has expired", fix));
         }

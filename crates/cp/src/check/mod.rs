@@ -13,13 +13,12 @@ mod zones;
 
 use crate::{backup::Backups, cluster::Agreement, tls::Identity};
 use async_trait::async_trait;
-use ikada_admission::now;
 use ikada_api_types::{
     check::{CheckReport, Finding, Severity, Topic},
     storage::NodeStorage,
 };
 use ikada_cluster::{ClusterNode, Relay};
-use ikada_model::Timestamp;
+use ikada_model::{Timestamp, now};
 use ikada_proxies::Proxies;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -76,7 +75,7 @@ impl Validity {
     }
 
     fn of_certificate(certificate: &ikada_pki::CertInfo) -> Validity {
-        let seconds = |time| ikada_admission::timestamp(time).seconds();
+        let seconds = |time| ikada_model::Timestamp::from(time).seconds();
         Validity { from: seconds(certificate.not_before), until: seconds(certificate.not_after) }
     }
 
@@ -113,7 +112,7 @@ impl ikada_api::Checker for Checks {
 
         let (world, config, stale) = (store.world(), self.agreement.current(), !store.contact().is_recent());
         let of_state = tokio::task::spawn_blocking(move || {
-            let mode = ikada_admission::zones::mode(config.mode, &world);
+            let mode = ikada_zone_state::zones::mode(config.mode, &world);
             let all = [
                 certificates::findings(&world, mode, now()),
                 zones::findings(&world, mode, &config.zone, now()),

@@ -2,15 +2,15 @@
 
 use super::{Checks, Validity, span};
 use crate::backup::{BackupStatus, disk_space};
-use ikada_admission::{now, zones::Membership};
 use ikada_api_types::check::{
     CheckReport, Finding,
     Severity::{self, Critical, Warning},
     Topic,
 };
 use ikada_config::Backup;
-use ikada_model::Timestamp;
+use ikada_model::{Timestamp, now};
 use ikada_world::Replicator;
+use ikada_zone_state::zones::Membership;
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
 
@@ -80,7 +80,7 @@ impl Checks {
         let world = store.world();
         let own = self.agreement.members(&world).into_iter().find(|member| member.id == store.node_id());
         let configured = own.and_then(|member| member.record).map(|record| record.global_access.token).filter(|token| !token.is_empty());
-        let token = match ikada_admission::zones::membership(&world) {
+        let token = match ikada_zone_state::zones::membership(&world) {
             Some(Membership::Left) => None,
             Some(Membership::Joined(access)) => configured.or(Some(access.token)),
             _ => configured,

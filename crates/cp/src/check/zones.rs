@@ -1,7 +1,6 @@
 //! The connections between a global and its zones, as the ZoneInsights record them.
 
 use super::span;
-use ikada_admission::zones::may_sync;
 use ikada_api_types::check::{
     Finding,
     Severity::{Critical, Warning},
@@ -9,6 +8,7 @@ use ikada_api_types::check::{
 };
 use ikada_model::{Kind, Mode, Timestamp};
 use ikada_world::World;
+use ikada_zone_state::zones::may_sync;
 use serde_json::Value;
 
 /// Seconds after which unacknowledged changes are a finding.

@@ -8,7 +8,6 @@ use super::{
     instances::{self, Record},
 };
 use arc_swap::ArcSwap;
-use ikada_admission::zones::GlobalAccess;
 use ikada_api::auth::AnonymousAccess;
 use ikada_config::{
     Config,
@@ -17,6 +16,7 @@ use ikada_config::{
 use ikada_model::Mode;
 use ikada_raft::RaftStore;
 use ikada_world::{Command, Replicator, World};
+use ikada_zone_state::zones::GlobalAccess;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},

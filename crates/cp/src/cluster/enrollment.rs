@@ -3,7 +3,6 @@
 use super::{Agreement, admin};
 use crate::tls::Identity;
 use async_trait::async_trait;
-use ikada_admission::{CLUSTER_ID, secrets};
 use ikada_api::{ApprovedEnrollment, Credential, Enroller, cluster::ClusterError};
 use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
 use ikada_cluster::ClusterNode;
@@ -15,7 +14,8 @@ use ikada_enroll::{ClusterSettings, Invitation, NodeInvitation, ProxyInvitation,
 use ikada_model::{Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
-use ikada_world::Replicator;
+use ikada_world::{Replicator, secrets};
+use ikada_zone_state::CLUSTER_ID;
 use serde_json::json;
 use std::{
     sync::Arc,

@@ -3,10 +3,10 @@
 //! It changes when all members are configured with the new value. Until then a node with that value takes part in Raft and does not serve.
 
 use super::{agreement::Member, instances};
-use ikada_admission::{rename, zones::Peer};
 use ikada_config::Config;
 use ikada_model::{Json, Key, Kind, Labels, Mode};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::{rename, zones::Peer};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -86,7 +86,7 @@ impl Identity {
     fn inferred(world: &World, own: &Identity, node: u64) -> Identity {
         let zones: Vec<&str> = world.list(Kind::Zone).map(|zone| zone.name()).collect();
         let has_zones = zones.iter().any(|zone| world.get(&Peer::key(Some(zone))).is_some());
-        let has_had_proxies = world.find(Kind::GlobalSecret, "", ikada_admission::ENVOY_ADMIN_CA).is_some();
+        let has_had_proxies = world.find(Kind::GlobalSecret, "", ikada_ca::ENVOY_ADMIN_CA).is_some();
         let has_run = instances::has_run(world, node);
         match (zones.as_slice(), own) {
             _ if has_zones => Identity::Global,

@@ -5,11 +5,11 @@
 //! answer.
 
 use super::identity::Identity;
-use ikada_admission::zones::GlobalAccess;
 use ikada_config::shared::SharedValues;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{RaftStatus, RaftStore};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::zones::GlobalAccess;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -2,9 +2,10 @@
 
 use super::Node;
 use anyhow::{Context, Result, anyhow};
-use ikada_admission::now;
-use ikada_admission::{DefaultsOptions, Settings, ensure_defaults, zones};
+use ikada_admission::{DefaultsOptions, Settings, ensure_defaults};
+use ikada_model::now;
 use ikada_world::{Command, ProposeError, Reason, Replicator};
+use ikada_zone_state::zones;
 use std::time::Duration;
 
 /// Attempts to make default resources while others write too.

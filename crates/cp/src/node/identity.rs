@@ -5,8 +5,8 @@ use crate::{
     cluster::{Identity, Readiness, Step},
     diagnostics::Diagnostics,
 };
-use ikada_admission::rename;
 use ikada_world::{Command, Op, Replicator};
+use ikada_zone_state::rename;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

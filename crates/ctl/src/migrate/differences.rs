@@ -1,7 +1,8 @@
 //! What would behave differently on Ikada, found in the source's resources and settings.
 
 use super::{plan::Plan, side::Side};
-use ikada_admission::{PatchRemarks, import::Import, mesh_ca};
+use ikada_admission::{PatchRemarks, import::Import};
+use ikada_ca::mesh_ca;
 use ikada_model::{Kind, Mesh, Mode, Resource, Violations, decode, envoy_rules, kinds};
 use ikada_world::{Command, EntryMeta, World};
 use serde::Serialize;
@@ -163,7 +164,7 @@ fn of_resource(world: &World, resource: &Resource, document: &Value) -> Vec<Stri
 
 /// The state that the target would have.
 pub fn world(plan: &Plan, mode: Mode) -> anyhow::Result<World> {
-    let (empty, time) = (World::empty(), ikada_admission::now());
+    let (empty, time) = (World::empty(), ikada_model::now());
     let ops = Import { resources: plan.valid.clone(), ..Import::default() }.ops(mode, &empty, time)?;
     let (world, _, outcome) = empty.apply(EntryMeta { index: 1, time }, &Command { id: [1; 16], ops });
     outcome.map_err(|rejection| anyhow::anyhow!("{} cannot be stored: {:?}", rejection.key, rejection.reason))?;

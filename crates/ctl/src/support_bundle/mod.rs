@@ -61,7 +61,7 @@ impl Bundle {
         let mut header = tar::Header::new_gnu();
         header.set_size(clean.len() as u64);
         header.set_mode(0o600);
-        header.set_mtime(ikada_admission::now().seconds().try_into().unwrap_or(0));
+        header.set_mtime(ikada_model::now().seconds().try_into().unwrap_or(0));
         Ok(self.archive.append_data(&mut header, format!("ikada-support/{name}"), clean.as_bytes())?)
     }
 
@@ -156,7 +156,7 @@ fn tail(path: &Path) -> Result<String> {
 /// # Errors
 /// The file exists or cannot be written. What cannot be collected is only noted in the archive.
 pub async fn run(root: &Root, args: &SupportBundle) -> Result<()> {
-    let time: String = ikada_admission::now().to_string().chars().take(19).filter(|c| !matches!(c, '-' | ':')).collect();
+    let time: String = ikada_model::now().to_string().chars().take(19).filter(|c| !matches!(c, '-' | ':')).collect();
     let path = args.file.clone().unwrap_or_else(|| format!("ikada-support-{time}Z.tar.gz").into());
     ensure!(!path.exists(), "{} exists: choose another name", path.display());
     let failed = || format!("cannot write {}", path.display());

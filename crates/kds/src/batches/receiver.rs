@@ -10,10 +10,10 @@ use crate::{
     proto::ikada::{Ack, Batch, FromReceiver, FromSender, Hello, Inventory, Offer, Resource, from_receiver::Said, from_sender},
 };
 use bytes::Bytes;
-use ikada_admission::zones::Peer;
 use ikada_model::{Key, Kind};
 use ikada_trace::{MAX_PARENTS, SpanContext};
 use ikada_world::World;
+use ikada_zone_state::zones::Peer;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,10 +11,10 @@ use crate::{
     rules::{self, Direction},
 };
 use bytes::Bytes;
-use ikada_admission::holds::Authority;
 use ikada_model::{Json, Key, Kind};
 use ikada_trace::SpanContext;
 use ikada_world::World;
+use ikada_zone_state::holds::Authority;
 use prost::Message;
 use serde_json::json;
 use std::{

@@ -13,9 +13,9 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_admission::{CLUSTER_ID, holds::Authority, zones::Peer};
 use ikada_model::{Key, Kind};
 use ikada_world::World;
+use ikada_zone_state::{CLUSTER_ID, holds::Authority, zones::Peer};
 use prost::Message;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -15,10 +15,10 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
-use ikada_admission::zones::{self, GlobalAccess, Membership};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
+use ikada_zone_state::zones::{self, GlobalAccess, Membership};
 use std::{
     fmt, io,
     path::{Path, PathBuf},

@@ -19,9 +19,9 @@ use bytes::Bytes;
 use futures::{StreamExt, future::ready, stream::BoxStream};
 use http::HeaderMap;
 use http_body_util::BodyExt;
-use ikada_admission::{history::MAX_LINEAGE, zones::Peer};
 use ikada_model::{Kind, ident};
 use ikada_world::World;
+use ikada_zone_state::{history::MAX_LINEAGE, zones::Peer};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeSet, HashMap},

@@ -2,8 +2,8 @@
 
 use super::node::{ATTEMPTS, TICK};
 use crate::machine::LinkError;
-use ikada_admission::history;
 use ikada_world::{Command, ProposeError, Replicator};
+use ikada_zone_state::history;
 use std::sync::Arc;
 
 /// Returns when the last history covers the current term. Any node may call it: the leader may be of a version that keeps no histories.

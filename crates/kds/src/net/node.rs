@@ -7,14 +7,15 @@ use crate::{
     machine::{EXAMPLES, End, Event, Introduction, LinkError},
     rules::Direction,
 };
-use ikada_admission::history::{self, Histories};
-use ikada_model::{Kind, Timestamp};
+use ikada_model::Kind;
+pub(super) use ikada_model::now;
 use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Command, Op, ProposeError, Replicator};
+use ikada_zone_state::history::{self, Histories};
 use parking_lot::Mutex;
 use std::{
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
@@ -74,11 +75,6 @@ pub(super) struct Node {
     pub direction: Direction,
     catalog: Arc<Mutex<Catalog>>,
     snapshots: watch::Sender<Snapshot>,
-}
-
-pub(super) fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }
 
 pub(super) fn ticks() -> Interval {

@@ -10,7 +10,7 @@ use crate::{
     machine::{End, LinkError},
     rules::Direction,
 };
-use ikada_admission::zones::{GlobalAccess, ProbeResult};
+use ikada_zone_state::zones::{GlobalAccess, ProbeResult};
 use std::time::Duration;
 use tonic::Code;
 

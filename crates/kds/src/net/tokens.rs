@@ -1,10 +1,9 @@
 //! Tokens by which zones prove their names.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use ikada_admission::secrets;
 use ikada_model::{Kind, Resource};
 use ikada_pki::token::{KeyScope, Revocations, VerificationKeys, ZoneClaims, validate};
-use ikada_world::World;
+use ikada_world::{World, secrets};
 use ipnet::IpNet;
 use serde_json::Value;
 use std::{

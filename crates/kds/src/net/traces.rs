@@ -145,7 +145,7 @@ mod tests {
         let put = Put::new(Key::new(kind, "m", &index.to_string()), Labels::new(), Json::default());
         let command = Command { id: u128::from(index).to_be_bytes(), ops: vec![Op::Put(put), Op::Require { key: marker, expect: Expect::Any }] };
         let stamp = Stamp { author: Some(author.into()), ..Stamp::default() };
-        let (changes, _) = world.advance_stamped(EntryMeta { index, time: ikada_admission::now() }, &command, Some(&stamp));
+        let (changes, _) = world.advance_stamped(EntryMeta { index, time: ikada_model::now() }, &command, Some(&stamp));
         tracer.applied(&command, &changes);
     }
 

@@ -17,12 +17,12 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_admission::zones::{self, GlobalAccess, Membership, Peer};
 use ikada_model::{
     GoDuration, Timestamp,
     protobuf::{Message, Type, field, wire},
 };
 use ikada_world::World;
+use ikada_zone_state::zones::{self, GlobalAccess, Membership, Peer};
 use std::{
     convert::Infallible,
     time::{Duration, Instant},

@@ -1,10 +1,10 @@
 //! One promise at a time.
 
 use crate::site::{GLOBAL, PROTOCOLS, Site, Stream, dataplane, policy, secret, service};
-use ikada_admission::zones::{self, GlobalAccess};
 use ikada_kds::Protocol::{Ikada, Kuma};
 use ikada_model::{Json, Kind};
 use ikada_world::{Op, Put};
+use ikada_zone_state::zones::{self, GlobalAccess};
 use serde_json::json;
 
 #[test]

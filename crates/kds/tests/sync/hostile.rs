@@ -1,9 +1,9 @@
 //! Peers that send what they should not.
 
 use crate::site::{PROTOCOLS, Site, Stream, dataplane, policy, secret, service};
-use ikada_admission::secrets;
 use ikada_kds::{Direction, Item, LinkError, Protocol, kuma::codec, proto::kuma::Response};
 use ikada_model::{Kind, kri::synced_name, rest};
+use ikada_world::secrets;
 use prost::Message;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};

@@ -1,13 +1,13 @@
 //! Who the other side is, and what belongs to a zone.
 
 use crate::site::{GLOBAL, PROTOCOLS, Site, Stream, dataplane, policy, put, secret, service};
-use ikada_admission::{
-    holds::HoldReason,
-    zones::{self, Peer},
-};
 use ikada_kds::Protocol::{Ikada, Kuma};
 use ikada_model::{Key, Kind};
 use ikada_world::{Expect, Op};
+use ikada_zone_state::{
+    holds::HoldReason,
+    zones::{self, Peer},
+};
 use serde_json::{Value, json};
 
 #[test]

@@ -22,7 +22,7 @@ use std::{
     sync::LazyLock,
 };
 
-static SIGNING_KEY: LazyLock<Json> = LazyLock::new(|| ikada_admission::secrets::spec(ikada_pki::token::generate_signing_key().unwrap().as_bytes()));
+static SIGNING_KEY: LazyLock<Json> = LazyLock::new(|| ikada_world::secrets::spec(ikada_pki::token::generate_signing_key().unwrap().as_bytes()));
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()

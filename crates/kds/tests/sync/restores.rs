@@ -1,13 +1,13 @@
 //! A side that comes back from a backup or from a stale disk.
 
 use crate::site::{GLOBAL, PROTOCOLS, Site, Stream, dataplane, policy, secret, service};
-use ikada_admission::zones::{self, GlobalAccess, Peer};
 use ikada_kds::{
     Catalog, Direction,
     Protocol::{Ikada, Kuma},
 };
 use ikada_model::{Json, Kind};
 use ikada_world::Op;
+use ikada_zone_state::zones::{self, GlobalAccess, Peer};
 use serde_json::{Value, json};
 
 /// The two ways back to an earlier state.

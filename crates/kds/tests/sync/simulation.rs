@@ -7,13 +7,13 @@
 
 use crate::site::{Site, Stream, dataplane, delete, policy, put, secret, service};
 use bytes::Bytes;
-use ikada_admission::{
-    holds::HoldReason,
-    zones::{self, Peer},
-};
 use ikada_kds::{LinkError, Protocol, Step};
 use ikada_model::{Kind, Resource};
 use ikada_world::{Op, World};
+use ikada_zone_state::{
+    holds::HoldReason,
+    zones::{self, Peer},
+};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, VecDeque};

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use ikada_admission::{
-    history::{self, Histories},
-    zones,
-};
 use ikada_kds::{Catalog, Direction, End, Introduction, LinkError, Protocol, Receiver, Sender, Snapshot, Step};
 use ikada_model::{Key, Kind, Timestamp, rest};
 use ikada_world::{Command, EntryMeta, Expect, NewTerm, Op, Put, RESTORE_GAP, World};
+use ikada_zone_state::{
+    history::{self, Histories},
+    zones,
+};
 use serde_json::{Value, json};
 use std::{
     io::Write,

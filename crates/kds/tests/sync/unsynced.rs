@@ -1,13 +1,13 @@
 //! Resources that do not reach the other side are counted, explained and retried.
 
 use crate::site::{PROTOCOLS, Site, Stream, dataplane, policy, secret};
-use ikada_admission::secrets;
 use ikada_kds::{
     Protocol::{Ikada, Kuma},
     kuma::codec,
     proto::kuma::Response,
 };
 use ikada_model::Kind;
+use ikada_world::secrets;
 use prost::Message;
 use serde_json::{Value, json};
 

@@ -1,8 +1,7 @@
 //! The CAs that issue to proxies and that proxies accept, read once for all of them.
 
 use crate::connect::auth::secret_data;
-use ikada_admission::identity_ca;
-use ikada_admission::{mesh_ca, rotation::Rotation};
+use ikada_ca::{identity_ca, mesh_ca, rotation::Rotation};
 use ikada_model::{
     Key, Kind, Resource,
     kinds::mesh_identity::{Bundled, MeshIdentity},

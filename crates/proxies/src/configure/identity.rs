@@ -8,7 +8,6 @@ use crate::{
     Proxies, Proxy, State,
     configure::authorities::MeshCa,
     progress::insight::{MtlsInsight, Trust},
-    timestamp,
 };
 use ikada_envoy::ProxySecrets;
 use ikada_model::{
@@ -402,8 +401,8 @@ impl Proxies {
             (Identity { subject, at: now, not_after: certificate.not_after, secret, name: None, renamed: None }, true)
         };
         let mtls = state.mtls.get_or_insert_with(|| MtlsInsight::new(told(world, proxy)));
-        mtls.expiration = Some(timestamp(identity.not_after));
-        mtls.last_regeneration = Some(timestamp(identity.at));
+        mtls.expiration = Some(identity.not_after.into());
+        mtls.last_regeneration = Some(identity.at.into());
         mtls.regenerations = mtls.regenerations.saturating_add(u32::from(issued));
         state.insight_dirty = true;
         self.configure.renewals.add(identity.renew_at(), proxy);

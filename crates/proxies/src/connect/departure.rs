@@ -27,7 +27,7 @@ fn last_subscription(insight: &Resource) -> Option<&Subscription> {
 
 /// Proxies of a type that have been offline for longer than this, with the versions of their resources.
 fn offline(world: &World, kind: ProxyKind, age: Duration) -> Vec<(ProxyId, u64)> {
-    let limit = Timestamp(ikada_admission::now().0.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)));
+    let limit = Timestamp(ikada_model::now().0.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)));
     let since = |insight: &Resource| Timestamp::parse(last_subscription(insight)?.disconnect_time.as_deref()?).ok();
     let old = world.list(kind.insight()).filter(|i| since(i).is_some_and(|t| t < limit)).filter_map(|i| ProxyId::of(&i.key));
     old.filter_map(|id| world.get(&id.key()).map(|r| (id, r.version))).collect()

@@ -64,7 +64,7 @@ impl Proxies {
             let signing_key = world.find(Kind::GlobalSecret, "", &key_name).filter(|_| self.options.zone_proxies.token_keys.secrets).cloned();
             Ok((valid.claims, Grant::of_zone_proxy(Some(&valid.id), signing_key)))
         };
-        let is_member = ikada_admission::zones::mode(self.required().mode, world) == Mode::Zone { federated: true };
+        let is_member = ikada_zone_state::zones::mode(self.required().mode, world) == Mode::Zone { federated: true };
         let public = scope.public_prefix().unwrap_or_default();
         match by(public) {
             // A zone that has joined goes by its own key until it has the global's.

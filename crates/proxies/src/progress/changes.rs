@@ -148,7 +148,7 @@ impl Record {
         let ago = i64::try_from(planned.duration_since(committed).as_nanos()).unwrap_or(i64::MAX);
         Record {
             revision: changes.index,
-            at: Timestamp(ikada_admission::now().0.saturating_sub(ago)),
+            at: Timestamp(ikada_model::now().0.saturating_sub(ago)),
             touched: changes.policy.iter().take(NAMED).filter_map(touched).collect(),
             resources: changes.policy.len(),
             committed,

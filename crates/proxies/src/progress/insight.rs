@@ -3,8 +3,8 @@
 //! Kept in memory per stream and written in batches: one command for many proxies.
 
 use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, subscriptions};
-use ikada_admission::now;
-use ikada_admission::rotation::EGRESS_RECEIPTS;
+use ikada_ca::rotation::EGRESS_RECEIPTS;
+use ikada_model::now;
 use ikada_model::{Json, Labels, ProxyKind, Timestamp, kinds::dataplane_insight::Certificate};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;

@@ -5,8 +5,8 @@ use envoy_types::pb::{
     envoy::config::core::v3::Node,
     google::protobuf::{Struct, Value as Pb, value},
 };
-use ikada_admission::secrets;
 use ikada_pki::token::{DataplaneClaims, KeyScope, SigningKey, issue, unverified_claims};
+use ikada_world::secrets;
 use tonic::Code;
 
 /// A control plane that requires tokens.

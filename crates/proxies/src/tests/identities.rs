@@ -7,7 +7,7 @@ use ikada_pki::{
 };
 
 fn secret(name: &str, pem: &str) -> Op {
-    let spec = ikada_admission::secrets::spec(pem.as_bytes());
+    let spec = ikada_world::secrets::spec(pem.as_bytes());
     Op::Put(Put::new(Key::new(Kind::Secret, "default", name), Labels::new(), spec))
 }
 
@@ -113,7 +113,7 @@ async fn tokens_are_judged_by_the_identity_that_a_proxy_has() {
     let b = Bench::new(Duration::from_secs(3600)).await;
     b.mesh(exclusive()).await;
     let scope = KeyScope::Dataplane { mesh: "default".into() };
-    let secrets = ikada_admission::secrets::all(&b.store.world(), "default");
+    let secrets = ikada_world::secrets::all(&b.store.world(), "default");
     let key = SigningKey::latest(&scope, secrets.iter().map(|(name, data)| (name.as_str(), data.as_slice()))).unwrap().unwrap();
     let claims = DataplaneClaims { name: "web".into(), mesh: "default".into(), ..Default::default() };
     let token = issue(&claims, &key, Duration::from_secs(60), SystemTime::now()).unwrap();

@@ -5,11 +5,11 @@ use crate::{
     cluster::Rollouts,
     envoy_admin::wire::{AdminRequest, AdminResponse},
 };
-use ikada_admission::zones::Peer;
 use ikada_api::RolloutSource;
 use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
 use ikada_kds::Pipe;
 use ikada_world::Replicator;
+use ikada_zone_state::zones::Peer;
 use parking_lot::Mutex;
 use prost::Message;
 use std::{collections::VecDeque, sync::Arc};

@@ -1,12 +1,12 @@
 //! What is stored of a rotation: one Secret of the mesh, which reaches zones as every other does.
 
-use crate::{mesh_ca, secrets};
+use crate::mesh_ca;
 use ikada_model::{
     Key, Kind,
     mesh::{CaBackend, ca_rotation_secret},
     pem::certificates,
 };
-use ikada_world::World;
+use ikada_world::{World, secrets};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -1,15 +1,20 @@
-//! Where the CA of a mesh is kept.
+//! Where the CA of a mesh is kept, and how a builtin one is generated.
 
-use crate::secrets;
+use crate::{CaError, generate};
 use base64::Engine;
 use ikada_model::{
-    Kind,
-    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret},
+    Kind, Mesh, Timestamp, Violation,
+    mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, parse_lifetime},
     pem::certificates,
 };
 use ikada_pki::PemPair;
-use ikada_world::World;
+use ikada_world::{World, secrets};
 use serde_json::{Value, json};
+
+/// The backend that issues the certificates of a mesh, or `None` if mTLS is off.
+pub fn enabled_backend<'w>(world: &'w World, mesh: &str) -> Option<&'w CaBackend> {
+    world.mesh(mesh)?.view::<Mesh>()?.enabled_backend()
+}
 
 /// Certificates and key of a backend. Of the text with the certificates nothing else is kept: every proxy gets it.
 ///
@@ -28,8 +33,35 @@ pub fn load(world: &World, mesh: &str, backend: &CaBackend) -> Result<PemPair, S
     Ok(PemPair { cert_pem: certificates(&part("cert")?), key_pem: part("key")? })
 }
 
-/// Text of a data source. Errors are (suffix of the field, reason).
-pub(crate) fn source_text(world: &World, mesh: &str, source: &Value) -> Result<String, (&'static str, String)> {
+/// A new CA for the builtin backend at this place of `mtls.backends`.
+///
+/// # Errors
+/// The backend asks for a key size or a lifetime that is not supported, or the key was not generated.
+pub async fn builtin_pair(name: &str, i: usize, backend: &CaBackend, now: Timestamp) -> Result<PemPair, CaError> {
+    let conf = backend.conf.as_ref().and_then(|c| c.get("caCert"));
+    let bits = conf.and_then(|c| c.get("RSAbits")).and_then(Value::as_f64).map_or(0, |b| b as u32);
+    let expiry = conf
+        .and_then(|c| c.get("expiration"))
+        .and_then(Value::as_str)
+        .and_then(parse_lifetime)
+        .filter(|d| !d.is_zero())
+        .unwrap_or(ikada_pki::DEFAULT_CA_EXPIRY);
+    let mesh_name = name.to_owned();
+    generate(move || match ikada_pki::builtin_ca(&mesh_name, bits, expiry, now.system_time()) {
+        // What only making it shows to be wrong with the request.
+        Err(e @ ikada_pki::Error::Time) => Ok(Err(("expiration", e.to_string()))),
+        Err(e @ ikada_pki::Error::RsaBits(_)) => Ok(Err(("RSAbits", e.to_string()))),
+        made => made.map(Ok),
+    })
+    .await?
+    .map_err(|(field, reason)| CaError::Invalid(vec![Violation::new(format!("mtls.backends[{i}].conf.caCert.{field}"), reason)]))
+}
+
+/// The text of a data source.
+///
+/// # Errors
+/// The suffix of the field that is wrong, and the reason.
+pub fn source_text(world: &World, mesh: &str, source: &Value) -> Result<String, (&'static str, String)> {
     let text = |field: &str| source.get(field).and_then(Value::as_str);
     if let Some(secret) = text("secret") {
         if secret.is_empty() {

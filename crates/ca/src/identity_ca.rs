@@ -1,13 +1,12 @@
 //! The CA of a MeshIdentity: where it is kept, and whether it can be used.
 
-use crate::secrets::data;
 use ikada_model::{
     Key, Kind, Resource,
     kinds::mesh_identity::{Bundled, MeshIdentity, SecureSource, SourceType},
     pem::certificates,
 };
 use ikada_pki::{PemPair, parse_chain, validate_provided};
-use ikada_world::World;
+use ikada_world::{World, secrets::data};
 
 /// Keys of the Secrets that hold it. None of them need exist.
 pub fn secrets(identity: &Resource, spec: &MeshIdentity) -> Vec<Key> {

@@ -1,8 +1,8 @@
 //! Data of Secrets and GlobalSecrets.
 
+use crate::World;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Json, Kind, Resource};
-use ikada_world::World;
 use serde_json::json;
 
 /// Spec of a secret with this data.

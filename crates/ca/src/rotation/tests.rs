@@ -1,5 +1,4 @@
 use super::*;
-use crate::{Settings, create_mesh};
 use ikada_world::{Command, EntryMeta};
 use std::time::Duration;
 
@@ -11,9 +10,12 @@ struct Global(World);
 impl Global {
     async fn new() -> Global {
         let spec = json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin", "mode": "PERMISSIVE"}]}});
-        let mesh = Put::new(Key::new(Kind::Mesh, "", "m"), Labels::new(), Json::from_value(&spec));
         let mut global = Global(World::empty());
-        global.apply(create_mesh(&Settings::default(), &World::empty(), mesh, NOW).await.unwrap());
+        global.put(Kind::Mesh, "", "m", spec);
+        let pair = mesh_ca::builtin_pair("m", 0, global.mesh().issuer, NOW).await.unwrap();
+        for (name, pem) in [("m.ca-builtin-cert-ca", pair.cert_pem), ("m.ca-builtin-key-ca", pair.key_pem)] {
+            global.put(Kind::Secret, "m", name, secrets::spec(pem.as_bytes()).parsed());
+        }
         global.put(Kind::Dataplane, "m", "web", json!({}));
         global
     }
@@ -53,14 +55,12 @@ async fn every_step_waits_for_the_one_before() {
     let mut global = Global::new().await;
     assert!(global.step("switch").await.unwrap_err().contains("no rotation"));
     global.step("start").await.unwrap();
+    assert!(Rotation::of(&global.0, "m", "ca").unwrap().is_at_hand(&global.0, "m", global.mesh().issuer));
     assert!(global.step("start").await.unwrap_err().contains("from ca to ca-2 is under way"));
     assert!(global.step("finish").await.unwrap_err().contains("switch first"));
     assert!(global.step("switch").await.unwrap_err().contains("1 offline"));
     global.acknowledge();
     global.step("switch").await.unwrap();
-    for name in ["m.ca-rotation", "m.ca-builtin-key-ca"] {
-        assert!(crate::delete(&Settings::default(), &global.0, global.0.find(Kind::Secret, "m", name).unwrap()).is_err(), "{name}");
-    }
     assert!(global.ask(json!({"step": "finish", "skip": "offline"})).await.unwrap_err().contains("1 connected"));
     global.acknowledge();
     global.put(Kind::Zone, "", "west", json!({}));
@@ -89,7 +89,7 @@ async fn on_the_way_back_earlier_acknowledgements_do_not_count() {
 async fn a_ca_that_nobody_would_accept_never_issues() {
     let mut global = Global::new().await;
     let hour = Duration::from_secs(3600);
-    let [good, ended] = [0, 2].map(|age| ikada_pki::builtin_ca("m", 0, hour, system_time(NOW) - hour * age).unwrap());
+    let [good, ended] = [0, 2].map(|age| ikada_pki::builtin_ca("m", 0, hour, NOW.system_time() - hour * age).unwrap());
     let start = |cert: &str, key: &str| json!({"step": "start", "provided": {"cert": cert, "key": key}});
     assert!(global.ask(start(&ended.cert_pem, &ended.key_pem)).await.unwrap_err().contains("has expired"));
     assert!(global.ask(start(&good.cert_pem, &ended.key_pem)).await.unwrap_err().contains("does not match"));
@@ -101,16 +101,4 @@ async fn a_ca_that_nobody_would_accept_never_issues() {
     global.put(Kind::Secret, "m", "m.ca-provided-cert-ca-2", secrets::spec(ended.cert_pem.as_bytes()).parsed());
     assert!(global.ask(json!({"step": "switch", "skip": "all"})).await.unwrap_err().contains("another CA"));
     assert!(!Rotation::of(&global.0, "m", "ca").unwrap().is_at_hand(&global.0, "m", global.mesh().issuer));
-}
-
-#[tokio::test]
-async fn a_rotation_ends_with_mtls() {
-    let mut global = Global::new().await;
-    global.step("start").await.unwrap();
-    assert!(Rotation::of(&global.0, "m", "ca").unwrap().is_at_hand(&global.0, "m", global.mesh().issuer));
-    let before = global.0.mesh("m").unwrap().clone();
-    let off = Put::new(before.key.clone(), Labels::new(), Json::default());
-    let ops = crate::mesh::update_mesh(&global.0, &before, off, NOW).await.unwrap();
-    global.apply(ops);
-    assert!(Rotation::of(&global.0, "m", "ca").is_none());
 }

@@ -9,14 +9,14 @@ mod tests;
 pub use progress::EGRESS_RECEIPTS;
 pub use record::{Authority, Rotation};
 
-use crate::{Refusal, create, mesh::builtin_pair, mesh_ca, secrets, system_time};
+use crate::{CaError, mesh_ca};
 use ikada_api_types::ca::{CaStatus, ProvidedCa, RotationProgress, RotationRequest, RotationSkip as Skip, RotationStep as Step};
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violation, decode, ident, kinds::mesh_identity::MeshIdentity, mesh::CaBackend,
     pem::certificates,
 };
 use ikada_pki::PemPair;
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, World, secrets};
 use serde_json::{Value, json};
 
 /// Why a step is not taken.
@@ -27,11 +27,11 @@ pub enum Obstacle {
     Early(String),
     /// Waiting does not help.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] CaError),
 }
 
 fn invalid(field: &str, why: impl Into<String>) -> Obstacle {
-    Refusal::Invalid(vec![Violation::new(field, why.into())]).into()
+    CaError::Invalid(vec![Violation::new(field, why.into())]).into()
 }
 
 /// A mesh with mTLS.
@@ -62,7 +62,7 @@ fn checked(given: &ProvidedCa, mesh: &str, now: Timestamp) -> Result<PemPair, Ob
 fn check_usable(pair: &PemPair, mesh: &str, now: Timestamp) -> Result<(), String> {
     ikada_pki::verify_trial_certificate(&pair.cert_pem, &pair.key_pem, mesh).map_err(|e| e.to_string())?;
     let chain = ikada_pki::parse_chain(&pair.cert_pem).map_err(|e| e.to_string())?;
-    let untimely = chain.iter().find(|c| !(c.not_before..c.not_after).contains(&system_time(now)));
+    let untimely = chain.iter().find(|c| !(c.not_before..c.not_after).contains(&now.system_time()));
     untimely.map_or(Ok(()), |c| Err(format!("the certificate of {:?} has expired, or is not valid yet", c.subject)))
 }
 
@@ -159,7 +159,7 @@ impl<'w> SecuredMesh<'w> {
         let backend = self.new_backend(request)?;
         let pair = match &request.provided {
             Some(given) => checked(given, self.name(), now)?,
-            None => builtin_pair(self.name(), 0, &backend, now).await?,
+            None => mesh_ca::builtin_pair(self.name(), 0, &backend, now).await?,
         };
         if pair.cert_pem == current.cert_pem {
             return Err(invalid("provided.cert", "the mesh has this CA already"));
@@ -172,7 +172,10 @@ impl<'w> SecuredMesh<'w> {
         };
         let rotation = Rotation { old: authority(self.issuer, &current), new: authority(&backend, &pair), step: String::new(), has_issued: false };
         self.spec_with(&rotation.new)?;
-        let secret = |(key, pem): (Key, &String)| create(key, Labels::new(), secrets::spec(pem.as_bytes()), Some(self.resource.key.clone()));
+        let secret = |(key, pem): (Key, &String)| {
+            let put = Put::new(key, Labels::new(), secrets::spec(pem.as_bytes()));
+            Op::Put(Put { owner: Some(self.resource.key.clone()), expect: Expect::Absent, ..put })
+        };
         let secrets = self.secret_keys(&backend).into_iter().zip([&pair.cert_pem, &pair.key_pem]).map(secret);
         Ok(secrets.chain([self.unchanged(self.resource.key.clone()), self.record(rotation)]).collect())
     }
@@ -198,7 +201,7 @@ impl<'w> SecuredMesh<'w> {
         }
         spec["mtls"]["enabledBackend"] = json!(authority.name);
         let flaws: Vec<Violation> = decode::validate(Kind::Mesh, "", self.name(), &self.resource.labels, &spec).into_iter().collect();
-        if flaws.is_empty() { Ok(Json::from_value(&spec)) } else { Err(Refusal::Invalid(flaws).into()) }
+        if flaws.is_empty() { Ok(Json::from_value(&spec)) } else { Err(CaError::Invalid(flaws).into()) }
     }
 
     /// The other CA issues.

@@ -1,10 +1,11 @@
 //! How far a rotation is, by the insights of proxies and zones.
 
 use super::record::Rotation;
-use crate::{mesh_ca, zone_state::zone_online};
+use crate::mesh_ca;
 use ikada_api_types::ca::{CaStatus, CaSummary, RotationProgress};
 use ikada_model::{DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight, mesh::CaBackend};
 use ikada_world::World;
+use ikada_zone_state::zone_online;
 use std::time::UNIX_EPOCH;
 
 /// Key in `metadata` of a ZoneEgressInsight, which has no `mTLS`, for the steps that it has acknowledged.
