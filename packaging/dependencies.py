@@ -79,7 +79,7 @@ def notices(crates: dict[str, Crate], program: str) -> str:
         todo += crates[reference].needs - linked
     users: dict[str, list[str]] = defaultdict(list)
     for crate in (crates[reference] for reference in sorted(linked)):
-        if crate.checksum or "vendor" in crate.directory.parts:
+        if crate.checksum:
             files = [file for pattern in NOTICE_PATTERNS for file in sorted(crate.directory.glob(pattern)) if NOTICE.fullmatch(file.name)]
             texts = [
                 file.read_text(errors="replace").strip()

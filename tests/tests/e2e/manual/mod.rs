@@ -14,7 +14,7 @@ fn workspace() -> PathBuf {
     env::var_os("CARGO_MANIFEST_DIR").map_or_else(ikada_tests::process::workspace, |tests| Path::new(&tests).join(".."))
 }
 
-/// Returns the repository's files below `folder`, as sorted paths relative to the root. Build output and vendored code are left out.
+/// Returns the repository's files below `folder`, as sorted paths relative to the root. Build output is left out.
 fn files(folder: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(workspace().join(folder)).unwrap().map(Result::unwrap) {
@@ -23,10 +23,7 @@ fn files(folder: &str) -> Vec<String> {
         let kind = entry.file_type().unwrap();
         if kind.is_file() {
             found.push(path);
-        } else if kind.is_dir()
-            && !(name.starts_with('.') && name != ".cargo")
-            && !["vendor", "target", "node_modules", "dist"].contains(&name.as_str())
-        {
+        } else if kind.is_dir() && !(name.starts_with('.') && name != ".cargo") && !["target", "node_modules", "dist"].contains(&name.as_str()) {
             found.extend(files(&path));
         }
     }
