@@ -27,6 +27,9 @@ pub struct JoinRequest {
     /// Newest data format that it understands.
     #[prost(uint32, tag = "8")]
     pub format: u32,
+    /// The kinds, fields and operations that it reads. Earlier versions announce none.
+    #[prost(string, repeated, tag = "9")]
+    pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinResponse {

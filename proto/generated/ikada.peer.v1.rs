@@ -183,6 +183,9 @@ pub struct Outcome {
     /// Entry after which the outcome is visible. With `applied` and `rejected`.
     #[prost(uint64, tag = "1")]
     pub index: u64,
+    /// With `unavailable`, which is all that earlier versions read: a member cannot read the command.
+    #[prost(message, optional, tag = "7")]
+    pub unreadable: ::core::option::Option<Unreadable>,
     #[prost(oneof = "outcome::Outcome", tags = "2, 3, 4, 5, 6")]
     pub outcome: ::core::option::Option<outcome::Outcome>,
 }
@@ -204,6 +207,13 @@ pub mod outcome {
         #[prost(bool, tag = "6")]
         Unknown(bool),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unreadable {
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub capability: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Applied {
@@ -254,9 +264,15 @@ pub mod read_index_response {
 pub struct PingRequest {
     #[prost(message, optional, tag = "1")]
     pub target: ::core::option::Option<Target>,
+    #[prost(bool, tag = "2")]
+    pub wants_capabilities: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PingResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PingResponse {
+    /// The kinds, fields and operations that the node reads, if they were asked for. Earlier versions announce none.
+    #[prost(string, repeated, tag = "1")]
+    pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Generated client implementations.
 pub mod peer_client {
     #![allow(

@@ -70,6 +70,9 @@ pub struct Hello {
     pub version: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub config: ::prost::alloc::string::String,
+    /// The kinds and fields that every member of the receiver's cluster reads. Earlier versions announce none.
+    #[prost(string, repeated, tag = "6")]
+    pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Offer {

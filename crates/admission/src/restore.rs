@@ -25,6 +25,7 @@ fn is_restorable(key: &Key, all: &Labels) -> bool {
         && !(key.kind == Kind::GlobalSecret && key.name.starts_with(ZONE_TOKEN_KEYS))
         && label(labels::ORIGIN).is_none_or(|origin| origin == "global")
         && label("kuma.io/kds-sync") != Some("disabled")
+        && label(ikada_model::own_fields::STAND_IN_LABEL).is_none()
 }
 
 fn is_skipped(label: &str, skip_prefixes: &[String]) -> bool {

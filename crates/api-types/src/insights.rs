@@ -163,6 +163,9 @@ pub struct ZoneSync {
     /// The id of the zone's cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// The kinds and fields that the other side has announced. Kuma and earlier releases announce none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub capabilities: Vec<String>,
     /// The number of resources that the other side has not acknowledged.
     #[serde(skip_serializing_if = "is_zero")]
     pub behind: u64,

@@ -96,6 +96,7 @@ impl ApiError {
             },
             ProposeError::Unavailable(_) => Self::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
             ProposeError::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, title, e.to_string()),
+            ProposeError::Unreadable(_) => Self::invalid(title, vec![Parameter::new("spec", e.to_string())]),
             ProposeError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, title, e.to_string()),
         }
     }

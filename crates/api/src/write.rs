@@ -198,9 +198,8 @@ pub fn check_meta(state: &ApiState, key: &Key, d: &Decoded) -> Result<(), ApiErr
     }
     labels::validate(&state.options.admission().label_rules(), kind, &key.mesh, &d.labels, &mut out);
     ident::validate(kind, mesh, &d.name, &mut out);
-    // Nodes that accept the newest kinds also know the newest fields.
-    let is_upgraded = state.replicator.accepts(Kind::AccessRole);
-    if let Some(refusal) = ikada_admission::own_fields::refusal(&state.replicator.world(), key, d.spec.value(), is_upgraded) {
+    let members = state.replicator.member_capabilities();
+    if let Some(refusal) = ikada_admission::own_fields::refusal(&state.replicator.world(), key, &d.spec, &members) {
         out.add("spec", refusal);
     }
     if out.is_empty() { Ok(()) } else { Err(ApiError::invalid(title::PROCESS, parameters(out))) }

@@ -70,7 +70,7 @@ fn key(bytes: &[u8]) -> Result<Key, Status> {
 
 fn refused(e: &ProposeError) -> Status {
     match e {
-        ProposeError::Rejected(_) => Status::failed_precondition(e.to_string()),
+        ProposeError::Rejected(_) | ProposeError::Unreadable(_) => Status::failed_precondition(e.to_string()),
         ProposeError::TooLarge { .. } => Status::invalid_argument(e.to_string()),
         ProposeError::Unavailable(_) | ProposeError::Unknown => Status::unavailable(e.to_string()),
     }

@@ -134,7 +134,7 @@ pub(crate) async fn cluster_status(shared: &Arc<NodeContext>, warnings: Vec<Stri
     let claimed = answers.values().filter_map(claims).max();
     let known = status.leader.filter(|_| shared.store.contact().is_recent());
     let leader = claimed.map(|(_, node)| node).or(known);
-    summarize(&status, leader, &answers, shared.now(), warnings)
+    summarize(&status, leader, &answers, shared.now(), [shared.capability_warnings(), warnings].concat())
 }
 
 /// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their alarm.

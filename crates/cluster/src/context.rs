@@ -178,6 +178,7 @@ impl From<ProposeError> for CallError {
             ProposeError::Unavailable(text) => ClusterError::Unavailable(text),
             ProposeError::Unknown => ClusterError::Unknown(e.to_string()),
             ProposeError::Rejected(_) => ClusterError::refused("another request made a conflicting change; try again"),
+            ProposeError::Unreadable(_) => ClusterError::refused(e.to_string()),
             ProposeError::TooLarge { .. } => ClusterError::Invalid(e.to_string()),
         })
     }

@@ -23,7 +23,7 @@ use crate::{
 use ikada_pki::{Ca, CertificateRequest, certificate_pem, certificate_request};
 use ikada_raft::{Clock, ClusterId, Member};
 use ikada_store::FORMAT_VERSION;
-use ikada_world::{Replicator, World};
+use ikada_world::{Capabilities, Replicator, World};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -53,6 +53,7 @@ pub(crate) async fn join(
     join: &Join,
     address: &str,
     name: &str,
+    capabilities: &Capabilities,
 ) -> Result<Welcome, StartError> {
     let token = JoinToken::parse(&join.token).map_err(StartError::Join)?;
     if join.addresses.is_empty() {
@@ -68,6 +69,7 @@ pub(crate) async fn join(
         name: name.to_owned(),
         learner: join.learner,
         format: FORMAT_VERSION.into(),
+        capabilities: capabilities.names(),
     };
     let until = Instant::now() + JOIN_DEADLINE;
     loop {
@@ -204,6 +206,8 @@ impl NodeContext {
                 "this program reads data up to format {format}, the cluster writes format {needed}: install the version that the other nodes run"
             ));
         }
+        let announced = Capabilities::announced(&request.capabilities);
+        let _joining = self.store.begin_join(&request.name, &announced.clone().unwrap_or_else(|| Capabilities::of_format(format))).await?;
         let wants_vote = read.record.voter && !request.learner;
         let node = match read.record.joined.iter().find(|j| j.key == key) {
             Some(known) => known.node,
@@ -217,6 +221,7 @@ impl NodeContext {
             if let Some(old) = status.members.iter().find(|m| m.member.address == member.address) {
                 tracing::warn!("{member} joins at the address of node {}: if that one lost its disk, remove it", old.member.id);
             }
+            self.store.record_capabilities(node, announced).await?;
             self.store.add_learner(member.clone()).await?;
             tracing::info!("{member} joined as a learner");
         }

@@ -9,6 +9,7 @@
 //! | `expected` | detects that a node with an empty disk belongs to an existing cluster |
 //! | `admin`, `autopilot`, `whereabouts` | membership changes on the leader, and a node's check of its own membership |
 //! | `places` | finds members whose address has changed |
+//! | `capabilities` | keeps the record of what each member can read current |
 //! | `compare` | checks that all nodes have the same state |
 //! | `collect_status`, `tune` | the reports of `cluster status` and `cluster tune` |
 //! | `applied_settings` | replication settings that apply to all nodes |
@@ -19,6 +20,7 @@ mod admin;
 mod applied_settings;
 mod autopilot;
 mod called;
+mod capabilities;
 mod certificates;
 mod client;
 mod collect_status;

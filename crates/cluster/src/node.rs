@@ -81,7 +81,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
             );
         }
     } else if let Some(j) = &o.join {
-        let welcome = join::join(&*o.wire, &o.raft.clock, &dir, j, &advertise, &o.name).await?;
+        let welcome = join::join(&*o.wire, &o.raft.clock, &dir, j, &advertise, &o.name, &o.raft.capabilities).await?;
         tls.set(&welcome.credentials).map_err(StartError::Identity)?;
         // Before the directory is this node's: a crash in between means to join again, with the same key.
         dir.store(&welcome.credentials)?;
@@ -166,6 +166,7 @@ impl ClusterNode {
         self.tasks.spawn(shared.clone().run_standing(stop(), stop()));
         self.tasks.spawn(shared.clone().run_places(stop()));
         self.tasks.spawn(shared.clone().run_compare(stop()));
+        self.tasks.spawn(shared.clone().run_capabilities(stop()));
     }
 
     /// The replicated store.

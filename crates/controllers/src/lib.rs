@@ -204,7 +204,7 @@ async fn write(store: &dyn Replicator, ops: Vec<Op>, notes: &mut Vec<String>) ->
     while let Some(mut ops) = todo.pop() {
         match store.propose(Command { id: store.new_id(), ops: ops.clone() }).await {
             Ok(_) => {}
-            Err(ProposeError::TooLarge { .. }) if ops.len() > 1 => {
+            Err(ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)) if ops.len() > 1 => {
                 let rest = ops.split_off(ops.len() / 2);
                 todo.extend([rest, ops]);
             }
@@ -214,6 +214,7 @@ async fn write(store: &dyn Replicator, ops: Vec<Op>, notes: &mut Vec<String>) ->
                     notes.push(format!("{key} is not updated: the new version exceeds {limit} bytes"));
                 }
             }
+            Err(ProposeError::Unreadable(why)) => notes.extend(ops.iter().map(|op| format!("{} is not updated: {why}", op.key()))),
             Err(e) => return Err(e),
         }
     }

@@ -21,7 +21,7 @@ const OPTIONAL_TARGET: &str = "optional-top-level-target-ref";
 pub(crate) const FEATURES: [&str; 5] = ["zone-token", HASH_SUFFIX, MULTI_ZONE_SELECTOR, PRODUCER_POLICIES, OPTIONAL_TARGET];
 
 /// Which zones get a resource.
-#[derive(Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Audience {
     /// Where it came from.
     except: Option<String>,
@@ -52,6 +52,16 @@ pub(crate) struct Entry {
     /// Encoded when the first receiver of that protocol needs it.
     pub for_kuma: OnceLock<Result<Bytes, String>>,
     pub for_ikada: OnceLock<Bytes>,
+}
+
+impl Entry {
+    /// `spec` is the item's spec as a tree. `from_zone` is the zone that sends it to the global, which writes that name into the specs of proxies.
+    pub fn new(item: Item, mut spec: Value, version: u64, audience: Audience, from_zone: Option<&str>) -> Entry {
+        let kind = item.key.kind;
+        let is_rewritten = from_zone.is_some_and(|zone| attribute(kind, &mut spec, zone) || matches!(kind, Kind::ZoneIngress | Kind::ZoneEgress));
+        let fingerprint = if is_rewritten { Item { spec: Json::from_value(&spec), ..item.clone() }.fingerprint() } else { item.fingerprint() };
+        Entry { item, fingerprint, version, audience, for_kuma: OnceLock::new(), for_ikada: OnceLock::new() }
+    }
 }
 
 impl PartialEq for Entry {
@@ -177,8 +187,6 @@ impl Exporter {
         }
         let status = self.direction.carries_status(kind).then(|| Json::from_value(&world.status_of(r)));
         let item = Item { key, labels, spec: Json::from_value(&spec), status };
-        let is_rewritten = is_zone && (attribute(kind, &mut spec, &self.zone) || matches!(kind, Kind::ZoneIngress | Kind::ZoneEgress));
-        let fingerprint = if is_rewritten { Item { spec: Json::from_value(&spec), ..item.clone() }.fingerprint() } else { item.fingerprint() };
-        Some(Entry { item, fingerprint, version: r.version, audience, for_kuma: OnceLock::new(), for_ikada: OnceLock::new() })
+        Some(Entry::new(item, spec, r.version, audience, is_zone.then_some(self.zone.as_str())))
     }
 }

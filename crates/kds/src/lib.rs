@@ -17,6 +17,7 @@ pub mod kuma;
 mod machine;
 mod net;
 mod position;
+mod projection;
 pub mod proto;
 mod protocol;
 mod rules;

@@ -1,10 +1,10 @@
 //! The two ends of a stream, as whoever drives them sees them.
 
-use crate::{catalog::Snapshot, proto::ikada::Held, rules::Direction};
+use crate::{catalog::Snapshot, intake::Sent, proto::ikada::Held, rules::Direction};
 use bytes::Bytes;
 use ikada_model::{Key, Kind};
 use ikada_trace::SpanContext;
-use ikada_world::{Op, World};
+use ikada_world::{Capabilities, Capability, Op, World};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -63,6 +63,21 @@ pub struct End {
     pub introduction: Introduction,
     /// Bytes of a message.
     pub max_message: usize,
+    /// What every member of this cluster read when the stream began. A receiver announces it.
+    pub capabilities: Capabilities,
+}
+
+impl End {
+    /// The kinds that a receiver asks for.
+    pub(crate) fn kinds(&self) -> impl Iterator<Item = Kind> {
+        self.direction.kinds().filter(|kind| self.capabilities.has(Capability::Kind(*kind)))
+    }
+
+    /// A received resource without the fields that a member lacks. Kuma and earlier releases do not heed the announcement.
+    pub(crate) fn readable(&self, kind: Kind, mut sent: Sent) -> Sent {
+        self.capabilities.missing_fields(kind).for_each(|field| field.fall_back(&mut sent.spec));
+        sent
+    }
 }
 
 /// What is counted.
@@ -129,6 +144,8 @@ pub struct Progress {
     pub report: Report,
     /// Nothing is sent until an operator confirms: this cluster was restored, and the receiver would not notice.
     pub is_withheld: bool,
+    /// The number of resources that are left out or made stricter because the receiver cannot read them, and examples with their reasons.
+    pub adapted: (usize, Vec<String>),
 }
 
 /// Names what is in a message.
@@ -155,6 +172,8 @@ pub trait Sender: Send {
     }
     /// Who receives, once it has said so.
     fn peer(&self) -> Option<&Introduction>;
+    /// What the receiver has announced that it reads, if anything.
+    fn announcement(&self) -> Option<&Capabilities>;
     /// How far it is.
     fn progress(&self) -> Progress;
     /// What has happened since the last call.

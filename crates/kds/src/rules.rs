@@ -5,7 +5,7 @@ use ikada_model::{
     kind::{Body, kds},
     kri, labels,
 };
-use ikada_world::World;
+use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::CLUSTER_ID;
 pub(crate) use ikada_zone_state::zones::{keeps_name, may_cross};
 use serde_json::Value;
@@ -36,6 +36,11 @@ impl Direction {
     /// All such kinds.
     pub fn kinds(self) -> impl Iterator<Item = Kind> {
         Kind::all().filter(move |kind| self.carries(*kind))
+    }
+
+    /// The kinds and fields that go this way and that a receiver lacks.
+    pub(crate) fn missing(self, receiver: &Capabilities) -> impl Iterator<Item = &Capability> {
+        receiver.missing().iter().filter(move |missing| missing.kind().is_some_and(|kind| self.carries(kind)))
     }
 
     pub(crate) fn kind(self, name: &str) -> Option<Kind> {

@@ -63,6 +63,8 @@ pub struct PolicyInfo {
     pub order: u16,
     /// `None`: a ZoneEgress does not apply it.
     pub on_egress: Option<EgressRole>,
+    /// See [`Kind::guards_inbounds`].
+    pub guards: bool,
 }
 
 /// What a ZoneEgress is to a policy.
@@ -165,11 +167,14 @@ const OV: u8 = 4;
 const INSIGHT: u8 = 8;
 const INS: u8 = RO | INSIGHT;
 
-const fn tr(to: u8, from: u8, rules: u8, far: u8, order: u16, on_egress: Option<EgressRole>) -> Option<PolicyInfo> {
-    Some(PolicyInfo { target_ref: true, to: to != 0, from: from != 0, rules: rules != 0, from_as_rules: far != 0, order, on_egress })
+const GUARD: bool = true;
+const NO_GUARD: bool = false;
+
+const fn tr(to: u8, from: u8, rules: u8, far: u8, order: u16, on_egress: Option<EgressRole>, guards: bool) -> Option<PolicyInfo> {
+    Some(PolicyInfo { target_ref: true, to: to != 0, from: from != 0, rules: rules != 0, from_as_rules: far != 0, order, on_egress, guards })
 }
 const LEGACY: Option<PolicyInfo> =
-    Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0, on_egress: None });
+    Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0, on_egress: None, guards: false });
 
 use EgressRole::{Client, Server};
 use kds::{G2Z, POLICY, PROVIDED_BY_GLOBAL as PG, PROVIDED_BY_ZONE as PZ, SYNCED_ACROSS_ZONES as X, Z2G};
@@ -199,22 +204,22 @@ registry! {
     MeshOpenTelemetryBackend in mesh_open_telemetry_backend::KIND { "meshopentelemetrybackends" None, Mesh SpecStatus "motb", "meshopentelemetrybackend" "meshopentelemetrybackends" NO, G2Z | Z2G, 0, "Mesh OpenTelemetry Backend" "Mesh OpenTelemetry Backends", None }
     MeshZoneAddress in mesh_zone_address::KIND { "meshzoneaddresses" None, Mesh Spec "mza", "meshzoneaddress" "meshzoneaddresses" NO, Z2G | X, 0, "Mesh Zone Address" "Mesh Zone Addresses", None }
     Workload in workload::KIND { "workloads" None, Mesh SpecStatus "wl", "workload" "workloads" NO, Z2G, 0, "Workload" "Workloads", None }
-    MeshHTTPRoute in mesh_http_route::KIND { "meshhttproutes" None, Mesh Spec "mhttpr", "meshhttproute" "meshhttproutes" NO, POLICY, 0, "Mesh HTTP Route" "Mesh HTTP Routes", tr(1, 0, 0, 0, 100, None) }
-    MeshTCPRoute in mesh_tcp_route::KIND { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200, None) }
-    MeshTLS in mesh_tls::KIND { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300, None) }
-    MeshLoadBalancingStrategy in mesh_load_balancing_strategy::KIND { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client)) }
-    MeshPassthrough in mesh_passthrough::KIND { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None) }
-    MeshAccessLog in mesh_access_log::KIND { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None) }
-    MeshTrace in mesh_trace::KIND { "meshtraces" None, Mesh SpecStatus "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None) }
-    MeshFaultInjection in mesh_fault_injection::KIND { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800, Some(Server)) }
-    MeshRateLimit in mesh_rate_limit::KIND { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900, Some(Server)) }
-    MeshTimeout in mesh_timeout::KIND { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000, None) }
-    MeshTrafficPermission in mesh_traffic_permission::KIND { "meshtrafficpermissions" None, Mesh Spec "mtp", "meshtrafficpermission" "meshtrafficpermissions" NO, POLICY, 0, "Mesh Traffic Permission" "Mesh Traffic Permissions", tr(0, 1, 1, 0, 1100, Some(Server)) }
-    MeshHealthCheck in mesh_health_check::KIND { "meshhealthchecks" None, Mesh Spec "mhc", "meshhealthcheck" "meshhealthchecks" NO, POLICY, 0, "Mesh Health Check" "Mesh Health Checks", tr(1, 0, 0, 0, 1200, Some(Client)) }
-    MeshCircuitBreaker in mesh_circuit_breaker::KIND { "meshcircuitbreakers" None, Mesh Spec "mcb", "meshcircuitbreaker" "meshcircuitbreakers" NO, POLICY, 0, "Mesh Circuit Breaker" "Mesh Circuit Breakers", tr(1, 1, 1, 1, 1300, Some(Client)) }
-    MeshRetry in mesh_retry::KIND { "meshretries" None, Mesh Spec "mr", "meshretry" "meshretries" NO, POLICY, 0, "Mesh Retry" "Mesh Retries", tr(1, 0, 0, 0, 1400, None) }
-    MeshMetric in mesh_metric::KIND { "meshmetrics" None, Mesh SpecStatus "mm", "meshmetric" "meshmetrics" NO, POLICY, 0, "Mesh Metric" "Mesh Metrics", tr(0, 0, 0, 0, 1500, None) }
-    MeshProxyPatch in mesh_proxy_patch::KIND { "meshproxypatches" None, Mesh Spec "mpp", "meshproxypatch" "meshproxypatches" NO, POLICY, 0, "Mesh Proxy Patch" "Mesh Proxy Patches", tr(0, 0, 0, 0, 9999, None) }
+    MeshHTTPRoute in mesh_http_route::KIND { "meshhttproutes" None, Mesh Spec "mhttpr", "meshhttproute" "meshhttproutes" NO, POLICY, 0, "Mesh HTTP Route" "Mesh HTTP Routes", tr(1, 0, 0, 0, 100, None, NO_GUARD) }
+    MeshTCPRoute in mesh_tcp_route::KIND { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200, None, NO_GUARD) }
+    MeshTLS in mesh_tls::KIND { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300, None, GUARD) }
+    MeshLoadBalancingStrategy in mesh_load_balancing_strategy::KIND { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client), NO_GUARD) }
+    MeshPassthrough in mesh_passthrough::KIND { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None, NO_GUARD) }
+    MeshAccessLog in mesh_access_log::KIND { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None, NO_GUARD) }
+    MeshTrace in mesh_trace::KIND { "meshtraces" None, Mesh SpecStatus "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None, NO_GUARD) }
+    MeshFaultInjection in mesh_fault_injection::KIND { "meshfaultinjections" None, Mesh Spec "mfi", "meshfaultinjection" "meshfaultinjections" NO, POLICY, 0, "Mesh Fault Injection" "Mesh Fault Injections", tr(1, 1, 1, 0, 800, Some(Server), NO_GUARD) }
+    MeshRateLimit in mesh_rate_limit::KIND { "meshratelimits" None, Mesh Spec "mrl", "meshratelimit" "meshratelimits" NO, POLICY, 0, "Mesh Rate Limit" "Mesh Rate Limits", tr(1, 1, 1, 1, 900, Some(Server), NO_GUARD) }
+    MeshTimeout in mesh_timeout::KIND { "meshtimeouts" None, Mesh Spec "mt", "meshtimeout" "meshtimeouts" NO, POLICY, 0, "Mesh Timeout" "Mesh Timeouts", tr(1, 1, 1, 1, 1000, None, NO_GUARD) }
+    MeshTrafficPermission in mesh_traffic_permission::KIND { "meshtrafficpermissions" None, Mesh Spec "mtp", "meshtrafficpermission" "meshtrafficpermissions" NO, POLICY, 0, "Mesh Traffic Permission" "Mesh Traffic Permissions", tr(0, 1, 1, 0, 1100, Some(Server), GUARD) }
+    MeshHealthCheck in mesh_health_check::KIND { "meshhealthchecks" None, Mesh Spec "mhc", "meshhealthcheck" "meshhealthchecks" NO, POLICY, 0, "Mesh Health Check" "Mesh Health Checks", tr(1, 0, 0, 0, 1200, Some(Client), NO_GUARD) }
+    MeshCircuitBreaker in mesh_circuit_breaker::KIND { "meshcircuitbreakers" None, Mesh Spec "mcb", "meshcircuitbreaker" "meshcircuitbreakers" NO, POLICY, 0, "Mesh Circuit Breaker" "Mesh Circuit Breakers", tr(1, 1, 1, 1, 1300, Some(Client), NO_GUARD) }
+    MeshRetry in mesh_retry::KIND { "meshretries" None, Mesh Spec "mr", "meshretry" "meshretries" NO, POLICY, 0, "Mesh Retry" "Mesh Retries", tr(1, 0, 0, 0, 1400, None, NO_GUARD) }
+    MeshMetric in mesh_metric::KIND { "meshmetrics" None, Mesh SpecStatus "mm", "meshmetric" "meshmetrics" NO, POLICY, 0, "Mesh Metric" "Mesh Metrics", tr(0, 0, 0, 0, 1500, None, NO_GUARD) }
+    MeshProxyPatch in mesh_proxy_patch::KIND { "meshproxypatches" None, Mesh Spec "mpp", "meshproxypatch" "meshproxypatches" NO, POLICY, 0, "Mesh Proxy Patch" "Mesh Proxy Patches", tr(0, 0, 0, 0, 9999, None, NO_GUARD) }
     CircuitBreaker in circuit_breaker::KIND { "circuit-breakers" None, Mesh Flat "", "circuit-breaker" "circuit-breakers" NO, G2Z, 0, "Circuit Breaker" "Circuit Breakers", LEGACY }
     FaultInjection in fault_injection::KIND { "fault-injections" None, Mesh Flat "", "fault-injection" "fault-injections" NO, G2Z, 0, "Fault Injection" "Fault Injections", LEGACY }
     HealthCheck in health_check::KIND { "health-checks" None, Mesh Flat "", "healthcheck" "healthchecks" NO, G2Z, 0, "Health Check" "Health Checks", LEGACY }
@@ -250,6 +255,11 @@ impl Kind {
     /// Of a targetRef policy that a ZoneEgress applies.
     pub fn on_egress(self) -> Option<EgressRole> {
         self.descriptor().policy?.on_egress
+    }
+    /// Whether it is a targetRef policy without which proxies accept more traffic. A zone that lacks the kind is sent a
+    /// [denial](crate::own_fields::deny_all) in its place.
+    pub fn guards_inbounds(self) -> bool {
+        self.descriptor().policy.is_some_and(|p| p.guards)
     }
     /// By `type`.
     pub fn by_name(name: &str) -> Option<Kind> {

@@ -1,57 +1,97 @@
-//! The fields that Ikada adds to Kuma's kinds. Kuma and older versions of Ikada store a resource that has one, and ignore the field.
+//! The fields that were added to a kind after its first release, and what a control plane gets in place of what it does not know.
+//!
+//! Kuma and older releases of Ikada drop an unknown field and skip an unknown kind. If that would allow more traffic, they are sent something
+//! that allows less.
 
-use crate::kind::Kind;
+use crate::{Json, Labels, decode, kind::Kind};
 use serde_json::{Value, json};
 
 /// The SPIFFE ID that replaces a client whose permission has conditions. No certificate has it.
 const NOBODY: &str = "spiffe://needs-ikada.invalid/path-or-method";
 
-/// A field that only Ikada has.
-#[derive(Debug)]
+/// The label of a resource that a zone has in place of one that it cannot read. Its value is the kind of that resource.
+pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
+
+/// A network filter that closes every connection. It has a name of its own, so that patches of the RBAC filter leave it alone.
+const DENY_ALL: &str = "\
+name: ikada.unsupported_policy
+typedConfig:
+  '@type': type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC
+  statPrefix: unsupported_policy.
+  rules: {}
+";
+
+/// What becomes of a field for a control plane that does not know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fallback {
+    /// It is left out, which has no effect on who may call whom.
+    Omit,
+    /// It is a condition of a denial. It is left out, so that more is denied.
+    WidenDenial,
+    /// It is a condition of a permission. Its item is replaced by one that matches no client. The item must not be removed: an inbound without
+    /// `rules` falls back to other permissions.
+    AllowNobody,
+}
+
+/// A field that only some releases have.
+#[derive(Debug, PartialEq, Eq)]
 pub struct OwnField {
-    kind: Kind,
+    /// The kind that has it.
+    pub kind: Kind,
+    /// Its name in announcements, which is unique within the kind and never changes.
+    pub id: &'static str,
     /// Where it stands in the spec. `*` is any item of a list, and `|` separates alternatives.
     path: &'static str,
     /// Its name in messages.
     pub name: &'static str,
-    /// What a zone that ignores it does.
+    /// What a zone that lacks it does.
     pub without: &'static str,
-    /// Whether ignoring it would allow more traffic. See [`for_kuma`].
-    pub restricts: bool,
+    /// What that zone is sent.
+    pub fallback: Fallback,
 }
 
-const ALLOW_CONDITION: OwnField = OwnField {
-    kind: Kind::MeshTrafficPermission,
-    path: "rules/*/default/allow|allowWithShadowDeny/*/path|method",
-    name: "path or method in allow",
-    without: "these items allow nobody there",
-    restricts: true,
-};
-
-static ALL: [OwnField; 5] = [
-    ALLOW_CONDITION,
+/// Every such field. A test fails if a kind gains a field that is not here.
+pub static ALL: &[OwnField] = &[
     OwnField {
         kind: Kind::MeshTrafficPermission,
+        id: "allowConditions",
+        path: "rules/*/default/allow|allowWithShadowDeny/*/path|method",
+        name: "path or method in allow",
+        without: "these items allow nobody there",
+        fallback: Fallback::AllowNobody,
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "denyConditions",
         path: "rules/*/default/deny/*/path|method",
         name: "path or method in deny",
         without: "these items deny every request of their clients there",
-        restricts: false,
+        fallback: Fallback::WidenDenial,
     },
     OwnField {
         kind: Kind::MeshCircuitBreaker,
+        id: "retryBudget",
         path: "to|from|rules/*/default/connectionLimits/retryBudget",
         name: "retryBudget",
         without: "maxRetries limits the retries there",
-        restricts: false,
+        fallback: Fallback::Omit,
     },
     OwnField {
         kind: Kind::Mesh,
+        id: "webSockets",
         path: "networking/webSockets",
         name: "networking.webSockets",
         without: "proxies there reject WebSockets on HTTP ports",
-        restricts: false,
+        fallback: Fallback::Omit,
     },
-    OwnField { kind: Kind::MeshExternalService, path: "direct", name: "direct", without: "clients there need an egress", restricts: false },
+    OwnField {
+        kind: Kind::MeshExternalService,
+        id: "direct",
+        path: "direct",
+        name: "direct",
+        without: "clients there need an egress",
+        fallback: Fallback::Omit,
+    },
 ];
 
 fn is_set(value: &Value, path: &str) -> bool {
@@ -63,53 +103,115 @@ fn is_set(value: &Value, path: &str) -> bool {
     }
 }
 
-/// Ikada's own fields that a spec uses.
-pub fn used(kind: Kind, spec: &Value) -> impl Iterator<Item = &'static OwnField> {
-    ALL.iter().filter(move |field| field.kind == kind && is_set(spec, field.path))
+fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
+    match (path.split_once('/'), value) {
+        (Some(("*", rest)), Value::Array(items)) => items.iter_mut().for_each(|item| fall_back(item, rest, fallback)),
+        (Some((names, rest)), Value::Object(fields)) => {
+            let named = fields.iter_mut().filter(|(name, _)| names.split('|').any(|wanted| wanted == *name));
+            named.for_each(|(_, field)| fall_back(field, rest, fallback));
+        }
+        (None, item) if fallback == Fallback::AllowNobody => {
+            if is_set(item, path) {
+                *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}});
+            }
+        }
+        (None, Value::Object(fields)) => fields.retain(|name, _| path.split('|').all(|unknown| unknown != name)),
+        _ => {}
+    }
 }
 
-/// The spec to send to Kuma, if it must differ. Kuma would ignore the conditions of an `allow` item and allow every request of its client,
-/// so the item is replaced by one that matches no client.
-pub fn for_kuma(kind: Kind, spec: &crate::Json) -> Option<Value> {
-    let mut spec = (kind == ALLOW_CONDITION.kind).then(|| spec.parsed()).filter(|spec| is_set(spec, ALLOW_CONDITION.path))?;
-    let confs = spec.get_mut("rules")?.as_array_mut()?.iter_mut().filter_map(|rule| rule.get_mut("default")?.as_object_mut());
-    let lists = confs.flatten().filter(|(name, _)| *name != "deny").filter_map(|(_, list)| list.as_array_mut());
-    for item in lists.flatten().filter(|item| is_set(item, "path|method")) {
-        *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}});
+impl OwnField {
+    /// Whether a spec of its kind uses it.
+    pub fn is_set(&self, spec: &Value) -> bool {
+        is_set(spec, self.path)
     }
-    Some(spec)
+
+    /// Applies its [`Fallback`] to a spec of its kind.
+    pub fn fall_back(&self, spec: &mut Value) {
+        fall_back(spec, self.path, self.fallback);
+    }
+}
+
+/// What a zone does with a policy whose kind it lacks.
+pub fn without_kind(kind: Kind) -> &'static str {
+    if kind.guards_inbounds() { "the proxies that it selects there deny all inbound connections" } else { "it has no effect there" }
+}
+
+/// The spec of the MeshProxyPatch that replaces a policy of a kind that [guards inbounds](Kind::guards_inbounds). It closes the inbounds and
+/// gateway listeners of the selected proxies. Unlike a permission it needs no mTLS, and no other policy overrides it, because patches add up.
+pub fn deny_all(mesh: &str, labels: &Labels, policy: &Json) -> Value {
+    let close = |origin| json!({"networkFilter": {"operation": "AddFirst", "match": {"origin": origin}, "value": DENY_ALL}});
+    let patch = |target: Value| json!({"targetRef": target, "default": {"appendModifications": [close("inbound"), close("gateway")]}});
+    // A patch selects whole proxies. If it cannot have the policy's target at all, it selects the mesh.
+    let target = policy.parsed()["targetRef"].as_object().cloned().map(|mut target| {
+        target.remove("sectionName");
+        patch(target.into())
+    });
+    let valid = target.filter(|spec| decode::validate(Kind::MeshProxyPatch, mesh, "deny-all", labels, spec).is_empty());
+    valid.unwrap_or_else(|| patch(json!({"kind": "Mesh"})))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Json, decode};
 
-    #[test]
-    fn every_path_is_in_the_schema_of_its_kind() {
-        fn exists(schema: &Value, path: &str) -> bool {
-            let (step, rest) = path.split_once('/').unwrap_or((path, ""));
-            match step {
-                "" => schema.is_object(),
-                "*" => exists(&schema["items"], rest),
-                names => names.split('|').all(|name| exists(&schema["properties"][name], rest)),
-            }
-        }
-        for field in &ALL {
-            let schema = field.kind.json_schema();
-            assert!(exists(schema["properties"].get("spec").unwrap_or(&schema), field.path), "{field:?}");
+    /// The number of fields that each kind had in its first release.
+    const FIRST_FIELDS: &str = "tests/first_fields.txt";
+
+    fn spec_schema(kind: Kind) -> Value {
+        let schema = kind.json_schema();
+        schema["properties"].get("spec").unwrap_or(&schema).clone()
+    }
+
+    /// Removes a field from a schema. Returns false if some alternative of its path does not exist.
+    fn remove(schema: &mut Value, path: &str) -> bool {
+        match path.split_once('/') {
+            Some(("*", rest)) => remove(&mut schema["items"], rest),
+            Some((names, rest)) => names.split('|').all(|name| remove(&mut schema["properties"][name], rest)),
+            None => path.split('|').all(|name| schema["properties"].as_object_mut().is_some_and(|all| all.remove(name).is_some())),
         }
     }
 
+    fn count(schema: &Value) -> usize {
+        let fields = schema["properties"].as_object().into_iter().flatten().map(|(_, field)| 1 + count(field));
+        fields.chain(["items", "additionalProperties"].into_iter().filter_map(|inner| schema.get(inner)).map(count)).sum()
+    }
+
     #[test]
-    fn kuma_gets_a_valid_permission_that_allows_no_more() {
+    fn every_later_field_of_a_kind_has_a_row() {
+        let first_fields = |kind: Kind| {
+            let mut schema = spec_schema(kind);
+            ALL.iter().filter(|field| field.kind == kind).for_each(|field| assert!(remove(&mut schema, field.path), "no such path: {field:?}"));
+            format!("{kind}:{}", count(&schema))
+        };
+        let found: Vec<String> = Kind::all().filter(|kind| !kind.descriptor().insight).map(first_fields).collect();
+        let known = std::fs::read_to_string(FIRST_FIELDS).unwrap();
+        let changed: Vec<&str> = found.iter().map(String::as_str).filter(|kind| !known.lines().any(|known| known == *kind)).collect();
+        assert!(changed.is_empty(), "add a new field to ALL, and only a new kind to {FIRST_FIELDS}:\n{}", changed.join("\n"));
+    }
+
+    #[test]
+    fn a_permission_without_its_conditions_is_valid_and_allows_no_more() {
         let (web, kind) = (json!({"type": "Exact", "value": "spiffe://default/web"}), Kind::MeshTrafficPermission);
         let (plain, narrow) = (json!({"spiffeID": web}), json!({"spiffeID": web, "method": "GET"}));
-        let spec = |allow: [&Value; 2]| json!({"rules": [{"default": {"allow": allow, "deny": [narrow]}}]});
-        let sent = for_kuma(kind, &Json::from_value(&spec([&plain, &narrow]))).unwrap();
-        assert_eq!(sent, spec([&plain, &json!({"spiffeID": {"type": "Exact", "value": NOBODY}})]));
+        let spec =
+            |allow: &Value, deny: &Value| json!({"rules": [{"default": {"allow": [plain, allow], "allowWithShadowDeny": [allow], "deny": [deny]}}]});
+        let mut sent = spec(&narrow, &narrow);
+        ALL.iter().filter(|field| field.kind == kind).for_each(|field| field.fall_back(&mut sent));
+        assert_eq!(sent, spec(&json!({"spiffeID": {"type": "Exact", "value": NOBODY}}), &plain));
+        assert!(!ALL.iter().any(|field| field.is_set(&sent)));
         decode::decode(kind, &json!({"type": kind.name(), "name": "p", "spec": sent})).unwrap();
-        assert_eq!(for_kuma(kind, &Json::from_value(&spec([&plain, &plain]))), None);
-        assert_eq!(used(kind, &spec([&plain, &plain])).map(|field| field.name).collect::<Vec<_>>(), ["path or method in deny"]);
+    }
+
+    #[test]
+    fn the_replacement_of_a_policy_selects_at_least_its_proxies() {
+        let target = |target: Value| {
+            let spec = deny_all("default", &Labels::new(), &Json::from_value(&json!({"targetRef": target})));
+            decode::decode(Kind::MeshProxyPatch, &json!({"type": "MeshProxyPatch", "name": "p", "spec": spec})).unwrap();
+            spec["targetRef"].clone()
+        };
+        assert_eq!(target(json!({"kind": "Dataplane", "name": "web", "sectionName": "http"})), json!({"kind": "Dataplane", "name": "web"}));
+        assert_eq!(target(json!({"kind": "MeshHTTPRoute", "name": "r"})), json!({"kind": "Mesh"}));
+        assert_eq!(target(Value::Null), json!({"kind": "Mesh"}));
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use ikada_model::Timestamp;
 use ikada_store::codec::CodecError;
-use ikada_world::{Applied, Author, Command, ProposeError, Rejection};
+use ikada_world::{Applied, Author, Command, ProposeError, Rejection, Unreadable};
 use openraft::{async_runtime::watch::WatchReceiver, error::ClientWriteError, raft::WriteResult};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -39,6 +39,8 @@ pub(crate) enum Written {
     NotLeader(Option<u64>),
     /// Not accepted, and another attempt would not be either.
     Unavailable(String),
+    /// Not accepted, because a member cannot read it.
+    Unreadable(Unreadable),
     /// It may take effect.
     Unknown,
 }
@@ -46,14 +48,19 @@ pub(crate) enum Written {
 impl Written {
     pub(crate) fn to_message(&self) -> proto::Outcome {
         use proto::outcome::Outcome as Said;
+        let mut unreadable = None;
         let (index, said) = match self {
             Written::Done { at, outcome: Ok(applied) } => (*at, Said::Applied(convert::to_applied(applied))),
             Written::Done { at, outcome: Err(rejection) } => (*at, Said::Rejected(convert::to_rejection(rejection))),
             Written::NotLeader(leader) => (0, Said::NotLeader(leader.unwrap_or(0))),
             Written::Unavailable(why) => (0, Said::Unavailable(why.clone())),
+            Written::Unreadable(why) => {
+                unreadable = Some(proto::Unreadable { member: why.member.clone(), capability: why.capability.clone() });
+                (0, Said::Unavailable(why.to_string()))
+            }
             Written::Unknown => (0, Said::Unknown(true)),
         };
-        proto::Outcome { index, outcome: Some(said) }
+        proto::Outcome { index, outcome: Some(said), unreadable }
     }
 
     /// An answer that makes no sense leaves the outcome unknown.
@@ -70,7 +77,10 @@ impl Written {
                 Err(_) => Written::Unknown,
             },
             Some(Said::NotLeader(leader)) => Written::NotLeader(Some(leader).filter(|id| *id != 0)),
-            Some(Said::Unavailable(why)) => Written::Unavailable(why),
+            Some(Said::Unavailable(why)) => match message.unreadable {
+                Some(proto::Unreadable { member, capability }) => Written::Unreadable(Unreadable { member, capability }),
+                None => Written::Unavailable(why),
+            },
             Some(Said::Unknown(_)) | None => Written::Unknown,
         }
     }
@@ -200,7 +210,10 @@ impl RaftStore {
             let asked = *leader.borrow_and_update();
             let attempt = async {
                 match asked {
-                    Some(id) if id == self.identity.node => self.write_here(self.stamped(self.clock.now(), command.clone(), author.clone())?).await,
+                    Some(id) if id == self.identity.node => {
+                        let _write = self.announcements.begin_write().await;
+                        self.write_here(self.stamped(self.clock.now(), command.clone(), author.clone())?).await
+                    }
                     Some(id) => {
                         let bytes = match &forwarded {
                             Some(bytes) => Bytes::clone(bytes),
@@ -220,7 +233,10 @@ impl RaftStore {
             };
             let written = tokio::select! {
                 biased;
-                written = attempt => written?,
+                written = attempt => match written {
+                    Err(ProposeError::Unreadable(why)) => Written::Unreadable(why),
+                    other => other?,
+                },
                 // Whoever was asked leads no more, and may never answer.
                 _ = changed(&mut leader) => Written::Unknown,
                 () = tokio::time::sleep_until(deadline) => Written::Unknown,
@@ -235,7 +251,8 @@ impl RaftStore {
                 Written::Unavailable(why) if !unknown => {
                     return Err(ProposeError::Unavailable(why));
                 }
-                Written::Unavailable(_) | Written::Unknown => unknown = true,
+                Written::Unreadable(why) if !unknown => return Err(ProposeError::Unreadable(why)),
+                Written::Unavailable(_) | Written::Unreadable(_) | Written::Unknown => unknown = true,
                 Written::NotLeader(hint) => {
                     if let (Some(asked), None) = (asked, hint) {
                         tracing::debug!("node {asked} does not accept writes");
@@ -284,6 +301,18 @@ impl RaftStore {
         (taking <= voters / 2).then_some(alarm)
     }
 
+    async fn forwarded_proposal(&self, time: Timestamp, bytes: &[u8]) -> Result<Proposal, Written> {
+        let unreadable = |e: &dyn std::fmt::Display| Written::Unavailable(format!("the leader cannot read the command: {e}"));
+        let sent = record::decode_command(bytes).map_err(|e| unreadable(&e))?;
+        let stamped = self.stamped(time, sent.command, sent.stamp.and_then(|stamp| stamp.author));
+        let proposal = stamped.and_then(|command| Ok(record::proposal(encoded(&command)?, command))).map_err(|e| match e {
+            ProposeError::Unreadable(why) => Written::Unreadable(why),
+            other => unreadable(&other),
+        })?;
+        let promise = self.room_for(proposal.bytes.len()).await.map_err(Written::Unavailable)?;
+        Ok(Proposal { promise: Some(Arc::new(promise)), ..proposal })
+    }
+
     /// Writes commands of a peer to this node's Raft, with this node's time. One outcome each.
     pub(crate) async fn write_forwarded(&self, commands: Vec<Bytes>) -> Vec<Written> {
         if !self.leads() {
@@ -292,27 +321,16 @@ impl RaftStore {
         if let Some(why) = self.in_vain() {
             return vec![Written::Unavailable(why); commands.len()];
         }
-        let time = self.clock.now();
+        let (_write, time) = (self.announcements.begin_write().await, self.clock.now());
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut proposals = Vec::with_capacity(commands.len());
         for bytes in commands {
-            let proposal = record::decode_command(&bytes).map_err(|e| e.to_string()).and_then(|sent| {
-                let command = self.stamped(time, sent.command, sent.stamp.and_then(|stamp| stamp.author)).map_err(|e| e.to_string())?;
-                Ok(record::proposal(encoded(&command).map_err(|e| e.to_string())?, command))
-            });
-            let proposal = match proposal {
-                Ok(proposal) => match self.room_for(proposal.bytes.len()).await {
-                    Ok(promise) => Ok(Proposal { promise: Some(Arc::new(promise)), ..proposal }),
-                    Err(why) => Err(why),
-                },
-                Err(e) => Err(format!("the leader cannot read the command: {e}")),
-            };
-            match proposal {
+            match self.forwarded_proposal(time, &bytes).await {
                 Ok(proposal) => {
                     proposals.push(proposal);
                     outcomes.push(Written::Unknown);
                 }
-                Err(why) => outcomes.push(Written::Unavailable(why)),
+                Err(rejected) => outcomes.push(rejected),
             }
         }
         let Ok(results) = self.raft.client_write_many(proposals).await else {

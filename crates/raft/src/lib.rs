@@ -8,12 +8,13 @@
 //! 4. `cache`: writes the changed records to the state cache, later and off this path. Snapshots are written by `machine`.
 //!
 //! A follower forwards writes (`forward`) and asks the leader for the index of a linearizable read (`reads`). Nodes talk over `peer` and [`net`],
-//! and openraft uses them through `network`. `membership` tracks the members, `archive` has backups and recovery from a lost quorum, and
-//! `settings` derives the timeouts.
+//! and openraft uses them through `network`. `membership` tracks the members and `capabilities` what they can read. `archive` has backups and
+//! recovery from a lost quorum, and `settings` derives the timeouts.
 
 mod archive;
 mod batch;
 mod cache;
+mod capabilities;
 pub mod connection;
 mod digests;
 mod encryption;
@@ -41,6 +42,7 @@ mod types;
 
 pub use archive::{Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, recover, remains, restore};
 pub use archive::{decrypt_backup, encrypt_backup};
+pub use capabilities::Joining;
 pub use encryption::Encryption;
 pub use ikada_store::{ClusterId, Keyring, Keys, KeysError};
 pub use ikada_world::versions::Retention;

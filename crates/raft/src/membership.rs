@@ -199,6 +199,14 @@ pub enum MembershipError {
     /// A member that is not acceptable: its id, address or name.
     #[error("{0}")]
     Invalid(String),
+    /// A node that joined would exit, or ignore part of a resource.
+    #[error("this program does not know {capability}, which the cluster has in {place}: install the version that the other nodes run")]
+    Incapable {
+        /// What the node lacks.
+        capability: String,
+        /// What needs it.
+        place: String,
+    },
     /// It may or may not have been made; look at the members.
     #[error("no answer within the deadline; the change may still take effect")]
     Unknown,

@@ -9,7 +9,7 @@ use ikada_store::{
     ClusterId, Keyring, Keys, StoreError,
     disk::{Disk, RealDisk},
 };
-use ikada_world::versions::Retention;
+use ikada_world::{Capabilities, versions::Retention};
 use std::{fmt, path::PathBuf, sync::Arc};
 
 /// What a new data directory becomes. One that exists is what it is.
@@ -52,6 +52,8 @@ pub struct Options {
     pub encryption: Option<Keys>,
     /// The limits of the version history. Those of the leader apply to the whole cluster.
     pub history: Retention,
+    /// What this node announces that it reads. Only a test that stands in for another build changes it.
+    pub capabilities: Capabilities,
     /// Everything runs on the runtime's threads, and the state cache is left out: for simulations on a scripted disk.
     pub simulated: bool,
 }
@@ -69,6 +71,7 @@ impl Options {
             net: Arc::new(NoNet),
             encryption: None,
             history: Retention::default(),
+            capabilities: Capabilities::default(),
             simulated: false,
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::{
     cache::{BLOAT_BYTES, CacheWriter, Pending},
+    capabilities::Announcements,
     encryption::Sealed,
     forward::{Forwarder, changed},
     log::RaftLog,
@@ -20,9 +21,9 @@ use crate::{
 };
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use ikada_model::{Kind, Timestamp};
+use ikada_model::Timestamp;
 use ikada_store::{ClusterId, DataDir, Identity, SnapshotStore};
-use ikada_world::{Applied, Author, ChangeSet, Command, Contact, ProposeError, Replicator, World, format_of, versions::Retention};
+use ikada_world::{Applied, Author, ChangeSet, Command, Contact, MemberCapabilities, ProposeError, Replicator, World, versions::Retention};
 use openraft::{Instant, Raft, RaftMetrics, ServerState, alias::InstantOf, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -44,6 +45,7 @@ const SYNC_DEADLINE: Duration = Duration::from_secs(10);
 pub struct RaftStore {
     pub(crate) raft: RaftNode,
     pub(crate) members: Members,
+    pub(crate) announcements: Announcements,
     pub(crate) timings: Arc<Recorder>,
     pub(crate) log: Mutex<Option<RaftLog>>,
     pub(crate) published: Arc<Published>,
@@ -167,6 +169,7 @@ impl RaftStore {
         tokio::spawn(timings::measure(timings.clone(), raft.clone(), peers.clone(), closing.subscribe()));
         let store = Arc::new(RaftStore {
             members: Members::start(&raft, &closing),
+            announcements: Announcements::new(options.capabilities),
             timings,
             raft: raft.clone(),
             log: Mutex::new(Some(log)),
@@ -506,8 +509,8 @@ impl Replicator for RaftStore {
         self.observed_write(command, Some(Arc::new(author))).await
     }
 
-    fn accepts(&self, kind: Kind) -> bool {
-        format_of(kind) <= self.format()
+    fn member_capabilities(&self) -> MemberCapabilities {
+        self.capabilities_in(&self.world())
     }
 
     fn world(&self) -> Arc<World> {

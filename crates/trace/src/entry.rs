@@ -42,6 +42,7 @@ fn failure(error: &ProposeError) -> &'static str {
         ProposeError::Unavailable(_) => "the store does not accept writes",
         ProposeError::Unknown => "the store did not answer before the deadline",
         ProposeError::TooLarge { .. } => "the write is too large",
+        ProposeError::Unreadable(_) => "a member cannot read the write",
     }
 }
 

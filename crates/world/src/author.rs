@@ -1,10 +1,9 @@
 //! Who asked for a command. From data format 3 on it is part of the log entry, so every node knows it.
 
 use crate::versions::Retention;
-use ikada_model::Kind;
 use std::sync::Arc;
 
-/// How a write reached this control plane.
+/// How a write reached this control plane. A new variant needs a new data format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Via {
     /// A user called the REST API.
@@ -52,27 +51,3 @@ pub struct Stamp {
 
 /// The first data format with authors and a version history.
 pub const HISTORY_FORMAT: u16 = 3;
-
-/// The kinds that programs of formats 1 and 2 know. This list never changes.
-const KINDS_OF_FORMAT_2: &str = "\
-    Mesh Dataplane DataplaneInsight MeshInsight ServiceInsight Zone ZoneInsight ZoneIngress ZoneIngressInsight ZoneEgress ZoneEgressInsight \
-    Secret GlobalSecret ExternalService MeshGateway HostnameGenerator MeshService MeshExternalService MeshMultiZoneService MeshIdentity \
-    MeshTrust MeshOpenTelemetryBackend MeshZoneAddress Workload MeshHTTPRoute MeshTCPRoute MeshTLS MeshLoadBalancingStrategy \
-    MeshPassthrough MeshAccessLog MeshTrace MeshFaultInjection MeshRateLimit MeshTimeout MeshTrafficPermission MeshHealthCheck \
-    MeshCircuitBreaker MeshRetry MeshMetric MeshProxyPatch CircuitBreaker FaultInjection HealthCheck ProxyTemplate RateLimit Retry Timeout \
-    TrafficLog TrafficPermission TrafficRoute TrafficTrace VirtualOutbound MeshGatewayRoute Config";
-
-/// The first data format that knows a kind. A node of an older format exits when it meets the kind in its log.
-pub fn format_of(kind: Kind) -> u16 {
-    if KINDS_OF_FORMAT_2.split(' ').any(|name| name == kind.name()) { 1 } else { HISTORY_FORMAT }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_kind_of_format_2_still_exists() {
-        assert_eq!(Kind::all().filter(|kind| format_of(*kind) == 1).count(), KINDS_OF_FORMAT_2.split(' ').count());
-    }
-}

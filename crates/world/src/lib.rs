@@ -8,6 +8,7 @@
 
 mod apply;
 mod author;
+mod capabilities;
 mod change;
 mod command;
 mod digest;
@@ -20,7 +21,8 @@ mod stripes;
 pub mod versions;
 mod world;
 
-pub use author::{Author, HISTORY_FORMAT, Stamp, Via, format_of};
+pub use author::{Author, HISTORY_FORMAT, Stamp, Via};
+pub use capabilities::{Capabilities, Capability, MemberCapabilities, Operation, Unreadable};
 pub use change::{Change, ChangeSet};
 pub use command::{Applied, Command, CommandId, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection};
 pub use history::{Happened, History, HistoryLimits};

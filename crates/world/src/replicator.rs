@@ -2,6 +2,7 @@
 
 use crate::{
     author::Author,
+    capabilities::{Capability, MemberCapabilities, Unreadable},
     change::ChangeSet,
     command::{Applied, Command, Rejection},
     world::World,
@@ -31,6 +32,9 @@ pub enum ProposeError {
         /// Limit in bytes.
         limit: usize,
     },
+    /// A member of the cluster cannot read it. It was not accepted, and will not be until that member is upgraded or removed.
+    #[error(transparent)]
+    Unreadable(Unreadable),
 }
 
 /// How well a node is in touch with the leader of its cluster.
@@ -79,9 +83,13 @@ pub trait Replicator: Send + Sync + 'static {
     async fn propose_as(&self, command: Command, _author: Author) -> Result<Applied, ProposeError> {
         self.propose(command).await
     }
-    /// Whether a command may name this kind. A new kind is rejected until every member of the cluster can read it.
-    fn accepts(&self, _kind: Kind) -> bool {
-        true
+    /// What the members of the cluster can read. A proposal that needs more fails with [`ProposeError::Unreadable`]. Never blocks.
+    fn member_capabilities(&self) -> MemberCapabilities {
+        MemberCapabilities::default()
+    }
+    /// Whether every member of the cluster can read this kind.
+    fn accepts(&self, kind: Kind) -> bool {
+        self.member_capabilities().lacking(Capability::Kind(kind)).is_none()
     }
     /// The latest applied world of this node. Never blocks.
     fn world(&self) -> Arc<World>;

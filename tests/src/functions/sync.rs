@@ -19,8 +19,16 @@ fn apply(world: &mut World, ops: Vec<Op>) -> Result<()> {
 /// One stream, from its beginning until it is idle.
 fn stream(protocol: Protocol, direction: Direction, zone: &str, from: &mut World, to: &mut World) -> Result<()> {
     let (own, name) = (Introduction { version: json!({"version": "2.14.3"}), ..Introduction::default() }, || zone.to_owned());
-    let end =
-        End { direction, zone: name(), cluster: name(), lineage: Vec::new(), session: name(), introduction: own.clone(), max_message: 10 << 20 };
+    let end = End {
+        direction,
+        zone: name(),
+        cluster: name(),
+        lineage: Vec::new(),
+        session: name(),
+        introduction: own.clone(),
+        max_message: 10 << 20,
+        capabilities: Default::default(),
+    };
     // A store that finds the id of another cluster in its data takes itself for restored.
     let global = End { cluster: "the global".to_owned(), ..end.clone() };
     let (sending, receiving) = if direction == Direction::ToZone { (global, end) } else { (end, global) };

@@ -4,7 +4,7 @@ use crate::join::join;
 async fn ask(lab: &Lab, name: &str, token: &NewToken) -> Result<u64, StartError> {
     let clock: Arc<dyn Clock> = lab.clock.clone();
     let how = Join { addresses: token.addresses.clone(), token: token.token.clone(), learner: false };
-    join(&Tcp, &clock, &lab.peer_dir(name), &how, "127.0.0.1:9", name).await.map(|w| w.node)
+    join(&Tcp, &clock, &lab.peer_dir(name), &how, "127.0.0.1:9", name, &Default::default()).await.map(|w| w.node)
 }
 
 fn refused(result: Result<u64, StartError>, why: &str) {
@@ -111,6 +111,7 @@ async fn a_program_that_is_too_old_is_refused() {
         name: "b".to_owned(),
         learner: false,
         format: 0,
+        capabilities: Vec::new(),
     };
     let clock: Arc<dyn Clock> = lab.clock.clone();
     let call = |request: crate::proto::JoinRequest| {

@@ -51,13 +51,14 @@ impl BatchReceiver {
     }
 
     fn hello(&self, world: &World) -> Hello {
-        let End { direction, introduction, .. } = &self.intake.end;
+        let End { capabilities, introduction, .. } = &self.intake.end;
         Hello {
-            kinds: direction.kinds().map(|kind| kind.name().to_owned()).collect(),
+            kinds: self.intake.end.kinds().map(|kind| kind.name().to_owned()).collect(),
             position: position::read(world, &Peer::key(self.intake.sender())),
             instance: introduction.instance.clone(),
             version: introduction.version["version"].as_str().unwrap_or_default().to_owned(),
             config: introduction.config.clone(),
+            capabilities: capabilities.names(),
         }
     }
 
@@ -111,6 +112,7 @@ impl BatchReceiver {
                 continue;
             };
             let sent = parse_json(r.spec.as_bytes()).and_then(|spec| Ok(Sent { spec, status: parse_json(r.status.as_bytes())?, labels: r.labels }));
+            let sent = sent.map(|sent| self.intake.end.readable(key.kind, sent));
             self.intake.put(key, sent)?;
         }
         if batch.more {

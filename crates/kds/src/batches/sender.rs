@@ -7,13 +7,14 @@ use crate::{
     item::{Item, hash_of, key_size},
     machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
     position,
+    projection::Projection,
     proto::ikada::{Ack, Batch, FromReceiver, FromSender, Held, Hello, Inventory, Offer, Resource, from_receiver, from_sender},
     rules::{self, Direction},
 };
 use bytes::Bytes;
 use ikada_model::{Json, Key, Kind};
 use ikada_trace::SpanContext;
-use ikada_world::World;
+use ikada_world::{Capabilities, Capability, HISTORY_FORMAT, World};
 use ikada_zone_state::holds::Authority;
 use prost::Message;
 use serde_json::json;
@@ -41,6 +42,8 @@ pub(crate) struct BatchSender {
     state: State,
     kinds: BTreeSet<Kind>,
     peer: Option<Introduction>,
+    announcement: Option<Capabilities>,
+    projection: Projection,
     /// What the receiver has once it has answered.
     sent: Snapshot,
     latest: Snapshot,
@@ -84,10 +87,12 @@ pub(crate) fn with_traces(piece: Bytes, traces: &[SpanContext], limit: usize) ->
 impl BatchSender {
     pub fn new(end: End) -> Self {
         BatchSender {
+            projection: Projection::new(&end, Capabilities::default()),
             end,
             state: State::AwaitsHello,
             kinds: BTreeSet::new(),
             peer: None,
+            announcement: None,
             sent: Snapshot::default(),
             latest: Snapshot::default(),
             recent: BTreeSet::new(),
@@ -110,6 +115,14 @@ impl BatchSender {
 
     fn on_hello(&mut self, hello: Hello, world: &World) {
         self.kinds = hello.kinds.iter().filter_map(|name| self.end.direction.kind(name)).collect();
+        self.announcement = Capabilities::announced(&hello.capabilities);
+        // A global reports no settings. It enforces nothing, so it may be taken for the newer of the releases that announce nothing.
+        let capabilities = self.announcement.clone().unwrap_or_else(|| match self.end.direction {
+            Direction::ToZone => Capabilities::of_silent_zone(&hello.config),
+            Direction::ToGlobal => Capabilities::of_format(HISTORY_FORMAT),
+        });
+        let unasked = self.end.direction.kinds().filter(|kind| !self.kinds.contains(kind));
+        self.projection = Projection::new(&self.end, capabilities.without(unasked.map(Capability::Kind)));
         self.peer = Some(Introduction { instance: hello.instance, version: json!({"version": hello.version}), config: hello.config });
         let offer = Offer {
             kinds: self.kinds.iter().map(|kind| kind.name().to_owned()).collect(),
@@ -213,6 +226,7 @@ impl Sender for BatchSender {
     }
 
     fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes> {
+        let snapshot = &self.projection.apply(snapshot);
         self.latest = snapshot.clone();
         match &mut self.state {
             State::Offers(offer, applied) => {
@@ -240,13 +254,24 @@ impl Sender for BatchSender {
         self.peer.as_ref()
     }
 
+    fn announcement(&self) -> Option<&Capabilities> {
+        self.announcement.as_ref()
+    }
+
     fn progress(&self) -> Progress {
         let (behind, what) = match &self.state {
             State::AwaitsAck(_, count, what) => (count + self.latest.changes_since(&self.sent, |entry| self.gets(entry)).len(), Some(what.clone())),
             State::Idle => (0, None),
             _ => (0, Some("the comparison of both sides".to_owned())),
         };
-        Progress { behind, steps: self.steps, waiting: what.map(|what| (self.batches, what)), report: self.report.clone(), is_withheld: false }
+        Progress {
+            behind,
+            steps: self.steps,
+            waiting: what.map(|what| (self.batches, what)),
+            report: self.report.clone(),
+            is_withheld: false,
+            adapted: self.projection.notes(),
+        }
     }
 
     fn events(&mut self) -> Vec<Event> {

@@ -74,7 +74,7 @@ pub fn encode_resource(item: &Item) -> Result<Bytes, String> {
             let value = wire::encode(message, &item.spec.parsed()).map_err(|e| format!("{key} cannot be sent: {e}"))?;
             Any { type_url: format!("{TYPE_PREFIX}{}", message.name), value: value.into() }
         }
-        None => json(ikada_model::own_fields::for_kuma(key.kind, &item.spec).map_or_else(|| item.spec.text().to_owned(), |spec| spec.to_string())),
+        None => json(item.spec.text().to_owned()),
     };
     // A kind with a status has one on the wire as it has on REST, also an empty one.
     let shown = rest::to_value(&Resource::new(key.clone(), Json::default()), &item.status.as_ref().map(Json::parsed).unwrap_or_default());

@@ -6,3 +6,6 @@ mod sender;
 
 pub(crate) use receiver::DeltaReceiver;
 pub(crate) use sender::DeltaSender;
+
+/// The key of the announcement in a subscriber's node metadata. Kuma ignores it.
+const CAPABILITIES: &str = "ikadaCapabilities";

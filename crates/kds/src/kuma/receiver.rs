@@ -2,7 +2,7 @@
 //!
 //! A zone that has synced before stores nothing until the global has sent its id and its meshes: it may be another global, or have lost a mesh.
 
-use super::codec;
+use super::{CAPABILITIES, codec};
 use crate::{
     export::FEATURES,
     hold::{self, Source},
@@ -40,7 +40,7 @@ pub(crate) struct DeltaReceiver {
 
 impl DeltaReceiver {
     pub fn new(end: End) -> Self {
-        let (unasked, unanswered) = (end.direction.kinds().collect(), end.direction.kinds().collect());
+        let (unasked, unanswered) = (end.kinds().collect(), end.kinds().collect());
         DeltaReceiver {
             intake: Intake::new(end),
             unasked,
@@ -54,8 +54,9 @@ impl DeltaReceiver {
     }
 
     fn subscription(&self, kind: Kind) -> Value {
-        let End { zone, introduction: own, .. } = &self.intake.end;
-        let metadata = json!({"version": {"kumaCp": own.version}, "config": own.config, "control-plane-id": own.instance, "features": FEATURES});
+        let End { zone, introduction: own, capabilities, .. } = &self.intake.end;
+        let mut metadata = json!({"version": {"kumaCp": own.version}, "config": own.config, "control-plane-id": own.instance, "features": FEATURES});
+        metadata[CAPABILITIES] = capabilities.names().into();
         json!({"node": {"id": zone, "metadata": metadata}, "typeUrl": kind.name(), "resourceNamesSubscribe": ["*"]})
     }
 
@@ -77,7 +78,7 @@ impl DeltaReceiver {
         }
         self.is_identified |= !is_global || self.deployment.is_some() || Peer::read(world, None).is_some_and(|known| known.deployment.is_empty());
         let awaits_meshes = self.is_patient && self.unanswered.contains(&Kind::Mesh) && position::read(world, &Peer::key(None)).is_some();
-        let has_answered = self.unanswered.len() < self.intake.end.direction.kinds().count();
+        let has_answered = self.unanswered.len() < self.intake.end.kinds().count();
         if self.is_identified && has_answered && !awaits_meshes {
             self.intake.hold.introduce(Source { deployment: self.deployment.clone().unwrap_or_default(), ..Source::default() });
         }
@@ -115,6 +116,7 @@ impl Receiver for DeltaReceiver {
                     self.deployment = Some(shortened(sent.spec["config"].as_str().unwrap_or_default()));
                 }
             }
+            let sent = sent.map(|sent| self.intake.end.readable(kind, sent));
             self.intake.put(key, sent)?;
         }
         self.owed = Some((kind, response.nonce));

@@ -1,16 +1,17 @@
 //! Answers subscriptions: first with all of a kind, then with what changes, one response of a kind at a time.
 
-use super::codec;
+use super::{CAPABILITIES, codec};
 use crate::{
     catalog::Snapshot,
     export::{Entry, FEATURES, HASH_SUFFIX},
     machine::{EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents, shortened},
+    projection::Projection,
     proto::kuma::{ControlPlane, Response},
     rules::{Direction, has_flags},
 };
 use bytes::Bytes;
 use ikada_model::{Key, Kind, kind::kds};
-use ikada_world::World;
+use ikada_world::{Capabilities, World};
 use prost::Message;
 use serde_json::Value;
 use std::{
@@ -36,6 +37,8 @@ struct Subscription {
 pub(crate) struct DeltaSender {
     end: End,
     peer: Option<Introduction>,
+    announcement: Option<Capabilities>,
+    projection: Projection,
     features: Vec<&'static str>,
     subscriptions: BTreeMap<Kind, Subscription>,
     seen: Snapshot,
@@ -55,8 +58,10 @@ impl DeltaSender {
     pub fn new(end: End) -> Self {
         let (subscriptions, refused, rejected) = Default::default();
         DeltaSender {
+            projection: Projection::new(&end, Capabilities::default()),
             end,
             peer: None,
+            announcement: None,
             features: Vec::new(),
             subscriptions,
             seen: Snapshot::default(),
@@ -88,6 +93,8 @@ impl DeltaSender {
         if self.end.direction == Direction::ToZone && !self.features.contains(&HASH_SUFFIX) {
             return Err("the zone lacks the feature hash-suffix: it needs Kuma 2.6 or later".into());
         }
+        self.announcement = Capabilities::from_json(&metadata[CAPABILITIES]);
+        self.projection = Projection::new(&self.end, self.announcement.clone().unwrap_or_else(|| Capabilities::of_silent_zone(&text("config"))));
         self.peer = Some(Introduction { instance: text("control-plane-id"), version: metadata["version"]["kumaCp"].clone(), config: text("config") });
         Ok(())
     }
@@ -193,12 +200,13 @@ impl Sender for DeltaSender {
     }
 
     fn poll(&mut self, snapshot: &Snapshot) -> Option<Bytes> {
+        let snapshot = self.projection.apply(snapshot);
         for (key, _) in snapshot.changes_since(&self.seen, |entry| self.gets(entry)) {
             if let Some(subscription) = self.subscriptions.get_mut(&key.kind) {
                 subscription.changed.insert(key);
             }
         }
-        self.seen = snapshot.clone();
+        self.seen = snapshot;
         if self.is_withheld() {
             self.subscriptions.values_mut().filter(|s| !s.is_begun).for_each(|s| s.changed.clear());
         }
@@ -233,6 +241,10 @@ impl Sender for DeltaSender {
         self.peer.as_ref()
     }
 
+    fn announcement(&self) -> Option<&Capabilities> {
+        self.announcement.as_ref()
+    }
+
     fn progress(&self) -> Progress {
         if self.is_withheld() {
             return Progress {
@@ -248,6 +260,7 @@ impl Sender for DeltaSender {
         Progress {
             steps: 0,
             is_withheld: false,
+            adapted: self.projection.notes(),
             behind: stuck + all().map(|s| s.changed.len() + s.awaited.as_ref().map_or(0, |(_, keys)| keys.len())).sum::<usize>(),
             waiting: oldest.map(|(kind, (nonce, keys))| (*nonce, contents(keys.first(), keys.len(), kind.name()))),
             report: self.report(),

@@ -117,7 +117,8 @@ impl Node {
         let Options { cluster, introduction, max_message, .. } = self.options.clone();
         let own = (self.direction == Direction::ToGlobal).then(|| Histories::read(&self.options.store.world())).flatten();
         let lineage = own.map(|histories| histories.lineage).unwrap_or_default();
-        End { direction, zone: zone.to_owned(), cluster, lineage, session: uuid::Uuid::new_v4().to_string(), introduction, max_message }
+        let (session, capabilities) = (uuid::Uuid::new_v4().to_string(), self.options.store.member_capabilities().common());
+        End { direction, zone: zone.to_owned(), cluster, lineage, session, introduction, max_message, capabilities }
     }
 
     pub fn observe(&self, zone: &str, event: Event) {
@@ -182,10 +183,10 @@ impl Node {
         Ok((self.options.max_stored)().saturating_sub(self.snapshots.borrow().zone_bytes()))
     }
 
-    /// What is not sent on the link of this zone: the number of resources, and examples with their reasons.
-    pub fn not_sent(&self, zone: &str) -> (usize, Vec<String>) {
+    /// What is not sent on the link of this zone: the number of resources, and examples with their reasons. `adapted` is the stream's own part.
+    pub fn not_sent(&self, zone: &str, adapted: (usize, Vec<String>)) -> (usize, Vec<String>) {
         let snapshot = self.snapshots.borrow().clone();
-        (snapshot.not_sent(zone).count(), snapshot.not_sent(zone).take(EXAMPLES).collect())
+        (adapted.0 + snapshot.not_sent(zone).count(), adapted.1.into_iter().chain(snapshot.not_sent(zone)).take(EXAMPLES).collect())
     }
 
     /// Keeps the catalog up to date, until the store ends.

@@ -109,6 +109,9 @@ pub(super) async fn receive(
             }
             _ = ticks.tick() => {}
         }
+        if !end.direction.missing(&node.options.store.member_capabilities().common()).eq(end.direction.missing(&end.capabilities)) {
+            return Err("the members of the receiving cluster now read other kinds or fields; the zone reconnects to sync them".into());
+        }
         let report = receiver.lock().report();
         if complete.is_none() && told.as_ref() != Some(&report) {
             tell(node, &end, &report, told.as_ref()).await?;

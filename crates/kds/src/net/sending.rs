@@ -13,6 +13,7 @@ use crate::{
     protocol::Protocol,
 };
 use ikada_model::Timestamp;
+use ikada_world::Capabilities;
 use parking_lot::Mutex;
 use serde_json::json;
 use std::{
@@ -77,7 +78,7 @@ impl<'a> Sending<'a> {
         &self.end.session
     }
 
-    fn subscribe(&self, insight: &mut Insight, peer: &Introduction) -> Result<(), String> {
+    fn subscribe(&self, insight: &mut Insight, peer: &Introduction, announced: &[String]) -> Result<(), String> {
         let End { direction, introduction, zone, .. } = &self.end;
         if !self.caller.address.is_empty() {
             insight.admit(&self.caller.cluster, &self.caller.address, now())?;
@@ -95,6 +96,7 @@ impl<'a> Sending<'a> {
         }
         insight.subscribe(subscription, self.node.options.subscription_limit);
         insight.note("protocol", self.protocol.name());
+        insight.note("capabilities", announced);
         insight.note("cluster", self.caller.cluster.as_str());
         insight.note_error("", now());
         Ok(())
@@ -136,7 +138,8 @@ impl<'a> Sending<'a> {
         let mut snapshots = node.snapshots().await?;
         let (sender, world) = (Arc::new(Mutex::new(self.protocol.sender(self.end.clone()))), options.store.world());
         let peer = blocking(&sender, move |s| s.receive(first.clone(), &world).map(|()| s.peer().cloned().unwrap_or_default())).await??;
-        node.edit_insight(zone, false, |insight| self.subscribe(insight, &peer)).await?.map_err(LinkError)?;
+        let announced = sender.lock().announcement().map(Capabilities::names).unwrap_or_default();
+        node.edit_insight(zone, false, |insight| self.subscribe(insight, &peer, &announced)).await?.map_err(LinkError)?;
         let exchange = async {
             let (mut incoming, mut pause) = (None::<bytes::Bytes>, RETRY[0]);
             let mut retry_at = tokio::time::Instant::now() + pause;
@@ -202,7 +205,7 @@ impl<'a> Sending<'a> {
             let trouble = Trouble {
                 behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)),
                 report: progress.report,
-                not_sent: node.not_sent(zone),
+                not_sent: node.not_sent(zone, progress.adapted),
                 is_withheld: progress.is_withheld,
             };
             if written.as_ref().is_some_and(|(at, c, t)| *t == trouble && (*c == counts || at.elapsed() < node.options.flush_interval)) {

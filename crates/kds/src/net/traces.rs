@@ -151,7 +151,16 @@ mod tests {
 
     fn end() -> End {
         let (zone, cluster, session) = ("east".to_owned(), String::new(), String::new());
-        End { direction: Direction::ToZone, zone, cluster, lineage: Vec::new(), session, introduction: Introduction::default(), max_message: 1 << 20 }
+        End {
+            direction: Direction::ToZone,
+            zone,
+            cluster,
+            lineage: Vec::new(),
+            session,
+            introduction: Introduction::default(),
+            max_message: 1 << 20,
+            capabilities: Default::default(),
+        }
     }
 
     fn batch() -> Bytes {

@@ -74,9 +74,10 @@ fn shown(kind: Kind, bytes: Bytes) -> Value {
     json!({"name": named.name, "anyTypeUrl": any.type_url, "meta": meta, "spec": spec.map(part), "status": status.map(part)})
 }
 
-/// Without what is of the process.
+/// Without what is of the process, and without the announcement, which Kuma ignores.
 fn comparable(mut request: Value) -> String {
     if let Some(metadata) = request.pointer_mut("/node/metadata") {
+        metadata.as_object_mut().unwrap().remove("ikadaCapabilities");
         metadata["config"] = metadata["config"].is_string().into();
         metadata["control-plane-id"] = metadata["control-plane-id"].is_string().into();
     }

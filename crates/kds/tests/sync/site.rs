@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use ikada_kds::{Catalog, Direction, End, Introduction, LinkError, Protocol, Receiver, Sender, Snapshot, Step};
 use ikada_model::{Key, Kind, Timestamp, rest};
-use ikada_world::{Command, EntryMeta, Expect, NewTerm, Op, Put, RESTORE_GAP, World};
+use ikada_world::{Capabilities, Command, EntryMeta, Expect, NewTerm, Op, Put, RESTORE_GAP, World};
 use ikada_zone_state::{
     history::{self, Histories},
     zones,
@@ -29,6 +29,7 @@ pub struct Site {
     pub cluster: String,
     pub world: World,
     pub max_message: usize,
+    pub capabilities: Capabilities,
     catalog: Catalog,
 }
 
@@ -45,7 +46,14 @@ impl Site {
 
     fn empty(name: &str) -> Site {
         let catalog = Catalog::new(direction_from(name), name, Vec::new());
-        Site { name: name.to_owned(), cluster: format!("cluster-{}", next()), world: World::empty(), max_message: 10 << 20, catalog }
+        Site {
+            name: name.to_owned(),
+            cluster: format!("cluster-{}", next()),
+            world: World::empty(),
+            max_message: 10 << 20,
+            capabilities: Capabilities::default(),
+            catalog,
+        }
     }
 
     /// A global with its id and a mesh.
@@ -123,7 +131,16 @@ impl Site {
         let version = json!({"version": "2.14.3", "gitTag": "unknown", "gitCommit": "unknown", "buildDate": "unknown"});
         let introduction = Introduction { instance: self.name.clone(), version, config: String::new() };
         let (cluster, session) = (self.cluster.clone(), next().to_string());
-        End { direction, zone: zone.to_owned(), cluster, lineage: Vec::new(), session, introduction, max_message: self.max_message }
+        End {
+            direction,
+            zone: zone.to_owned(),
+            cluster,
+            lineage: Vec::new(),
+            session,
+            introduction,
+            max_message: self.max_message,
+            capabilities: self.capabilities.clone(),
+        }
     }
 
     /// Does what a receiver wants. Gives what it sends.

@@ -9,6 +9,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_store::Identity;
+use ikada_world::Capabilities;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -343,9 +344,16 @@ impl Peers {
         // The first call may have to connect.
         self.client(node, Lane::Forward).await?;
         let start = Instant::now();
-        let request = proto::PingRequest { target: self.target(node) };
+        let request = proto::PingRequest { target: self.target(node), wants_capabilities: false };
         self.call(node, Lane::Forward, limit, |mut client| async move { client.ping(request).await }).await?;
         Ok(start.elapsed())
+    }
+
+    /// What a node reads, or `None` if it announces nothing.
+    pub(crate) async fn capabilities(self: &Arc<Self>, node: u64, limit: Duration) -> Result<Option<Capabilities>, PeerError> {
+        let request = proto::PingRequest { target: self.target(node), wants_capabilities: true };
+        let answer = self.call(node, Lane::Forward, limit, |mut client| async move { client.ping(request).await }).await?;
+        Ok(Capabilities::announced(answer.capabilities))
     }
 }
 

@@ -244,8 +244,9 @@ impl peer_server::Peer for Service {
     }
 
     async fn ping(&self, request: Request<proto::PingRequest>) -> Result<Response<proto::PingResponse>, Status> {
-        self.open(&request, request.get_ref().target.as_ref())?;
-        Ok(Response::new(proto::PingResponse {}))
+        let (store, _) = self.open(&request, request.get_ref().target.as_ref())?;
+        let capabilities = if request.get_ref().wants_capabilities { store.capabilities().names() } else { Vec::new() };
+        Ok(Response::new(proto::PingResponse { capabilities }))
     }
 }
 

@@ -4,7 +4,7 @@ use crate::mesh::{Cluster, LONG};
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{Keys, Member, Options, Profile, RaftStore, Retention, Settings, restore};
 use ikada_store::{FORMAT_VERSION, disk::ScriptedDisk};
-use ikada_world::{Author, Command, Op, ProposeError, Put, Replicator, format_of, versions::Uncovered};
+use ikada_world::{Author, Command, Op, ProposeError, Put, Replicator, versions::Uncovered};
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
 fn key(n: u64) -> Key {
@@ -104,10 +104,11 @@ async fn a_cluster_of_format_2_writes_nothing_that_an_old_member_cannot_read() {
         write(&follower, n).await;
         write(&*cluster.leader().await, n).await;
     }
-    for kind in Kind::all().filter(|kind| format_of(*kind) > 2) {
+    follower.linearizable().await.unwrap();
+    for kind in Kind::all().filter(|kind| kind.is_access_control()) {
         let ops = vec![Op::Put(Put::new(Key::new(kind, "default", "new"), Labels::new(), Json::default()))];
         let rejected = follower.propose(Command { id: follower.new_id(), ops }).await;
-        assert!(matches!(&rejected, Err(ProposeError::Unavailable(why)) if why.contains("upgrade every member")), "{rejected:?}");
+        assert!(matches!(&rejected, Err(ProposeError::Unreadable(why)) if why.member.starts_with(&format!("node {} ", ids[2]))), "{rejected:?}");
         assert!(!follower.accepts(kind));
     }
     for id in &ids {
@@ -121,7 +122,7 @@ async fn a_cluster_of_format_2_writes_nothing_that_an_old_member_cannot_read() {
     let before = leader.linearizable().await.unwrap().revision();
     write(&leader, 99).await;
     assert_eq!(leader.world().versions_at(before).unwrap().len(), 2);
-    assert!(Kind::all().all(|kind| leader.accepts(kind)) && is_on_disk(&cluster.path(leader.node_id()), "jane-doe"));
+    assert!(leader.accepts(Kind::AccessRole) && is_on_disk(&cluster.path(leader.node_id()), "jane-doe"));
     assert_eq!(backup(&leader).await[8], 2);
     drop((leader, follower));
     cluster.shutdown().await;

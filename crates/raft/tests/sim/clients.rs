@@ -270,7 +270,7 @@ pub async fn propose(shared: &Rc<Shared>, host: &Rc<Host>, command: &Command) ->
                     judge.unknown(id);
                     false
                 }
-                Err(e @ ProposeError::TooLarge { .. }) => {
+                Err(e @ (ProposeError::TooLarge { .. } | ProposeError::Unreadable(_))) => {
                     s.trace.fail(e);
                     false
                 }
