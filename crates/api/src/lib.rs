@@ -1,89 +1,38 @@
 //! The REST API of the control plane on ports 5681 and 5682, compatible with Kuma 2.14.3 on Universal.
 //!
 //! [`handle`] serves every request, from the table in [`endpoints`]. `ikada-admission` validates writes.
+//!
+//! Imports point downwards: `router`, then `endpoints` with `openapi`, then `handlers`, then `base`. Log lines name their targets, so that
+//! log filters do not depend on these folders.
 
-mod attachments;
-mod audit;
-pub mod auth;
-mod batch;
-mod body;
-mod call;
-mod caller;
-mod can_i;
-mod check;
-pub mod cluster;
-mod consistency;
-mod cors;
-mod counted;
-mod credential;
-mod destinations;
-mod effect;
-mod effective;
-pub mod endpoint;
+mod base;
 pub mod endpoints;
-mod enrollment;
-mod envoy_admin;
-mod error;
-mod explain;
-mod feed;
-mod gateway_policies;
-mod global_insight;
-mod guard;
-mod headers;
-mod import;
-mod insights;
-mod inspect;
-mod inspection_budget;
-mod interest;
-mod kind_bodies;
-mod kubernetes;
-mod list;
-mod login;
-mod membership;
-mod mesh_ca;
-mod observer;
+mod handlers;
 pub mod openapi;
-mod origin;
-mod permission;
-mod probe;
-mod proxy_config;
-mod proxy_filter;
-mod rbac;
-mod read;
-mod receive;
-mod recovery;
-mod redact;
-pub mod reply;
-mod rollback;
-mod rollout;
-mod route;
 mod router;
-mod rules;
-mod search;
-mod service_map;
-mod state;
-mod system;
-mod tokens;
-mod versions;
-mod watch;
-mod watch_summary;
-mod write;
 
-pub use call::{Call, Target};
-pub use caller::Caller;
-pub use check::Checker;
-pub use consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ};
-pub use cors::{AllowedOrigins, InvalidOrigin};
-pub use enrollment::{ApprovedEnrollment, Credential, Enroller};
-pub use error::{ApiError, Parameter};
-pub use headers::{IDEMPOTENCY_KEY, REVISION};
-pub use insights::service_insight;
-pub use interest::{Interest, Watches};
-pub use observer::RequestObserver;
-pub use origin::{OverSocket, is_forwarded};
-pub use permission::Permission;
-pub use probe::GlobalProber;
-pub use redact::whole as redact_json;
-pub use rollout::RolloutSource;
-pub use router::{OverTls, handle};
-pub use state::{ApiOptions, ApiState, ConfigInspector, EnvoyPage, EnvoyQuestion, Envoys, Gui, Index, InspectError, now};
+pub use base::{
+    auth,
+    backends::{
+        ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyPage, EnvoyQuestion, Envoys, GlobalProber, InspectError,
+        RolloutSource,
+    },
+    call::Call,
+    caller::Caller,
+    cluster_admin as cluster,
+    consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ},
+    cors::{AllowedOrigins, InvalidOrigin},
+    endpoint,
+    error::{ApiError, Parameter},
+    headers::{IDEMPOTENCY_KEY, REVISION},
+    interest::{Interest, Watches},
+    observer::RequestObserver,
+    options::{ApiOptions, Gui, Index},
+    origin::{OverSocket, OverTls, is_forwarded},
+    path::Target,
+    permission::Permission,
+    reply,
+    state::ApiState,
+};
+pub use handlers::reads::insights::service_insight;
+pub use router::{handle, redact::whole as redact_json};

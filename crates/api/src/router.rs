@@ -1,25 +1,25 @@
 //! One request from the socket to its answer.
 
-use crate::{
+mod guard;
+mod receive;
+pub(crate) mod redact;
+mod route;
+
+use crate::base::{
     auth::{Action, User},
     body,
     call::Call,
     caller::Caller,
     consistency::Reading,
-    cors,
+    cookies, cors,
     credential::Credential,
     error::ApiError,
-    guard::Guarded,
     headers::REVISION,
     interest::{Interest, Watches},
     list::Query,
-    login::cookies,
     observer::RequestObserver,
     origin::{self, OverSocket},
     permission::Permission,
-    receive::read_body,
-    redact,
-    route::{self, Route},
     state::ApiState,
 };
 use axum::{
@@ -28,17 +28,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use guard::Guarded;
 use http::{HeaderValue, Method, StatusCode, header, request::Parts};
 use ikada_access::audit::{Activity, Outcome, Record};
 use ikada_model::Kind;
+use receive::read_body;
+use route::Route;
 use std::{sync::Arc, time::Instant};
 
-/// Marks requests that came over TLS; the server inserts it. Links then say `https`.
-#[derive(Clone, Copy, Debug)]
-pub struct OverTls;
-
 /// Answers a request to any endpoint. The server has to insert [`ConnectInfo`](axum::extract::ConnectInfo) of the peer or [`OverSocket`] (without either nobody is
-/// local), and [`OverTls`] for TLS.
+/// local), and [`OverTls`](crate::OverTls) for TLS.
 pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
     let is_head = request.method() == Method::HEAD;
     let options = state.options.clone();

@@ -1,11 +1,12 @@
 //! Logins and permissions.
 
 use crate::{
-    auth::Action,
-    can_i,
-    endpoint::{Endpoint, Param, Values},
-    login,
-    permission::Permission::{self, Unauthenticated},
+    base::{
+        auth::Action,
+        endpoint::{Endpoint, Param, Values},
+        permission::Permission::{self, Unauthenticated},
+    },
+    handlers::security::{can_i, login},
 };
 
 pub(super) fn rows() -> Vec<Endpoint> {

@@ -1,12 +1,15 @@
 //! Previews of changes, explanations of calls, and the service map.
 
 use crate::{
-    batch, effect,
-    endpoint::{Endpoint, Param, Values},
-    explain,
-    interest::Watches,
-    permission::Permission,
-    service_map,
+    base::{
+        endpoint::{Endpoint, Param, Values},
+        interest::Watches,
+        permission::Permission,
+    },
+    handlers::{
+        inspection::{effect, explain, service_map},
+        writes::batch,
+    },
 };
 
 pub(super) fn rows() -> Vec<Endpoint> {

@@ -1,13 +1,17 @@
 //! Atomic writes, the version history and rollbacks.
 
 use crate::{
-    auth::Action,
-    batch,
-    endpoint::{Endpoint, Param, Values},
-    error::title,
-    interest::Watches,
-    permission::Permission,
-    rollback, rollout, versions,
+    base::{
+        auth::Action,
+        endpoint::{Endpoint, Param, Values},
+        error::title,
+        interest::Watches,
+        permission::Permission,
+    },
+    handlers::{
+        reads::versions,
+        writes::{batch, rollback, rollout},
+    },
 };
 use ikada_model::{Kind, kinds::access::Access};
 

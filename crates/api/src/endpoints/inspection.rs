@@ -2,19 +2,19 @@
 
 use super::resources::PAGE;
 use crate::{
-    attachments,
-    auth::Action,
-    destinations, effect, effective,
-    endpoint::{Cost, Endpoint, Param, Values},
-    envoy_admin,
-    error::title,
-    global_insight, inspect,
-    interest::{Interest, Watches},
-    permission::Permission::{self, Get},
-    proxy_config,
-    reply::Json,
-    rules,
-    state::EnvoyPage,
+    base::{
+        auth::Action,
+        backends::EnvoyPage,
+        endpoint::{Cost, Endpoint, Param, Values},
+        error::title,
+        interest::{Interest, Watches},
+        permission::Permission::{self, Get},
+        reply::Json,
+    },
+    handlers::{
+        inspection::{attachments, destinations, effect, effective, envoy_admin, inspect, proxy_config, rules},
+        reads::global_insight,
+    },
 };
 use ikada_api_types::{
     attachments::{AttachedProxy, DataplanePolicies, RuleByTags},

@@ -11,7 +11,7 @@ mod system;
 mod tokens;
 mod zone;
 
-use crate::endpoint::Endpoint;
+use crate::base::endpoint::Endpoint;
 use std::sync::LazyLock;
 
 /// The rows of one area.
@@ -46,4 +46,21 @@ pub fn areas() -> &'static [Area] {
 /// Every endpoint.
 pub fn all() -> impl Iterator<Item = &'static Endpoint> {
     areas().iter().flat_map(|area| &area.rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::{audit::is_recorded_when_allowed, auth::Action, permission::Permission};
+    use http::Method;
+
+    /// A new read of administrators must be added here or to `STATUS_PAGES` in `base/audit.rs`.
+    #[test]
+    fn the_reads_of_administrators_are_recorded_unless_they_are_polled() {
+        let reads = all().filter(|row| row.method == Method::GET && matches!(row.permission, Permission::Do(Action::Cluster)));
+        let mut recorded: Vec<&str> =
+            reads.map(|row| row.path).filter(|path| is_recorded_when_allowed(&Action::Cluster, &Method::GET, path)).collect();
+        recorded.sort_unstable();
+        assert_eq!(recorded, ["/cluster/join-tokens", "/cluster/snapshot", "/zone/export", "/zone/synced"]);
+    }
 }

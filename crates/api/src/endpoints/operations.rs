@@ -1,6 +1,9 @@
 //! Checks and migrations.
 
-use crate::{auth::Action, check, endpoint::Endpoint, import, permission::Permission};
+use crate::{
+    base::{auth::Action, endpoint::Endpoint, permission::Permission},
+    handlers::{control_plane::check, writes::import},
+};
 
 const ADMIN: Permission = Permission::Do(Action::Cluster);
 

@@ -1,13 +1,17 @@
 //! Reading, watching and writing resources.
 
 use crate::{
-    counted::is_counted,
-    endpoint::{Cost, Endpoint, Param, Values},
-    error::title,
-    insights,
-    interest::Watches,
-    permission::Permission,
-    read, search, watch, write,
+    base::{
+        counted::is_counted,
+        endpoint::{Cost, Endpoint, Param, Values},
+        error::title,
+        interest::Watches,
+        permission::Permission,
+    },
+    handlers::{
+        reads::{insights, read, search, watch},
+        writes::write,
+    },
 };
 use ikada_model::{Kind, Kri};
 

@@ -1,11 +1,13 @@
 //! The control plane itself.
 
 use crate::{
-    auth::Action,
-    endpoint::{Endpoint, Param},
+    base::{
+        auth::Action,
+        endpoint::{Endpoint, Param},
+        permission::Permission,
+    },
+    handlers::control_plane::system,
     openapi,
-    permission::Permission,
-    system,
 };
 
 pub(super) fn rows() -> Vec<Endpoint> {

@@ -1,6 +1,9 @@
 //! Tokens, and the CAs of meshes.
 
-use crate::{auth::Action, endpoint::Endpoint, enrollment, mesh_ca, permission::Permission, tokens};
+use crate::{
+    base::{auth::Action, endpoint::Endpoint, permission::Permission},
+    handlers::security::{enrollment, mesh_ca, tokens},
+};
 use ikada_model::kinds::access::Access;
 
 pub(super) fn rows() -> Vec<Endpoint> {

@@ -1,6 +1,9 @@
 //! The link between a zone and its global.
 
-use crate::{auth::Action, endpoint::Endpoint, membership, permission::Permission};
+use crate::{
+    base::{auth::Action, endpoint::Endpoint, permission::Permission},
+    handlers::zone::membership,
+};
 
 const ADMIN: Permission = Permission::Do(Action::Cluster);
 

@@ -3,13 +3,15 @@
 mod parameters;
 
 use crate::{
-    body,
-    call::Call,
-    endpoint::Endpoint,
+    base::{
+        body,
+        call::Call,
+        endpoint::Endpoint,
+        error::{ApiError, title},
+        reply::{Content, Json, Prepared, Schemas},
+    },
     endpoints,
-    error::{ApiError, title},
-    kind_bodies,
-    reply::{Content, Json, Prepared, Schemas},
+    handlers::reads::kind_bodies,
 };
 use http::StatusCode;
 use ikada_api_types::common::ErrorBody;

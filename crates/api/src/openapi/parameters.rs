@@ -1,6 +1,6 @@
 //! The parameters of operations: those of the path, those of the row, and those that every read has.
 
-use crate::{
+use crate::base::{
     endpoint::{Endpoint, Param, Values},
     interest::Watches,
 };

@@ -51,7 +51,7 @@ impl LocalReplicator {
     pub fn apply(&self, ops: Vec<Op>) -> u64 {
         let mut world = self.world.lock().unwrap();
         let index = world.index() + 1;
-        let (next, changes, outcome) = world.apply(EntryMeta { index, time: ikada_api::now() }, &Command { id: self.new_id(), ops });
+        let (next, changes, outcome) = world.apply(EntryMeta { index, time: ikada_model::now() }, &Command { id: self.new_id(), ops });
         outcome.unwrap();
         *world = Arc::new(next);
         let _ = self.changes.send(Arc::new(changes));
@@ -75,7 +75,7 @@ impl LocalReplicator {
         let mut world = self.world.lock().unwrap();
         let index = world.index() + 1;
         let (mut next, stamp) = (World::clone(&world), Stamp { author: author.map(Arc::new), retention: *self.retention.lock().unwrap() });
-        let (changes, outcome) = next.advance_stamped(EntryMeta { index, time: ikada_api::now() }, &command, Some(&stamp));
+        let (changes, outcome) = next.advance_stamped(EntryMeta { index, time: ikada_model::now() }, &command, Some(&stamp));
         *world = Arc::new(next);
         let _ = self.changes.send(Arc::new(changes));
         outcome.map_err(ProposeError::Rejected)
@@ -179,7 +179,7 @@ impl App {
             bootstrap_admin_token: true,
         };
         let app = App::new(options);
-        let all = OPS.get_or_try_init(|| async { ensure_defaults(&o, &World::empty(), ikada_api::now()).await }).await;
+        let all = OPS.get_or_try_init(|| async { ensure_defaults(&o, &World::empty(), ikada_model::now()).await }).await;
         for e in all.unwrap() {
             app.store.propose(Command { id: app.store.new_id(), ops: e.ops.clone() }).await.unwrap();
         }

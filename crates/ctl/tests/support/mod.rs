@@ -41,7 +41,7 @@ impl Replicator for Store {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         let mut world = self.world.lock().unwrap();
         let index = world.index() + 1;
-        let (next, changes, outcome) = world.apply(EntryMeta { index, time: ikada_api::now() }, &command);
+        let (next, changes, outcome) = world.apply(EntryMeta { index, time: ikada_model::now() }, &command);
         *world = Arc::new(next);
         let _ = self.changes.send(Arc::new(changes));
         outcome.map_err(ProposeError::Rejected)
@@ -104,7 +104,7 @@ impl App {
             bootstrap_admin_token: true,
         };
         let app = App::new(options);
-        for e in ensure_defaults(&defaults, &World::empty(), ikada_api::now()).await.unwrap() {
+        for e in ensure_defaults(&defaults, &World::empty(), ikada_model::now()).await.unwrap() {
             app.store.propose(Command { id: app.store.new_id(), ops: e.ops }).await.unwrap();
         }
         app

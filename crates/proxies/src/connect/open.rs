@@ -11,11 +11,11 @@ use crate::{
 };
 use async_trait::async_trait;
 use ikada_admission::{Author, Wish};
-use ikada_api::now;
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{
     Json, Kind, ProxyKind, Resource,
     decode::{self, DecodeError},
+    now,
 };
 use ikada_pki::token::{KeyScope, unverified_claims};
 use ikada_world::{Op, ProposeError, Put, Reason, World};

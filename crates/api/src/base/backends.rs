@@ -1,0 +1,134 @@
+//! What the API needs from the rest of its process. `cp` implements these traits.
+
+use crate::base::cluster_admin::ClusterError;
+use async_trait::async_trait;
+use ikada_api_types::{
+    batch::Rollout,
+    check::CheckReport,
+    enrollment::{Enrollment, EnrollmentRequest},
+    propagation::PropagationReport,
+    storage::NodeStorage,
+    zone::{GlobalAccess, ProbeResult},
+};
+use ikada_model::Resource;
+use ikada_pki::token::{DataplaneClaims, ZoneClaims};
+use serde_json::Value;
+use std::{sync::Arc, time::Duration};
+
+/// Why a configuration cannot be shown.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InspectError {
+    /// The dataplane does not exist or never connected.
+    #[error("not found")]
+    NotFound,
+    /// It cannot be generated; the text is for people.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Produces what `GET …/_config` shows.
+#[async_trait]
+pub trait ConfigInspector: Send + Sync + 'static {
+    /// The settings with which this node generates configuration.
+    fn settings(&self) -> Arc<ikada_explain::Settings> {
+        Arc::default()
+    }
+    /// What the latest changes woke and how long that took, of the proxies of this node; `None` when nothing watches that.
+    fn propagation(&self, last: Option<usize>) -> Option<PropagationReport> {
+        let _ = last;
+        None
+    }
+    /// `{"xds": {<type URL>: {<resource name>: {…}}}, "diff": [JSON Patch]}` of a dataplane, secrets replaced by dummies; `diff` only when
+    /// asked for, from the running configuration to the returned one. `shadow` also applies policies labelled `kuma.io/effect: shadow`.
+    async fn config(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError>;
+}
+
+/// What of Envoy's admin interface is passed on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum EnvoyPage {
+    /// `xds`
+    ConfigDump,
+    /// `stats`
+    Stats,
+    /// `clusters`
+    Clusters,
+}
+
+/// What an Envoy is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EnvoyQuestion {
+    /// Which page.
+    pub page: EnvoyPage,
+    /// As JSON, else as text.
+    pub json: bool,
+    /// A dump with the endpoints of clusters.
+    pub endpoints: bool,
+    /// Only statistics that were ever written.
+    pub used_only: bool,
+    /// Only the statistics that `ikada_traffic::ProxyStats` reads. A Kuma zone or an older Ikada zone ignores this, and sends all.
+    pub traffic_only: bool,
+}
+
+impl EnvoyQuestion {
+    /// Asks for the statistics that say which services a proxy calls.
+    pub const TRAFFIC: EnvoyQuestion = EnvoyQuestion { page: EnvoyPage::Stats, json: false, endpoints: false, used_only: true, traffic_only: true };
+}
+
+/// Reaches the admin interface of Envoys.
+#[async_trait]
+pub trait Envoys: Send + Sync + 'static {
+    /// The page of a Dataplane, ZoneIngress or ZoneEgress, without secrets. The error is for people.
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String>;
+}
+
+/// Dials a global as the zone's KDS client would.
+#[async_trait]
+pub trait GlobalProber: Send + Sync + 'static {
+    /// One result for each address that the zone would use after a join with `offered`. The error is for people.
+    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, String>;
+}
+
+/// Finds what needs an operator's attention.
+#[async_trait]
+pub trait Checker: Send + Sync + 'static {
+    /// Runs all checks. It works without a quorum.
+    async fn check(&self) -> CheckReport;
+    /// The disks and backups of the members that answer.
+    async fn storage(&self) -> Vec<NodeStorage>;
+}
+
+/// Collects a rollout from all nodes.
+#[async_trait]
+pub trait RolloutSource: Send + Sync + 'static {
+    /// `meshes` are those that the revision changed. If it is empty, any may be.
+    async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout;
+    /// On a global, the propagation report of a zone's leader. The error says why the zone gave none.
+    async fn propagation(&self, _zone: &str, _last: Option<usize>) -> Result<PropagationReport, String> {
+        Err("only a global asks zones".to_owned())
+    }
+}
+
+/// What the token inside an enrollment token allows.
+#[derive(Clone)]
+pub enum Credential {
+    /// A sidecar or gateway.
+    Dataplane(DataplaneClaims),
+    /// An ingress, an egress or a zone.
+    Zone(ZoneClaims),
+    /// A node.
+    Node,
+}
+
+/// A request that is valid and allowed.
+pub struct ApprovedEnrollment {
+    pub request: EnrollmentRequest,
+    pub credential: Credential,
+    pub valid_for: Duration,
+    pub renew_for: Duration,
+}
+
+/// Makes enrollment tokens.
+#[async_trait]
+pub trait Enroller: Send + Sync + 'static {
+    async fn enroll(&self, approved: ApprovedEnrollment) -> Result<Enrollment, ClusterError>;
+}

@@ -1,0 +1,33 @@
+//! What every handler builds on: the state, the caller, errors, bodies and the description of an endpoint.
+//!
+//! It imports no other module of this crate.
+
+pub mod audit;
+pub mod auth;
+pub mod backends;
+pub mod body;
+pub mod call;
+pub mod caller;
+pub mod cluster_admin;
+pub mod consistency;
+pub mod cookies;
+pub mod cors;
+pub mod counted;
+pub mod credential;
+pub mod endpoint;
+pub mod error;
+pub mod feed;
+pub mod headers;
+pub mod inspection_budget;
+pub mod interest;
+pub mod list;
+pub mod observer;
+pub mod options;
+pub mod origin;
+pub mod path;
+pub mod permission;
+pub mod rbac;
+pub mod reply;
+pub mod require;
+pub mod state;
+pub mod turns;

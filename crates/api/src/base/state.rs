@@ -1,0 +1,111 @@
+//! The state that all requests of one server share.
+
+use crate::base::{
+    backends::{Checker, ConfigInspector, Enroller, Envoys, GlobalProber, RolloutSource},
+    cluster_admin::ClusterAdmin,
+    feed::Feed,
+    options::ApiOptions,
+    turns::Turns,
+};
+use http::Extensions;
+use ikada_access::audit::Audit;
+use ikada_request_budget::Load;
+use ikada_world::Replicator;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Everything a request needs. Cheap to clone.
+#[derive(Clone)]
+pub struct ApiState {
+    /// The store.
+    pub replicator: Arc<dyn Replicator>,
+    /// `_config`.
+    pub inspector: Arc<dyn ConfigInspector>,
+    /// Settings.
+    pub options: Arc<ApiOptions>,
+    /// `/cluster…`; without it those paths answer 501.
+    pub cluster: Option<Arc<dyn ClusterAdmin>>,
+    /// `…/xds`, `…/stats`, `…/clusters`; without it those paths answer 501.
+    pub envoys: Option<Arc<dyn Envoys>>,
+    /// `/zone/probe`; without it that path answers 501.
+    pub prober: Option<Arc<dyn GlobalProber>>,
+    /// Makes enrollment tokens.
+    pub enroller: Option<Arc<dyn Enroller>>,
+    /// `/_check`; without it that path answers 501.
+    pub checker: Option<Arc<dyn Checker>>,
+    /// `/_rollout`; without it that path answers 501.
+    pub rollouts: Option<Arc<dyn RolloutSource>>,
+    /// The audit log, if it has backends.
+    pub audit: Option<Arc<Audit>>,
+    /// How a preview derives services and virtual IPs.
+    pub settle: ikada_explain::Settle,
+    /// Shared by everything of the process that takes bodies.
+    pub load: Load,
+    pub(crate) turns: Arc<Turns>,
+    handler_state: Arc<Mutex<Extensions>>,
+    pub(crate) feed: Arc<Feed>,
+    pub(crate) stop: CancellationToken,
+}
+
+impl ApiState {
+    /// A state. Follows the store from now on, so it needs a tokio runtime.
+    pub fn new(replicator: Arc<dyn Replicator>, inspector: Arc<dyn ConfigInspector>, options: ApiOptions) -> Self {
+        let feed = Feed::start(replicator.clone(), options.waiters);
+        let (turns, stop) = (Arc::new(Turns::new()), CancellationToken::new());
+        ApiState {
+            replicator,
+            inspector,
+            options: Arc::new(options),
+            cluster: None,
+            envoys: None,
+            prober: None,
+            settle: ikada_explain::Explainer::default().settle,
+            enroller: None,
+            audit: None,
+            checker: None,
+            rollouts: None,
+            load: Load::default(),
+            turns,
+            handler_state: Arc::default(),
+            feed,
+            stop,
+        }
+    }
+    /// The server's one value of a type in which a handler keeps state between requests. The first call creates it.
+    pub(crate) fn handler_state<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        self.handler_state.lock().get_or_insert_default::<Arc<T>>().clone()
+    }
+    /// For one request: a zone joins and leaves its global while it runs.
+    pub(crate) fn in_current_mode(mut self: Arc<Self>) -> Arc<Self> {
+        let mode = ikada_zone_state::zones::mode(self.options.mode, &self.replicator.world());
+        if mode != self.options.mode {
+            Arc::make_mut(&mut Arc::make_mut(&mut self).options).mode = mode;
+        }
+        self
+    }
+    /// With a budget for bodies that others share.
+    #[must_use]
+    pub fn with_load(self, load: Load) -> Self {
+        ApiState { load, ..self }
+    }
+    /// Requests that wait for changes end, with what they would answer then, when this is cancelled.
+    #[must_use]
+    pub fn until(self, stop: CancellationToken) -> Self {
+        ApiState { stop, ..self }
+    }
+    /// How many requests wait for changes right now.
+    pub fn waiting(&self) -> usize {
+        self.feed.waiting()
+    }
+    /// With a way to Envoys.
+    #[must_use]
+    pub fn with_envoys(self, envoys: Arc<dyn Envoys>) -> Self {
+        ApiState { envoys: Some(envoys), ..self }
+    }
+    /// With the endpoints of the cluster.
+    #[must_use]
+    pub fn with_cluster(self, cluster: Arc<dyn ClusterAdmin>) -> Self {
+        ApiState { cluster: Some(cluster), ..self }
+    }
+}

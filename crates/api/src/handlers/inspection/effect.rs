@@ -1,0 +1,94 @@
+//! `GET /meshes/{mesh}/{policies}/{name}/_effect`: whether a policy does nothing, and why. Not in Kuma.
+//!
+//! The answer also names each part that has no effect. It does so for Dataplanes and services too. `GET /meshes/{mesh}/_effects`
+//! lists the policies for which there is something to say.
+
+use crate::{
+    base::{
+        call::Call,
+        error::{ApiError, title},
+        reply::Json,
+        require::require_mesh,
+    },
+    handlers::inspection::inspect::find,
+};
+use ikada_api_types::inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta};
+use ikada_model::{Kind, Labels, Resource};
+use ikada_policy::{
+    effect::{Idle, idle},
+    no_effect,
+};
+use ikada_world::World;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+
+/// Stronger policies that a message names.
+const NAMED: usize = 5;
+/// How long a list checks further policies. Each check may go through all proxies of the mesh.
+const LIST_TIME: Duration = Duration::from_secs(3);
+
+/// One list is computed at a time.
+static LISTING: Semaphore = Semaphore::const_new(1);
+
+/// The verdict on the whole resource, with `warnings` about its parts if there are any.
+pub fn of_policy(call: &Call, world: &World) -> Result<Json<Effect>, ApiError> {
+    let resource = find(call, world)?;
+    Ok(Json(effect(call, world, resource)))
+}
+
+/// `GET /meshes/{mesh}/_effects`
+pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> {
+    let world = call.world();
+    require_mesh(&world, Kind::Dataplane, call.target.mesh())?;
+    let wanted = call.query.get("type").filter(|name| !name.is_empty());
+    let is_wanted = |kind: &Kind| kind.descriptor().policy.is_some() && wanted.is_none_or(|name| name == kind.name());
+    let kinds: Vec<Kind> = Kind::all().filter(is_wanted).collect();
+    if kinds.is_empty() {
+        return Err(ApiError::bad_request("bad request: \"type\" must be a type of policy, such as MeshTimeout"));
+    }
+    let turn = LISTING.acquire().await;
+    let work = move || {
+        // The turn lasts as long as the work, even if the client has gone.
+        let _turn = turn;
+        ineffective(&call, &world, kinds)
+    };
+    tokio::task::spawn_blocking(work).await.map(Json).map_err(|e| ApiError::internal(title::GET, e))
+}
+
+fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectivePolicies {
+    kinds.retain(|kind| no_effect::is_checked(*kind));
+    kinds.sort_by_key(|kind| kind.name());
+    let (start, mut list) = (Instant::now(), IneffectivePolicies::default());
+    for policy in kinds.into_iter().flat_map(|kind| world.list_in(kind, call.target.mesh())).filter(|policy| call.caller.sees(policy)) {
+        if start.elapsed() > LIST_TIME {
+            list.unchecked += 1;
+            continue;
+        }
+        list.checked += 1;
+        let effect = effect(call, world, policy);
+        if effect != Effect::default() {
+            let (kind, mesh, name) = (policy.kind().name().to_owned(), policy.mesh().to_owned(), policy.name().to_owned());
+            list.items.push(IneffectivePolicy { policy: ResourceMeta { labels: Labels::clone(&policy.labels), mesh, name, r#type: kind }, effect });
+        }
+    }
+    list
+}
+
+fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
+    Effect { warnings: no_effect::warnings(world, call.state.options.mode, resource), ..verdict(world, resource) }
+}
+
+fn verdict(world: &World, resource: &Resource) -> Effect {
+    let (reason, message) = match idle(world, resource) {
+        None => return Effect::default(),
+        Some(Idle::SelectsNobody) => ("SelectsNobody", "its targetRef selects no proxy that this control plane knows".to_owned()),
+        Some(Idle::NoDestination) => ("NoDestination", "its `to` items name no service, port or route that this control plane knows".to_owned()),
+        Some(Idle::NoMtls) => ("NoMTLS", "its mesh has neither mtls nor a MeshIdentity".to_owned()),
+        Some(Idle::Overridden(by)) => {
+            let more = (by.len() > NAMED).then(|| format!("{} more", by.len() - NAMED));
+            let names = by.into_iter().take(NAMED).chain(more).collect::<Vec<_>>().join(", ");
+            ("Overridden", format!("each of its fields is overridden by {names} (the narrower target wins, then the name that sorts first)"))
+        }
+    };
+    Effect { idle: true, reason: Some(reason.to_owned()), message: Some(message), warnings: Vec::new() }
+}

@@ -1,0 +1,135 @@
+//! `POST /_preview` and `GET …/_why`: what a change would do, and what happens to a call.
+
+use crate::{
+    base::{
+        auth::Action,
+        call::Call,
+        error::{ApiError, title},
+        path::Target,
+        reply::{Json, RequestBody, Unparsed},
+        require::require_mesh,
+        state::ApiState,
+    },
+    handlers::writes::{
+        batch::{self, Checked},
+        rollback,
+    },
+};
+use http::StatusCode;
+use ikada_api_types::{
+    batch::{BatchItem, ItemOutcome},
+    explain::{Impact, Preview, PreviewRequest, PreviewedResource, Why},
+    reachable::{ReachableProposals, ReachableRequest},
+};
+use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
+use ikada_model::{Key, Kind, Mode, rest};
+use ikada_world::World;
+use serde_json::Value;
+use std::cell::Cell;
+use tokio::sync::Semaphore;
+
+/// Each answer generates the configuration of many proxies, so only this many are computed at a time.
+static RUNNING: Semaphore = Semaphore::const_new(2);
+
+/// An explainer with the settings of this node.
+pub(crate) fn explainer(state: &ApiState) -> Explainer {
+    let is_global = state.options.mode == Mode::Global;
+    Explainer { settings: state.inspector.settings(), settle: state.settle.clone(), is_global, ..Explainer::default() }
+}
+
+/// Computes an answer away from the threads that serve requests.
+pub(crate) async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
+    let permit = RUNNING.acquire().await;
+    let work = move || {
+        // The permit lasts as long as the work, even if the client has gone.
+        let _permit = permit;
+        answer(&call, &explainer(&call.state))
+    };
+    tokio::task::spawn_blocking(work).await.map_err(|e| ApiError::internal(title::GET, e))
+}
+
+/// `POST /_preview`
+pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result<Json<Preview>, ApiError> {
+    let (state, bytes) = (call.state.clone(), body.0.clone());
+    let check = Box::pin(async move {
+        let before = call.fresh_world().await?;
+        let Json(PreviewRequest { batch, rollback, proxy, skip_impact }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
+        let checked = match (batch, rollback) {
+            (Some(request), None) => batch::check(&call, &before, &request).await?,
+            (None, Some(request)) => rollback::check(&call, &before, &request).await?,
+            _ => return Err(ApiError::bad_request("bad request: a preview needs exactly one of batch and rollback")),
+        };
+        Ok((call, before, checked, proxy, skip_impact))
+    });
+    let (call, before, Checked { after, result, .. }, proxy, skip_impact) = state.load.work(&bytes, check).await.map_err(ApiError::busy)??;
+    let answer = compute(call, move |call, explainer| Preview {
+        resources: result.items.into_iter().map(|item| compared(call, [&*before, &after], item)).collect(),
+        impact: if skip_impact { Impact::default() } else { impact(call, explainer, [&*before, &after], &proxy) },
+    });
+    answer.await.map(Json)
+}
+
+fn impact(call: &Call, explainer: &Explainer, [before, after]: [&World; 2], name: &str) -> Impact {
+    let may_inspect = |mesh: &str| call.caller.may(Action::Inspect { mesh: Some(mesh).filter(|mesh| !mesh.is_empty()) });
+    let is_hiding = Cell::new(false);
+    let includes = |proxy: &Key| {
+        let is_allowed = may_inspect(&proxy.mesh);
+        is_hiding.set(is_hiding.get() || !is_allowed);
+        is_allowed && proxy.name.contains(name)
+    };
+    let shows_content = |proxy: &Key| call.caller.may(Action::ConfigDump { mesh: &proxy.mesh, name: &proxy.name });
+    let mut impact = explainer.impact(before, after, &Scope { includes: &includes, shows_content: &shows_content });
+    impact.incomplete.extend(is_hiding.get().then(|| "Some proxies were not compared, because you may not inspect them.".to_owned()));
+    impact
+}
+
+fn compared(call: &Call, worlds: [&World; 2], item: BatchItem) -> PreviewedResource {
+    let key = batch::key_of(&item.id).ok().filter(|key| !key.kind.descriptor().admin_only && item.outcome != ItemOutcome::Unchanged);
+    let [before, after] = worlds.map(|world| {
+        let resource = world.get(key.as_ref()?).filter(|resource| call.caller.sees(resource))?;
+        let mut shown = rest::to_value(resource, &Value::Null);
+        shown.as_object_mut()?.retain(|field, _| !["creationTime", "modificationTime", "kri", "snis", "status"].contains(&field.as_str()));
+        Some(shown)
+    });
+    PreviewedResource { item, before, after }
+}
+
+/// The answer is derived from the whole mesh.
+pub fn permission(target: &Target) -> Vec<Action<'_>> {
+    vec![Action::Inspect { mesh: Some(target.mesh()) }]
+}
+
+/// `GET /meshes/{mesh}/_why`
+pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
+    let (world, question) = (call.world(), question(&call)?);
+    require_mesh(&world, Kind::Dataplane, &question.mesh)?;
+    compute(call, move |_, explainer| explainer.why(&world, &question)).await?.map(Json).map_err(|e| {
+        let status = if matches!(e, WhyError::Generation(_)) { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
+        ApiError::new(status, "Could not explain the call", e.to_string())
+    })
+}
+
+/// `POST /meshes/{mesh}/_reachable`
+pub async fn reachable(call: Call, Json(request): Json<ReachableRequest>) -> Result<Json<ReachableProposals>, ApiError> {
+    let (world, mesh) = (call.world(), call.target.mesh().to_owned());
+    require_mesh(&world, Kind::Dataplane, &mesh)?;
+    compute(call, move |_, explainer| ReachableProposals { items: explainer.reachable(&world, &mesh, &request.workloads) }).await.map(Json)
+}
+
+fn question(call: &Call) -> Result<Question, ApiError> {
+    let invalid = |what: String| ApiError::bad_request(format!("bad request: {what}"));
+    let text = |name| call.query.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
+    let required = |name| text(name).ok_or_else(|| invalid(format!("the query parameter {name} is required")));
+    let port = text("port").map(|port| port.parse::<u16>().map(u32::from).map_err(|_| invalid(format!("{port:?} is not a port")))).transpose()?;
+    let header = |header: &str| header.split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
+    let headers = call.query.all("header").map(|h| header(h).ok_or_else(|| invalid(format!("the header {h:?} must have the form NAME:VALUE"))));
+    let Request { method, path, .. } = Request::default();
+    let (method, path) = (text("method").unwrap_or(method).to_uppercase(), text("path").unwrap_or(path));
+    if !path.starts_with('/') {
+        return Err(invalid(format!("the path {path:?} must begin with a slash")));
+    }
+    let request = Request { method, path, headers: headers.collect::<Result<_, _>>()? };
+    let (mesh, zone) = (call.target.mesh().to_owned(), text("zone").unwrap_or_default());
+    let service_zone = text("serviceZone").unwrap_or_default();
+    Ok(Question { mesh, zone, client: required("client")?, service: required("service")?, service_zone, port, request })
+}

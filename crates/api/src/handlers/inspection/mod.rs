@@ -1,0 +1,13 @@
+//! Shows the policies and the configuration of proxies, previews changes, and draws the service map.
+
+pub mod attachments;
+pub mod destinations;
+pub mod effect;
+pub mod effective;
+pub mod envoy_admin;
+pub mod explain;
+pub mod gateway_policies;
+pub mod inspect;
+pub mod proxy_config;
+pub mod rules;
+pub mod service_map;

@@ -1,0 +1,257 @@
+//! The tasks that compute the maps of the meshes that somebody is looking at.
+
+use super::{readings::Readings, verdicts::Verdicts};
+use crate::base::{error::ApiError, state::ApiState};
+use http::StatusCode;
+use ikada_api_types::service_map::{MapStatistics, ServiceMap, ZoneCoverage};
+use ikada_model::{DataplaneInsight, Kind, Mode, now};
+use ikada_traffic::{Directory, Graph, Proxy};
+use ikada_world::World;
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Instant, sleep_until, timeout},
+};
+
+/// The time between two maps. Envoy updates its latency statistics at the same interval.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The second reading comes sooner, because there are no rates without it.
+const FIRST_INTERVAL: Duration = Duration::from_secs(2);
+/// A collection ends when it has had no request for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the first request waits for the first readings, and then for any map.
+const READINGS_TIMEOUT: Duration = Duration::from_secs(2);
+const MAP_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_MESHES: usize = 32;
+const MAX_EDGES: usize = 25_000;
+/// The users of one collection that are remembered. Further ones are audited at each request.
+const MAX_USERS: usize = 1024;
+
+#[derive(Clone, Default)]
+struct Latest {
+    map: Option<Arc<ServiceMap>>,
+    /// The first map has only the resources. Later ones have statistics.
+    is_complete: bool,
+}
+
+/// The viewers of one mesh.
+struct Viewers {
+    latest: watch::Receiver<Latest>,
+    last_request: Instant,
+    /// The last request of a user who may view statistics.
+    last_permitted_request: Option<Instant>,
+    users: HashSet<String>,
+}
+
+/// The collections of one node.
+pub(super) struct ServiceMaps {
+    meshes: Mutex<HashMap<String, Viewers>>,
+    /// One mesh at a time does each of these, so that the limits of a collection hold for the node.
+    reading: Semaphore,
+    computing: Semaphore,
+    evaluating: Arc<Semaphore>,
+}
+
+/// One request's view of a collection.
+pub(super) struct View {
+    latest: watch::Receiver<Latest>,
+    /// This is the user's first request with statistics in this collection.
+    pub(super) is_new_user: bool,
+}
+
+fn unavailable(detail: &str) -> ApiError {
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "Could not compute the service map", detail)
+}
+
+impl View {
+    pub(super) async fn latest(mut self) -> Result<Arc<ServiceMap>, ApiError> {
+        let is_complete = timeout(READINGS_TIMEOUT, self.latest.wait_for(|latest| latest.is_complete)).await.is_ok();
+        if !is_complete {
+            let _ = timeout(MAP_TIMEOUT, self.latest.wait_for(|latest| latest.map.is_some())).await;
+        }
+        let map = self.latest.borrow().map.clone();
+        map.ok_or_else(|| unavailable("the map is not ready yet; try again"))
+    }
+}
+
+impl Default for ServiceMaps {
+    fn default() -> Self {
+        ServiceMaps { meshes: Mutex::default(), reading: Semaphore::new(1), computing: Semaphore::new(1), evaluating: Arc::new(Semaphore::new(1)) }
+    }
+}
+
+impl ServiceMaps {
+    /// Joins or starts the collection of a mesh. `user` is set if the caller may view statistics: without such a viewer, no proxy is read.
+    pub(super) fn view(&self, state: &Arc<ApiState>, mesh: &str, user: Option<&str>) -> Result<View, ApiError> {
+        let mut meshes = self.meshes.lock();
+        meshes.retain(|_, viewers| viewers.latest.has_changed().is_ok());
+        if meshes.len() >= MAX_MESHES && !meshes.contains_key(mesh) {
+            return Err(unavailable(&format!("the maps of {MAX_MESHES} other meshes are open on this node; close one, or ask another node")));
+        }
+        let viewers = meshes.entry(mesh.to_owned()).or_insert_with(|| {
+            let (sender, latest) = watch::channel(Latest::default());
+            let collection = Collection::new(state.clone(), mesh.to_owned());
+            tokio::spawn(state.stop.clone().run_until_cancelled_owned(collection.run(sender)));
+            Viewers { latest, last_request: Instant::now(), last_permitted_request: None, users: HashSet::new() }
+        });
+        viewers.last_request = Instant::now();
+        let is_new_user = user.is_some_and(|user| !viewers.users.contains(user));
+        if let Some(user) = user {
+            viewers.last_permitted_request = Some(viewers.last_request);
+            if viewers.users.len() < MAX_USERS {
+                viewers.users.insert(user.to_owned());
+            }
+        }
+        Ok(View { latest: viewers.latest.clone(), is_new_user })
+    }
+
+    /// Whether the viewers of a mesh want statistics. Without viewers it ends the collection, and returns `None`.
+    fn wants_statistics(&self, mesh: &str) -> Option<bool> {
+        let mut meshes = self.meshes.lock();
+        let viewers = meshes.get(mesh)?;
+        if viewers.last_request.elapsed() > IDLE_TIMEOUT {
+            meshes.remove(mesh);
+            return None;
+        }
+        Some(viewers.last_permitted_request.is_some_and(|at| at.elapsed() <= IDLE_TIMEOUT))
+    }
+}
+
+/// What the task of one mesh keeps between two maps.
+struct Collection {
+    state: Arc<ApiState>,
+    mesh: String,
+    world: Arc<World>,
+    directory: Arc<Directory>,
+    /// The revision of the world that the directory is from.
+    revision: Option<u64>,
+    /// Whether each proxy of the directory is connected to its zone.
+    is_online: Vec<bool>,
+    /// Whether each zone is connected to the global.
+    zones: BTreeMap<String, bool>,
+    readings: Readings,
+    verdicts: Verdicts,
+}
+
+fn is_connected(world: &World, zone: &str) -> bool {
+    let insight = world.find(Kind::ZoneInsight, "", zone).map(|insight| insight.spec.parsed()).unwrap_or_default();
+    insight["subscriptions"].as_array().into_iter().flatten().any(|s| s["connectTime"].is_string() && s["disconnectTime"].is_null())
+}
+
+impl Collection {
+    fn new(state: Arc<ApiState>, mesh: String) -> Self {
+        Collection {
+            world: state.replicator.world(),
+            state,
+            mesh,
+            directory: Arc::default(),
+            revision: None,
+            is_online: Vec::new(),
+            zones: BTreeMap::new(),
+            readings: Readings::default(),
+            verdicts: Verdicts::default(),
+        }
+    }
+
+    /// It ends without viewers, or if a computation has panicked. The next request then starts another.
+    async fn run(mut self, sender: watch::Sender<Latest>) -> Option<()> {
+        let maps = self.state.handler_state::<ServiceMaps>();
+        loop {
+            let (started, wants_statistics) = (Instant::now(), maps.wants_statistics(&self.mesh)?);
+            let (is_first, publish) = (self.revision.is_none(), sender.clone());
+            let prepare = move |collection: &mut Collection| {
+                collection.refresh(wants_statistics);
+                if is_first {
+                    publish.send_replace(Latest { map: Some(Arc::new(collection.map(false))), is_complete: false });
+                }
+            };
+            self = self.compute(&maps, prepare).await?;
+            if wants_statistics {
+                let _turn = maps.reading.acquire().await;
+                self.readings.read(self.state.envoys.clone()).await;
+            }
+            let publish = sender.clone();
+            let finish = move |collection: &mut Collection| {
+                publish.send_replace(Latest { map: Some(Arc::new(collection.map(true))), is_complete: true });
+            };
+            self = self.compute(&maps, finish).await?;
+            let interval = if self.readings.rounds() == 1 { FIRST_INTERVAL } else { INTERVAL };
+            // A round that takes the whole interval must not keep the node and the proxies busy without a pause.
+            sleep_until((started + interval).max(Instant::now() + FIRST_INTERVAL / 2)).await;
+        }
+    }
+
+    async fn compute(mut self, maps: &ServiceMaps, work: impl FnOnce(&mut Collection) + Send + 'static) -> Option<Collection> {
+        let _turn = maps.computing.acquire().await;
+        let work = move || {
+            work(&mut self);
+            self
+        };
+        tokio::task::spawn_blocking(work).await.ok()
+    }
+
+    fn zone_of(&self, proxy: &Proxy) -> &str {
+        &self.directory.nodes[proxy.node].zone
+    }
+
+    /// Takes the current resources, and chooses the proxies to read.
+    fn refresh(&mut self, wants_statistics: bool) {
+        self.world = self.state.replicator.world();
+        let (world, options) = (&self.world, &self.state.options);
+        let is_global = options.mode == Mode::Global;
+        if self.revision.replace(world.revision()) != Some(world.revision()) {
+            self.directory = Arc::new(Directory::of(world, &self.mesh, (!is_global).then_some(options.zone.as_str())));
+        }
+        let is_online = |proxy: &Proxy| {
+            let insight = world.find(Kind::DataplaneInsight, &self.mesh, proxy.resource.name());
+            insight.and_then(|insight| insight.view::<DataplaneInsight>()).is_some_and(DataplaneInsight::is_online)
+        };
+        self.is_online = self.directory.proxies.iter().map(is_online).collect();
+        let names: HashSet<&str> = self.directory.proxies.iter().map(|proxy| self.zone_of(proxy)).collect();
+        let zones = names.into_iter().map(|name| (name.to_owned(), !is_global || is_connected(world, name))).collect();
+        self.zones = zones;
+        if wants_statistics {
+            let is_readable = |(proxy, is_online): (&Proxy, &bool)| *is_online && self.zones[self.zone_of(proxy)];
+            let is_readable: Vec<bool> = self.directory.proxies.iter().zip(&self.is_online).map(is_readable).collect();
+            self.readings.choose(&self.directory, &is_readable);
+        } else {
+            self.readings = Readings::default();
+        }
+    }
+
+    fn map(&mut self, with_verdicts: bool) -> ServiceMap {
+        let meters: Vec<_> = self.directory.proxies.iter().map(|proxy| self.readings.meter(&proxy.resource.key)).collect();
+        let mut graph = Graph::new(&self.directory, &self.is_online, &meters, MAX_EDGES);
+        if with_verdicts {
+            let (explainer, turns) =
+                (crate::handlers::inspection::explain::explainer(&self.state), self.state.handler_state::<ServiceMaps>().evaluating.clone());
+            self.verdicts.update(explainer, self.world.clone(), self.directory.clone(), &graph, turns);
+        }
+        self.verdicts.annotate(&self.directory, &mut graph);
+        ServiceMap {
+            time: now().0 / 1_000_000,
+            statistics: if self.readings.rounds() < 2 { MapStatistics::Starting } else { MapStatistics::Live },
+            nodes: graph.nodes,
+            edges: graph.edges.into_iter().map(|(edge, _)| edge).collect(),
+            omitted_edges: graph.omitted_edges,
+            zones: self.coverage(),
+        }
+    }
+
+    fn coverage(&self) -> Vec<ZoneCoverage> {
+        let mut zones: BTreeMap<&str, ZoneCoverage> = BTreeMap::new();
+        for (proxy, is_online) in self.directory.proxies.iter().zip(&self.is_online) {
+            let name = self.zone_of(proxy);
+            let zone = zones.entry(name).or_insert_with(|| ZoneCoverage { name: name.to_owned(), connected: self.zones[name], ..Default::default() });
+            zone.proxies += 1;
+            zone.online += usize::from(*is_online);
+            self.readings.count(&proxy.resource.key, zone);
+        }
+        zones.into_values().collect()
+    }
+}

@@ -1,0 +1,114 @@
+//! The filters of a list of Dataplane overviews that Kuma lacks. They read insights and MeshServices, so they need the world.
+
+use crate::{
+    base::{
+        auth::Action,
+        call::Call,
+        error::{ApiError, Parameter, title},
+    },
+    handlers::reads::insights::{State, state_of},
+};
+use ikada_model::{
+    Dataplane, DataplaneInsight, Kind, MeshService, Resource,
+    labels::{ORIGIN, TAG_SERVICE},
+};
+use ikada_policy::select::selected_gateway;
+use ikada_world::World;
+
+#[derive(Clone, Copy)]
+enum Status {
+    Is(State),
+    /// It is connected, and does not have its current configuration.
+    Failing,
+}
+
+/// Which proxies of a list are wanted. The default accepts every resource.
+#[derive(Default)]
+pub struct ProxyFilter<'a> {
+    status: Option<Status>,
+    service: Option<&'a str>,
+    mesh_service: Option<&'a Resource>,
+    gateway: Option<&'a str>,
+    only_zone_proxies: bool,
+}
+
+impl<'a> ProxyFilter<'a> {
+    /// Reads the query of a request for overviews. Other kinds than Dataplane ignore these parameters.
+    pub fn parse(call: &'a Call, world: &'a World) -> Result<Self, ApiError> {
+        if call.target.kind != Kind::Dataplane {
+            return Ok(ProxyFilter::default());
+        }
+        let given = |name: &str| call.query.get(name).filter(|value| !value.is_empty());
+        let invalid = |field: &str, reason: &str| ApiError::invalid(title::LIST, vec![Parameter::new(field, reason)]);
+        let status = match given("status") {
+            None => None,
+            Some("online") => Some(Status::Is(State::Online)),
+            Some("degraded") => Some(Status::Is(State::PartiallyDegraded)),
+            Some("offline") => Some(Status::Is(State::Offline)),
+            Some("failing") => Some(Status::Failing),
+            Some(_) => return Err(invalid("status", "must be online, degraded, offline or failing")),
+        };
+        let mut mesh_service = None;
+        if let Some(name) = given("meshService") {
+            let mesh = call.target.one_mesh().ok_or_else(|| invalid("meshService", "needs the list of one mesh"))?;
+            call.caller.require(Action::get(Kind::MeshService, mesh, name))?;
+            let service = world.find(Kind::MeshService, mesh, name).ok_or_else(|| ApiError::not_found(title::SERVICE))?;
+            call.caller.require(Action::Read(service))?;
+            mesh_service = Some(&**service);
+        }
+        if let Some(name) = given("meshGateway") {
+            let mesh = call.target.one_mesh().ok_or_else(|| invalid("meshGateway", "needs the list of one mesh"))?;
+            call.caller.require(Action::get(Kind::MeshGateway, mesh, name))?;
+        }
+        Ok(ProxyFilter {
+            status,
+            service: given("service"),
+            mesh_service,
+            gateway: given("meshGateway"),
+            only_zone_proxies: call.flag("zoneProxy", false)?,
+        })
+    }
+
+    /// Whether it accepts everything.
+    pub fn is_empty(&self) -> bool {
+        self.status.is_none() && self.service.is_none() && self.mesh_service.is_none() && self.gateway.is_none() && !self.only_zone_proxies
+    }
+
+    /// Whether a resource is wanted.
+    pub fn accepts(&self, world: &World, proxy: &Resource) -> bool {
+        if self.is_empty() {
+            return true;
+        }
+        let Some(dataplane) = proxy.view::<Dataplane>() else { return false };
+        let networking = &dataplane.networking;
+        let mut tags = networking.inbound.iter().map(|inbound| &inbound.tags).chain(networking.gateway.iter().map(|gateway| &gateway.tags));
+        !(self.only_zone_proxies && networking.listeners.is_empty())
+            && self.service.is_none_or(|service| tags.any(|tags| tags.get(TAG_SERVICE).is_some_and(|own| own == service)))
+            && self.mesh_service.is_none_or(|service| selects(service, proxy))
+            && self.gateway.is_none_or(|name| {
+                dataplane.is_builtin_gateway() && selected_gateway(world, proxy, dataplane).is_some_and(|gateway| gateway.name() == name)
+            })
+            && self.status.is_none_or(|status| has_status(world, proxy, dataplane, status))
+    }
+}
+
+/// A MeshService selects only the proxies of its own zone, and knows them by the names that they have there.
+fn selects(service: &Resource, proxy: &Resource) -> bool {
+    let is_unzoned = service.zone().is_empty() || (proxy.zone().is_empty() && service.label(ORIGIN) != Some("global"));
+    let Some(spec) = service.view::<MeshService>().filter(|_| is_unzoned || service.zone() == proxy.zone()) else { return false };
+    let by_name = spec.selector.dataplane_ref.as_ref().filter(|_| spec.selector.dataplane_tags.is_none());
+    by_name.is_some_and(|reference| reference.name == proxy.display_name()) || spec.selector.inbounds(proxy).is_some()
+}
+
+fn has_status(world: &World, proxy: &Resource, dataplane: &Dataplane, status: Status) -> bool {
+    let stored = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name());
+    let insight = stored.and_then(|insight| insight.view::<DataplaneInsight>());
+    match status {
+        Status::Is(state) => state_of(dataplane, insight) == state,
+        Status::Failing => {
+            // The search of the text spares parsing the insights of healthy proxies.
+            let has_error = |insight: &Resource| insight.spec.text().contains("\"lastError\"") && insight.spec.parsed()["lastError"].is_string();
+            insight.is_some_and(DataplaneInsight::is_online) && stored.is_some_and(|insight| has_error(insight))
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! `/meshes/{mesh}/_ca`, not in Kuma: the CAs of a mesh, and the steps of a rotation.
+
+use crate::base::{
+    auth::{Action, Verb},
+    call::Call,
+    error::{ApiError, Parameter, title},
+    path::Target,
+    reply::{Json, Unparsed},
+    require::check_writable,
+    state::ApiState,
+};
+use http::StatusCode;
+use ikada_api_types::ca::{CaStatus, RotationRequest};
+use ikada_ca::{
+    CaError,
+    rotation::{Obstacle, Rotation, SecuredMesh},
+};
+use ikada_model::{Kind, now};
+use ikada_world::World;
+
+const ROTATE: &str = "Could not rotate the CA";
+/// Bytes of a request: a key and a long chain.
+pub const LARGEST_REQUEST: usize = 128 << 10;
+
+fn error(title: &str, obstacle: Obstacle) -> ApiError {
+    match obstacle {
+        Obstacle::Early(why) => ApiError::new(StatusCode::CONFLICT, title, why),
+        Obstacle::Refused(CaError::Invalid(all)) => ApiError::invalid(title, all.into_iter().map(|v| Parameter::new(v.field, v.message)).collect()),
+        Obstacle::Refused(e @ CaError::Busy) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
+        Obstacle::Refused(e) => ApiError::internal(title, e),
+    }
+}
+
+fn secured<'w>(state: &ApiState, world: &'w World, mesh: &str, title: &str) -> Result<SecuredMesh<'w>, ApiError> {
+    let resource = world.mesh(mesh).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, title, format!("there is no mesh {mesh:?}")))?;
+    SecuredMesh::of(world, state.options.mode, resource).map_err(|e| error(title, e))
+}
+
+/// The status shows the mesh and the progress of all its proxies.
+pub fn reading(target: &Target) -> Vec<Action<'_>> {
+    vec![Action::get(Kind::Mesh, "", target.mesh()), Action::list_all(Kind::Dataplane, Some(target.mesh()))]
+}
+
+/// A step writes the mesh and the record of its rotation.
+pub fn rotating(target: &Target) -> Vec<Action<'_>> {
+    let mut actions = reading(target);
+    actions.push(Action::Resource { verb: Verb::Put, kind: Kind::Mesh, mesh: Some(""), name: Some(target.mesh()) });
+    actions.push(Action::Resource { verb: Verb::Put, kind: Rotation::key(target.mesh()).kind, mesh: Some(target.mesh()), name: None });
+    actions
+}
+
+/// `GET /meshes/{mesh}/_ca`
+pub async fn status(call: Call) -> Result<Json<CaStatus>, ApiError> {
+    let world = call.state.replicator.linearizable().await.map_err(|e| ApiError::from_store(title::GET, &e))?;
+    Ok(Json(secured(&call.state, &world, call.target.mesh(), title::GET)?.status()))
+}
+
+/// `POST /meshes/{mesh}/_ca`: takes a step, and gives the status after it.
+pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<Json<CaStatus>, ApiError> {
+    let state = &call.state;
+    check_writable(state, Kind::Mesh)?;
+    let request = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
+    let world = state.replicator.linearizable().await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    let ops = secured(state, &world, call.target.mesh(), ROTATE)?.step(&request, now()).await.map_err(|e| error(ROTATE, e))?;
+    if !ops.is_empty() {
+        call.caller.require_writes(&world, &ops)?;
+        call.caller.commit(state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    }
+    status(call).await
+}

@@ -1,0 +1,7 @@
+//! Logins, permissions, tokens and the CAs of meshes.
+
+pub mod can_i;
+pub mod enrollment;
+pub mod login;
+pub mod mesh_ca;
+pub mod tokens;

@@ -1,0 +1,106 @@
+//! `POST /_batch`: writes and deletions that are validated together and committed as one command.
+//!
+//! A request becomes a [`Plan`], and [`check`] turns that into operations without proposing them. Rollbacks and previews use the same steps.
+
+mod check;
+mod plan;
+
+pub use check::{Checked, check_plan};
+pub use plan::{Plan, is_local, key_of};
+
+use crate::{
+    base::{
+        call::Call,
+        error::{ApiError, title},
+        headers::etag,
+        reply::{Json, RequestBody, Unparsed},
+    },
+    handlers::writes::write::{ATTEMPTS, is_race},
+};
+use http::StatusCode;
+use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId};
+use ikada_world::World;
+use std::collections::BTreeSet;
+
+/// The title of errors.
+pub const TITLE: &str = "Nothing was written";
+/// The limit of a request body, in bytes.
+pub const MAX_BODY: usize = 4 << 20;
+/// The limit of a message, in bytes.
+const MAX_MESSAGE: usize = 500;
+
+/// Checks access and validity of a request against a world. Nothing is proposed.
+///
+/// # Errors
+/// The caller may not write one of the resources, or some of them are not valid.
+pub async fn check(call: &Call, world: &World, request: &BatchRequest) -> Result<Checked, ApiError> {
+    let checked = check_plan(call, world, Plan::of(call, world, request)?).await?;
+    check_preconditions(world, request, &checked.result)?;
+    Ok(checked)
+}
+
+/// The operations demand the versions of this world, so what holds here holds when they are applied. Only the batch's own resources may be
+/// named, because the caller's access to others is not checked.
+fn check_preconditions(world: &World, request: &BatchRequest, result: &BatchResult) -> Result<(), ApiError> {
+    let own: BTreeSet<&ResourceId> = result.items.iter().map(|item| &item.id).collect();
+    for Precondition { id, etag: wanted } in &request.preconditions {
+        let key = key_of(id)?;
+        let id = ResourceId::from(&key);
+        if !own.contains(&id) {
+            return Err(ApiError::bad_request(format!("bad request: a precondition names {id}, which the batch neither writes nor deletes")));
+        }
+        let problem = match (world.get(&key), wanted) {
+            (Some(_), None) => "exists already",
+            (None, Some(_)) => "was deleted",
+            (Some(stored), Some(wanted)) if etag(stored.version).as_bytes() != wanted.as_bytes() => "has changed",
+            _ => continue,
+        };
+        return Err(ApiError::new(StatusCode::PRECONDITION_FAILED, TITLE, format!("{id} {problem}: read it again")));
+    }
+    Ok(())
+}
+
+/// Commits what `checked` makes of the newest world, and starts over if another write came first.
+pub async fn commit<F>(call: &Call, dry_run: bool, message: &str, checked: impl Fn(World) -> F) -> Result<BatchResult, ApiError>
+where
+    F: Future<Output = Result<Checked, ApiError>>,
+{
+    if message.len() > MAX_MESSAGE {
+        return Err(ApiError::bad_request(format!("bad request: the message has {} bytes, the limit is {MAX_MESSAGE}", message.len())));
+    }
+    let mut attempt = 0;
+    loop {
+        let world = World::clone(&*call.fresh_world().await?);
+        let Checked { ops, after, mut result } = checked(world).await?;
+        // A write that waits for the store keeps no world alive.
+        drop(after);
+        if dry_run || ops.is_empty() {
+            return Ok(result);
+        }
+        let note = match (result.to_revision, message) {
+            (Some(revision), "") => format!("rollback to revision {revision}"),
+            (Some(revision), _) => format!("rollback to revision {revision}: {message}"),
+            (None, _) => message.to_owned(),
+        };
+        attempt += 1;
+        match call.caller.clone().with_note(note).commit(call.state.replicator.new_id(), ops).await {
+            Ok(applied) => {
+                (result.written, result.revision) = (true, applied.index);
+                return Ok(result);
+            }
+            Err(e) if is_race(&e) && attempt < ATTEMPTS => {}
+            Err(e) => return Err(ApiError::from_store("Could not write the resources", &e)),
+        }
+    }
+}
+
+/// `POST /_batch`
+pub async fn post(call: Call, body: Unparsed<Json<BatchRequest>>) -> Result<Json<BatchResult>, ApiError> {
+    let (state, bytes) = (call.state.clone(), body.0.clone());
+    let work = Box::pin(async move {
+        let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
+        let (call, request) = (&call, &request);
+        commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request).await }).await
+    });
+    state.load.work(&bytes, work).await.map_err(ApiError::busy)?.map(Json)
+}

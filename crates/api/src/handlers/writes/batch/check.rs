@@ -1,0 +1,193 @@
+//! Admits the resources of a batch one after another on a copy of the world, so that each sees the ones before it.
+
+use super::{
+    Plan, TITLE,
+    plan::{Mistakes, naming},
+};
+use crate::{
+    base::{auth::Action, call::Call, error::ApiError},
+    handlers::writes::write::{Remarks, as_stored, build, build_deletion, check_meta},
+};
+use http::StatusCode;
+use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId};
+use ikada_model::{Decoded, Key, Kind, Resource, now};
+use ikada_world::{
+    Command, EntryMeta, Expect, Op, ProposeError, Put, World,
+    versions::{is_same_spec, is_versioned_kind},
+};
+use std::collections::BTreeSet;
+
+/// The most meshes that one batch creates. Each needs new keys.
+const MAX_NEW_MESHES: usize = 32;
+/// The size limit of a batch. It is below that of a Raft entry, so that a dry run fails when the write would.
+const MAX_BYTES: usize = 1_900_000;
+
+/// A batch that passed all checks and is not proposed yet.
+pub struct Checked {
+    /// The operations, with preconditions on the world that they were built from. It is empty if nothing has to change.
+    pub ops: Vec<Op>,
+    /// That world with the operations applied.
+    pub after: World,
+    /// What the batch does to each resource.
+    pub result: BatchResult,
+}
+
+/// The operations so far, and the world that they lead to.
+struct Draft<'a> {
+    call: &'a Call,
+    base: &'a World,
+    world: World,
+    ops: Vec<Op>,
+    touched: BTreeSet<Key>,
+}
+
+/// Applies operations to a copy of a world.
+fn advance(world: &mut World, ops: Vec<Op>, call: &Call) -> Result<Vec<Op>, ApiError> {
+    let command = Command { id: call.state.replicator.new_id(), ops };
+    let (_, outcome) = world.advance(EntryMeta { index: world.index() + 1, time: now() }, &command);
+    outcome.map(|_| command.ops).map_err(|rejection| ApiError::from_store(TITLE, &ProposeError::Rejected(rejection)))
+}
+
+impl Draft<'_> {
+    /// Adds operations. Admission has built their preconditions from the copy, whose versions the store will never have. So the first
+    /// operation on a key demands the stored version, and later ones demand nothing.
+    fn add(&mut self, mut ops: Vec<Op>) -> Result<(), ApiError> {
+        for op in &mut ops {
+            if let Op::Put(Put { key, expect, .. }) | Op::Delete { key, expect } | Op::Require { key, expect } = op {
+                let stored = self.base.get(key).map_or(Expect::Absent, |r| Expect::Version(r.version));
+                *expect = if self.touched.insert(key.clone()) { stored } else { Expect::Any };
+            }
+        }
+        self.ops.extend(advance(&mut self.world, ops, self.call)?);
+        Ok(())
+    }
+
+    /// The world in which a Mesh is admitted. It already has the batch's Secrets of that mesh, which may hold its CA.
+    fn with_secrets(&self, mesh: &str, plan: &Plan) -> Result<World, ApiError> {
+        let secrets = plan.puts.iter().filter(|(key, _)| key.kind == Kind::Secret && *key.mesh == *mesh);
+        let ops = secrets.map(|(key, secret)| Op::Put(Put::new(key.clone(), secret.labels.clone(), secret.spec.clone()))).collect();
+        let mut world = self.world.clone();
+        advance(&mut world, ops, self.call)?;
+        Ok(world)
+    }
+
+    async fn put(&mut self, key: &Key, decoded: &Decoded, plan: &Plan) -> Result<ItemOutcome, ApiError> {
+        let state = &*self.call.state;
+        check_meta(state, key, decoded)?;
+        let world = if key.kind == Kind::Mesh { self.with_secrets(&key.name, plan)? } else { self.world.clone() };
+        let current = world.get(key).cloned();
+        let mut ops = build(state, &world, key, decoded, current.as_deref()).await?;
+        if key.kind.is_mesh_scoped() && world.mesh(&key.mesh).is_none() {
+            // A mesh of the batch that is missing here has mistakes of its own.
+            if plan.puts.contains_key(&Key::new(Kind::Mesh, "", &key.mesh)) {
+                return Ok(ItemOutcome::Created);
+            }
+            return Err(ApiError::bad_request(format!("there is no mesh {:?}", key.mesh)));
+        }
+        drop(world);
+        if plan.to_revision.is_some() {
+            // A mesh that comes back gets the policies that it had, not the defaults of a new one.
+            ops.retain(|op| op.key() == key || !is_versioned_kind(op.key().kind));
+        }
+        let is_same = |r: &Resource| matches!(ops.as_slice(), [Op::Put(put)] if is_same_spec(key.kind, &put.spec, &r.spec) && r.labels == put.labels);
+        let outcome = match self.base.get(key) {
+            None => ItemOutcome::Created,
+            Some(stored) if is_same(stored) && !self.touched.contains(key) => ItemOutcome::Unchanged,
+            Some(_) => ItemOutcome::Updated,
+        };
+        self.add(if outcome == ItemOutcome::Unchanged { vec![Op::Require { key: key.clone(), expect: Expect::Any }] } else { ops })?;
+        Ok(outcome)
+    }
+
+    fn delete(&mut self, key: &Key) -> Result<ItemOutcome, ApiError> {
+        if let Some(current) = self.world.get(key).cloned() {
+            self.add(build_deletion(&self.call.state, &self.world, &current)?)?;
+        }
+        Ok(if self.base.get(key).is_some() { ItemOutcome::Deleted } else { ItemOutcome::Unchanged })
+    }
+}
+
+/// Writes go in this order, and deletions in the reverse.
+fn rank(kind: Kind) -> u8 {
+    match kind {
+        Kind::Mesh => 0,
+        Kind::Secret | Kind::GlobalSecret => 1,
+        _ => 2,
+    }
+}
+
+/// An upper bound of the operations' size in the log.
+fn encoded_size(ops: &[Op]) -> usize {
+    let key = |key: &Key| key.kind.name().len() + key.mesh.len() + key.name.len() + 24;
+    let content = |put: &Put| put.spec.text().len() + put.labels.iter().map(|(k, v)| k.len() + v.len() + 4).sum::<usize>();
+    let size = |op: &Op| key(op.key()) + if let Op::Put(put) = op { content(put) + put.owner.as_ref().map_or(0, key) } else { 0 };
+    ops.iter().map(size).sum()
+}
+
+fn require_writes(call: &Call, world: &World, plan: &Plan) -> Result<(), ApiError> {
+    plan.require_access(call)?;
+    for (key, decoded) in plan.puts.iter().map(|(key, decoded)| (key, Some(decoded))).chain(plan.deletes.iter().map(|key| (key, None))) {
+        let new = decoded.map(|decoded| as_stored(&call.state, key, decoded));
+        call.caller.require(Action::Write { key, stored: world.get(key).map(|r| &**r), new: new.as_ref() }).map_err(|e| naming(key, e))?;
+    }
+    Ok(())
+}
+
+/// The revision that last changed one of the plan's resources, for which a repeated batch waits. The history is asked first, because a
+/// stored version also moves when a controller updates what it derives.
+fn latest_change(world: &World, plan: &Plan) -> u64 {
+    let edit = world.versions().edits().rev().find(|edit| plan.puts.contains_key(&edit.key) || plan.deletes.contains(&edit.key));
+    let others = plan.puts.keys().chain(&plan.deletes).filter(|key| edit.is_none() || !is_versioned_kind(key.kind));
+    others.filter_map(|key| world.get(key)).map(|r| r.version).chain(edit.map(|edit| edit.revision)).max().unwrap_or(world.revision())
+}
+
+/// Checks access and validity of a plan against a world.
+///
+/// # Errors
+/// The caller may not write one of the resources, some of them are not valid, or the batch is too large.
+pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checked, ApiError> {
+    require_writes(call, world, &plan)?;
+    if plan.puts.keys().filter(|key| key.kind == Kind::Mesh && world.get(key).is_none()).count() > MAX_NEW_MESHES {
+        return Err(ApiError::bad_request(format!("bad request: one batch creates at most {MAX_NEW_MESHES} meshes")));
+    }
+    let (mut puts, mut deletes) = (Vec::from_iter(&plan.puts), Vec::from_iter(&plan.deletes));
+    puts.sort_by_key(|(key, _)| rank(key.kind));
+    deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
+
+    let mut draft = Draft { call, base: world, world: world.clone(), ops: Vec::new(), touched: BTreeSet::new() };
+    let (mut outcomes, mut mistakes) = (Vec::new(), Mistakes::default());
+    for (key, decoded) in puts {
+        match draft.put(key, decoded, &plan).await {
+            Ok(outcome) => outcomes.push((key, outcome)),
+            Err(e) => mistakes.add(ResourceId::from(key), e)?,
+        }
+        tokio::task::yield_now().await;
+    }
+    for key in deletes {
+        match draft.delete(key) {
+            Ok(outcome) => outcomes.push((key, outcome)),
+            Err(e) => mistakes.add(ResourceId::from(key), e)?,
+        }
+    }
+    mistakes.finish()?;
+    let Draft { world: after, mut ops, .. } = draft;
+    if outcomes.iter().all(|(_, outcome)| *outcome == ItemOutcome::Unchanged) {
+        ops.clear();
+    }
+    call.caller.check_lock_out(world, &ops)?;
+    let size = encoded_size(&ops);
+    if size > MAX_BYTES {
+        let detail = format!("the changes have {size} bytes, and one atomic write may have {MAX_BYTES}: split them");
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, TITLE, detail));
+    }
+
+    let mut items = Vec::new();
+    for (key, outcome) in &outcomes {
+        let written = plan.puts.get(*key).zip(after.get(key)).filter(|_| *outcome != ItemOutcome::Unchanged);
+        let warnings = written.map(|(decoded, new)| Remarks::of(&call.state, &after, new, decoded).into_list()).unwrap_or_default();
+        items.push(BatchItem { id: ResourceId::from(*key), outcome: *outcome, warnings });
+        tokio::task::yield_now().await;
+    }
+    let revision = latest_change(world, &plan);
+    Ok(Checked { ops, after, result: BatchResult { written: false, revision, to_revision: plan.to_revision, items } })
+}

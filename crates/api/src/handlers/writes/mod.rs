@@ -1,0 +1,7 @@
+//! Writes resources, alone or in batches, and follows their rollout.
+
+pub mod batch;
+pub mod import;
+pub mod rollback;
+pub mod rollout;
+pub mod write;

@@ -1,0 +1,36 @@
+//! `GET /_rollout`: which proxies of the whole cluster, or of all zones, still lack a revision.
+
+use crate::{
+    base::{
+        call::Call,
+        error::{ApiError, title},
+        reply::Json,
+    },
+    handlers::reads::versions::revision_param,
+};
+use ikada_api_types::batch::Rollout;
+use ikada_model::{Key, Kind};
+
+/// The limit of the parameter `meshes`, in bytes.
+const MAX_MESHES: usize = 8192;
+
+/// `GET /_rollout`
+pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
+    let revision = revision_param(&call, "revision")?.ok_or_else(|| ApiError::bad_request("bad request: \"revision\" is required"))?;
+    let meshes = call.query.get("meshes").unwrap_or_default();
+    if meshes.len() > MAX_MESHES {
+        return Err(ApiError::bad_request(format!("bad request: \"meshes\" may have {MAX_MESHES} bytes; leave it out to ask about all meshes")));
+    }
+    let source = call.state.rollouts.as_ref().ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
+    let mut rollout = source.rollout(revision, meshes.split(',').filter(|mesh| !mesh.is_empty()).map(str::to_owned).collect()).await;
+    for proxy in &mut rollout.proxies {
+        let kinds: &[Kind] = if proxy.mesh.is_empty() { &[Kind::ZoneIngress, Kind::ZoneEgress] } else { &[Kind::Dataplane] };
+        if !kinds.iter().all(|kind| call.caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name))) {
+            (proxy.mesh, proxy.name, proxy.reason) = (String::new(), "(hidden)".to_owned(), None);
+        }
+    }
+    for zone in rollout.zones.iter_mut().filter(|zone| !call.caller.reads(&Key::new(Kind::Zone, "", &zone.name))) {
+        zone.reason = None;
+    }
+    Ok(Json(rollout))
+}
