@@ -5,3 +5,4 @@
 pub mod audit;
 pub mod login;
 pub mod rbac;
+pub mod users;

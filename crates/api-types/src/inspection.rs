@@ -231,3 +231,14 @@ pub struct ProxyConfig {
     /// The Envoy resources, by type URL and name. Secrets are replaced by dummies.
     pub xds: serde_json::Map<String, Value>,
 }
+
+/// Why a configuration cannot be shown.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InspectError {
+    /// The dataplane does not exist or never connected.
+    #[error("not found")]
+    NotFound,
+    /// It cannot be generated; the text is for people.
+    #[error("{0}")]
+    Failed(String),
+}

@@ -21,18 +21,16 @@ pub use base::{
     caller::Caller,
     cluster_admin as cluster,
     consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ},
-    cors::{AllowedOrigins, InvalidOrigin},
     endpoint,
     error::{ApiError, Parameter},
     headers::{IDEMPOTENCY_KEY, REVISION},
     interest::{Interest, Watches},
     observer::RequestObserver,
-    options::{ApiOptions, Gui, Index},
+    options::{ApiOptions, Index},
     origin::{OverSocket, OverTls, is_forwarded},
     path::Target,
     permission::Permission,
     reply,
     state::ApiState,
 };
-pub use handlers::reads::insights::service_insight;
 pub use router::{handle, redact::whole as redact_json};

@@ -1,5 +1,6 @@
 //! One request from the socket to its answer.
 
+mod cors;
 mod guard;
 mod receive;
 pub(crate) mod redact;
@@ -11,7 +12,7 @@ use crate::base::{
     call::Call,
     caller::Caller,
     consistency::Reading,
-    cookies, cors,
+    cookies,
     credential::Credential,
     error::ApiError,
     headers::REVISION,
@@ -41,13 +42,13 @@ use std::{sync::Arc, time::Instant};
 pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
     let is_head = request.method() == Method::HEAD;
     let options = state.options.clone();
-    let origin = options.allowed_origins.origin_of(request.headers());
+    let origin = cors::origin_of(&options.allowed_origins, request.headers());
     let preflight = origin.as_ref().and_then(|_| cors::preflight(request.method(), request.headers()));
     let mut response = match preflight {
         Some(response) => response,
         None => guarded(state, request).await,
     };
-    options.allowed_origins.label(origin, &mut response);
+    cors::label(&options.allowed_origins, origin, &mut response);
     if is_head && let Some(length) = std::mem::take(response.body_mut()).size_hint().exact() {
         response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
     }
@@ -99,9 +100,9 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         return deny(e);
     }
     if !endpoint.permission.is_open()
-        && let Err(why) = state.options.anonymous_access.check(&caller.user, &parts.method)
+        && let Err(denied) = state.options.anonymous_access.check(&caller.user, !parts.method.is_safe())
     {
-        return deny(ApiError::denied(why));
+        return deny(ApiError::denied(denied.to_string()));
     }
     if endpoint.method != parts.method {
         let mut r = body::plain(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");

@@ -2,7 +2,7 @@
 
 use super::load::Values;
 use anyhow::{Context, Result};
-use ikada_raft::Keys;
+use ikada_store::Keys;
 use std::{ffi::OsStr, path::PathBuf};
 
 const KEY_FILE: &str = "store.encryption.keyFile";
@@ -24,7 +24,7 @@ pub(super) fn keys(v: &mut Values, credentials: Option<&OsStr>) -> Result<Option
 #[cfg(test)]
 mod tests {
     use crate::{Config, Flags};
-    use ikada_raft::Keys;
+    use ikada_store::Keys;
 
     #[test]
     fn keys_come_from_the_file_or_from_a_credential() {

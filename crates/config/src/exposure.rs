@@ -1,7 +1,7 @@
 //! Which ports of a control plane trust callers who have no credential.
 
 use crate::{Config, ProxyAuth};
-use ikada_api::auth::{AnonymousAccess, User};
+use ikada_access::users::{AnonymousAccess, User};
 use std::net::SocketAddr;
 
 /// Kuma's default ports of diagnostics, REST, and REST over TLS.

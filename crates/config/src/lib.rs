@@ -38,10 +38,10 @@ use load::Values;
 use servers::{auth, tls_files, tls_names};
 
 use anyhow::{Context, Result, bail};
-use ikada_api::auth::{Allowed, StaticAccess};
-use ikada_envoy::bootstrap::BootstrapParams;
+use ikada_access::users::{Allowed, StaticAccess};
+use ikada_config_types::envoy::{BootstrapParams, KNOWN_INTERNAL_CIDRS};
 use ikada_model::Mode;
-use ikada_raft::Keys;
+use ikada_store::Keys;
 use std::{
     ffi::OsStr,
     net::SocketAddr,
@@ -234,7 +234,7 @@ pub struct Config {
     /// Keys with which the data directory is encrypted; `None` = it is not.
     pub encryption: Option<Keys>,
     /// The limits of the version history.
-    pub history: ikada_raft::Retention,
+    pub history: ikada_world::versions::Retention,
     /// Scheduled backups; `None` = off.
     pub backup: Option<Backup>,
     /// The control plane's own metrics and traces.
@@ -427,7 +427,10 @@ impl Config {
             encryption,
             backup: Backup::read(&v)?,
             telemetry: Telemetry::read(&v, otel_variables),
-            history: ikada_raft::Retention { max_age: v.duration("store.history.maxAge")?, max_bytes: v.number("store.history.maxBytes")? },
+            history: ikada_world::versions::Retention {
+                max_age: v.duration("store.history.maxAge")?,
+                max_bytes: v.number("store.history.maxBytes")?,
+            },
             unsafe_delete: v.flag("store.unsafeDelete"),
             skip_mesh_creation: v.flag("defaults.skipMeshCreation"),
             skip_tenant_resources: v.flag("defaults.skipTenantResources"),
@@ -450,7 +453,7 @@ impl Config {
         let auth = |required, kind: &str| if required { kind.to_owned() } else { "none".to_owned() };
         set("dpServer.authn.dpProxy.type", auth(self.bootstrap.dp_token_required, "dpToken").into());
         set("dpServer.authn.zoneProxy.type", auth(self.bootstrap.zone_token_required, "zoneToken").into());
-        let cidrs = self.known_internal_cidrs.clone().unwrap_or_else(|| ikada_envoy::Settings::default().known_internal_cidrs);
+        let cidrs = self.known_internal_cidrs.clone().unwrap_or_else(|| KNOWN_INTERNAL_CIDRS.map(str::to_owned).to_vec());
         set("ipam.knownInternalCIDRs", cidrs.into());
         let general = self.tls.as_ref();
         let dp = self.dp.as_ref().and_then(|d| d.tls.as_ref()).or(general);

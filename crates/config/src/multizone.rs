@@ -2,7 +2,7 @@
 
 use super::{TlsFiles, load::Values, servers::tls_files, tls::TlsRules, tokens::TokenKeys};
 use anyhow::{Result, bail};
-use ikada_kds::{Dialing, Exemption, parse_address};
+use ikada_config_types::kds::{Dialing, Exemption, parse_address};
 use ikada_model::Mode;
 use serde_json::Value;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
@@ -42,7 +42,7 @@ pub struct Multizone {
     /// The bytes that all zones together may store on a global.
     pub max_stored: usize,
     /// How long a message may wait for its answer.
-    pub patience: Duration,
+    pub send_timeout: Duration,
     /// Labels that are not sent.
     pub skip_prefixes: Vec<String>,
     /// Least time between two writes of the counters of a ZoneInsight.
@@ -57,7 +57,7 @@ pub struct Multizone {
 
 fn exemptions(v: &mut Values, requires_token: bool) -> Result<Vec<Exemption>> {
     const KEY: &str = "multizone.global.kds.auth.exemptZones";
-    let parsed: Result<Vec<Exemption>, String> = v.list(KEY).unwrap_or_default().iter().map(|text| text.parse()).collect();
+    let parsed: Result<Vec<Exemption>, _> = v.list(KEY).unwrap_or_default().iter().map(|text| text.parse()).collect();
     let exemptions = parsed.map_err(|why| anyhow::anyhow!("{KEY}{}: {why}", v.origin(KEY)))?;
     if !requires_token && !exemptions.is_empty() {
         v.warnings.push(format!("{KEY}{} has no effect: no zone needs a token until multizone.global.kds.auth.type is \"zoneToken\"", v.origin(KEY)));
@@ -107,11 +107,11 @@ impl Multizone {
     pub(super) fn read(v: &mut Values, mode: Mode) -> Result<Multizone> {
         let key = |name: &str| format!("multizone.{}.kds.{name}", mode.as_str());
         let (size, timeout) = (key("maxMsgSize"), key("msgSendTimeout"));
-        let (max_message, patience) = (v.number(&size)?, v.duration(&timeout)?);
+        let (max_message, send_timeout) = (v.number(&size)?, v.duration(&timeout)?);
         if max_message < LEAST_MESSAGE {
             bail!("{size}{}: must be at least {LEAST_MESSAGE}", v.origin(&size));
         }
-        if patience < Duration::from_secs(1) {
+        if send_timeout < Duration::from_secs(1) {
             bail!("{timeout}{}: must be at least 1s", v.origin(&timeout));
         }
         Ok(Multizone {
@@ -119,7 +119,7 @@ impl Multizone {
             dialing: dialing(v)?,
             max_message,
             max_stored: v.number("multizone.global.kds.maxStoredBytes")?,
-            patience,
+            send_timeout,
             skip_prefixes: v.list(&key("labels.skipPrefixes")).unwrap_or_default(),
             flush_interval: v.duration("multizone.global.kds.zoneInsightFlushInterval")?,
             subscription_limit: v.number("metrics.zone.subscriptionLimit")?,

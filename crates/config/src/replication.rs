@@ -2,7 +2,7 @@
 
 use super::load::{Values, go_text};
 use anyhow::{Context, Result, bail};
-use ikada_raft::{Profile, Settings};
+use ikada_config_types::raft::{MAX_MEMBER_TEXT, Profile, Settings};
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     path::PathBuf,
@@ -175,8 +175,8 @@ pub fn replication(v: &Values) -> Result<Replication> {
         text => bail!("raft.advertise{}: {text:?} must be HOST or HOST:PORT as other members reach this node", v.origin("raft.advertise")),
     };
     let name = v.text("raft.name");
-    if name.len() > ikada_raft::MAX_MEMBER_TEXT {
-        bail!("raft.name{}: longer than {} bytes", v.origin("raft.name"), ikada_raft::MAX_MEMBER_TEXT);
+    if name.len() > MAX_MEMBER_TEXT {
+        bail!("raft.name{}: longer than {} bytes", v.origin("raft.name"), MAX_MEMBER_TEXT);
     }
     Ok(Replication {
         profile,

@@ -2,7 +2,8 @@
 
 use super::{TlsFiles, load::Values, tls::TlsRules, tokens::TokenKeys};
 use anyhow::{Context, Result, bail};
-use ikada_api::{AllowedOrigins, Gui, auth::AnonymousAccess};
+use ikada_access::users::AnonymousAccess;
+use ikada_config_types::api::{AllowedOrigins, Gui};
 use ikada_model::Mode;
 use std::{
     net::{IpAddr, SocketAddr},
@@ -19,7 +20,7 @@ pub struct ApiServer {
     pub https: Option<SocketAddr>,
     /// Own certificate of the TLS listener.
     pub tls: Option<TlsFiles>,
-    /// Which TLS it speaks, and with whom.
+    /// The TLS versions, cipher suites and client certificates that it accepts.
     pub tls_rules: TlsRules,
     /// Keys of user tokens.
     pub token_keys: TokenKeys,

@@ -4,8 +4,8 @@
 //! [`STRICTEST`] also takes its strictest value on every node, while the node runs.
 
 use super::{Config, ProxyAuth, access_rows, load::insert, settings::SETTINGS};
-use ikada_api::auth::AnonymousAccess;
-use ikada_kds::Exemption;
+use ikada_access::users::AnonymousAccess;
+use ikada_config_types::kds::Exemption;
 use ikada_model::{Mode, access::ADMIN};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -193,7 +193,7 @@ impl Config {
     }
 
     /// Takes over how other nodes reach the global. It applies where this node's configuration has nothing.
-    pub fn inherit(&mut self, access: ikada_zone_state::zones::GlobalAccess) {
+    pub fn inherit(&mut self, access: ikada_api_types::zone::GlobalAccess) {
         if self.mode == (Mode::Zone { federated: false }) && !access.addresses.is_empty() {
             self.mode = Mode::Zone { federated: true };
             insert(&mut self.settings, GLOBAL_ADDRESS, access.addresses.join(",").into());

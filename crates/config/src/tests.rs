@@ -103,7 +103,7 @@ fn every_file_in_cluster_configs_loads() {
                 let (config, warnings) = Config::load(Some(&path), [], &Flags::default()).unwrap_or_else(|e| panic!("{}: {e:#}", path.display()));
                 assert!(warnings.is_empty(), "{}: {warnings:?}", path.display());
                 assert_eq!(config.open_ports_warning(), None, "{}", path.display());
-                assert_eq!(config.api.anonymous_access, ikada_api::auth::AnonymousAccess::None, "{}", path.display());
+                assert_eq!(config.api.anonymous_access, ikada_access::users::AnonymousAccess::None, "{}", path.display());
                 let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
                 found.push((name, config.raft.profile.clone(), config.raft.join.is_some(), config.raft.learner));
             }

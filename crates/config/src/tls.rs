@@ -1,4 +1,4 @@
-//! Which TLS a server speaks, and with whom: `tlsMinVersion`, `tlsMaxVersion`, `tlsCipherSuites` of the server and of `general`, of which the
+//! The TLS settings of a server: `tlsMinVersion`, `tlsMaxVersion`, `tlsCipherSuites` of the server and of `general`, of which the
 //! stricter one counts, and certificates of clients.
 
 use super::load::Values;

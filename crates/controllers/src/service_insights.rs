@@ -4,6 +4,7 @@
 use super::legacy::wants_insight;
 use ikada_metrics::Metrics;
 use ikada_model::{Json, Key, Kind, Labels, Mesh, Resource};
+use ikada_traffic::insights::service_insight;
 use ikada_world::{Command, Expect, Op, Put, Replicator, World};
 use std::{
     sync::Arc,
@@ -20,7 +21,7 @@ fn plan(world: &World) -> Vec<Op> {
     let of_mesh = |mesh: &Arc<Resource>| {
         let key = Key::new(Kind::ServiceInsight, mesh.name(), &format!("all-services-{}", mesh.name()));
         let is_wanted = has_kuma || mesh.view::<Mesh>().is_some_and(wants_insight);
-        let counted = is_wanted.then(|| ikada_api::service_insight(world, mesh)).flatten().map(|spec| Json::from_value(&spec));
+        let counted = is_wanted.then(|| service_insight(world, mesh)).flatten().map(|spec| Json::from_value(&spec));
         (counted.as_ref() != world.get(&key).map(|stored| &stored.spec)).then(|| match counted {
             Some(spec) => Op::Put(Put { owner: Some(mesh.key.clone()), ..Put::new(key, Labels::new(), spec) }),
             None => Op::Delete { key, expect: Expect::Any },

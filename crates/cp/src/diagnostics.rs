@@ -7,10 +7,11 @@ use crate::{
 };
 use http::{HeaderMap, Request, StatusCode, header};
 use ikada_config::{Config, DebugEndpoints};
+use ikada_kds::KdsMetrics;
 use ikada_metrics::{Component, Metrics};
 use ikada_model::{Kind, forwarding};
 use ikada_proxies::Proxies;
-use ikada_raft::RaftStore;
+use ikada_raft::{RaftMetrics, RaftStore};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
 use std::{
@@ -31,6 +32,9 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 pub struct Diagnostics {
     /// Metrics.
     pub metrics: Arc<Metrics>,
+    /// The metrics of zone sync, which `metrics` also exposes.
+    pub kds_metrics: Arc<KdsMetrics>,
+    raft_metrics: RaftMetrics,
     /// A reader empties and refills some families, so a scrape and the OTLP export take turns.
     reading_metrics: Mutex<()>,
     /// `/debug/pprof`.
@@ -67,8 +71,13 @@ fn source<B>(request: &Request<B>) -> Option<IpAddr> {
 impl Diagnostics {
     /// Of a node that starts. `zone` is a label of the metrics.
     pub fn new(zone: &str, debug: Option<DebugEndpoints>) -> Arc<Self> {
+        let (mut metrics, raft_metrics) = (Metrics::new(zone), RaftMetrics::default());
+        let kds_metrics = Arc::new(KdsMetrics::new(&mut metrics));
+        raft_metrics.register(metrics.registry());
         Arc::new(Diagnostics {
-            metrics: Arc::new(Metrics::new(zone)),
+            metrics: Arc::new(metrics),
+            raft_metrics,
+            kds_metrics,
             reading_metrics: Mutex::default(),
             debug: Debug::new(debug),
             readiness: watch::channel(Readiness::waiting("starting")).0,
@@ -116,7 +125,7 @@ impl Diagnostics {
     pub fn read_metrics(&self, encode: fn(&Metrics) -> String) -> String {
         let _turn = self.reading_metrics.lock();
         if let Some(store) = self.store.get() {
-            self.metrics.raft.observe(&store.status(), &store.timings());
+            self.raft_metrics.observe(&store.status(), &store.timings());
             self.metrics.leads(*store.leadership().borrow());
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {

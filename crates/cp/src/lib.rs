@@ -18,6 +18,7 @@ mod diagnostics;
 mod dp_server;
 mod envoy_admin;
 mod first_steps;
+mod inspector;
 pub mod listen;
 mod logging;
 mod node;

@@ -17,6 +17,7 @@ use crate::{
     debug,
     diagnostics::Diagnostics,
     dp_server::DpServer,
+    inspector::Inspector,
     listen::{self, Peer, Places, Reply, reply},
     socket,
     telemetry::{ApiRequest, DpRequest, Telemetry},
@@ -32,7 +33,7 @@ use ikada_cluster::ClusterNode;
 use ikada_config::{Config, ProxyAuth};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_model::Mode;
-use ikada_proxies::{Inspector, Proxies, ProxiesOptions};
+use ikada_proxies::{Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
 use ikada_request_budget::Load;
 use ikada_world::Replicator;

@@ -1,6 +1,7 @@
 //! What generation needs and what it gives.
 
 use bytes::Bytes;
+use ikada_config_types::envoy::KNOWN_INTERNAL_CIDRS;
 use ikada_model::{ProxyKind, Resource, proxy::UnknownProxyKind};
 use ikada_policy::budget::{Limit, Limits};
 use ikada_world::World;
@@ -81,10 +82,9 @@ impl Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        let cidrs = ["10.0.0.0/8", "192.168.0.0/16", "172.16.0.0/12", "fc00::/7", "fd00::/8", "127.0.0.1/32", "::1/128"];
         Settings {
             zone: "default".into(),
-            known_internal_cidrs: cidrs.map(str::to_owned).to_vec(),
+            known_internal_cidrs: KNOWN_INTERNAL_CIDRS.map(str::to_owned).to_vec(),
             readiness_port: 0,
             hosts: Arc::default(),
             dns_domain: "mesh".into(),

@@ -15,6 +15,7 @@ mod intake;
 mod item;
 pub mod kuma;
 mod machine;
+mod metrics;
 mod net;
 mod position;
 mod projection;
@@ -26,9 +27,8 @@ mod unsynced;
 pub use catalog::{Catalog, Snapshot};
 pub use item::Item;
 pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Report, Sender, Step};
-pub use net::{
-    AdminRpc, AdminStreams, Dialing, Exemption, Global, Observer, Options, Pipe, ZoneTokens, keep_history, methods, parse_address, probe, run_zone,
-};
+pub use metrics::KdsMetrics;
+pub use net::{AdminRpc, AdminStreams, Global, Observer, Options, Pipe, ZoneTokens, keep_history, probe, run_zone};
 pub use position::{applied_index, applied_index_in};
 pub use protocol::Protocol;
 pub use rules::Direction;

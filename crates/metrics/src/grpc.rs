@@ -1,6 +1,7 @@
 //! The calls and messages of the gRPC methods that proxies and zones use. The list of methods is fixed, so no client can add a label.
 
 use ikada_xds::CallCounts;
+use parking_lot::RwLock;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -32,34 +33,39 @@ pub struct GrpcMetrics {
     pub full_xds: Arc<CallCounts>,
     /// The stream of health discovery.
     pub health: Arc<CallCounts>,
-    methods: Vec<Method>,
+    methods: RwLock<Vec<Method>>,
 }
 
 impl GrpcMetrics {
     pub(super) fn new(registry: &mut Registry) -> Arc<Self> {
-        let method = |(path, is_unary): (&'static str, bool)| Method { path, is_unary, counts: Arc::default() };
         let of_proxies = [
             "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
             "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources",
             "/envoy.service.health.v3.HealthDiscoveryService/StreamHealthCheck",
         ]
-        .map(|path| method((path, false)));
+        .map(|path| Method { path, is_unary: false, counts: Arc::default() });
         let [delta_xds, full_xds, health] = of_proxies.each_ref().map(|method| method.counts.clone());
-        let methods = of_proxies.into_iter().chain(ikada_kds::methods().map(method)).collect();
+        let methods = RwLock::new(of_proxies.into());
         let metrics = Arc::new(GrpcMetrics { delta_xds, full_xds, health, methods });
         registry.register_collector(Box::new(metrics.clone()));
         metrics
     }
 
+    /// Counts the calls of another method.
+    pub fn add_method(&self, path: &'static str, is_unary: bool) {
+        self.methods.write().push(Method { path, is_unary, counts: Arc::default() });
+    }
+
     /// The counts of the method with this path, if the control plane has it.
     pub fn method(&self, path: &str) -> Option<Arc<CallCounts>> {
-        self.methods.iter().find(|method| method.path == path).map(|method| method.counts.clone())
+        self.methods.read().iter().find(|method| method.path == path).map(|method| method.counts.clone())
     }
 }
 
 impl Collector for GrpcMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let called: Vec<_> = self.methods.iter().map(|method| (method, method.counts.read())).filter(|(_, [started, ..])| *started > 0).collect();
+        let methods = self.methods.read();
+        let called: Vec<_> = methods.iter().map(|method| (method, method.counts.read())).filter(|(_, [started, ..])| *started > 0).collect();
         for (column, (name, help)) in FAMILIES.into_iter().enumerate() {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             for (method, counts) in &called {

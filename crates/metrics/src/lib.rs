@@ -1,16 +1,16 @@
 //! The Prometheus metrics of the control plane, under Kuma's names where Kuma has them.
+//!
+//! This crate knows neither Raft nor KDS. Each defines its own metrics, and adds them to [`Metrics::registry`].
 
 mod backups;
 mod components;
 mod grpc;
 mod http;
-mod kds;
 mod line;
 mod lost_lines;
 mod otlp;
 mod plain;
 mod process;
-mod raft;
 mod stage;
 mod store;
 mod text;
@@ -20,11 +20,11 @@ pub use backups::BackupMetrics;
 pub use components::Component;
 pub use http::{HttpMetrics, HttpRequest};
 pub use line::Line;
+pub use plain::Plain;
 pub use stage::Stage;
 
 use ikada_xds::{Snapshot, type_url::ORDER};
 use parking_lot::Mutex;
-use plain::Plain;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{
@@ -35,14 +35,14 @@ use prometheus_client::{
     },
     registry::Registry,
 };
-use raft::RaftMetrics;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
 
-fn number(n: usize) -> i64 {
+/// A count as the value of a gauge.
+pub fn number(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
@@ -67,7 +67,8 @@ labels! {
     CacheResult { operation: &'static str, result: &'static str }
 }
 
-type Timed<L> = Family<L, Histogram, fn() -> Histogram>;
+/// Histograms by their labels.
+pub type Timed<L> = Family<L, Histogram, fn() -> Histogram>;
 
 /// All metrics.
 pub struct Metrics {
@@ -96,10 +97,6 @@ pub struct Metrics {
     info: Family<Info, Gauge>,
     leader: Gauge,
     meshes: Mutex<BTreeSet<String>>,
-    /// Replication.
-    pub raft: RaftMetrics,
-    /// Sync between zones.
-    pub kds: kds::KdsMetrics,
     /// Scheduled backups.
     pub backups: BackupMetrics,
     /// Whether zones are connected.
@@ -123,19 +120,19 @@ pub struct Metrics {
 }
 
 /// Labels of a family that are kept; what comes then shares the label [`OTHER`].
-const MOST_LABELS: usize = 1000;
+pub const MOST_LABELS: usize = 1000;
 /// Versions of clients that are told apart.
 const MOST_VERSIONS: usize = 50;
 /// Label of what is not told apart.
 pub const OTHER: &str = "_other";
 
 /// Milliseconds from 0.05 to about 3 s. Kuma observes milliseconds here.
-fn generation_histogram() -> Histogram {
+pub fn generation_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.05, 3.0, 11))
 }
 
 /// Bytes: 16 buckets from 1024, doubling.
-fn bytes_histogram() -> Histogram {
+pub fn bytes_histogram() -> Histogram {
     Histogram::new(exponential_buckets(1024.0, 2.0, 16))
 }
 
@@ -145,7 +142,7 @@ fn resources_histogram() -> Histogram {
 }
 
 /// Seconds from 100 µs to 105 s.
-fn propagation_histogram() -> Histogram {
+pub fn propagation_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_1, 2.0, 21))
 }
 
@@ -199,8 +196,6 @@ impl Metrics {
             info: Family::default(),
             leader: Gauge::default(),
             meshes: Mutex::default(),
-            raft: RaftMetrics::default(),
-            kds: kds::KdsMetrics::new(&mut registry),
             backups: BackupMetrics::new(&mut registry),
             zones: zones::ZoneMetrics::new(&mut registry),
             api_server: HttpMetrics::new(&mut registry, "api_server"),
@@ -254,8 +249,12 @@ impl Metrics {
         registry.register("ikada_log_lines_lost", "Log lines that could not be written", lost_lines::LostLines);
         registry.register("ca_cache", "Lookups in the cache of parsed CAs", m.ca_cache.clone());
         registry.register_collector(Box::new(process::Process::starting_now()));
-        m.raft.register(&mut registry);
         Metrics { registry, ..m }
+    }
+
+    /// The registry, in which other crates register their metrics before the node starts.
+    pub fn registry(&mut self) -> &mut Registry {
+        &mut self.registry
     }
 }
 

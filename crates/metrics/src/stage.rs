@@ -3,7 +3,7 @@
 /// Where the time from commit to acknowledgement goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Commit (application on this node) → it is known whom it concerns. Once per change.
+    /// Commit (application on this node) → the affected proxies are known. Once per change.
     Plan,
     /// → the proxy is generated, including the time in the queue.
     Generate,

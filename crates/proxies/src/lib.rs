@@ -13,7 +13,6 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
-pub use configure::inspect::Inspector;
 pub use connect::enrollment::EnrollmentError;
 pub use connect::open::ProxySource;
 

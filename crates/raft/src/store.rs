@@ -96,7 +96,7 @@ impl RaftStore {
 
     async fn begin(options: Options) -> Result<Arc<RaftStore>, OpenError> {
         let settings = Settings::of(&options.profile);
-        let config = settings.config().map_err(|e| OpenError::Settings(e.to_string()))?;
+        let config = crate::settings::config(&settings).map_err(|e| OpenError::Settings(e.to_string()))?;
         tracing::info!("replication profile {}: {}", options.profile, settings.derived());
         settings.doubts().iter().for_each(|doubt| tracing::warn!("replication settings: {doubt}"));
         let opened = if options.simulated {

@@ -31,8 +31,7 @@ pub(crate) type Membership = StoredMembershipOf<TypeConfig>;
 
 pub(crate) type Configuration = openraft::Membership<u64, NodeRecord>;
 
-/// Most characters of a member's address or name.
-pub const MAX_MEMBER_TEXT: usize = 255;
+pub use ikada_config_types::raft::MAX_MEMBER_TEXT;
 
 /// A node as openraft has it in the membership: [`crate::Member`] without its id.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,13 @@
 //! Works out who calls which service, from Envoy's statistics. It only computes: `ikada-api` fetches the statistics.
 //!
 //! [`ProxyStats`] is one reading of one proxy, and a [`Meter`] turns a proxy's readings into rates. [`Destinations`] says which service a
-//! cluster leads to. A [`Directory`] has the services of a mesh, and [`Graph`] adds the calls between them.
+//! cluster leads to. A [`Directory`] has the services of a mesh, and [`Graph`] adds the calls between them. [`insights`]
+//! counts their instances.
 
 mod destinations;
 mod directory;
 mod graph;
+pub mod insights;
 mod latency;
 mod meter;
 mod sample;

@@ -1,6 +1,6 @@
 //! Roles in the form in which they are checked, by the users and groups that have them.
 
-use super::UNAUTHENTICATED;
+use crate::users::{ANONYMOUS, UNAUTHENTICATED};
 use ikada_model::{
     Key, Kind, Resource,
     kinds::access::{Access, AccessRole, AccessRoleBinding, Qualifier, Rule, belongs_to_a_mesh},
@@ -131,7 +131,7 @@ impl Index {
                 let subjects = if subject.is_group() { &mut index.by_group } else { &mut index.by_user };
                 subjects.entry(subject.name.clone()).or_default().extend(&roles);
                 if let Some(role) = administrator {
-                    let is_anonymous = subject.name == UNAUTHENTICATED || subject.name == "mesh-system:anonymous";
+                    let is_anonymous = subject.name == UNAUTHENTICATED || subject.name == ANONYMOUS;
                     let found = if is_anonymous { &mut index.anonymous_administrator } else { &mut index.administrator };
                     found.get_or_insert_with(|| [resource.key.clone(), Key::new(Kind::AccessRole, "", role)]);
                 }

@@ -17,9 +17,6 @@ use index::Index;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The group of all callers without a credential.
-const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
-
 /// The settings below `access.rbac`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rbac {

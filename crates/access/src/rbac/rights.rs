@@ -5,6 +5,7 @@ use super::{
     index::{Grant, Index, Kinds, Role, bit, kinds_where},
     secrets,
 };
+use crate::users::UNAUTHENTICATED;
 use ikada_model::{
     Key, Kind, Resource,
     kinds::access::{Access, AccessRoleBinding, Qualifier},
@@ -251,8 +252,7 @@ impl<'w> Rights<'w> {
     pub fn check_user_token(&self, name: &str, groups: &[String]) -> Result<(), Denial> {
         self.check(Access::GenerateUserToken, None)?;
         // Every token adds the group of authenticated users, so a caller without a credential would gain it.
-        let is_own =
-            name == self.name && groups.iter().all(|group| self.groups.contains(group)) && !self.groups.iter().any(|g| g == super::UNAUTHENTICATED);
+        let is_own = name == self.name && groups.iter().all(|group| self.groups.contains(group)) && !self.groups.iter().any(|g| g == UNAUTHENTICATED);
         if is_own || self.is_administrator() { Ok(()) } else { Err(Denial::OtherIdentity) }
     }
 }

@@ -1,4 +1,5 @@
 use super::{conditions::glob, *};
+use crate::users::UNAUTHENTICATED;
 use ikada_model::{DecodeError, decode};
 use ikada_world::{Command, EntryMeta};
 use proptest::prelude::*;

@@ -1,145 +1,11 @@
-//! Who is asking and what they may do.
+//! The actions that callers ask for, and how `access.static` decides them.
 
 use crate::base::backends::EnvoyPage;
-use ikada_model::access::ADMIN;
 use ikada_model::{Key, Kind, Resource};
 use ikada_pki::token::{DataplaneClaims, UserClaims};
 use ikada_world::World;
 
-const ANONYMOUS: &str = "mesh-system:anonymous";
-const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
-const AUTHENTICATED: &str = "mesh-system:authenticated";
-
-/// A caller.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct User {
-    /// Name.
-    pub name: String,
-    /// Groups.
-    pub groups: Vec<String>,
-}
-
-impl User {
-    /// Nobody in particular.
-    pub fn anonymous() -> Self {
-        User { name: ANONYMOUS.into(), groups: vec![UNAUTHENTICATED.into()] }
-    }
-    /// Administrator.
-    pub fn admin() -> Self {
-        Self::authenticated(ADMIN.into(), vec![ADMIN.into()])
-    }
-    /// Someone with a valid token.
-    pub fn authenticated(name: String, mut groups: Vec<String>) -> Self {
-        groups.push(AUTHENTICATED.into());
-        User { name, groups }
-    }
-}
-
-/// The most that a caller may do who has no token and is not the local administrator. `access.static` applies within it.
-/// The order is from the strictest to the most open.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum AnonymousAccess {
-    /// Nothing.
-    None,
-    /// Only requests that change nothing.
-    Read,
-    /// Everything, as in Kuma.
-    #[default]
-    Write,
-}
-
-impl AnonymousAccess {
-    /// Parses the value of the setting.
-    pub fn parse(text: &str) -> Option<AnonymousAccess> {
-        [AnonymousAccess::None, AnonymousAccess::Read, AnonymousAccess::Write].into_iter().find(|access| access.as_str() == text)
-    }
-
-    /// The value of the setting.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            AnonymousAccess::None => "none",
-            AnonymousAccess::Read => "read",
-            AnonymousAccess::Write => "write",
-        }
-    }
-
-    /// Whether this user may send a request with this method. The error is for the user.
-    pub(crate) fn check(self, user: &User, method: &http::Method) -> Result<(), String> {
-        let (needed, verb) = if method.is_safe() { (AnonymousAccess::Read, "read") } else { (AnonymousAccess::Write, "write") };
-        if self >= needed || user.groups.iter().any(|group| group == AUTHENTICATED) {
-            return Ok(());
-        }
-        Err(format!(
-            "{} cannot {verb}, because apiServer.authn.anonymousAccess is {:?}: send a user token, which `ikadactl generate user-token` creates on \
-             the control plane's machine",
-            who(user),
-            self.as_str()
-        ))
-    }
-}
-
-/// Users and groups that may do something.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Allowed {
-    /// Names.
-    pub users: Vec<String>,
-    /// Groups.
-    pub groups: Vec<String>,
-}
-
-impl Allowed {
-    fn admins() -> Self {
-        Allowed { users: vec![ADMIN.into()], groups: vec![ADMIN.into()] }
-    }
-    fn everyone() -> Self {
-        Allowed { users: Vec::new(), groups: vec![UNAUTHENTICATED.into(), AUTHENTICATED.into()] }
-    }
-    /// Whether the user is among them.
-    pub fn contains(&self, user: &User) -> bool {
-        self.users.contains(&user.name) || user.groups.iter().any(|g| self.groups.contains(g))
-    }
-}
-
-/// `access.static.*`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StaticAccess {
-    /// Secrets and GlobalSecrets.
-    pub admin_resources: Allowed,
-    /// POST /tokens/dataplane.
-    pub generate_dp_token: Allowed,
-    /// POST /tokens/user.
-    pub generate_user_token: Allowed,
-    /// POST /tokens/zone.
-    pub generate_zone_token: Allowed,
-    /// Envoy config dumps.
-    pub view_config_dump: Allowed,
-    /// Envoy statistics.
-    pub view_stats: Allowed,
-    /// Envoy clusters.
-    pub view_clusters: Allowed,
-    /// The control plane's own configuration.
-    pub control_plane_metadata: Allowed,
-}
-
-impl Default for StaticAccess {
-    fn default() -> Self {
-        StaticAccess {
-            admin_resources: Allowed::admins(),
-            generate_dp_token: Allowed::admins(),
-            generate_user_token: Allowed::admins(),
-            generate_zone_token: Allowed::admins(),
-            view_config_dump: Allowed::everyone(),
-            view_stats: Allowed::everyone(),
-            view_clusters: Allowed::everyone(),
-            control_plane_metadata: Allowed::everyone(),
-        }
-    }
-}
-
-/// `user "name/group,group"`, the beginning of refusals.
-pub(crate) fn who(user: &User) -> String {
-    format!("user \"{}/{}\"", user.name, user.groups.join(","))
-}
+pub use ikada_access::users::{Allowed, AnonymousAccess, StaticAccess, User};
 
 /// What is done with resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -312,7 +178,7 @@ impl Access for StaticAccess {
             Action::Envoy { .. } => "access envoy proxy info".to_owned(),
             Action::Cluster => "administer the cluster".to_owned(),
         };
-        Err(Denied::Named { who: who(user), what })
+        Err(Denied::Named { who: user.to_string(), what })
     }
 }
 

@@ -15,16 +15,7 @@ use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
-/// Why a configuration cannot be shown.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InspectError {
-    /// The dataplane does not exist or never connected.
-    #[error("not found")]
-    NotFound,
-    /// It cannot be generated; the text is for people.
-    #[error("{0}")]
-    Failed(String),
-}
+pub use ikada_api_types::inspection::InspectError;
 
 /// Produces what `GET …/_config` shows.
 #[async_trait]

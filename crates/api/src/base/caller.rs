@@ -82,7 +82,7 @@ impl Caller {
         match self.rights(world) {
             Some(rights) => rbac::decide(&rights, world, action).map_err(|denial| ApiError {
                 parameters: vec![Parameter::new("access", denial.to_string())],
-                ..ApiError::denied(format!("{} cannot access the resource", auth::who(&self.user)))
+                ..ApiError::denied(format!("{} cannot access the resource", self.user))
             }),
             None if self.state.options.rbac.is_some() => Ok(()),
             None => self.state.options.access.check(world, &self.user, action).map_err(|denied| ApiError::denied(denied.to_string())),

@@ -11,7 +11,6 @@ pub mod caller;
 pub mod cluster_admin;
 pub mod consistency;
 pub mod cookies;
-pub mod cors;
 pub mod counted;
 pub mod credential;
 pub mod endpoint;

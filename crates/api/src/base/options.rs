@@ -1,10 +1,8 @@
 //! The settings of the API.
 
-use crate::base::{
-    auth::{Access, AnonymousAccess, StaticAccess},
-    cors::AllowedOrigins,
-};
+use crate::base::auth::{Access, AnonymousAccess, StaticAccess};
 use ikada_access::{login::Provider, rbac::Rbac};
+use ikada_config_types::api::{AllowedOrigins, Gui};
 use ikada_model::Mode;
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
@@ -72,32 +70,6 @@ pub struct ApiOptions {
     pub gui: Gui,
     /// Shown by `GET /config`: the whole effective configuration in Kuma's structure, without secrets.
     pub config: Arc<Value>,
-}
-
-/// The GUI's settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gui {
-    /// `apiServer.gui.enabled` and not a federated zone.
-    pub enabled: bool,
-    /// `apiServer.gui.basePath`, starts with `/` and does not end with it.
-    pub base_path: String,
-    /// `apiServer.gui.rootUrl`: where browsers reach the GUI through a reverse proxy. It does not end with `/`.
-    pub root_url: Option<String>,
-}
-
-impl Gui {
-    /// The path of the GUI in the browser, without a `/` at its end.
-    pub fn public_path(&self) -> &str {
-        let Some(url) = &self.root_url else { return &self.base_path };
-        let rest = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest);
-        rest.find('/').map_or("", |start| &rest[start..])
-    }
-}
-
-impl Default for Gui {
-    fn default() -> Self {
-        Gui { enabled: false, base_path: "/gui".into(), root_url: None }
-    }
 }
 
 /// Facts shown by `GET /` beside the cluster id, which is read from the world.

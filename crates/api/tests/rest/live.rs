@@ -41,7 +41,7 @@ async fn like_the_recording(inputs: &Path, rest_dir: &Path) -> App {
     let options = ApiOptions {
         mode: Mode::Zone { federated: false },
         index,
-        gui: ikada_api::Gui { enabled: true, ..Default::default() },
+        gui: ikada_config_types::api::Gui { enabled: true, ..Default::default() },
         ..ApiOptions::default()
     };
     let app = App::started(options).await;

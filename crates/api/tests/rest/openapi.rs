@@ -1,7 +1,8 @@
 //! The OpenAPI document, Kubernetes' form of resources, and the API behind a reverse proxy or called from another site.
 
 use crate::common::{App, REMOTE, diff, read};
-use ikada_api::{AllowedOrigins, ApiOptions, Gui, endpoints};
+use ikada_api::{ApiOptions, endpoints};
+use ikada_config_types::api::{AllowedOrigins, Gui};
 use ikada_model::{Kind, Resource, Timestamp, rest};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -62,7 +62,7 @@ impl Node {
             max_message: c.multizone.max_message,
             max_stored: Arc::new(move || agreement.current().multizone.max_stored),
             load: self.load.clone(),
-            patience: c.multizone.patience,
+            patience: c.multizone.send_timeout,
             skip_prefixes: c.multizone.skip_prefixes.clone(),
             flush_interval: c.multizone.flush_interval,
             subscription_limit: c.multizone.subscription_limit,
@@ -74,9 +74,9 @@ impl Node {
 
     /// A global takes zones; a zone links to its global whenever it has one. Not before the node has caught up.
     pub(super) fn run_sync(&self, listener: Option<TcpListener>, outside: &Outside, diagnostics: &Diagnostics, admin: Arc<EnvoyAdmin>) -> Result<()> {
-        let (c, metrics) = (&self.config, diagnostics.metrics.clone());
+        let (c, metrics) = (&self.config, diagnostics.kds_metrics.clone());
         let is_global = c.mode == Mode::Global;
-        let options = self.sync_options(Arc::new(move |zone, event| metrics.kds.observe(is_global, zone, event)), Some(admin.clone()));
+        let options = self.sync_options(Arc::new(move |zone, event| metrics.observe(is_global, zone, event)), Some(admin.clone()));
         let history = self.stop.clone().run_until_cancelled_owned(ikada_kds::keep_history(options.store.clone(), options.cluster.clone()));
         self.tracker.spawn(diagnostics.debug.tasks.named("history of the log", history));
         if !is_global {

@@ -15,16 +15,12 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
+use ikada_config_types::kds::{Dialing, GlobalAddress, UnreadableFile, parse_address};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
 use ikada_zone_state::zones::{self, GlobalAccess, Membership};
-use std::{
-    fmt, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 use tokio_stream::wrappers::ReceiverStream;
@@ -37,91 +33,23 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-const DEFAULT_PORT: u16 = 5685;
 /// Kuma ends a connection that pings more often than every 15 s.
 const PING: Duration = Duration::from_secs(16);
 const PONG: Duration = Duration::from_secs(15);
 
-/// What the configuration of a zone says about its global.
-#[derive(Clone, Default)]
-pub struct Dialing {
-    /// Of its nodes.
-    pub addresses: Vec<String>,
-    /// Read for every connection.
-    pub ca_file: Option<PathBuf>,
-    /// Any certificate is believed.
-    pub skip_verify: bool,
-    /// Read for every connection.
-    pub token_file: Option<PathBuf>,
-    /// In place of the file.
-    pub token: Option<String>,
-    /// What other nodes of the cluster have in their configuration. It applies where this node has nothing.
-    pub inherited: GlobalAccess,
-}
-
-impl fmt::Debug for Dialing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dialing").field("addresses", &self.addresses).finish_non_exhaustive()
-    }
-}
-
-fn read(path: &Path) -> Result<String, LinkError> {
-    ikada_model::text::read(path).map_err(|e| LinkError(format!("cannot read {}: {e}", path.display())))
-}
-
-impl Dialing {
-    /// With what the zone was told when it joined, and the files as they are now.
-    pub(super) fn access(&self, world: &World) -> Result<GlobalAccess, LinkError> {
-        let joined = match zones::membership(world) {
-            Some(Membership::Joined(access)) => access,
-            _ => GlobalAccess::default(),
-        };
-        self.over(joined)
-    }
-
-    /// Each part from the first source that has it: this node's configuration, that of the other nodes, `joined`.
-    pub(super) fn over(&self, joined: GlobalAccess) -> Result<GlobalAccess, LinkError> {
-        let (own, others) = (self.configured()?, self.inherited.clone());
-        let has_configured_ca = self.ca_file.is_some() || !others.ca_pem.is_empty();
-        let first = |all: [String; 2]| all.into_iter().find(|text| !text.is_empty()).unwrap_or_default();
-        let has_own_token = self.token_file.is_some() || self.token.is_some();
-        Ok(GlobalAccess {
-            addresses: [own.addresses, others.addresses, joined.addresses].into_iter().find(|all| !all.is_empty()).unwrap_or_default(),
-            ca_pem: if self.ca_file.is_some() { own.ca_pem } else { first([others.ca_pem, joined.ca_pem]) },
-            token: if has_own_token { own.token } else { first([others.token, joined.token]).trim().to_owned() },
-            skip_verify: self.skip_verify || others.skip_verify || (joined.skip_verify && !has_configured_ca),
-        })
-    }
-
-    /// This node's configuration alone, with the files as they are now.
-    ///
-    /// # Errors
-    /// A file cannot be read.
-    pub fn configured(&self) -> Result<GlobalAccess, LinkError> {
-        let token = self.token_file.as_deref().map(read).transpose()?.or_else(|| self.token.clone()).unwrap_or_default();
-        Ok(GlobalAccess {
-            addresses: self.addresses.clone(),
-            ca_pem: self.ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
-            token: token.trim().to_owned(),
-            skip_verify: self.skip_verify,
-        })
-    }
-
-    /// Whether any node of the cluster is configured with the address of a global.
-    pub fn has_address(&self) -> bool {
-        !self.addresses.is_empty() || !self.inherited.addresses.is_empty()
-    }
-}
-
-/// Whether it is with TLS, the host (IPv6 in brackets) and the port of an address of the global.
-pub fn parse_address(address: &str) -> Result<(bool, String, u16), String> {
-    let parts = |uri: Uri| {
-        let is_secure = uri.scheme_str().filter(|scheme| ["grpc", "grpcs"].contains(scheme))? == "grpcs";
-        let host = uri.host().filter(|host| !host.is_empty())?;
-        let port = uri.port_u16().or((uri.authority()?.as_str() == host).then_some(DEFAULT_PORT))?;
-        Some((is_secure, host.to_owned(), port))
+/// How to reach the global, from the settings and from what the zone was told when it joined. Files are read again at each call.
+pub(super) fn access(dialing: &Dialing, world: &World) -> Result<GlobalAccess, LinkError> {
+    let joined = match zones::membership(world) {
+        Some(Membership::Joined(access)) => access,
+        _ => GlobalAccess::default(),
     };
-    address.parse().ok().and_then(parts).ok_or_else(|| format!("{address:?} must be like grpcs://global.example:5685, or grpc://… without TLS"))
+    Ok(dialing.over(joined)?)
+}
+
+impl From<UnreadableFile> for LinkError {
+    fn from(e: UnreadableFile) -> Self {
+        LinkError(e.to_string())
+    }
 }
 
 async fn secure(tcp: Metered<TcpStream>, host: &str, access: &GlobalAccess) -> Result<TlsStream<Metered<TcpStream>>, LinkError> {
@@ -136,7 +64,7 @@ async fn secure(tcp: Metered<TcpStream>, host: &str, access: &GlobalAccess) -> R
 
 /// Explains a connection that ended before the first response. For a `grpc://` address it tries a TLS handshake, and sends nothing over it.
 async fn closed_early(address: &str, detail: &str) -> LinkError {
-    if let Ok((false, host, port)) = parse_address(address) {
+    if let Ok(GlobalAddress { is_secure: false, host, port }) = parse_address(address) {
         let (host, access) = (host.trim_matches(['[', ']']), GlobalAccess { skip_verify: true, ..GlobalAccess::default() });
         if let Ok(tcp) = ikada_tcp_connect::connect((host, port)).await
             && secure(Metered(tcp, Activity::default()), host, &access).await.is_ok()
@@ -177,7 +105,7 @@ fn common_protocol(headers: &tonic::metadata::MetadataMap) -> Protocol {
 
 impl Connection {
     pub async fn open(address: &str, access: &GlobalAccess, end: &End) -> Result<Connection, LinkError> {
-        let (is_secure, host, port) = parse_address(address).map_err(LinkError)?;
+        let GlobalAddress { is_secure, host, port } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
         let tcp = ikada_tcp_connect::connect((bare, port)).await.map_err(|e| diagnosis::of_tcp(&e))?;
@@ -202,7 +130,7 @@ impl Connection {
     /// Adds what the address itself suggests about a failure.
     pub fn hinted(address: &str, error: LinkError) -> LinkError {
         match parse_address(address) {
-            Ok((.., port)) => diagnosis::with_port_hint(error, port),
+            Ok(GlobalAddress { port, .. }) => diagnosis::with_port_hint(error, port),
             Err(_) => error,
         }
     }
@@ -262,25 +190,6 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn addresses() {
-        assert_eq!(parse_address("grpcs://global"), Ok((true, "global".to_owned(), 5685)));
-        assert_eq!(parse_address("grpc://[::1]:7/"), Ok((false, "[::1]".to_owned(), 7)));
-        for odd in ["", "global:5685", "https://global:5682", "grpcs://", "grpcs://global:99999", "grpcs://:1"] {
-            assert!(parse_address(odd).is_err(), "{odd}");
-        }
-    }
-
-    #[test]
-    fn own_settings_come_before_those_of_other_nodes_and_of_the_join() {
-        let access =
-            |from: &str| GlobalAccess { addresses: vec![from.to_owned()], ca_pem: from.to_owned(), token: from.to_owned(), skip_verify: false };
-        let joined = || GlobalAccess { skip_verify: true, ..access("join") };
-        let dialing = Dialing { token: Some("own\n".to_owned()), inherited: access("other"), ..Dialing::default() };
-        assert!(dialing.over(joined()).unwrap() == GlobalAccess { token: "own".to_owned(), ..access("other") });
-        assert!(Dialing::default().over(joined()).unwrap() == joined());
-    }
 
     #[test]
     fn a_later_global_is_spoken_to_in_what_both_know() {

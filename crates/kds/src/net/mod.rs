@@ -15,11 +15,10 @@ mod tokens;
 mod traces;
 mod zone;
 
-pub use dial::{Dialing, parse_address};
 pub use global::Global;
 pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;
 pub use stream::{AdminRpc, AdminStreams, Pipe, methods};
-pub use tokens::{Exemption, ZoneTokens};
+pub use tokens::ZoneTokens;
 pub use zone::run_zone;

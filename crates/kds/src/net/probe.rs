@@ -2,7 +2,7 @@
 
 use super::{
     diagnosis,
-    dial::{Connection, Dialing},
+    dial::Connection,
     node::{Node, Options},
     stream::{DEPLOYMENT, HEALTH_CHECK, NOT_A_METHOD, PROBE},
 };
@@ -10,6 +10,7 @@ use crate::{
     machine::{End, LinkError},
     rules::Direction,
 };
+use ikada_config_types::kds::Dialing;
 use ikada_zone_state::zones::{GlobalAccess, ProbeResult};
 use std::time::Duration;
 use tonic::Code;

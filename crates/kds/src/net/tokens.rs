@@ -1,49 +1,19 @@
 //! Tokens by which zones prove their names.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use ikada_config_types::kds::Exemption;
 use ikada_model::{Kind, Resource};
 use ikada_pki::token::{KeyScope, Revocations, VerificationKeys, ZoneClaims, validate};
 use ikada_world::{World, secrets};
-use ipnet::IpNet;
 use serde_json::Value;
 use std::{
-    fmt,
     net::IpAddr,
-    str::FromStr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 /// A token is said to expire so long before, or in the last quarter of a shorter life.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
-
-/// Allows one zone to connect without a token from one network. A stock Kuma zone cannot send a token.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Exemption {
-    /// The name of the zone.
-    pub zone: String,
-    /// The source addresses, as the global sees them.
-    pub sources: IpNet,
-}
-
-impl FromStr for Exemption {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse = |(zone, sources): (&str, &str)| {
-            let (zone, sources) = (zone.trim(), sources.trim());
-            let sources = sources.parse::<IpNet>().or_else(|_| sources.parse::<IpAddr>().map(IpNet::from)).ok()?.trunc();
-            (!zone.is_empty() && ikada_model::ident::mesh_error(zone).is_none()).then(|| Exemption { zone: zone.to_owned(), sources })
-        };
-        text.split_once('=').and_then(parse).ok_or_else(|| format!("{text:?} must be a zone and a network, such as \"kube=10.8.0.0/16\""))
-    }
-}
-
-impl fmt::Display for Exemption {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.zone, self.sources)
-    }
-}
 
 /// What a global asks of zones.
 #[derive(Clone, Debug, PartialEq, Eq)]

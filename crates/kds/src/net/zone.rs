@@ -2,7 +2,7 @@
 
 use super::{
     diagnosis,
-    dial::{Connection, Dialing},
+    dial::{self, Connection},
     history::begin_history,
     node::{Node, Options, TICK, now, ticks},
     receiving::receive,
@@ -17,6 +17,7 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
+use ikada_config_types::kds::Dialing;
 use ikada_model::{
     GoDuration, Timestamp,
     protobuf::{Message, Type, field, wire},
@@ -112,7 +113,7 @@ impl Zone<'_> {
 
     fn access(&self) -> Result<GlobalAccess, LinkError> {
         let dialing = self.dialing.borrow().clone();
-        dialing.access(&self.node.options.store.world())
+        dial::access(&dialing, &self.node.options.store.world())
     }
 
     /// Until it has another standing.

@@ -1,8 +1,7 @@
 //! What `GET …/_config` shows.
 
 use crate::{Proxies, ProxyId};
-use async_trait::async_trait;
-use ikada_api::{ConfigInspector, InspectError};
+use ikada_api_types::inspection::InspectError;
 use ikada_envoy::{Generated, ProxyContext, ProxyMetadata, ProxySecrets, config_view, generate, json_patch_diff};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
@@ -48,22 +47,14 @@ impl Proxies {
         }
         Ok(view)
     }
-}
-
-/// The inspector of a node.
-pub struct Inspector(pub Arc<Proxies>);
-
-#[async_trait]
-impl ConfigInspector for Inspector {
-    fn settings(&self) -> Arc<ikada_envoy::Settings> {
-        self.0.configure.settings.load_full()
+    /// The settings with which this node generates configuration.
+    pub fn generation_settings(&self) -> Arc<ikada_envoy::Settings> {
+        self.configure.settings.load_full()
     }
-    fn propagation(&self, last: Option<usize>) -> Option<ikada_api_types::propagation::PropagationReport> {
-        Some(self.0.propagation_report(last))
-    }
-    async fn config(&self, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError> {
-        let permit = self.0.configure.inspections.clone().acquire_owned().await.map_err(|e| InspectError::Failed(e.to_string()))?;
-        let (proxies, mesh, name) = (self.0.clone(), mesh.to_owned(), name.to_owned());
+    /// The configuration of a Dataplane as JSON, with dummies for its secrets. `include_diff` adds the patch from the running configuration.
+    pub async fn inspect(self: &Arc<Self>, mesh: &str, name: &str, shadow: bool, include_diff: bool) -> Result<Value, InspectError> {
+        let permit = self.configure.inspections.clone().acquire_owned().await.map_err(|e| InspectError::Failed(e.to_string()))?;
+        let (proxies, mesh, name) = (self.clone(), mesh.to_owned(), name.to_owned());
         let view = move || {
             let _permit = permit;
             proxies.view(&mesh, &name, shadow, include_diff)

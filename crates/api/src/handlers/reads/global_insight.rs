@@ -2,13 +2,14 @@
 
 use crate::{
     base::{call::Call, error::ApiError, reply::Json},
-    handlers::reads::insights::{Proxies, State, services, state_of},
+    handlers::reads::insights::Proxies,
 };
 use ikada_api_types::{
     common::Total,
     insights::{DataplaneTotals, GlobalInsight, GlobalResources, OnlineCounts, ServiceTotals, ZoneTotals},
 };
 use ikada_model::{Dataplane, DataplaneInsight, Kind, Resource, dataplane::GatewayType, now};
+use ikada_traffic::insights::{State, services, state_of};
 use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;

@@ -1,18 +1,16 @@
 //! The filters of a list of Dataplane overviews that Kuma lacks. They read insights and MeshServices, so they need the world.
 
-use crate::{
-    base::{
-        auth::Action,
-        call::Call,
-        error::{ApiError, Parameter, title},
-    },
-    handlers::reads::insights::{State, state_of},
+use crate::base::{
+    auth::Action,
+    call::Call,
+    error::{ApiError, Parameter, title},
 };
 use ikada_model::{
     Dataplane, DataplaneInsight, Kind, MeshService, Resource,
     labels::{ORIGIN, TAG_SERVICE},
 };
 use ikada_policy::select::selected_gateway;
+use ikada_traffic::insights::{State, state_of};
 use ikada_world::World;
 
 #[derive(Clone, Copy)]

@@ -1,14 +1,12 @@
 //! `GET /_search`: finds resources of all kinds by parts of their names.
 
-use crate::{
-    base::{auth::Action, call::Call, error::ApiError, reply::Json},
-    handlers::reads::insights,
-};
+use crate::base::{auth::Action, call::Call, error::ApiError, reply::Json};
 use ikada_api_types::search::{SearchHit, SearchResult};
 use ikada_model::{
     Kind, Resource,
     labels::{DISPLAY_NAME, ZONE},
 };
+use ikada_traffic::insights;
 use ikada_world::World;
 
 const MOST_HITS: usize = 30;

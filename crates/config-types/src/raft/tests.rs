@@ -5,7 +5,7 @@ use proptest::prelude::*;
 fn profiles_are_valid_and_without_doubts() {
     for profile in [Profile::Lan, Profile::Wan] {
         let settings = Settings::of(&profile);
-        settings.config().unwrap();
+        settings.validate().unwrap();
         assert_eq!(settings.doubts(), Vec::<String>::new(), "{profile}");
     }
     let (ms, us) = (Duration::from_millis, Duration::from_micros);
@@ -45,7 +45,7 @@ fn every_mistake_is_named_at_once() {
         (Settings { segment_bytes: 10, keep_entries: u64::MAX, ..lan() }, &["segmentBytes 10", "keepEntries"]),
     ];
     for (settings, expected) in cases {
-        let e = settings.config().map(|_| ()).unwrap_err().to_string();
+        let e = settings.validate().unwrap_err().to_string();
         assert!(!e.contains('\n'));
         for part in expected {
             assert!(e.contains(part), "{part:?} is not in {e:?}");
@@ -90,7 +90,7 @@ proptest! {
         let trip = (rtt / part, rtt);
         let settings = Settings::propose(trip, fsync);
         if rtt < Duration::from_secs(2) && fsync < Duration::from_secs(1) {
-            prop_assert!(settings.config().is_ok(), "{:?}: {:?}", settings, settings.config().map(|_| ()));
+            prop_assert!(settings.validate().is_ok(), "{:?}: {:?}", settings, settings.validate());
             prop_assert_eq!(settings.warnings(rtt, fsync), Vec::<String>::new());
         }
         prop_assert!(Settings::reasons(trip, fsync).iter().all(|r| !r.contains('\n')));

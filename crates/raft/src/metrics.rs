@@ -1,6 +1,9 @@
 //! Metrics of replication, as the store has them when they are asked for.
 
-use ikada_raft::{Percentiles, RaftStatus, Role, Timings};
+use crate::{
+    membership::{RaftStatus, Role},
+    timings::{Percentiles, Timings},
+};
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{family::Family, gauge::Gauge},

@@ -1,22 +1,39 @@
-//! `apiServer.corsAllowedDomains`: the other sites whose pages may read the API's responses.
-//!
-//! Such a page is never the local administrator, and the browser sends no cookies for it. It needs a token, or anonymous access.
+//! Settings of the REST API.
 
-use axum::response::Response;
-use http::{HeaderMap, HeaderValue, Method, header};
 use regex::{Regex, RegexBuilder};
 
-/// The response headers that a page may read, beside the standard ones.
-const EXPOSED: &str = "Ikada-Revision, Ikada-Warning, Ikada-Last-Contact, Ikada-Known-Leader, ETag, Retry-After";
-/// How long a browser may keep the answer to a preflight request, in seconds.
-const PREFLIGHT_LIFETIME: &str = "600";
+/// The GUI's settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gui {
+    /// `apiServer.gui.enabled` and not a federated zone.
+    pub enabled: bool,
+    /// `apiServer.gui.basePath`, starts with `/` and does not end with it.
+    pub base_path: String,
+    /// `apiServer.gui.rootUrl`: where browsers reach the GUI through a reverse proxy. It does not end with `/`.
+    pub root_url: Option<String>,
+}
+
+impl Gui {
+    /// The path of the GUI in the browser, without a `/` at its end.
+    pub fn public_path(&self) -> &str {
+        let Some(url) = &self.root_url else { return &self.base_path };
+        let rest = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest);
+        rest.find('/').map_or("", |start| &rest[start..])
+    }
+}
+
+impl Default for Gui {
+    fn default() -> Self {
+        Gui { enabled: false, base_path: "/gui".into(), root_url: None }
+    }
+}
 
 /// An entry of the setting is not a valid regular expression.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not an origin, a host name or a regular expression")]
 pub struct InvalidOrigin(String);
 
-/// The origins that are allowed. By default there are none.
+/// `apiServer.corsAllowedDomains`: the other sites whose pages may read responses. By default there are none.
 #[derive(Clone, Debug, Default)]
 pub struct AllowedOrigins(Vec<Regex>);
 
@@ -33,43 +50,17 @@ impl AllowedOrigins {
         entries.iter().filter(|entry| !entry.is_empty()).map(parse).collect::<Result<_, _>>().map(AllowedOrigins)
     }
 
-    fn allows(&self, origin: &str) -> bool {
+    /// Whether a page of this origin may read responses.
+    pub fn allows(&self, origin: &str) -> bool {
         let Some((_, authority)) = origin.split_once("://") else { return false };
         let host = authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(authority, |(host, _)| host);
         self.0.iter().any(|allowed| [origin, authority, host].into_iter().any(|form| allowed.is_match(form)))
     }
 
-    /// The request's `Origin`, if it is allowed.
-    pub(crate) fn origin_of(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        headers.get(header::ORIGIN).filter(|origin| origin.to_str().is_ok_and(|origin| self.allows(origin))).cloned()
+    /// Whether no other site is allowed.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
-
-    /// Adds the headers that let a page of `origin` read the response.
-    pub(crate) fn label(&self, origin: Option<HeaderValue>, response: &mut Response) {
-        let headers = response.headers_mut();
-        if !self.0.is_empty() {
-            headers.append(header::VARY, HeaderValue::from_static("Origin"));
-        }
-        if let Some(origin) = origin {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
-        }
-    }
-}
-
-/// The answer to a preflight request, or `None` for any other request. Browsers send no token with it, so it is the same for every path.
-pub(crate) fn preflight(method: &Method, request: &HeaderMap) -> Option<Response> {
-    if *method != Method::OPTIONS || !request.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
-        return None;
-    }
-    let mut response = Response::default();
-    let headers = response.headers_mut();
-    headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE"));
-    headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(PREFLIGHT_LIFETIME));
-    if let Some(asked) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, asked.clone());
-    }
-    Some(response)
 }
 
 #[cfg(test)]

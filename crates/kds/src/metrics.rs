@@ -1,16 +1,13 @@
 //! Metrics of the sync between zones and their global.
 
-use super::{MOST_LABELS, OTHER, Timed, bytes_histogram, generation_histogram, number, plain::Plain, propagation_histogram};
-use ikada_kds::{Direction, Event};
+use crate::{machine::Event, net::methods, rules::Direction};
+use ikada_metrics::{MOST_LABELS, Metrics, OTHER, Plain, Timed, bytes_histogram, generation_histogram, number, propagation_histogram};
 use parking_lot::Mutex;
-use prometheus_client::{
-    metrics::{
-        counter::Counter,
-        family::Family,
-        gauge::Gauge,
-        histogram::{Histogram, exponential_buckets},
-    },
-    registry::Registry,
+use prometheus_client::metrics::{
+    counter::Counter,
+    family::Family,
+    gauge::Gauge,
+    histogram::{Histogram, exponential_buckets},
 };
 use std::{collections::BTreeSet, sync::atomic::AtomicU64};
 
@@ -25,7 +22,7 @@ fn shared_generation() -> Labels<3> {
     labels([("reason", ""), ("result", ""), ("zone_name", "")])
 }
 
-/// Of the links of this node.
+/// The metrics of the KDS connections of this node.
 pub struct KdsMetrics {
     responses: Family<Labels<1>, Plain>,
     response_bytes: Timed<Labels<1>>,
@@ -46,7 +43,10 @@ pub struct KdsMetrics {
 }
 
 impl KdsMetrics {
-    pub(super) fn new(registry: &mut Registry) -> Self {
+    /// Registers them, and the gRPC methods of KDS.
+    pub fn new(all: &mut Metrics) -> Self {
+        methods().for_each(|(path, is_unary)| all.grpc.add_method(path, is_unary));
+        let registry = all.registry();
         let m = KdsMetrics {
             responses: Family::default(),
             response_bytes: Family::new_with_constructor(bytes_histogram),
