@@ -1,52 +1,38 @@
 //! The server on a store that lives in this process.
 
 use crate::{HTTP_SD_PATH, MADS_PATH, Options, Server, catalog::Catalog};
-use async_trait::async_trait;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
+use ikada_fake_store::FakeStore;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_request_budget::Load;
-use ikada_world::{Applied, ChangeSet, Command, EntryMeta, Expect, Op, ProposeError, Put, Replicator, World};
+use ikada_world::{Expect, Op, Put, Replicator};
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-use tokio::{
-    sync::{broadcast, watch},
-    task::JoinHandle,
-};
+use std::{sync::Arc, time::Duration};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-struct Store {
-    world: Mutex<Arc<World>>,
-    changes: broadcast::Sender<Arc<ChangeSet>>,
-}
+struct Store(Arc<FakeStore>);
 
 impl Store {
-    fn new() -> Arc<Store> {
-        Arc::new(Store { world: Mutex::default(), changes: broadcast::channel(4).0 })
-    }
-
-    fn write(&self, op: Op) {
-        let mut world = self.world.lock().unwrap();
-        let (mut next, index) = (World::clone(&world), world.index() + 1);
-        let command = Command { id: u128::from(index).to_be_bytes(), ops: vec![op] };
-        let (changes, _) = next.advance(EntryMeta { index, time: Default::default() }, &command);
-        *world = Arc::new(next);
-        self.changes.send(Arc::new(changes)).ok();
+    /// A store without a quorum, which discovery does not need. Its subscribers lag soon.
+    fn new() -> Store {
+        let store = FakeStore::lagging_after(4);
+        store.conditions().refuses_writes = true;
+        store.conditions().contact.leader = None;
+        Store(store)
     }
 
     fn put(&self, kind: Kind, mesh: &str, name: &str, spec: &Value) {
-        self.write(Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(spec))));
+        self.0.apply(vec![Op::Put(Put::new(Key::new(kind, mesh, name), Labels::new(), Json::from_value(spec)))]);
     }
 
     fn delete(&self, kind: Kind, mesh: &str, name: &str) {
-        self.write(Op::Delete { key: Key::new(kind, mesh, name), expect: Expect::Any });
+        self.0.apply(vec![Op::Delete { key: Key::new(kind, mesh, name), expect: Expect::Any }]);
     }
 
     fn mesh_with_metrics(&self, name: &str, conf: &Value) {
@@ -65,28 +51,6 @@ impl Store {
     }
 }
 
-#[async_trait]
-impl Replicator for Store {
-    async fn propose(&self, _: Command) -> Result<Applied, ProposeError> {
-        panic!("discovery only reads")
-    }
-    fn world(&self) -> Arc<World> {
-        self.world.lock().unwrap().clone()
-    }
-    async fn linearizable(&self) -> Result<Arc<World>, ProposeError> {
-        panic!("discovery works without a quorum")
-    }
-    fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {
-        self.changes.subscribe()
-    }
-    fn leadership(&self) -> watch::Receiver<bool> {
-        watch::channel(false).1
-    }
-    fn new_id(&self) -> [u8; 16] {
-        [0; 16]
-    }
-}
-
 fn prometheus(port: u16, client: Option<&str>) -> Value {
     json!({"type": "Prometheus", "prometheus": {"port": port, "path": "/stats", "clientId": client}})
 }
@@ -98,10 +62,10 @@ struct Client {
 }
 
 impl Client {
-    fn of(store: &Arc<Store>) -> Client {
+    fn of(store: &Store) -> Client {
         let (options, stop) =
             (Options { refresh_interval: Duration::ZERO, default_fetch_timeout: 10 * DEADLINE, waiters: 3 }, CancellationToken::new());
-        Client { server: Arc::new(Server::new(store.clone(), options, Load::default(), stop.clone())), stop }
+        Client { server: Arc::new(Server::new(store.0.clone(), options, Load::default(), stop.clone())), stop }
     }
 
     async fn send(&self, method: &str, uri: &str, body: String) -> (u16, Value) {
@@ -193,9 +157,9 @@ async fn a_long_poll_ends_only_when_its_own_list_changes() {
     store.mesh_with_metrics("m", &json!({}));
     store.dataplane("m", "a", "10.0.0.1");
     let version = client.version().await;
-    assert_eq!(store.changes.receiver_count(), 0, "nothing follows the store while no request waits");
+    assert_eq!(store.0.subscribers(), 0, "nothing follows the store while no request waits");
     let first = client.poll(&version);
-    until(|| store.changes.receiver_count() == 1).await;
+    until(|| store.0.subscribers() == 1).await;
     let second = client.poll(&version);
     // These are more changes than the channel holds, so the follower lags.
     for n in 0..10 {
@@ -208,7 +172,7 @@ async fn a_long_poll_ends_only_when_its_own_list_changes() {
     first.abort();
     store.dataplane("m", "b", "10.0.0.2");
     assert_eq!(urls(&second.await.unwrap().1).len(), 2);
-    until(|| store.changes.receiver_count() == 0).await;
+    until(|| store.0.subscribers() == 0).await;
     store.delete(Kind::Dataplane, "m", "b");
     assert_eq!(client.version().await, version, "the version depends only on the content");
 }
@@ -238,11 +202,11 @@ fn changes_that_affect_no_target_keep_the_list() {
     let (store, mut catalog) = (Store::new(), Catalog::default());
     store.mesh_with_metrics("m", &json!({}));
     store.dataplane("m", "a", "10.0.0.1");
-    let before = catalog.list(&store.world(), "");
+    let before = catalog.list(&store.0.world(), "");
     store.put(Kind::MeshTimeout, "m", "t", &json!({}));
     let unhealthy = json!([{"port": 80, "state": "NotReady", "tags": {"kuma.io/service": "a"}}]);
     store.put(Kind::Dataplane, "m", "a", &json!({"networking": {"address": "10.0.0.1", "inbound": unhealthy}}));
-    assert!(Arc::ptr_eq(&before, &catalog.list(&store.world(), "another client")));
+    assert!(Arc::ptr_eq(&before, &catalog.list(&store.0.world(), "another client")));
 }
 
 proptest! {
@@ -263,7 +227,7 @@ proptest! {
                 _ => store.delete(Kind::MeshMetric, mesh, name),
             }
             for client in ["", "team"].into_iter().filter(|_| is_asked) {
-                let (updated, new) = (catalog.list(&store.world(), client), Catalog::default().list(&store.world(), client));
+                let (updated, new) = (catalog.list(&store.0.world(), client), Catalog::default().list(&store.0.world(), client));
                 prop_assert_eq!((&updated.version, updated.http_sd()), (&new.version, new.http_sd()));
             }
         }

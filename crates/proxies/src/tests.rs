@@ -1,4 +1,4 @@
-//! Streams that come, go and come back, with a real store behind them.
+//! Streams that come, go and come back.
 
 mod budget;
 mod first_report;
@@ -13,63 +13,19 @@ use super::{
     connect::{auth, session},
     *,
 };
-use async_trait::async_trait;
+use ikada_fake_store::FakeStore;
 use ikada_model::{Json, Key, Kind, Labels, Resource};
-use ikada_raft::{Options, RaftStore};
-use ikada_world::{Applied, Change, ChangeSet, Command, Expect, Op, ProposeError, Put, World};
+use ikada_world::{Change, ChangeSet, Command, Expect, Op, Put, World};
 use ikada_xds::{CloseReason, Session, Source, StreamOpen, type_url};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
 };
-use tokio::sync::{RwLock, broadcast};
 use tokio_util::sync::CancellationToken;
 
-/// A store that can be made to refuse writes, or to take its time.
-struct Moody {
-    inner: Arc<RaftStore>,
-    refuses: AtomicBool,
-    /// Proposals wait while a test holds it.
-    gate: Arc<RwLock<()>>,
-    waiting: AtomicUsize,
-    _dir: tempfile::TempDir,
-}
-
-#[async_trait]
-impl Replicator for Moody {
-    async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        if self.refuses.load(Ordering::Relaxed) {
-            return Err(ProposeError::Unavailable("test".into()));
-        }
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        // On its way, whether somebody waits for it or not.
-        let (inner, gate) = (self.inner.clone(), self.gate.clone());
-        let write = tokio::spawn(async move {
-            drop(gate.read().await);
-            inner.propose(command).await
-        });
-        write.await.unwrap()
-    }
-    fn world(&self) -> Arc<World> {
-        self.inner.world()
-    }
-    async fn linearizable(&self) -> Result<Arc<World>, ProposeError> {
-        self.inner.linearizable().await
-    }
-    fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {
-        self.inner.subscribe()
-    }
-    fn leadership(&self) -> watch::Receiver<bool> {
-        self.inner.leadership()
-    }
-    fn new_id(&self) -> [u8; 16] {
-        self.inner.new_id()
-    }
-}
-
 struct Bench {
-    store: Arc<Moody>,
+    store: Arc<FakeStore>,
     proxies: Arc<Proxies>,
     streams: AtomicUsize,
 }
@@ -81,9 +37,7 @@ fn resource(name: &str) -> Value {
 
 impl Bench {
     async fn new(deregistration_delay: Duration) -> Bench {
-        let dir = tempfile::tempdir().unwrap();
-        let inner = RaftStore::open(Options::new(dir.path().join("data"))).await.unwrap();
-        let store = Arc::new(Moody { inner, refuses: AtomicBool::new(false), gate: Arc::default(), waiting: AtomicUsize::new(0), _dir: dir });
+        let store = FakeStore::new();
         let insights = ikada_config::Insights {
             deregistration_delay,
             ..ikada_config::Config::load(None, [], &ikada_config::Flags::default()).unwrap().0.insights
@@ -323,13 +277,13 @@ async fn the_last_insight_of_a_stream_waits_for_a_store_that_takes_it() {
     b.proxies.flush_insights().await;
     assert!(b.subscriptions("web")[0].get("disconnectTime").is_none());
 
-    b.store.refuses.store(true, Ordering::Relaxed);
+    b.store.conditions().refuses_writes = true;
     session.closed(&client_left());
     b.proxies.flush_insights().await;
     // It comes back meanwhile: both streams are told, the open one last.
     let again = b.connect("web").await;
     b.proxies.flush_insights().await;
-    b.store.refuses.store(false, Ordering::Relaxed);
+    b.store.conditions().refuses_writes = false;
     b.proxies.flush_insights().await;
     let all = b.subscriptions("web");
     let open: Vec<_> = all.iter().map(|s| s.get("disconnectTime").is_none()).collect();
@@ -425,11 +379,11 @@ async fn a_proxy_that_left_is_deregistered_also_when_the_store_refuses_at_first(
     b.mesh(json!({})).await;
     let session = b.connect("web").await;
     b.proxies.flush_insights().await;
-    b.store.refuses.store(true, Ordering::Relaxed);
+    b.store.conditions().refuses_writes = true;
     session.closed(&client_left());
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(b.dataplane("web").is_some());
-    b.store.refuses.store(false, Ordering::Relaxed);
+    b.store.conditions().refuses_writes = false;
     eventually("deregistered", LIMIT, || b.dataplane("web").is_none()).await;
 }
 
@@ -442,10 +396,10 @@ async fn a_proxy_that_comes_back_during_its_deregistration_registers_again() {
     let _stopped = stop.clone().drop_guard();
     tokio::spawn(b.proxies.clone().run_reconcile(stop));
     let session = b.connect("web").await;
-    let closed = b.store.gate.write().await;
-    let waiting = b.store.waiting.load(Ordering::Relaxed);
+    let closed = b.store.stall().await;
+    let waiting = b.store.proposals();
     session.closed(&client_left());
-    eventually("the deletion is on its way", LIMIT, || b.store.waiting.load(Ordering::Relaxed) > waiting).await;
+    eventually("the deletion is on its way", LIMIT, || b.store.proposals() > waiting).await;
     // Its dataplane is still there and as it should be: nothing to register.
     let back = b.connect("web").await;
     let proxy = b.proxy("web");
@@ -464,7 +418,7 @@ async fn a_proxy_that_comes_back_during_its_deregistration_registers_again() {
 async fn a_registration_that_nobody_waits_for_is_undone() {
     let b = Bench::new(Duration::ZERO).await;
     b.mesh(json!({})).await;
-    let closed = b.store.gate.write().await;
+    let closed = b.store.stall().await;
     // The client goes away while its dataplane is being written.
     assert!(tokio::time::timeout(Duration::from_millis(50), b.connect("web")).await.is_err());
     drop(closed);
@@ -506,10 +460,10 @@ async fn insights_of_a_control_plane_that_is_gone_are_closed() {
     let _back = b.connect("two").await;
     b.proxies.flush_insights().await;
     let stop = CancellationToken::new();
-    b.store.refuses.store(true, Ordering::Relaxed);
+    b.store.conditions().refuses_writes = true;
     let finalizer = tokio::spawn(b.proxies.clone().run_finalizer(|_, _| BTreeSet::new(), stop.clone()));
     tokio::time::sleep(Duration::from_millis(250)).await;
-    b.store.refuses.store(false, Ordering::Relaxed);
+    b.store.conditions().refuses_writes = false;
     eventually("closed", LIMIT, || b.subscriptions("one").iter().all(|s| s.get("disconnectTime").is_some())).await;
     let two = b.subscriptions("two");
     assert_eq!(two.iter().filter(|s| s.get("disconnectTime").is_none()).count(), 1, "{two:?}");

@@ -150,57 +150,33 @@ impl Tracer {
 mod tests {
     use super::*;
     use crate::Sampler;
-    use ikada_model::{Json, Labels, Timestamp};
-    use ikada_world::{EntryMeta, OpResult, Put, World};
+    use ikada_fake_store::FakeStore;
+    use ikada_model::{Json, Labels};
+    use ikada_world::{OpResult, Put};
     use prometheus_client::metrics::counter::Counter;
-    use tokio::sync::{broadcast, mpsc, watch};
+    use tokio::sync::mpsc;
 
-    /// Applies commands of up to `limit` operations at once.
     struct Store {
-        world: Mutex<World>,
+        replicator: Arc<FakeStore>,
         tracer: Tracer,
-        limit: usize,
     }
 
-    #[async_trait::async_trait]
-    impl Replicator for Store {
-        async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-            if command.ops.len() > self.limit {
-                return Err(ProposeError::TooLarge { size: command.ops.len(), limit: self.limit });
-            }
-            let mut world = self.world.lock();
-            let time = Timestamp(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_nanos().try_into().unwrap());
-            let entry = EntryMeta { index: world.index() + 1, time };
-            let (changes, outcome) = world.advance(entry, &command);
-            self.tracer.applied(&command, &changes);
-            outcome.map_err(ProposeError::Rejected)
-        }
-        fn world(&self) -> Arc<World> {
-            Arc::new(self.world.lock().clone())
-        }
-        async fn linearizable(&self) -> Result<Arc<World>, ProposeError> {
-            Ok(self.world())
-        }
-        fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {
-            broadcast::channel(1).1
-        }
-        fn leadership(&self) -> watch::Receiver<bool> {
-            watch::channel(true).1
-        }
-        fn new_id(&self) -> [u8; 16] {
-            rand::random()
-        }
-    }
-
+    /// A store that takes commands of up to `limit` operations.
     fn store(limit: usize, capacity: usize, dropped: &Counter) -> (Store, mpsc::Receiver<Span>) {
         let (tracer, spans) = Tracer::new(Sampler::default(), capacity, dropped.clone());
-        (Store { world: Mutex::new(World::empty()), tracer, limit }, spans)
+        let (replicator, observer) = (FakeStore::new(), tracer.clone());
+        replicator.conditions().max_ops = limit;
+        replicator.observe(move |command, changes| observer.applied(command, changes));
+        (Store { replicator, tracer }, spans)
     }
 
     async fn write(store: &Store, expect: Expect, traces: u128) -> Result<Applied, ProposeError> {
         let put = Put { expect, ..Put::new(Key::new(Kind::Mesh, "", "m"), Labels::new(), Json::default()) };
         let parents: Vec<_> = (1..=traces).map(|trace_id| SpanContext { trace_id, span_id: 7 }).collect();
-        store.tracer.propose(store, Command { id: store.new_id(), ops: vec![Op::Put(put)] }, Author::default(), &parents).await
+        store
+            .tracer
+            .propose(&*store.replicator, Command { id: store.replicator.new_id(), ops: vec![Op::Put(put)] }, Author::default(), &parents)
+            .await
     }
 
     fn finished(spans: &mut mpsc::Receiver<Span>) -> Vec<Span> {
@@ -211,7 +187,7 @@ mod tests {
     async fn one_entry_continues_each_of_its_traces_and_stores_nothing_for_them() {
         let (store, mut spans) = store(100, 100, &Counter::default());
         assert_eq!(write(&store, Expect::Any, 3).await.unwrap().results, [OpResult::Created]);
-        assert_eq!(store.world().len(), 1);
+        assert_eq!(store.replicator.world().len(), 1);
         let (spans, entries) = (finished(&mut spans), store.tracer.entries(0, 1));
         for trace_id in 1..=3 {
             let named = |name: &str| spans.iter().find(|span| span.context.trace_id == trace_id && span.name == name).unwrap();

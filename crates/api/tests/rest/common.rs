@@ -6,114 +6,13 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use ikada_admission::{DefaultsOptions, Ensure, ensure_defaults};
 use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
+use ikada_fake_store::FakeStore;
 use ikada_model::{Resource, Timestamp, rest};
-use ikada_world::{Applied, Author, ChangeSet, Command, Contact, EntryMeta, Op, ProposeError, Put, Replicator, Stamp, World, versions::Retention};
+use ikada_world::{Command, Replicator, World};
 use serde_json::Value;
-use std::{
-    fs,
-    net::SocketAddr,
-    path::Path,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-};
-use tokio::sync::{OnceCell, broadcast, watch};
+use std::{fs, net::SocketAddr, path::Path, sync::Arc};
+use tokio::sync::OnceCell;
 use tower::ServiceExt;
-
-/// Applies commands straight to a world under a lock; no disk, no network.
-pub struct LocalReplicator {
-    world: Mutex<Arc<World>>,
-    ids: AtomicU64,
-    changes: broadcast::Sender<Arc<ChangeSet>>,
-    leader: watch::Sender<bool>,
-    /// Errors to answer the next proposals with.
-    pub failures: Mutex<Vec<ProposeError>>,
-    /// What the node knows of its leader. Without a recent contact nothing is linearizable.
-    pub contact: Mutex<Contact>,
-    /// The limits of the version history.
-    pub retention: Mutex<Retention>,
-}
-
-impl LocalReplicator {
-    pub fn new() -> Arc<Self> {
-        Arc::new(LocalReplicator {
-            world: Mutex::new(Arc::new(World::empty())),
-            ids: AtomicU64::new(1),
-            changes: broadcast::channel(1024).0,
-            leader: watch::channel(true).0,
-            failures: Mutex::default(),
-            retention: Mutex::default(),
-            contact: Mutex::new(Contact::ALONE),
-        })
-    }
-    /// Applies a command at once: nobody runs in between.
-    pub fn apply(&self, ops: Vec<Op>) -> u64 {
-        let mut world = self.world.lock().unwrap();
-        let index = world.index() + 1;
-        let (next, changes, outcome) = world.apply(EntryMeta { index, time: ikada_model::now() }, &Command { id: self.new_id(), ops });
-        outcome.unwrap();
-        *world = Arc::new(next);
-        let _ = self.changes.send(Arc::new(changes));
-        index
-    }
-    /// Stores resources as they are.
-    pub async fn preload(&self, resources: Vec<Resource>) {
-        let ops = resources.into_iter().map(|r| {
-            let times = Some((r.creation_time, r.modification_time));
-            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels.clone(), r.spec) })
-        });
-        let id = self.new_id();
-        self.propose(Command { id, ops: ops.collect() }).await.expect("a preload has no preconditions");
-    }
-    async fn write(&self, command: Command, author: Option<Author>) -> Result<Applied, ProposeError> {
-        if let Some(e) = self.failures.lock().unwrap().pop() {
-            return Err(e);
-        }
-        // As with a real store, others go on between the world that a write was built from and its application.
-        tokio::task::yield_now().await;
-        let mut world = self.world.lock().unwrap();
-        let index = world.index() + 1;
-        let (mut next, stamp) = (World::clone(&world), Stamp { author: author.map(Arc::new), retention: *self.retention.lock().unwrap() });
-        let (changes, outcome) = next.advance_stamped(EntryMeta { index, time: ikada_model::now() }, &command, Some(&stamp));
-        *world = Arc::new(next);
-        let _ = self.changes.send(Arc::new(changes));
-        outcome.map_err(ProposeError::Rejected)
-    }
-}
-
-#[async_trait]
-impl Replicator for LocalReplicator {
-    async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.write(command, None).await
-    }
-    async fn propose_as(&self, command: Command, author: Author) -> Result<Applied, ProposeError> {
-        self.write(command, Some(author)).await
-    }
-    fn world(&self) -> Arc<World> {
-        self.world.lock().unwrap().clone()
-    }
-    async fn linearizable(&self) -> Result<Arc<World>, ProposeError> {
-        if !self.contact().is_recent() {
-            return Err(ProposeError::Unavailable("no majority".into()));
-        }
-        Ok(self.world())
-    }
-    fn contact(&self) -> Contact {
-        *self.contact.lock().unwrap()
-    }
-    fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {
-        self.changes.subscribe()
-    }
-    fn leadership(&self) -> watch::Receiver<bool> {
-        self.leader.subscribe()
-    }
-    fn new_id(&self) -> [u8; 16] {
-        let mut id = [0xee; 16];
-        id[..8].copy_from_slice(&self.ids.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-        id
-    }
-}
 
 /// Knows one dataplane, `shown`; panics for `boom`.
 pub struct FixedInspector;
@@ -131,7 +30,7 @@ impl ConfigInspector for FixedInspector {
 
 /// The API and its store.
 pub struct App {
-    pub store: Arc<LocalReplicator>,
+    pub store: Arc<FakeStore>,
     pub state: ApiState,
     pub router: Router,
 }
@@ -162,7 +61,7 @@ impl App {
         App::of(options, |state| state)
     }
     pub fn of(options: ApiOptions, change: impl FnOnce(ApiState) -> ApiState) -> App {
-        let store = LocalReplicator::new();
+        let store = FakeStore::new();
         let state = change(ApiState::new(store.clone(), Arc::new(FixedInspector), options));
         let shared = Arc::new(state.clone());
         App { store, router: Router::new().fallback(move |request| handle(shared.clone(), request)), state }

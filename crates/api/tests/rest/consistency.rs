@@ -83,7 +83,7 @@ async fn levels() {
     // Cut off, within the lease and beyond it.
     let lease = Duration::from_millis(600);
     for (since, local) in [(Some(Duration::from_millis(700)), 503), (None, 503), (Some(Duration::from_millis(600)), 200)] {
-        *app.store.contact.lock().unwrap() = Contact { leader: Some(3), since, lease };
+        app.store.conditions().contact = Contact { leader: Some(3), since, lease };
         for path in READS {
             let a = at(&app, path, "local").await;
             assert!(if local == 200 { ok(&a) } else { a.status == 503 }, "{path} {since:?}: {} {}", a.status, a.text);
@@ -96,7 +96,7 @@ async fn levels() {
             }
         }
     }
-    *app.store.contact.lock().unwrap() = Contact { leader: None, since: Some(Duration::from_millis(100)), lease };
+    app.store.conditions().contact = Contact { leader: None, since: Some(Duration::from_millis(100)), lease };
     let a = at(&app, "/meshes", "local").await;
     let want = "this node knows no leader and was in contact with one 100 ms ago: ask another node, or take what this one has with Ikada-Read: stale";
     assert_eq!((a.status, a.json()["detail"].as_str().unwrap(), a.header("ikada-known-leader")), (503, want, "false"));
@@ -292,7 +292,7 @@ async fn contact_that_is_lost_during_a_wait_is_told() {
         tokio::spawn(async move { at(&app, "/meshes?index=1", "local").await })
     };
     waiting(&app, 1).await;
-    *app.store.contact.lock().unwrap() = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    app.store.conditions().contact = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
     app.store.apply(vec![put(Kind::Mesh, "", "x")]);
     assert_eq!(local.await.unwrap().status, 503);
 }

@@ -244,7 +244,7 @@ async fn a_rollback_is_refused_rather_than_partial() {
     assert_eq!(content(&app), expected);
     assert_eq!(post(&app, "/_rollback", json!({"resource": resource})).await.json()["toRevision"], second - 1);
 
-    app.store.retention.lock().unwrap().max_bytes = 1;
+    app.store.conditions().retention.max_bytes = 1;
     apply(&app, &[timeout("default", "t", "3s")]).await;
     for request in [json!({"mesh": "default", "revision": second}), json!({"resource": resource, "revision": second})] {
         let answer = post(&app, "/_rollback", request).await;

@@ -307,7 +307,7 @@ async fn a_role_for_secrets_shows_their_private_keys() {
 #[tokio::test]
 async fn an_idempotency_key_sends_no_write_that_could_meet_another_teams_new_policy() {
     let team = Team::start().await;
-    team.app.store.failures.lock().unwrap().push(ProposeError::Unavailable("the write was proposed".to_owned()));
+    team.app.store.conditions().failures.push(ProposeError::Unavailable("the write was proposed".to_owned()));
     let resource = policy("soon", Some("web"));
     let headers = [("authorization", team.bearer.as_str()), ("content-type", "application/json"), ("idempotency-key", "k"), ("if-match", "*")];
     assert_eq!(team.app.request("PUT", &path(&resource), &headers, resource.to_string().into_bytes(), REMOTE).await.status, 412);

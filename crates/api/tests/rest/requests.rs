@@ -410,7 +410,7 @@ async fn preconditions_are_checked_by_the_store() {
 #[tokio::test]
 async fn what_the_store_says() {
     let app = App::started(ApiOptions::default()).await;
-    let fail = |e: ProposeError| app.store.failures.lock().unwrap().push(e);
+    let fail = |e: ProposeError| app.store.conditions().failures.push(e);
     for (e, status) in
         [(ProposeError::Unavailable("no leader".into()), 503), (ProposeError::Unknown, 504), (ProposeError::TooLarge { size: 9, limit: 8 }, 413)]
     {

@@ -240,9 +240,9 @@ async fn streams_end_with_the_node_its_contact_and_their_client() {
             break s;
         }
     };
-    *app.store.contact.lock().unwrap() = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    app.store.conditions().contact = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
     while s.raw().await.is_some() {}
-    *app.store.contact.lock().unwrap() = Contact::ALONE;
+    app.store.conditions().contact = Contact::ALONE;
     let mut s = Stream::open(&app, "/_watch", None).await;
     stop.cancel();
     while s.raw().await.is_some() {}
@@ -270,7 +270,7 @@ async fn a_summary_coalesces_changes_and_reports_the_quorum() {
     }
     assert!(events < 10, "200 changes took {events} events");
 
-    *app.store.contact.lock().unwrap() = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
+    app.store.conditions().contact = Contact { leader: None, since: None, lease: Duration::from_millis(600) };
     while s.raw().await.unwrap().data != json!({"quorum": false}) {}
 }
 

@@ -4,66 +4,11 @@ use async_trait::async_trait;
 use axum::Router;
 use ikada_admission::{DefaultsOptions, ensure_defaults};
 use ikada_api::{ApiOptions, ApiState, ConfigInspector, InspectError, handle};
+use ikada_fake_store::FakeStore;
 use ikada_model::{Resource, rest};
-use ikada_world::{Applied, ChangeSet, Command, EntryMeta, Op, ProposeError, Put, Replicator, World};
+use ikada_world::{Command, Replicator, World};
 use serde_json::Value;
-use std::{
-    fs,
-    path::Path,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-};
-use tokio::sync::{broadcast, watch};
-
-/// Applies commands to a world under a lock; no disk, no network.
-pub struct Store {
-    world: Mutex<Arc<World>>,
-    ids: AtomicU64,
-    changes: broadcast::Sender<Arc<ChangeSet>>,
-    leader: watch::Sender<bool>,
-}
-
-impl Store {
-    /// Stores resources as they are.
-    pub async fn preload(&self, resources: Vec<Resource>) {
-        let ops = resources.into_iter().map(|r| {
-            let times = Some((r.creation_time, r.modification_time));
-            Op::Put(Put { status: Some(r.status), times, ..Put::new(r.key, r.labels.clone(), r.spec) })
-        });
-        self.propose(Command { id: self.new_id(), ops: ops.collect() }).await.expect("a preload has no preconditions");
-    }
-}
-
-#[async_trait]
-impl Replicator for Store {
-    async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        let mut world = self.world.lock().unwrap();
-        let index = world.index() + 1;
-        let (next, changes, outcome) = world.apply(EntryMeta { index, time: ikada_model::now() }, &command);
-        *world = Arc::new(next);
-        let _ = self.changes.send(Arc::new(changes));
-        outcome.map_err(ProposeError::Rejected)
-    }
-    fn world(&self) -> Arc<World> {
-        self.world.lock().unwrap().clone()
-    }
-    async fn linearizable(&self) -> Result<Arc<World>, ProposeError> {
-        Ok(self.world())
-    }
-    fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {
-        self.changes.subscribe()
-    }
-    fn leadership(&self) -> watch::Receiver<bool> {
-        self.leader.subscribe()
-    }
-    fn new_id(&self) -> [u8; 16] {
-        let mut id = [0; 16];
-        id[..8].copy_from_slice(&self.ids.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-        id
-    }
-}
+use std::{fs, path::Path, sync::Arc};
 
 /// Knows no configuration.
 struct NoInspector;
@@ -77,18 +22,13 @@ impl ConfigInspector for NoInspector {
 
 /// The API and its store.
 pub struct App {
-    pub store: Arc<Store>,
+    pub store: Arc<FakeStore>,
     pub router: Router,
 }
 
 impl App {
     pub fn new(options: ApiOptions) -> App {
-        let store = Arc::new(Store {
-            world: Mutex::new(Arc::new(World::empty())),
-            ids: AtomicU64::new(1),
-            changes: broadcast::channel(1024).0,
-            leader: watch::channel(true).0,
-        });
+        let store = FakeStore::new();
         let state = Arc::new(ApiState::new(store.clone(), Arc::new(NoInspector), options));
         let router = Router::new().fallback(move |request| handle(state.clone(), request));
         App { store, router }

@@ -24,7 +24,7 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
     b.mesh(json!({})).await;
     let before = b.store.world().index();
     // The first one is on its way; the others gather.
-    let held = b.store.gate.clone().write_owned().await;
+    let held = b.store.stall().await;
     let connecting = tokio::spawn({
         let b = b.clone();
         async move { all_connect(&b).await }
