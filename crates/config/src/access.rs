@@ -4,12 +4,12 @@ use super::load::Values;
 use anyhow::{Context, Result, bail};
 use ikada_access::{
     audit::{AuditOptions, FileBackend, Rotation},
-    login::{OidcOptions, Provider},
+    login::{ClientAuth, OidcOptions, Provider},
     rbac::Rbac,
 };
 use ikada_model::Kind;
 use serde::Deserialize;
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 /// Access control beyond Kuma's static lists.
 #[derive(Clone, Debug)]
@@ -114,19 +114,40 @@ fn oidc(v: &Values) -> Result<Option<Arc<Provider>>> {
     if !scopes.iter().any(|scope| scope == "openid") {
         scopes.insert(0, "openid".to_owned());
     }
+    let client_auth = match v.text(&key("clientAuthMethod")).as_str() {
+        "" => None,
+        "client_secret_basic" => Some(ClientAuth::Basic),
+        "client_secret_post" => Some(ClientAuth::Post),
+        other => bail!("{}: {other:?} is not supported, use \"client_secret_basic\" or \"client_secret_post\"", key("clientAuthMethod")),
+    };
+    let mut required_claims = BTreeMap::<String, Vec<String>>::new();
+    for item in v.list(&key("requiredClaims")).unwrap_or_default() {
+        let Some((claim, value)) = item.split_once('=').filter(|(claim, value)| !claim.is_empty() && !value.is_empty()) else {
+            bail!("{}{}: {item:?} must have the form CLAIM=VALUE", key("requiredClaims"), v.origin(&key("requiredClaims")));
+        };
+        required_claims.entry(claim.to_owned()).or_default().push(value.to_owned());
+    }
     let options = OidcOptions {
         issuer,
         client_id,
         client_secret: file("clientSecretFile")?.map(|secret| secret.trim().to_owned()),
+        client_auth,
         ca_pem: file("caFile")?,
         scopes,
+        bearer_tokens: v.flag(&key("bearerTokens")),
         audiences: v.list(&key("audiences")).unwrap_or_default(),
+        authorized_parties: v.list(&key("authorizedParties")).unwrap_or_default(),
+        required_claims,
+        required_groups: v.list(&key("requiredGroups")).unwrap_or_default(),
         username_claim: v.text(&key("usernameClaim")),
         username_prefix: v.text(&key("usernamePrefix")),
         groups_claim: v.text(&key("groupsClaim")),
         groups_prefix: v.text(&key("groupsPrefix")),
         session_lifetime: v.duration(&key("sessionLifetime"))?,
     };
+    if let Some(group) = options.required_groups.iter().find(|group| !group.starts_with(&options.groups_prefix)) {
+        bail!("{}: {group:?} must begin with the groupsPrefix {:?}, as it does in a binding", key("requiredGroups"), options.groups_prefix);
+    }
     if options.session_lifetime < Duration::from_secs(1) {
         bail!("{}{} must be at least 1s", key("sessionLifetime"), v.origin(&key("sessionLifetime")));
     }
@@ -175,6 +196,14 @@ mod tests {
     }
 
     #[test]
+    fn a_required_claim_may_have_several_values() {
+        let yaml = "apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, bearerTokens: false, requiredClaims: [hd=x, hd=y=z]}}}";
+        let provider = load(yaml, &[]).unwrap().access_control.oidc.unwrap();
+        assert_eq!(provider.options().required_claims["hd"], ["x", "y=z"]);
+        assert!(!provider.options().bearer_tokens);
+    }
+
+    #[test]
     fn unusable_access_settings_stop_the_start() {
         for (yaml, said) in [
             ("access: {audit: {backends: [{type: s3, file: {path: a}}]}}", "use \"file\""),
@@ -182,6 +211,9 @@ mod tests {
             ("access: {rbac: {defaultAdminRoleGroups: []}}", "both empty"),
             ("apiServer: {authn: {oidc: {issuer: 'https://id.example.com'}}}", "must be set together"),
             ("apiServer: {authn: {oidc: {issuer: 'http://id.example.com', clientId: a}}}", "must begin with https://"),
+            ("apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, requiredClaims: [hd]}}}", "CLAIM=VALUE"),
+            ("apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, clientAuthMethod: post}}}", "client_secret_post"),
+            ("apiServer: {authn: {oidc: {issuer: 'http://localhost', clientId: a, requiredGroups: [a], groupsPrefix: b}}}", "groupsPrefix"),
         ] {
             let error = format!("{:#}", load(yaml, &[]).unwrap_err());
             assert!(error.contains(said), "{yaml}: {error}");

@@ -2,37 +2,38 @@
 //!
 //! Nothing is fetched at start. The last keys stay in use while the provider is down, so an outage prevents only new logins.
 
-use super::{Identity, OidcOptions, challenge};
-use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
-use jsonwebtoken::{
-    Algorithm, DecodingKey, Validation,
-    jwk::{AlgorithmParameters, Jwk},
+use super::{
+    ClientAuth, Identity, OidcOptions, challenge,
+    claims::{Claims, Origin},
+    jwt::{JwtError, PublicKey, signed_claims},
 };
+use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use parking_lot::Mutex;
-use reqwest::{RequestBuilder, StatusCode, Url};
+use reqwest::{
+    RequestBuilder, StatusCode, Url,
+    header::{self, HeaderMap},
+};
 use serde::Deserialize;
 use serde_json::Value;
 use std::{
     error::Error,
     fmt,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 /// The time limit of one call to the provider.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest answer of the provider, in bytes.
 const MAX_ANSWER: usize = 1 << 20;
-/// The largest token, in bytes.
-const MAX_TOKEN: usize = 64 << 10;
+/// The most redirects that lead to the discovery document or the keys.
+const MAX_REDIRECTS: usize = 5;
 /// The age at which the keys are fetched again, so that a withdrawn key stops working.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// The shortest time between two fetches. Anybody can send a token with an unknown key id.
+/// The shortest time between two fetches. Anybody can send a token that no known key has signed.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 /// The same while the known keys still serve.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The allowed difference between the clocks of the provider and this node, in seconds.
-const LEEWAY: u64 = 30;
 
 /// Why a user is not logged in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,15 +62,8 @@ struct Metadata {
 
 struct Discovered {
     metadata: Metadata,
-    /// The public keys with their ids.
-    keys: Vec<(Option<String>, DecodingKey)>,
+    keys: Vec<PublicKey>,
     at: Instant,
-}
-
-impl Discovered {
-    fn keys_for<'a>(&'a self, id: Option<&'a str>) -> impl Iterator<Item = &'a DecodingKey> {
-        self.keys.iter().filter(move |(own, _)| id.is_none() || own.as_deref() == id).map(|(_, key)| key)
-    }
 }
 
 /// One identity provider.
@@ -99,18 +93,39 @@ fn unavailable(error: reqwest::Error) -> LoginError {
     LoginError::Unavailable(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
 }
 
-async fn json(request: RequestBuilder) -> Result<(StatusCode, Value), LoginError> {
-    let mut response = request.header("accept", "application/json").send().await.map_err(unavailable)?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
-        body.extend_from_slice(&chunk);
-        if body.len() > MAX_ANSWER {
-            return Err(LoginError::Unavailable(format!("the answer of {} is larger than 1 MiB", response.url())));
+/// A response of the provider.
+struct Answer {
+    url: Url,
+    status: StatusCode,
+    headers: HeaderMap,
+    body: Vec<u8>,
+}
+
+impl Answer {
+    async fn to(request: RequestBuilder) -> Result<Answer, LoginError> {
+        let mut response = request.header(header::ACCEPT, "application/json").send().await.map_err(unavailable)?;
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
+            body.extend_from_slice(&chunk);
+            if body.len() > MAX_ANSWER {
+                return Err(LoginError::Unavailable(format!("the answer of {} is larger than 1 MiB", response.url())));
+            }
         }
+        Ok(Answer { url: response.url().clone(), status: response.status(), headers: response.headers().clone(), body })
     }
-    match serde_json::from_slice(&body) {
-        Ok(value) if !response.status().is_server_error() => Ok((response.status(), value)),
-        _ => Err(LoginError::Unavailable(format!("{} answered with status {} and no usable JSON", response.url(), response.status()))),
+
+    fn object(&self) -> Option<Value> {
+        serde_json::from_slice(&self.body).ok().filter(Value::is_object)
+    }
+
+    fn unusable(&self) -> LoginError {
+        let content = if self.status.is_success() { " and no usable JSON" } else { "" };
+        LoginError::Unavailable(format!("{} answered with status {}{content}", self.url, self.status))
+    }
+
+    /// Whether the provider has refused the request, and would refuse it again.
+    fn is_refusal(&self) -> bool {
+        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) && !self.headers.contains_key(header::RETRY_AFTER)
     }
 }
 
@@ -129,6 +144,7 @@ impl Provider {
         };
         let tls = tls.map_err(|error| LoginError::Settings(format!("the provider's CAs cannot be used: {error}")))?;
         let mut http = reqwest::Client::builder().use_preconfigured_tls(tls).timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        http = http.user_agent(concat!("ikada-cp/", env!("CARGO_PKG_VERSION")));
         if issuer.scheme() == "http" {
             http = http.no_proxy();
         }
@@ -141,23 +157,35 @@ impl Provider {
         &self.options
     }
 
+    /// Fetches a public document. Only these requests follow redirects, because the others carry secrets.
+    async fn document(&self, url: &str) -> Result<Value, LoginError> {
+        let mut answer = Answer::to(self.http.get(url)).await?;
+        for _ in 0..MAX_REDIRECTS {
+            let location = answer.headers.get(header::LOCATION).filter(|_| answer.status.is_redirection());
+            let Some(next) = location.and_then(|location| answer.url.join(location.to_str().ok()?).ok()) else { break };
+            if secure_url(next.as_str()).is_err() || (answer.url.scheme() == "https" && next.scheme() != "https") {
+                return Err(LoginError::Unavailable(format!("{url} redirects to {next}, which must begin with https://")));
+            }
+            answer = Answer::to(self.http.get(next)).await?;
+        }
+        answer.object().filter(|_| answer.status.is_success()).ok_or_else(|| answer.unusable())
+    }
+
     async fn discover(&self) -> Result<Discovered, LoginError> {
         let url = format!("{}/.well-known/openid-configuration", self.options.issuer.trim_end_matches('/'));
-        let metadata: Metadata = serde_json::from_value(json(self.http.get(&url)).await?.1)
+        let metadata: Metadata = serde_json::from_value(self.document(&url).await?)
             .map_err(|error| LoginError::Unavailable(format!("{url} is not a discovery document: {error}")))?;
         if metadata.issuer != self.options.issuer {
-            return Err(LoginError::Unavailable(format!("it calls itself {:?}: set apiServer.authn.oidc.issuer to exactly that", metadata.issuer)));
+            // Entra ID's endpoints `common` and `organizations` answer with a template.
+            let advice =
+                if metadata.issuer.contains("{tenantid}") { "that, with the id of your tenant in place of {tenantid}" } else { "exactly that" };
+            return Err(LoginError::Unavailable(format!("it calls itself {:?}: set apiServer.authn.oidc.issuer to {advice}", metadata.issuer)));
         }
         for url in [&metadata.authorization_endpoint, &metadata.token_endpoint, &metadata.jwks_uri].into_iter().chain(&metadata.userinfo_endpoint) {
             secure_url(url).map_err(LoginError::Unavailable)?;
         }
-        let set = json(self.http.get(&metadata.jwks_uri)).await?.1;
-        // Keys of unknown types are skipped. A symmetric key in a public document would let anybody sign.
-        let usable = |key: &Value| {
-            let jwk = Jwk::deserialize(key).ok().filter(|jwk| key["use"] != "enc" && !matches!(jwk.algorithm, AlgorithmParameters::OctetKey(_)))?;
-            Some((jwk.common.key_id.clone(), DecodingKey::from_jwk(&jwk).ok()?))
-        };
-        let keys: Vec<_> = set["keys"].as_array().into_iter().flatten().filter_map(usable).take(100).collect();
+        let set = self.document(&metadata.jwks_uri).await?;
+        let keys: Vec<_> = set["keys"].as_array().into_iter().flatten().filter_map(PublicKey::from_jwk).take(100).collect();
         if keys.is_empty() {
             return Err(LoginError::Unavailable(format!("{} has no signing keys", metadata.jwks_uri)));
         }
@@ -187,60 +215,46 @@ impl Provider {
         self.known.lock().clone()
     }
 
-    /// Fetches the keys if the token names an unknown one, or if they are old. Call it before [`Provider::verify`].
+    /// Fetches the keys if none of them has signed this bearer token, or if they are old. Call it before [`Provider::verify`].
     ///
     /// # Errors
     /// The key is unknown, and the provider is down.
     pub async fn fetch_keys_for(&self, token: &str) -> Result<(), LoginError> {
-        self.fetch_keys(token, MIN_INTERVAL).await
+        if self.options.bearer_tokens { self.fetch_keys(token, MIN_INTERVAL).await } else { Ok(()) }
     }
 
     async fn fetch_keys(&self, token: &str, interval: Duration) -> Result<(), LoginError> {
-        let id = jsonwebtoken::decode_header(token).ok().and_then(|header| header.kid);
-        match self.known().filter(|known| known.keys_for(id.as_deref()).next().is_some()) {
-            None => self.refresh(interval).await.map(drop),
-            Some(known) => {
-                // Only one request waits for the refresh, and its failure changes nothing.
-                let is_due = known.at.elapsed() > MAX_AGE && self.last_fetch.try_lock().is_ok();
-                if is_due {
-                    self.refresh(RETRY_INTERVAL).await.ok();
-                }
-                Ok(())
-            }
-        }
+        let interval = match self.signed_claims(token) {
+            Err(JwtError::UnknownKey) => return self.refresh(interval).await.map(drop),
+            // A provider may replace a key that has no id, or reuse the id.
+            Err(JwtError::Signature) => interval,
+            // Only one request waits for the refresh of old keys.
+            Ok(_) if self.known().is_some_and(|known| known.at.elapsed() > MAX_AGE) && self.last_fetch.try_lock().is_ok() => RETRY_INTERVAL,
+            _ => return Ok(()),
+        };
+        // If this fails, the known keys decide.
+        self.refresh(interval).await.ok();
+        Ok(())
     }
 
     /// Verifies a bearer token with the known keys.
     ///
     /// # Errors
-    /// Its signature, issuer, audience, times or claims are not acceptable.
+    /// Bearer tokens are off, or its signature or its claims are not acceptable.
     pub fn verify(&self, token: &str) -> Result<Identity, LoginError> {
-        self.options.identity(&self.claims(token, &self.options.audiences)?)
+        if !self.options.bearer_tokens {
+            return Err(LoginError::Rejected("apiServer.authn.oidc.bearerTokens is off: log in, or use a user token".to_owned()));
+        }
+        self.claims(token, Origin::Bearer)?.identity()
     }
 
-    fn claims(&self, token: &str, other_audiences: &[String]) -> Result<Value, LoginError> {
-        let rejected = |why: &dyn fmt::Display| LoginError::Rejected(format!("the provider's token is not valid: {why}"));
-        if token.len() > MAX_TOKEN {
-            return Err(rejected(&"it is too long"));
-        }
-        let header = jsonwebtoken::decode_header(token).map_err(|error| rejected(&error))?;
-        if matches!(header.alg, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512) {
-            return Err(rejected(&"it must be signed with a private key"));
-        }
-        let mut validation = Validation::new(header.alg);
-        validation.set_issuer(&[&self.options.issuer]);
-        validation.set_audience(&other_audiences.iter().chain([&self.options.client_id]).collect::<Vec<_>>());
-        validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        (validation.validate_nbf, validation.leeway) = (true, LEEWAY);
-        let mut result = Err(rejected(&"its signing key is unknown"));
-        let Some(known) = self.known() else { return result };
-        for key in known.keys_for(header.kid.as_deref()).take(4) {
-            result = jsonwebtoken::decode::<Value>(token, key, &validation).map(|token| token.claims).map_err(|error| rejected(&error));
-            if result.is_ok() {
-                break;
-            }
-        }
-        result
+    fn signed_claims(&self, token: &str) -> Result<Value, JwtError> {
+        signed_claims(token, self.known().as_ref().map_or(&[][..], |known| &known.keys))
+    }
+
+    fn claims(&self, token: &str, origin: Origin<'_>) -> Result<Claims<'_>, LoginError> {
+        let signed = self.signed_claims(token).map_err(|error| LoginError::Rejected(format!("the provider's token is not valid: {error}")))?;
+        Claims::validate(&self.options, signed, origin, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64())
     }
 
     /// The address at which a browser logs in. `verifier` is the secret of this attempt: the state and the nonce are derived from it.
@@ -277,39 +291,60 @@ impl Provider {
             Some(known) => known,
             None => self.refresh(MIN_INTERVAL).await?,
         };
-        let mut form = vec![("grant_type", "authorization_code"), ("code", code), ("redirect_uri", redirect_uri), ("code_verifier", verifier)];
-        let (mut request, id) = (self.http.post(&known.metadata.token_endpoint), self.options.client_id.as_str());
-        let methods = &known.metadata.token_endpoint_auth_methods_supported;
-        match self.options.client_secret.as_deref() {
-            Some(secret) if methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic") => {
-                request = request.basic_auth(form_encoded(id), Some(form_encoded(secret)));
-            }
-            Some(secret) => form.extend([("client_id", id), ("client_secret", secret)]),
-            None => form.push(("client_id", id)),
-        }
-        let (status, tokens) = json(request.form(&form)).await?;
-        let Some(token) = tokens["id_token"].as_str().filter(|_| status.is_success()) else {
+        let form = [("grant_type", "authorization_code"), ("code", code), ("redirect_uri", redirect_uri), ("code_verifier", verifier)];
+        let answer = self.request_tokens(&known.metadata, &form).await?;
+        let is_final = !answer.status.is_server_error() && answer.status != StatusCode::TOO_MANY_REQUESTS;
+        let tokens = answer.object().filter(|_| is_final).ok_or_else(|| answer.unusable())?;
+        let Some(token) = tokens["id_token"].as_str().filter(|_| answer.status.is_success()) else {
             let text = |field: &str| tokens[field].as_str().unwrap_or_default();
             return Err(LoginError::Rejected(format!("the provider issued no ID token: {} {}", text("error"), text("error_description"))));
         };
-        // This token comes from the provider itself, so a new key id is a reason to fetch at once.
+        // This token comes from the provider itself, so a new key is a reason to fetch at once.
         self.fetch_keys(token, Duration::ZERO).await?;
-        let mut claims = self.claims(token, &[])?;
-        if claims["nonce"] != nonce(verifier) || claims.get("azp").is_some_and(|party| party != id) {
-            return Err(LoginError::Rejected("the ID token belongs to another login".to_owned()));
-        }
-        // Many providers put only the subject into the ID token of the code flow.
-        let is_complete = self.options.identity(&claims).is_ok_and(|identity| !identity.groups.is_empty());
-        if let Some((url, access_token)) = known.metadata.userinfo_endpoint.as_ref().zip(tokens["access_token"].as_str()).filter(|_| !is_complete) {
-            let (status, more) = json(self.http.get(url).bearer_auth(access_token)).await?;
-            let is_same_user = status.is_success() && more["sub"] == claims["sub"];
-            if let (true, Value::Object(more), Some(claims)) = (is_same_user, more, claims.as_object_mut()) {
-                for (name, value) in more {
-                    claims.entry(name).or_insert(value);
+        let mut claims = self.claims(token, Origin::Login { nonce: &nonce(verifier) })?;
+        let source = known.metadata.userinfo_endpoint.as_ref().zip(tokens["access_token"].as_str());
+        if let Some((url, access_token)) = source.filter(|_| claims.is_incomplete()) {
+            let user_info = self.user_info(url, access_token).await.map_err(|error| match error {
+                LoginError::Unavailable(cause) => {
+                    LoginError::Unavailable(format!("the user's name or groups could not be read from UserInfo: {cause}"))
                 }
+                other => other,
+            });
+            if let Some(user_info) = user_info? {
+                claims.add_user_info(user_info)?;
             }
         }
-        self.options.identity(&claims)
+        claims.identity()
+    }
+
+    async fn request_tokens(&self, metadata: &Metadata, form: &[(&str, &str)]) -> Result<Answer, LoginError> {
+        let (id, post) = (self.options.client_id.as_str(), || self.http.post(&metadata.token_endpoint));
+        let Some(secret) = self.options.client_secret.as_deref() else {
+            return Answer::to(post().form(&[form, &[("client_id", id)]].concat())).await;
+        };
+        let supported = &metadata.token_endpoint_auth_methods_supported;
+        let offers_basic = supported.is_empty() || supported.iter().any(|method| method == "client_secret_basic");
+        if self.options.client_auth.map_or(offers_basic, |chosen| chosen == ClientAuth::Basic) {
+            let answer = Answer::to(post().basic_auth(form_encoded(id), Some(form_encoded(secret))).form(form)).await?;
+            // The metadata lists what the provider can do, but a client may be registered for only one method.
+            let is_wrong_method = answer.status == StatusCode::UNAUTHORIZED || answer.object().is_some_and(|body| body["error"] == "invalid_client");
+            if self.options.client_auth.is_some() || !is_wrong_method {
+                return Ok(answer);
+            }
+        }
+        Answer::to(post().form(&[form, &[("client_id", id), ("client_secret", secret)]].concat())).await
+    }
+
+    /// The UserInfo response. It is `None` if the provider does not serve this client, as AD FS does where the access token is for another resource.
+    /// Any other failure is an error, because a session would lack its groups for hours.
+    async fn user_info(&self, url: &str, access_token: &str) -> Result<Option<Value>, LoginError> {
+        let answer = Answer::to(self.http.get(url).bearer_auth(access_token)).await?;
+        if answer.is_refusal() {
+            tracing::warn!(url, status = answer.status.as_u16(), "OIDC UserInfo refused the access token; the login has only the ID token's claims");
+            return Ok(None);
+        }
+        let signed = || self.signed_claims(std::str::from_utf8(&answer.body).ok()?.trim()).ok();
+        answer.object().or_else(signed).filter(|_| answer.status.is_success()).map(Some).ok_or_else(|| answer.unusable())
     }
 }
 
