@@ -150,6 +150,7 @@ mod tests {
             put(Kind::Config, "", "internal", json!({})),
         ];
         assert_eq!(recorded(json!([{"mesh": "a", "access": ["CREATE"]}]), ops.clone()).await, ["CREATE a", "CREATE retry-a"]);
+        assert!(recorded(json!([{"mesh": "*", "access": ["CREATE"]}]), ops.clone()).await.iter().any(|record| record == "CREATE retry-a"));
         let by_type = json!([{"types": ["DataplaneInsight", "Config"], "accessAll": true}, {"types": ["MeshRetry"], "access": ["UPDATE"]}]);
         assert_eq!(recorded(by_type, ops).await, ["UPDATE retry-a", "CREATE insight"]);
     }

@@ -132,7 +132,7 @@ impl Audit {
                 Some(kind) => rule.types.iter().any(|name| name == kind.name()),
                 None => rule.types.is_empty() || !rule.access_all,
             };
-            has_action && has_type && (rule.mesh.is_empty() || record.owning_mesh() == Some(rule.mesh.as_str()))
+            has_action && has_type && (rule.mesh.is_empty() || record.owning_mesh().is_some_and(|mesh| rule.mesh == "*" || rule.mesh == mesh))
         })
     }
 

@@ -62,7 +62,7 @@ impl Grant {
                 _ => kinds[access as usize] = Kinds::MAX,
             }
         }
-        let mesh = Some(rule.mesh.clone()).filter(|mesh| !mesh.is_empty());
+        let mesh = Some(rule.mesh.clone()).filter(|mesh| !mesh.is_empty() && mesh != "*");
         Grant { kinds, names: rule.names.iter().cloned().collect(), mesh, when: rule.when.clone() }
     }
 

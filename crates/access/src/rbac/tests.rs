@@ -122,6 +122,20 @@ fn a_rule_with_a_mesh_reaches_nothing_outside_of_it() {
 }
 
 #[test]
+fn a_rule_for_every_mesh_reaches_no_global_kind() {
+    with_rules(json!([{"mesh": "*", "access": WRITE}]), |rights| {
+        assert!(!rights.is_administrator());
+        for mesh in ["m", "other"] {
+            assert!(create(rights, &unchecked(Kind::MeshRetry, mesh, "r", json!({}))).is_ok(), "{mesh}");
+            assert!(create(rights, &unchecked(Kind::Mesh, "", mesh, json!({}))).is_ok(), "{mesh}");
+        }
+        for kind in [Kind::GlobalSecret, Kind::Zone, Kind::AccessRole] {
+            assert!(create(rights, &unchecked(kind, "", "m", json!({}))).is_err(), "{kind}");
+        }
+    });
+}
+
+#[test]
 fn signing_keys_are_out_of_reach_of_lesser_roles() {
     let reads = |rights: &Rights<'_>, kind, name| rights.allows(Access::Read, &unchecked(kind, "m", name, json!({})));
     with_rules(json!([{"access": ["READ"]}]), |rights| assert!(rights.reads_everything(None) && !reads(rights, Kind::Secret, "s")));

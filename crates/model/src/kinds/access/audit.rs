@@ -29,7 +29,7 @@ pub struct AuditRule {
     /// The resource types that the rule selects. If it is empty, the rule selects all but those in the setting `access.audit.skipDefaultTypes`.
     #[proto(1)]
     pub types: Vec<String>,
-    /// Limits the rule to one Mesh and the resources in it.
+    /// Limits the rule to one Mesh and the resources in it. `*` stands for every mesh.
     #[proto(2)]
     pub mesh: String,
     /// The selected actions.

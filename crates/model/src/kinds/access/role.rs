@@ -35,7 +35,7 @@ pub struct Rule {
     /// The resource names that the rule applies to. If it is empty, the rule applies to all names.
     #[proto(2)]
     pub names: Vec<String>,
-    /// Limits the rule to one Mesh and the resources in it.
+    /// Limits the rule to one Mesh and the resources in it. `*` stands for every mesh.
     #[proto(3)]
     pub mesh: String,
     /// The allowed actions.
@@ -151,9 +151,6 @@ fn validate(spec: &Value, out: &mut Violations) {
     for (at, rule) in items(&Path::root(), spec, "rules", true, out) {
         for (field, is_required) in [("types", false), ("names", false), ("access", true)] {
             items(&at, rule, field, is_required, out);
-        }
-        if rule["mesh"] == "*" {
-            out.add(at.field("mesh"), "must be the name of one mesh; leave it out for all meshes");
         }
         for (at, condition) in items(&at, rule, "when", false, out) {
             qualifier(&at, condition, out);
