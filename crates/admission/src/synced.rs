@@ -70,7 +70,7 @@ pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, String> {
 /// The rules that it breaks.
 pub fn check(key: &Key, labels: &Labels, spec: Value) -> Result<Value, String> {
     if key.kind.descriptor().is_plugin() {
-        decode::decode(key.kind, &json!({"type": key.kind.name(), "name": "synced", "spec": spec})).map_err(|e| e.to_string())?;
+        decode::stored(key.kind, &json!({"type": key.kind.name(), "name": "synced", "spec": spec})).map_err(|e| e.to_string())?;
     }
     let spec = canonical(key.kind, &spec)?;
     let mut out = Violations::new();

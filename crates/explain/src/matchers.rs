@@ -1,5 +1,6 @@
 //! Evaluates Envoy's string and header matchers, in their JSON form.
 
+use ikada_model::request_path;
 use regex::RegexBuilder;
 use serde_json::Value;
 
@@ -37,6 +38,18 @@ impl Request {
         self.path.split(['?', '#']).next().unwrap_or_default()
     }
 
+    /// The request as the HTTP filters of a filter chain see it. Where Envoy redirects an escaped slash, it is the request that follows.
+    pub(crate) fn normalized_by(&self, chain: &Value) -> Request {
+        let Some(manager) = items(&chain["filters"]).map(|filter| &filter["typedConfig"]).find(|config| config["normalizePath"] == true) else {
+            return self.clone();
+        };
+        let (path, query) = self.path.split_at(self.path_without_query().len());
+        // The client's proxy has already resolved the dot segments.
+        let path = request_path::normalize(path);
+        let path = if manager["mergeSlashes"] == true { request_path::normalize_with_slashes(&path) } else { path };
+        Request { path: path + query, ..self.clone() }
+    }
+
     pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
         let mut pairs = self.path.split_once('?')?.1.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
@@ -66,7 +79,9 @@ pub(crate) fn all(conditions: impl Iterator<Item = Holds>) -> Holds {
 
 /// A `RegexMatcher`, which must match the whole text.
 pub(crate) fn regex(matcher: &Value, text: &str) -> Holds {
-    let pattern = format!("^(?:{})$", matcher["regex"].as_str()?);
+    // Only RE2 has `\C`, which is any byte.
+    let pieces: Vec<String> = matcher["regex"].as_str()?.split(r"\\").map(|piece| piece.replace(r"\C", "(?s:.)")).collect();
+    let pattern = format!("^(?:{})$", pieces.join(r"\\"));
     Some(RegexBuilder::new(&pattern).size_limit(1 << 20).build().ok()?.is_match(text))
 }
 

@@ -42,7 +42,7 @@ fn chain_for<'a>(listener: &'a Value, caller: Caller<'_>) -> Option<&'a Value> {
 
 /// What an inbound's listener decides about a client.
 pub(crate) fn verdict(listener: &Value, caller: Caller<'_>) -> Verdict {
-    chain_for(listener, caller).map_or(Verdict::Denied, |chain| rbac::decide(&rbac::filters(chain), caller).verdict)
+    chain_for(listener, caller).map_or(Verdict::Denied, |chain| rbac::decide(chain, caller).verdict)
 }
 
 /// The decision of an inbound with its reason.
@@ -75,7 +75,7 @@ fn of_chain(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, chain: &V
     if chain.get("transportSocket").is_none() {
         return plain(server, Verdict::Allowed, "The call does not use mTLS, so no permission applies.".to_owned());
     }
-    let decision = rbac::decide(&rbac::filters(chain), caller);
+    let decision = rbac::decide(chain, caller);
     let policy = responsible(zone, server, inbound, &decision, caller);
     let reason = match (decision.verdict, &policy) {
         (Verdict::Allowed, Some(policy)) => format!("{} {} allows the client.", policy.kind, policy.name),

@@ -22,15 +22,17 @@ pub(crate) struct Decision<'a> {
 }
 
 /// The RBAC filters of a filter chain, in the order in which Envoy asks them.
-pub(crate) fn filters(chain: &Value) -> Vec<&Value> {
+fn filters(chain: &Value) -> Vec<&Value> {
     let all = items(&chain["filters"]).flat_map(|filter| std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"])));
     all.map(|filter| &filter["typedConfig"]).filter(|config| config["@type"].as_str().is_some_and(|url| url.ends_with(".rbac.v3.RBAC"))).collect()
 }
 
-/// A call must pass every filter.
-pub(crate) fn decide<'a>(filters: &[&'a Value], caller: Caller<'_>) -> Decision<'a> {
+/// A call must pass every RBAC filter of the chain.
+pub(crate) fn decide<'a>(chain: &'a Value, caller: Caller<'_>) -> Decision<'a> {
+    let request = caller.request.map(|request| request.normalized_by(chain));
+    let caller = Caller { request: request.as_ref(), ..caller };
     let mut result = Decision { verdict: Verdict::Allowed, rule: None };
-    for filter in filters {
+    for filter in filters(chain) {
         let decision = match (filter.get("matcher"), filter.get("rules")) {
             (Some(matcher), _) => by_matcher(matcher, caller),
             (None, Some(rules)) => by_rules(rules, caller),

@@ -11,6 +11,8 @@ use crate::{
     labels::Labels,
     meta::{Meta, ValidateContext},
     resource::Json,
+    schema::MAX_ERRORS,
+    unknown::Unknown,
     violation::{Violation, Violations},
 };
 use serde_json::Value;
@@ -72,17 +74,28 @@ pub fn from_bytes(kind: Kind, body: &[u8]) -> Result<Decoded, DecodeError> {
     consume(kind, parse(kind, body)?)
 }
 
+/// [`decode`] for a resource that a control plane has already accepted. It skips the rules that apply only to new writes.
+pub fn stored(kind: Kind, body: &Value) -> Result<Decoded, DecodeError> {
+    read(kind, body.clone(), kinds::spec_of(kind).unknown(body))
+}
+
 fn consume(kind: Kind, body: Value) -> Result<Decoded, DecodeError> {
     let known = kinds::spec_of(kind);
-    let (meta, mut unheeded) = (Meta::read(&body), known.unknown(&body));
-    // A misspelled field would drop a limit, and the rule would allow more than its author wrote.
-    if kind.is_access_control() && !unheeded.is_empty() {
-        let violation = |text: &String| {
-            let (field, hint) = text.split_once(": unknown field, it has no effect").unwrap_or(("", ""));
-            Violation::new(field, format!("unknown field{hint}"))
-        };
-        return Err(DecodeError::Invalid(unheeded.iter().map(violation).collect()));
+    let unknown = known.unknown(&body);
+    // A misspelled field would drop a limit, and the policy would allow more than its author wrote.
+    let misspelled = if kind.is_security_policy() { unknown.violations() } else { Vec::new() };
+    let result = read(kind, body, unknown);
+    // Where Kuma rejects the body too, the answer is Kuma's.
+    if !misspelled.is_empty() && (result.is_ok() || kind.is_access_control()) {
+        return Err(DecodeError::Invalid(misspelled));
     }
+    let (decoded, mut out) = (result?, Violations::new());
+    (known.validate_write)(decoded.spec.value(), &mut out);
+    if out.is_empty() { Ok(decoded) } else { Err(DecodeError::Invalid(out.into_vec().into_iter().take(MAX_ERRORS).collect())) }
+}
+
+fn read(kind: Kind, body: Value, unknown: Unknown) -> Result<Decoded, DecodeError> {
+    let (known, meta, mut unheeded) = (kinds::spec_of(kind), Meta::read(&body), unknown.into_texts());
     let spec = known.read(body)?;
     // What the schema says about meta data comes first.
     let meta = meta.map_err(|e| known.malformed(&e))?;

@@ -285,6 +285,11 @@ impl Kind {
     pub fn is_access_control(self) -> bool {
         matches!(self, Kind::AccessRole | Kind::AccessRoleBinding | Kind::AccessAudit)
     }
+    /// Whether it decides who gets access or whom a proxy trusts. A write of such a kind must not have unknown fields.
+    pub fn is_security_policy(self) -> bool {
+        use Kind::{MeshIdentity, MeshPassthrough, MeshTLS, MeshTrafficPermission, MeshTrust, TrafficPermission};
+        self.is_access_control() || matches!(self, MeshTrafficPermission | TrafficPermission | MeshTLS | MeshPassthrough | MeshIdentity | MeshTrust)
+    }
     /// A targetRef policy.
     pub fn is_target_ref_policy(self) -> bool {
         self.descriptor().policy.is_some_and(|p| p.target_ref)

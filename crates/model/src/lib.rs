@@ -26,6 +26,7 @@ pub mod policy;
 pub mod protobuf;
 pub mod protocol;
 pub mod proxy;
+pub mod request_path;
 pub mod resource;
 pub mod rest;
 pub mod schema;

@@ -3,11 +3,14 @@
 //! Kuma and older releases of Ikada drop an unknown field and skip an unknown kind. If that would allow more traffic, they are sent something
 //! that allows less.
 
-use crate::{Json, Labels, decode, kind::Kind};
+use crate::{Json, Labels, decode, kind::Kind, request_path};
 use serde_json::{Value, json};
 
 /// The SPIFFE ID that replaces a client whose permission has conditions. No certificate has it.
 const NOBODY: &str = "spiffe://needs-ikada.invalid/path-or-method";
+
+/// A last step of [`OwnField::path`]: the field `path`, but only with a value that matches no request if it is compared literally.
+const PATH_TEMPLATE: &str = "path?template";
 
 /// The label of a resource that a zone has in place of one that it cannot read. Its value is the kind of that resource.
 pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
@@ -69,6 +72,46 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::WidenDenial,
     },
     OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "allowMethods",
+        path: "rules/*/default/allow|allowWithShadowDeny/*/methods",
+        name: "methods in allow",
+        without: "these items allow nobody there",
+        fallback: Fallback::AllowNobody,
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "denyMethods",
+        path: "rules/*/default/deny/*/methods",
+        name: "methods in deny",
+        without: "these items deny every method there",
+        fallback: Fallback::WidenDenial,
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "allowPathTemplates",
+        path: "rules/*/default/allow|allowWithShadowDeny/*/path?template",
+        name: "a path template in allow",
+        without: "these items allow nobody there",
+        fallback: Fallback::AllowNobody,
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "denyPathTemplates",
+        path: "rules/*/default/deny/*/path?template",
+        name: "a path template in deny",
+        without: "these items deny every path there",
+        fallback: Fallback::WidenDenial,
+    },
+    OwnField {
+        kind: Kind::MeshTrafficPermission,
+        id: "ambiguousSlashes",
+        path: "rules/*/default/ambiguousSlashes",
+        name: "ambiguousSlashes",
+        without: "slashes are normalized there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::MeshCircuitBreaker,
         id: "retryBudget",
         path: "to|from|rules/*/default/connectionLimits/retryBudget",
@@ -99,6 +142,7 @@ fn is_set(value: &Value, path: &str) -> bool {
     match step {
         "" => !matches!(value, Value::Null | Value::Bool(false)),
         "*" => value.as_array().is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
+        PATH_TEMPLATE => value["path"]["value"].as_str().is_some_and(|path| !request_path::is_literal(path)),
         names => names.split('|').any(|name| is_set(&value[name], rest)),
     }
 }
@@ -113,6 +157,11 @@ fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
         (None, item) if fallback == Fallback::AllowNobody => {
             if is_set(item, path) {
                 *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}});
+            }
+        }
+        (None, item) if path == PATH_TEMPLATE => {
+            if is_set(item, path) {
+                fall_back(item, "path", fallback);
             }
         }
         (None, Value::Object(fields)) => fields.retain(|name, _| path.split('|').all(|unknown| unknown != name)),
@@ -168,6 +217,7 @@ mod tests {
         match path.split_once('/') {
             Some(("*", rest)) => remove(&mut schema["items"], rest),
             Some((names, rest)) => names.split('|').all(|name| remove(&mut schema["properties"][name], rest)),
+            None if path == PATH_TEMPLATE => true,
             None => path.split('|').all(|name| schema["properties"].as_object_mut().is_some_and(|all| all.remove(name).is_some())),
         }
     }
@@ -201,6 +251,18 @@ mod tests {
         assert_eq!(sent, spec(&json!({"spiffeID": {"type": "Exact", "value": NOBODY}}), &plain));
         assert!(!ALL.iter().any(|field| field.is_set(&sent)));
         decode::decode(kind, &json!({"type": kind.name(), "name": "p", "spec": sent})).unwrap();
+    }
+
+    #[test]
+    fn a_release_that_compares_paths_literally_allows_no_more() {
+        let item = |value| json!({"spiffeID": {"type": "Exact", "value": "spiffe://default/web"}, "path": {"type": "Exact", "value": value}});
+        let mut items = [item("/a:b"), item("/{*}/b"), item("/a%2Fb"), item("/a:b")];
+        items[3]["methods"] = json!(["GET"]);
+        let mut sent = json!({"rules": [{"default": {"allow": items, "deny": items}}]});
+        let later = ALL.iter().filter(|field| field.kind == Kind::MeshTrafficPermission && !field.id.ends_with("Conditions"));
+        later.for_each(|field| field.fall_back(&mut sent));
+        let (nobody, client) = (json!({"spiffeID": {"type": "Exact", "value": NOBODY}}), json!({"spiffeID": items[0]["spiffeID"]}));
+        assert_eq!(sent["rules"][0]["default"], json!({"allow": [items[0], nobody, nobody, nobody], "deny": [items[0], client, client, items[0]]}));
     }
 
     #[test]

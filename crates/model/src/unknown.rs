@@ -1,6 +1,6 @@
-//! Fields of a body that nobody knows. A write is not refused for them, as other control planes take it, but whoever wrote it learns of them.
+//! The fields of a body that its kind does not have. They cause a warning, because Kuma accepts them, but a security policy is rejected for them.
 
-use crate::violation::Path;
+use crate::violation::{Path, Violation};
 
 /// Most fields that are named; one line tells how many more there are.
 pub const MAX_NAMED: usize = 10;
@@ -10,7 +10,8 @@ const MAX_NAME: usize = 64;
 /// Collects unknown fields in the order in which they are found.
 #[derive(Default)]
 pub struct Unknown {
-    named: Vec<String>,
+    /// Each field with a hint at the known field that it resembles.
+    named: Vec<(Path, String)>,
     more: usize,
 }
 
@@ -21,16 +22,22 @@ impl Unknown {
             self.more += 1;
             return;
         }
-        let letters = |text: &str| text.bytes().filter(u8::is_ascii_alphanumeric).map(|b| b.to_ascii_lowercase()).collect::<Vec<_>>();
+        let letters =
+            |text: &str| text.trim_end_matches('s').bytes().filter(u8::is_ascii_alphanumeric).map(|b| b.to_ascii_lowercase()).collect::<Vec<_>>();
         let wanted = letters(name);
         let hint = known.find(|k| !wanted.is_empty() && letters(k) == wanted).map(|k| format!("; {k:?} is known")).unwrap_or_default();
         let plain = !name.is_empty() && name.len() <= MAX_NAME && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'));
         let at = if plain { at.field(name) } else { at.key(&name.chars().take(MAX_NAME).collect::<String>()) };
-        self.named.push(format!("{at}: unknown field, it has no effect{hint}"));
+        self.named.push((at, hint));
+    }
+    /// A violation for each of those that are named.
+    pub fn violations(&self) -> Vec<Violation> {
+        self.named.iter().map(|(at, hint)| Violation::new(at.as_str(), format!("unknown field{hint}"))).collect()
     }
     /// A line for each, and one for those that are not named.
     pub fn into_texts(self) -> Vec<String> {
-        let Unknown { mut named, more } = self;
+        let Unknown { named, more } = self;
+        let mut named: Vec<String> = named.into_iter().map(|(at, hint)| format!("{at}: unknown field, it has no effect{hint}")).collect();
         if more > 0 {
             named.push(format!("{more} more unknown fields have no effect"));
         }

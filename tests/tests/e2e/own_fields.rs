@@ -136,23 +136,68 @@ async fn permissions_read_the_path_and_the_method(zone: &Zone, web: u16, raw: u1
     );
     done(Some(&zone.cp), &["apply", "--wait", "-f", file.path().to_str().unwrap()]).await;
     answers(web, 20, |answer| answer.status == 403).await.unwrap();
-    for (method, path, status) in [
-        ("GET", "/api", 200),
-        ("GET", "/api/orders?page=2", 200),
-        ("GET", "/api/administrators", 200),
-        ("POST", "/api/orders", 403),
-        ("GET", "/apiary", 403),
-        ("GET", "/api/admin", 403),
-        ("GET", "/api/admin/", 403),
-        ("GET", "/api/admin?x", 403),
-        ("GET", "/api/admin;x", 403),
-    ] {
-        assert_eq!(send(web, &format!("{method} {path}"), "").await.0, status, "{method} {path}");
-        let why = ctl(Some(&zone.cp), &["why", "cli", "web", "--method", method, "--path", path]).await;
-        assert_eq!(why.status.code(), Some(if status == 200 { 0 } else { 2 }), "{method} {path}: {why:?}");
-    }
-    for disguised in ["/api//admin", "/api/x/../admin", "/api/../secret", "/api/%61dmin", "/api/..%2fsecret"] {
-        assert_ne!(send(web, &format!("GET {disguised}"), "").await.0, 200, "{disguised}");
-    }
+    let expect = async |requests: &[(&str, u16)]| {
+        for (request, status) in requests {
+            assert_eq!(send(web, request, "").await.0, *status, "{request}");
+            let (method, path) = request.split_once(' ').unwrap();
+            let why = ctl(Some(&zone.cp), &["why", "cli", "web", "--method", method, "--path", path]).await;
+            // Each redirect here leads to a denied path.
+            assert_eq!(why.status.code(), Some(if *status == 200 { 0 } else { 2 }), "{request}: {why:?}");
+        }
+    };
+    expect(&[
+        ("GET /api", 200),
+        ("GET /api/orders?next=//a%2Fb", 200),
+        ("GET //api/administrators", 200),
+        ("POST /api/orders", 403),
+        ("GET /apiary", 403),
+        ("GET /api/admin/?x", 403),
+        ("GET /api/admin;x", 403),
+        ("GET /api//%61dmin", 403),
+        ("GET /api/../secret", 403),
+        ("GET /api/%2e%2e;/secret", 403),
+        ("GET /api/..%3Bx/secret", 403),
+        ("GET /api/..%2fsecret", 307),
+    ])
+    .await;
     eventually("a TCP port allows nobody", PATIENCE, || async { send(raw, "GET /api", "").await.0 == 0 }).await.unwrap();
+
+    let apply = async |conf: Value| {
+        std::fs::write(&file, permission(conf).to_string()).unwrap();
+        done(Some(&zone.cp), &["apply", "--wait", "-f", file.path().to_str().unwrap()]).await;
+    };
+    let deny = json!([
+        {"spiffeID": client(), "path": path("PathPrefix", "/teams/{team}/billing"), "methods": ["GET", "DELETE"]},
+        {"spiffeID": client(), "path": path("Exact", "/%7eops/m%C3%BCller@x%2Fy")},
+        {"spiffeID": client(), "path": path("Exact", "/files/{**}/{name}.key")},
+    ]);
+    apply(json!({"allow": [{"spiffeID": client()}], "deny": deny})).await;
+    answers(web, 20, |answer| answer.status == 200).await.unwrap();
+    expect(&[
+        ("DELETE /teams/7/billing/2", 403),
+        ("HEAD /teams;a/7;b/billing;c", 403),
+        ("GET /;a/teams/7/billing", 403),
+        ("OPTIONS /teams/7/billing", 200),
+        ("GET /teams/7/8/billing", 200),
+        ("GET /~ops/m%c3%bcller%40x/y", 403),
+        ("GET /~ops/muller@x/y", 200),
+        ("GET /files/a/b/tls%2Ekey", 403),
+        ("GET /files/a/tls-key", 200),
+    ])
+    .await;
+
+    // No item with a path concerns DELETE, so its slashes reach the application.
+    let allow = json!([{"spiffeID": client(), "path": path("PathPrefix", "/v/{id}:raw")}, {"spiffeID": client(), "methods": ["DELETE", "OPTIONS"]}]);
+    let deny = json!([{"spiffeID": client(), "path": path("Exact", "/locked"), "method": "OPTIONS"}]);
+    apply(json!({"allow": allow, "deny": deny, "ambiguousSlashes": "Reject"})).await;
+    answers(web, 20, |answer| answer.status == 403).await.unwrap();
+    expect(&[
+        ("GET /v/7%3araw/a", 200),
+        ("GET /v/7:raw/..%2F..%2Fsecret", 403),
+        ("GET /v/7:raw//a", 403),
+        ("DELETE /bucket/a%2Fb//c", 200),
+        ("OPTIONS /open", 200),
+        ("OPTIONS //locked", 403),
+    ])
+    .await;
 }

@@ -153,7 +153,7 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
 fn of_resource(world: &World, resource: &Resource, document: &Value) -> Vec<String> {
     let (kind, spec) = (resource.kind(), resource.spec.value());
     let mut all = Vec::from_iter(kinds::spec_of(kind).inert.map(str::to_owned));
-    all.extend(decode::decode(kind, document).map(|decoded| decoded.unheeded).unwrap_or_default());
+    all.extend(decode::stored(kind, document).map(|decoded| decoded.unheeded).unwrap_or_default());
     let mut rejected = Violations::new();
     envoy_rules::check(kind, spec, &mut rejected);
     all.extend(rejected.into_vec().iter().map(|violation| format!("Ikada leaves out a value that Envoy rejects, and applies the rest: {violation}")));

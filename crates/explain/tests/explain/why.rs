@@ -35,6 +35,46 @@ fn the_deciding_permission_is_named_in_both_forms() {
 }
 
 #[test]
+fn a_path_is_judged_in_every_spelling() {
+    let item = |kind, value| json!({"spiffeID": {"type": "Prefix", "value": "spiffe://default"}, "path": {"type": kind, "value": value}});
+    let allow = [item("PathPrefix", "/shop/"), item("Exact", "/me/{id}/a+b"), item("Exact", "/why%3F")];
+    let mut deny = [item("PathPrefix", "/shop/{*}/cost:eur"), item("Exact", "/shop/%7Ebo%c3%9f%2Fpay"), item("Exact", "/shop/report")];
+    deny[2]["methods"] = json!(["PUT", "GET"]);
+    // The verdicts where slashes are normalized, and where they are rejected.
+    let (yes, no, if_merged) = ([true, true], [false, false], [true, false]);
+    let requests = [
+        ("GET /shop?next=//a%2F", yes),
+        ("GET /x/../%73hop/1/cost", yes),
+        ("GET /shop/1/2/cost:eur", yes),
+        ("PUT /me/1/a%2bb", yes),
+        ("POST /shop/report", yes),
+        ("GET /why%3f", yes),
+        ("GET //shop/a%2Fb", if_merged),
+        ("GET /why?", no),
+        ("GET /shopping", no),
+        ("GET /shop;x/a", no),
+        ("GET /me/;x/a+b", no),
+        ("GET /shop/%2e%2e/x", no),
+        ("GET /shop/..%3b/x", no),
+        ("GET /shop/1;a/cost%3Aeur;b/c", no),
+        ("GET /shop/~boß/pay/", no),
+        ("GET /shop/~bo%C3%9F%2fpay", no),
+        ("HEAD /shop/report?x", no),
+        ("PUT /shop/;x/report", no),
+    ];
+    for (i, slashes) in ["Normalize", "Reject"].into_iter().enumerate() {
+        let conf = json!({"allow": allow, "deny": deny, "ambiguousSlashes": slashes});
+        let world = with(&shop(true), [policy("MeshTrafficPermission", "paths", json!({"rules": [{"default": conf}]}))]);
+        for (line, is_allowed) in requests {
+            let (method, path) = line.split_once(' ').unwrap();
+            let request = Request { method: method.into(), path: path.into(), ..Request::default() };
+            let verdict = call(&world, &Question { request, ..question("web", "backend") }).verdict;
+            assert_eq!(verdict, if is_allowed[i] { Verdict::Allowed } else { Verdict::Denied }, "{slashes}: {line}");
+        }
+    }
+}
+
+#[test]
 fn instances_that_decide_differently_are_listed() {
     let mut one = permission("one", &[("web", "Allow")]);
     one["spec"]["targetRef"] = json!({"kind": "Dataplane", "name": "backend-2"});

@@ -1,6 +1,6 @@
 //! MeshTrafficPermission.
 
-use super::KindSpec;
+use super::{KindSpec, mesh_http_route::METHODS};
 use crate::{
     kind::Kind,
     meta::ValidateContext,
@@ -9,7 +9,8 @@ use crate::{
         matches::{self, Match},
         target_ref::{self, Allowed, TargetRefKind as K, TopLevel},
     },
-    schema::{Describe, Schema},
+    request_path,
+    schema::{self, Describe, Schema},
     violation::{Path, Violations},
 };
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,26 @@ pub struct RuleConf {
     /// The clients that are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<Vec<RequestMatch>>,
+    /// What an inbound with conditions on paths does about `%2F` and `//` in a request's path. The default is `Normalize`. `Reject` in any rule
+    /// applies to the whole inbound. Only Ikada has this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ambiguous_slashes: Option<AmbiguousSlashes>,
+}
+
+impl RuleConf {
+    fn lists(&self) -> [(&'static str, &[RequestMatch]); 3] {
+        [("allow", &self.allow), ("allowWithShadowDeny", &self.allow_with_shadow_deny), ("deny", &self.deny)]
+            .map(|(name, list)| (name, list.as_deref().unwrap_or_default()))
+    }
+}
+
+/// What an inbound does about `%2F` and `//`, which servers read in different ways.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
+pub enum AmbiguousSlashes {
+    /// For every client, `%2F` is redirected to `/`, and `//` is merged.
+    Normalize,
+    /// They are left as they are. Such a request matches every `deny` with a path, and no `allow` with a path.
+    Reject,
 }
 
 /// The calls that an item of `allow` or `deny` is about. All of its conditions must hold.
@@ -57,13 +78,21 @@ pub struct RequestMatch {
     /// The client.
     #[serde(flatten)]
     pub client: Match,
-    /// The HTTP method of the request. Only Ikada has this field.
+    /// The HTTP method of the request. A `deny` of GET also covers HEAD. Only Ikada has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(one_of(&super::mesh_http_route::METHODS))]
+    #[schema(one_of(&METHODS))]
     pub method: Option<String>,
+    /// Several methods, of which the request must have one. It excludes `method`. Only Ikada has this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(is(method_list()))]
+    pub methods: Option<Vec<String>>,
     /// The path of the request, without its query. Only Ikada has this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathMatch>,
+}
+
+fn method_list() -> Schema {
+    schema::list(schema::text().one_of(&METHODS)).at_least(1)
 }
 
 /// A condition on the path of a request.
@@ -72,7 +101,7 @@ pub struct PathMatch {
     /// Whether the path must be equal, or begin with these whole segments.
     #[serde(rename = "type")]
     pub kind: PathMatchType,
-    /// The path, which begins with a slash.
+    /// The path, which begins with a slash. `{name}` stands for any text within a segment, and `{**}` for any text.
     #[schema(at_most(1024))]
     pub value: String,
 }
@@ -94,7 +123,7 @@ pub struct MeshTrafficPermission(pub PolicySpec<FromConf, RuleConf>);
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| common::lists::<FromConf, RuleConf>().without("to").without("rules.matches"));
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate, warnings, ..KindSpec::spec(Kind::MeshTrafficPermission, || &SCHEMA) };
+pub static KIND: KindSpec = KindSpec { validate, validate_write, warnings, ..KindSpec::spec(Kind::MeshTrafficPermission, || &SCHEMA) };
 
 const TOP: TopLevel<'_> =
     TopLevel { always: &[K::Mesh, K::MeshSubset, K::MeshService, K::MeshServiceSubset, K::Dataplane], system: &[], gateway_tags: false };
@@ -121,13 +150,12 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     for (i, rule) in rules.iter().enumerate() {
         // Paths leave `default` out; clients see them so.
         let at = root.field("rules").index(i);
-        let conf = &rule.default;
-        let lists = [("allow", &conf.allow), ("allowWithShadowDeny", &conf.allow_with_shadow_deny), ("deny", &conf.deny)];
-        if lists.iter().all(|(_, l)| l.as_ref().is_none_or(Vec::is_empty)) {
+        let lists = rule.default.lists();
+        if lists.iter().all(|(_, list)| list.is_empty()) {
             out.add(&at, "at least one of 'allow', 'allowWithShadowDeny', 'deny' has to be defined");
         }
         for (name, list) in lists {
-            for (j, m) in list.iter().flatten().enumerate() {
+            for (j, m) in list.iter().enumerate() {
                 validate_match(m, &at.field(name).index(j), out);
             }
         }
@@ -136,14 +164,36 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 fn validate_match(m: &RequestMatch, at: &Path, out: &mut Violations) {
     matches::validate(&m.client, at, out);
-    if (m.path.is_some() || m.method.is_some()) && m.client.spiffe_id.is_none() {
+    if (m.path.is_some() || m.method.is_some() || m.methods.is_some()) && m.client.spiffe_id.is_none() {
         out.add(at.field("spiffeID"), "must be defined with path or method; the Prefix spiffe://MESH matches every client of a mesh");
     }
+    if m.method.is_some() && m.methods.is_some() {
+        out.add(at.field("methods"), "must not be defined together with method");
+    }
     let Some(path) = &m.path else { return };
+    let without_wildcards = path.value.replace("{*}", "x").replace("{**}", "x");
     // Requests are normalized first, so other paths could never match.
-    let is_plain = path.value.bytes().all(|b| b.is_ascii_graphic() && !b"?#\\*".contains(&b));
+    let is_plain = without_wildcards.bytes().all(|b| b.is_ascii_graphic() && !b"?#\\*".contains(&b));
     if !path.value.starts_with('/') || !is_plain || path.value.contains("//") || path.value.split('/').any(|part| matches!(part, "." | "..")) {
         out.add(at.field("path").field("value"), "must begin with '/', and have no query, wildcard, space, '//', '.' or '..' segment");
+    }
+}
+
+/// The path of each item that has one, with the place of its value.
+fn paths(spec: &PolicySpec<FromConf, RuleConf>) -> impl Iterator<Item = (Path, &str)> {
+    let lists = spec.rules().iter().enumerate().flat_map(|(i, rule)| rule.default.lists().map(|(name, list)| (i, name, list)));
+    lists.flat_map(|(i, name, list)| {
+        let paths = list.iter().enumerate().filter_map(|(j, item)| Some((j, item.path.as_ref()?.value.as_str())));
+        paths.map(move |(j, value)| (Path::of("spec.rules").index(i).field(name).index(j).field("path").field("value"), value))
+    })
+}
+
+fn validate_write(spec: &Value, out: &mut Violations) {
+    let Some(MeshTrafficPermission(spec)) = common::read(spec, out) else { return };
+    for (at, value) in paths(&spec) {
+        if let Some(mistake) = request_path::mistake(value) {
+            out.add(at, mistake);
+        }
     }
 }
 
@@ -157,5 +207,15 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
         all.push("MeshService value for 'from[].targetRef.kind' is deprecated, use MeshSubset with 'kuma.io/service' instead".into());
     }
     all.extend(target_ref::top_level_warning(spec.target_ref.as_ref()));
+    if let Some((at, segment)) = paths(&spec).find_map(|(at, value)| Some((at, request_path::doubtful_segment(value)?))) {
+        all.push(format!("{at}: {segment:?} is compared literally; write {{name}} for a variable part"));
+    }
+    if paths(&spec).next().is_some() && spec.rules().iter().all(|rule| rule.default.ambiguous_slashes.is_none()) {
+        all.push(
+            "a condition on a path makes the inbound redirect '%2F' and merge '//' for every client, which changes paths such as object keys; \
+             set 'ambiguousSlashes' of the rule to Reject to leave them as they are, or to Normalize to accept this"
+                .into(),
+        );
+    }
     all
 }

@@ -93,6 +93,8 @@ pub struct KindSpec {
     pub status: Option<fn() -> Schema>,
     /// The kind's own rules, on a canonical spec. One that was just read from a flat body still has its empty maps.
     pub validate: fn(&ValidateContext<'_>, &Value, &mut Violations),
+    /// Further rules for a new write. A stored or synced spec may break them: it was accepted once, and dropping it could remove a denial.
+    pub validate_write: fn(&Value, &mut Violations),
     /// Fills in what is stored with a canonical spec though nobody wrote it. Defaults of a schema are there already.
     pub defaults: Option<fn(Value) -> Value>,
     /// Deprecation warnings of a canonical spec.
@@ -131,6 +133,7 @@ impl KindSpec {
             about: "",
             status: None,
             validate: |_, _, _| {},
+            validate_write: |_, _| {},
             defaults: None,
             warnings: |_, _| Vec::new(),
             later: &[],

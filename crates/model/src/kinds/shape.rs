@@ -102,8 +102,8 @@ impl KindSpec {
         }
     }
 
-    /// One text for each field of a body that the kind does not have.
-    pub(crate) fn unknown(&self, body: &Value) -> Vec<String> {
+    /// The fields of a body that the kind does not have.
+    pub(crate) fn unknown(&self, body: &Value) -> Unknown {
         let mut unknown = Unknown::default();
         let root = Path::root();
         match (self.shape, body) {
@@ -120,7 +120,7 @@ impl KindSpec {
             }
             (Shape::Spec(_), _) => {}
         }
-        unknown.into_texts()
+        unknown
     }
 
     /// One text for each field of a canonical spec that is only stored.

@@ -254,7 +254,7 @@ proptest! {
 
     #[test]
     fn damaged_specs((kind, spec) in kind_and_damaged()) {
-        let decoded = decode::decode(kind.kind, &body(kind.kind, &spec));
+        let decoded = decode::stored(kind.kind, &body(kind.kind, &spec));
         // Whatever passes the schema can be read as types, writes back the same, and is its own canonical form.
         let mut filled = spec.clone();
         schema(kind).fill_defaults(&mut filled);
@@ -277,7 +277,7 @@ proptest! {
 
 fn unheeded(kind: Kind, body: Value) -> Vec<String> {
     let spec = decode::decode(kind, &body).map(|d| d.spec.value().clone()).unwrap_or_default();
-    spec_of(kind).unknown(&body).into_iter().chain(spec_of(kind).only_stored(&spec)).collect()
+    spec_of(kind).unknown(&body).into_texts().into_iter().chain(spec_of(kind).only_stored(&spec)).collect()
 }
 
 #[test]

@@ -101,6 +101,54 @@ fn traffic_permission() {
     );
 }
 
+fn denial(conditions: &Value) -> Value {
+    let mut item = conditions.clone();
+    item["spiffeID"] = json!({"type": "Prefix", "value": "spiffe://default"});
+    json!({"rules": [{"default": {"deny": [item]}}]})
+}
+
+#[test]
+fn a_condition_on_requests_works_or_is_rejected() {
+    let (kind, path) = (Kind::MeshTrafficPermission, |value| json!({"path": {"type": "Exact", "value": value}}));
+    for good in [path("/teams/{team}/{*}/{**}"), path("/a%2fb"), json!({"methods": ["PUT", "POST"]})] {
+        check(kind, denial(&good), &[]);
+    }
+    for (bad, said) in [
+        (path("/teams/*"), "wildcard"),
+        (path("/teams/{id:int}"), "deny[0].path.value: must use braces only"),
+        (json!({"methods": []}), "at least 1 items"),
+        (json!({"methods": ["get"]}), "should be one of"),
+        (json!({"methods": ["GET"], "method": "PUT"}), "together with method"),
+    ] {
+        assert!(found(kind, denial(&bad)).concat().contains(said), "{bad}");
+    }
+    let warnings = |spec: &Value| decode::warnings(kind, "default", "x", &Labels::new(), spec).concat();
+    let mut spec = denial(&path("/teams/:id"));
+    assert!(warnings(&spec).contains("\":id\" is compared literally") && warnings(&spec).contains("ambiguousSlashes"));
+    spec["rules"][0]["default"]["ambiguousSlashes"] = "Normalize".into();
+    assert!(!warnings(&spec).contains("ambiguousSlashes") && warnings(&denial(&json!({"method": "GET"}))).is_empty());
+}
+
+#[test]
+fn rules_for_new_writes_leave_stored_resources_readable() {
+    let all = json!([{"match": {"kuma.io/service": "*"}}]);
+    let inbound = json!([{"port": 9000, "tags": {"kuma.io/service": "web"}}]);
+    for (kind, mut body, said) in [
+        (Kind::MeshTrafficPermission, json!({"spec": denial(&json!({"Paths": ["/a"]}))}), "deny[0].Paths: unknown field; \"path\" is known"),
+        (Kind::MeshTrafficPermission, json!({"spec": denial(&json!({})), "targetRef": mesh()}), "targetRef: unknown field"),
+        (Kind::MeshTrafficPermission, json!({"spec": denial(&json!({"path": {"type": "Exact", "value": "/a;b"}}))}), "no ';' parameter"),
+        (Kind::TrafficPermission, json!({"sources": all, "destinations": all, "action": "DENY"}), "action: unknown field"),
+        (Kind::MeshTLS, json!({"spec": {"rules": [{"default": {"mod": "Strict"}}]}}), "default.mod: unknown field"),
+        (Kind::MeshPassthrough, json!({"spec": {"default": {"passthroughmode": "None"}}}), "\"passthroughMode\" is known"),
+        (Kind::Dataplane, json!({"networking": {"address": "10.0.0.1", "inbound": inbound}, "probes": {"port": 9000}}), "probes.port: must differ"),
+    ] {
+        (body["type"], body["mesh"], body["name"]) = (kind.name().into(), "default".into(), "x".into());
+        let error = decode::decode(kind, &body).unwrap_err().to_string();
+        assert!(error.contains(said), "{body}: {error}");
+        decode::stored(kind, &body).unwrap();
+    }
+}
+
 #[test]
 fn circuit_breaker() {
     let to = |conf: Value| json!({"to": [{"targetRef": mesh(), "default": conf}]});

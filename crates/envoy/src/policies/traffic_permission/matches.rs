@@ -24,7 +24,7 @@ use envoy_types::pb::{
         },
     },
 };
-use ikada_model::{Kri, Match, ValueMatch};
+use ikada_model::{Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes};
 use ikada_policy::{InboundRule, budget};
 use serde_json::Value;
 
@@ -83,11 +83,12 @@ pub(super) fn by_matches(mesh: &str, rules: &[InboundRule], is_http: bool) -> Ac
         .any(|m| m.at("sni").is_set());
     let lists = rules.iter().flat_map(|r| ["deny", "allow", "allowWithShadowDeny"].map(|f| Conf(&r.conf).at(f)));
     let reads_paths = lists.flat_map(Conf::items).any(|m| m.at("path").is_set());
+    let rejects_slashes = rules.iter().any(|r| Conf(&r.conf).at("ambiguousSlashes").text() == Some("Reject"));
     Access {
         matcher: Some(matcher(all)),
         shadow_matcher: (!shadow.is_empty()).then(|| matcher(shadow)),
         needs_sni,
-        reads_paths,
+        paths: reads_paths.then_some(if rejects_slashes { AmbiguousSlashes::Reject } else { AmbiguousSlashes::Normalize }),
         ..Default::default()
     }
 }

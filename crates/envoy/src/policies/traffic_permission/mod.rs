@@ -18,7 +18,7 @@ use envoy_types::pb::{
     },
     xds::r#type::matcher::v3::Matcher,
 };
-use ikada_model::Kind;
+use ikada_model::{Kind, kinds::mesh_traffic_permission::AmbiguousSlashes};
 use ikada_policy::{ClientRules, InboundRule, SubsetTag, TypedMatch, budget};
 
 const POLICY: &str = "MeshTrafficPermission";
@@ -64,8 +64,8 @@ struct Access {
     matcher: Option<Matcher>,
     shadow_matcher: Option<Matcher>,
     needs_sni: bool,
-    /// Some item has a condition on the path.
-    reads_paths: bool,
+    /// How paths are normalized, if some item has a condition on the path.
+    paths: Option<AmbiguousSlashes>,
     /// Who stays out, whatever the others say.
     denied: Option<Rules>,
 }
@@ -105,8 +105,8 @@ fn control_chain(chain: &mut Chain, access: &Access, stat_prefix: &str) {
         let mut is_http = false;
         for hcm in chain.hcms_mut() {
             hcm.manager.http_filters.insert(0, http_filter(HTTP_RBAC, &http));
-            if access.reads_paths {
-                requests::normalize_paths(hcm);
+            if let Some(slashes) = access.paths {
+                requests::normalize_paths(hcm, slashes);
             }
             is_http = true;
         }

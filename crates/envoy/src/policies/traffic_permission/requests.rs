@@ -1,4 +1,7 @@
 //! The conditions of a permission on the path and the method of a request.
+//!
+//! Servers disagree about some spellings of a path. A `deny` therefore matches if any server could take the request for its path, and an `allow`
+//! only if every server would.
 
 use super::matches::{extension, or, single};
 use crate::wire::{encode::pack, proto::boolv, resources::Hcm};
@@ -7,46 +10,100 @@ use envoy_types::pb::{
         extensions::filters::network::http_connection_manager::v3::http_connection_manager::PathWithEscapedSlashesAction,
         r#type::matcher::v3::HttpRequestHeaderMatchInput,
     },
-    xds::r#type::matcher::v3::{matcher::matcher_list::Predicate, string_matcher::MatchPattern},
+    xds::r#type::matcher::v3::{
+        RegexMatcher,
+        matcher::matcher_list::{Predicate, predicate::MatchType},
+        regex_matcher::{EngineType, GoogleRe2},
+        string_matcher::MatchPattern,
+    },
 };
-use ikada_model::kinds::mesh_traffic_permission::{PathMatch, PathMatchType, RequestMatch};
+use ikada_model::{
+    kinds::mesh_traffic_permission::{AmbiguousSlashes, PathMatch, PathMatchType, RequestMatch},
+    request_path::{self, Part},
+};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Whether an item of `allow` or `deny` has such conditions.
-fn has_conditions(item: &Value) -> bool {
-    !item["path"].is_null() || !item["method"].is_null()
-}
+/// The optional `;` parameters of a segment, which Java servers drop.
+const PARAMETERS: &str = "(?:(?:;|%3[Bb])[^/?]*)?";
+/// The optional query, which is part of the header `:path`. `\C` is any byte, whereas `.` would not match invalid UTF-8.
+const QUERY: &str = r"(?:\?\C*)?";
+/// The same with any further segments.
+const BELOW: &str = r"(?:[/?]\C*)?";
+/// The paths whose segments depend on the server: they have an escaped slash, an empty segment, or a dot segment with parameters.
+const AMBIGUOUS: &str = r"[^?]*(?:%2[Ff]|%5[Cc]|//|/(?:;|%3[Bb])[^/?]*/|/\.\.?(?:;|%3[Bb]))\C*";
 
 /// The predicates that a request must all meet. It is `None` if the conditions cannot be read.
 pub(super) fn predicates(item: &Value, denies: bool) -> Option<Vec<Predicate>> {
-    if !has_conditions(item) {
+    if ["path", "method", "methods"].iter().all(|field| item[field].is_null()) {
         return Some(Vec::new());
     }
-    let RequestMatch { method, path, .. } = RequestMatch::deserialize(item).ok()?;
-    let header = |name: &str, pattern| {
-        single(extension("envoy.matching.inputs.request_headers", pack(&HttpRequestHeaderMatchInput { header_name: name.to_owned() })), pattern)
-    };
-    let path = path.and_then(|path| or(patterns(&path, denies).into_iter().map(|pattern| header(":path", pattern)).collect()));
-    Some(method.map(|method| header(":method", MatchPattern::Exact(method))).into_iter().chain(path).collect())
+    let RequestMatch { method, methods, path, .. } = RequestMatch::deserialize(item).ok()?;
+    let mut all = Vec::new();
+    if let Some(mut methods) = methods.or(method.map(|method| vec![method])) {
+        // Most servers answer HEAD by running the handler of GET.
+        if denies && methods.iter().any(|method| method == "GET") {
+            methods.push("HEAD".to_owned());
+        }
+        methods.sort();
+        methods.dedup();
+        all.push(or(methods.into_iter().map(|method| header(":method", MatchPattern::Exact(method))).collect())?);
+    }
+    match path {
+        Some(path) if denies => all.push(path_matches(format!("{}|{AMBIGUOUS}", pattern(&path, true)))),
+        Some(path) => {
+            let is_unambiguous = Predicate { match_type: Some(MatchType::NotMatcher(Box::new(path_matches(AMBIGUOUS.to_owned())))) };
+            all.extend([path_matches(pattern(&path, false)), is_unambiguous]);
+        }
+        None => {}
+    }
+    Some(all)
 }
 
-/// The header `:path` includes the query. Many servers drop a `;parameter` or a trailing slash, so a denial covers those too.
-fn patterns(PathMatch { kind, value }: &PathMatch, denies: bool) -> Vec<MatchPattern> {
-    let is_prefix = *kind == PathMatchType::PathPrefix;
-    let path = if is_prefix || denies { value.trim_end_matches('/') } else { value };
-    let forms = [Some(path.to_owned()), (is_prefix || denies).then(|| format!("{path}/"))].into_iter().flatten().filter(|form| !form.is_empty());
-    let of_form = |form: String| {
-        let rest = ["?", ";"].into_iter().take(if denies { 2 } else { 1 }).map(|next| MatchPattern::Prefix(format!("{form}{next}")));
-        let is_folder = is_prefix && form.ends_with('/');
-        if is_folder { vec![MatchPattern::Prefix(form.clone())] } else { rest.chain([MatchPattern::Exact(form.clone())]).collect() }
-    };
-    forms.flat_map(of_form).collect()
+fn header(name: &str, pattern: MatchPattern) -> Predicate {
+    single(extension("envoy.matching.inputs.request_headers", pack(&HttpRequestHeaderMatchInput { header_name: name.to_owned() })), pattern)
 }
 
-/// Makes the proxy judge the path that the application acts on. Otherwise `/public/../admin` or `//admin` would pass a rule about `/admin`.
-pub(super) fn normalize_paths(hcm: &mut Hcm) {
+fn path_matches(regex: String) -> Predicate {
+    header(":path", MatchPattern::SafeRegex(RegexMatcher { regex, engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})) }))
+}
+
+/// The regular expression for a path. That of a denial also covers a trailing slash, and parameters in any segment.
+fn pattern(PathMatch { kind, value }: &PathMatch, denies: bool) -> String {
+    let (mut parts, is_prefix) = (request_path::template(value), *kind == PathMatchType::PathPrefix);
+    if is_prefix || denies {
+        parts.pop_if(|last| *last == Part::Byte(b'/'));
+    }
+    let (parameters, excluded) = if denies { (PARAMETERS, "?") } else { ("", "?;") };
+    let of_part = |(i, part): (usize, Part)| match part {
+        Part::Byte(b'/') if i > 0 => format!("{parameters}/"),
+        Part::Byte(byte) => spellings(byte),
+        Part::Placeholder => format!("[^/{excluded}]+"),
+        Part::Rest => format!("[^{excluded}]*"),
+    };
+    let path: String = parts.into_iter().enumerate().map(of_part).collect();
+    match (is_prefix, denies) {
+        (true, _) => format!("{path}{parameters}{BELOW}"),
+        (false, true) => format!("{path}{parameters}(?:/{parameters})?{QUERY}"),
+        (false, false) => format!("{path}{QUERY}"),
+    }
+}
+
+/// The regular expression for one byte of a normalized path. Envoy has decoded only the unreserved bytes.
+fn spellings(byte: u8) -> String {
+    let (plain, encoded) = (regex::escape(char::from(byte).encode_utf8(&mut [0; 4])), format!("(?i:%{byte:02X})"));
+    match byte {
+        _ if byte == b'/' || request_path::is_unreserved(byte) => plain,
+        _ if byte != b'?' && byte.is_ascii_graphic() => format!("(?:{plain}|{encoded})"),
+        _ => encoded,
+    }
+}
+
+/// Makes the proxy judge the path that the application acts on. Otherwise `/public/../admin` would pass a rule about `/admin`.
+pub(super) fn normalize_paths(hcm: &mut Hcm, slashes: AmbiguousSlashes) {
     hcm.manager.normalize_path = boolv(true);
-    hcm.manager.merge_slashes = true;
-    hcm.manager.path_with_escaped_slashes_action = PathWithEscapedSlashesAction::UnescapeAndRedirect as i32;
+    if slashes == AmbiguousSlashes::Normalize {
+        hcm.manager.merge_slashes = true;
+        hcm.manager.path_with_escaped_slashes_action = PathWithEscapedSlashesAction::UnescapeAndRedirect as i32;
+    }
 }

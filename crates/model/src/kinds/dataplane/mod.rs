@@ -422,7 +422,8 @@ pub enum ListenerState {
 }
 
 /// What is known of the kind.
-pub static KIND: KindSpec = KindSpec { validate: rules::validate, ..KindSpec::message::<Dataplane>(Kind::Dataplane) };
+pub static KIND: KindSpec =
+    KindSpec { validate: rules::validate, validate_write: rules::validate_write, ..KindSpec::message::<Dataplane>(Kind::Dataplane) };
 
 impl View for Dataplane {
     const KIND: Kind = Kind::Dataplane;

@@ -63,6 +63,16 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
 }
 
+/// The listener of `probes` binds the Dataplane's address, so no inbound can have its port there.
+pub fn validate_write(spec: &Value, out: &mut Violations) {
+    let Some(probes) = spec.get("probes") else { return };
+    let net = &spec["networking"];
+    let shares_address = |address: &str| ["", text(net, "address")].contains(&address) || checks::ip(address).is_some_and(|ip| ip.is_unspecified());
+    if list(net, "inbound").iter().any(|inbound| number(inbound, "port") == number(probes, "port") && shares_address(text(inbound, "address"))) {
+        out.add("probes.port", "must differ from the ports of the inbounds");
+    }
+}
+
 fn networking(at: &Path, net: &Value, out: &mut Violations) {
     checks::address(at, text(net, "address"), out);
     for (i, x) in list(net, "inbound").iter().enumerate() {
