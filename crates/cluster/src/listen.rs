@@ -1,4 +1,4 @@
-//! The peer listener: who may speak, and bounds for those who only want to hold a place.
+//! The peer listener: who may connect, and the limits for clients that only hold a connection open.
 //!
 //! | client | bound |
 //! |---|---|
@@ -15,11 +15,12 @@ use crate::{
     wire::Accept,
 };
 use axum::Router;
+use ikada_connection_limiter::{ConnectionLimiter, Permit};
 use ikada_raft::connection::{Io, PeerIdentity, serve_connection};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -28,8 +29,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, body::Body, service::Routes};
 
 const HANDSHAKE: Duration = Duration::from_secs(5);
-const MAX_HANDSHAKES: Quota = Quota { all: 256, of_one: 64 };
-const MAX_ANONYMOUS: Quota = Quota { all: 32, of_one: 8 };
+const MAX_HANDSHAKES: usize = 256;
+const MAX_HANDSHAKES_PER_ADDRESS: usize = 64;
+const MAX_ANONYMOUS: usize = 32;
+const MAX_ANONYMOUS_PER_ADDRESS: usize = 8;
 const ANONYMOUS_LIFE: Duration = Duration::from_secs(60);
 const REMOVED_LIFE: Duration = Duration::from_secs(10);
 const MAX_OF_MEMBER: usize = 16;
@@ -37,51 +40,6 @@ const MAX_OF_MEMBER: usize = 16;
 const REMOVAL_LOOK: Duration = Duration::from_secs(5);
 /// Pause after a failed accept: the process has no descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// How many places there are, and how many of them one address may take.
-#[derive(Clone, Copy)]
-struct Quota {
-    all: usize,
-    of_one: usize,
-}
-
-/// Places that are taken, by address.
-#[derive(Default)]
-struct Places(Mutex<(usize, BTreeMap<IpAddr, usize>)>);
-
-/// A place; dropping it gives it back.
-struct Place {
-    places: Arc<Places>,
-    from: IpAddr,
-}
-
-impl Places {
-    fn take(self: &Arc<Self>, from: IpAddr, quota: Quota) -> Option<Place> {
-        let mut taken = self.0.lock();
-        let (all, by) = &mut *taken;
-        let of_one = by.get(&from).copied().unwrap_or(0);
-        if *all >= quota.all || of_one >= quota.of_one {
-            return None;
-        }
-        *all += 1;
-        by.insert(from, of_one + 1);
-        Some(Place { places: self.clone(), from })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut taken = self.places.0.lock();
-        let (all, by) = &mut *taken;
-        *all = all.saturating_sub(1);
-        match by.get_mut(&self.from) {
-            Some(n) if *n > 1 => *n -= 1,
-            _ => {
-                by.remove(&self.from);
-            }
-        }
-    }
-}
 
 /// Open connections of members, oldest first.
 #[derive(Default)]
@@ -115,8 +73,8 @@ impl Open {
 /// The listener and its connections.
 pub(crate) struct Listener {
     pub shared: Arc<NodeContext>,
-    handshakes: Arc<Places>,
-    anonymous: Arc<Places>,
+    handshakes: Arc<ConnectionLimiter>,
+    anonymous: Arc<ConnectionLimiter>,
     open: Open,
     refusals: LogLimit,
     failures: LogLimit,
@@ -127,8 +85,8 @@ impl Listener {
     pub(crate) fn new(shared: Arc<NodeContext>) -> Arc<Listener> {
         Arc::new(Listener {
             shared,
-            handshakes: Arc::default(),
-            anonymous: Arc::default(),
+            handshakes: ConnectionLimiter::new(MAX_HANDSHAKES, Some(MAX_HANDSHAKES_PER_ADDRESS)),
+            anonymous: ConnectionLimiter::new(MAX_ANONYMOUS, Some(MAX_ANONYMOUS_PER_ADDRESS)),
             open: Open::default(),
             refusals: LogLimit::default(),
             failures: LogLimit::default(),
@@ -147,13 +105,13 @@ impl Listener {
             };
             match accepted {
                 Ok((io, from)) => {
-                    let Some(place) = self.handshakes.take(from.ip().to_canonical(), MAX_HANDSHAKES) else {
+                    let Some(handshake) = self.handshakes.try_admit(from) else {
                         if let Some(more) = self.crowd.take() {
                             tracing::warn!(peer = %from, more, "the peer port has too many pending TLS handshakes; closing new connections");
                         }
                         continue;
                     };
-                    tasks.spawn(self.clone().connection(io, from, place, stop.child_token()));
+                    tasks.spawn(self.clone().connection(io, from, handshake, stop.child_token()));
                 }
                 Err(e) => {
                     if let Some(more) = self.failures.take() {
@@ -182,7 +140,7 @@ impl Listener {
         }
     }
 
-    async fn connection(self: Arc<Self>, io: Io, from: SocketAddr, place: Place, stop: CancellationToken) {
+    async fn connection(self: Arc<Self>, io: Io, from: SocketAddr, handshake: Permit, stop: CancellationToken) {
         let shaken = tokio::select! {
             () = stop.cancelled() => return,
             shaken = timeout(HANDSHAKE, self.shared.tls.accept(io)) => shaken,
@@ -199,13 +157,13 @@ impl Listener {
         };
         match node {
             None => {
-                let Some(_place) = self.anonymous.take(from.ip().to_canonical(), MAX_ANONYMOUS) else {
+                let Some(_permit) = self.anonymous.try_admit(from) else {
                     if let Some(more) = self.crowd.take() {
                         tracing::warn!(peer = %from, more, "too many nodes are joining at once; closing new connections");
                     }
                     return;
                 };
-                drop(place);
+                drop(handshake);
                 let routes = Routes::new(Service::server(self.shared.clone(), Caller::Anonymous));
                 self.serve_for(ANONYMOUS_LIFE, io, None, routes, stop).await;
             }
@@ -220,10 +178,10 @@ impl Listener {
                 });
                 let routes = Routes::from(refusal).add_service(Service::server(self.shared.clone(), Caller::Removed(node)));
                 self.serve_for(REMOVED_LIFE, io, None, routes, stop).await;
-                drop(place);
+                drop(handshake);
             }
             Some(node) => {
-                drop(place);
+                drop(handshake);
                 self.open.enter(node, &stop);
                 let routes = self.shared.store.peer_routes().add_service(Service::server(self.shared.clone(), Caller::Member(node)));
                 serve_connection(io, Some(PeerIdentity { node }), routes, stop.clone()).await;

@@ -18,7 +18,7 @@ use crate::{
     diagnostics::Diagnostics,
     dp_server::DpServer,
     inspector::Inspector,
-    listen::{self, Peer, Places, Reply, reply},
+    listen::{self, ConnectionLimiter, Peer, Reply, reply},
     socket,
     telemetry::{ApiRequest, DpRequest, Telemetry},
 };
@@ -258,9 +258,10 @@ impl Node {
         }
         // Proxies have their own share: clients of the API cannot take it from them, nor they from an operator.
         let budget = outside.connections;
-        let places = Places::new(budget / 4, c.api.connections_per_address, "apiServer.connectionsPerAddress");
+        let (limiter, limit_setting) = (ConnectionLimiter::new(budget / 4, c.api.connections_per_address), "apiServer.connectionsPerAddress");
         let timeouts = Some(listen::Timeouts { idle: c.api.idle_timeout, write: c.api.write_timeout });
-        let options = |name, tls, head, grace| listen::Options { name, tls, is_grpc: false, head, timeouts, places: places.clone(), grace };
+        let options =
+            |name, tls, head, grace| listen::Options { name, tls, is_grpc: false, head, timeouts, limiter: limiter.clone(), limit_setting, grace };
         if let Some(issuer) = outside.certificates.issuer(c, self.store.clone(), &self.hostname)? {
             self.tracker.spawn(tasks.named("serving certificate", issuer.run(self.store.ready(), self.stop.clone())));
         }
@@ -366,8 +367,8 @@ impl Node {
             };
             let mut o = options("dp-server", Some(identity.server(&dp.tls_rules)?), dp.read_header_timeout, dp.graceful_shutdown_timeout);
             o.timeouts = None;
-            o.places = Places::new(budget / 4 * 3, dp.connections_per_address, "dpServer.connectionsPerAddress");
-            self.run_rebalancing(diagnostics, &proxies, o.places.clone(), dp.rebalance_interval);
+            (o.limiter, o.limit_setting) = (ConnectionLimiter::new(budget / 4 * 3, dp.connections_per_address), "dpServer.connectionsPerAddress");
+            self.run_rebalancing(diagnostics, &proxies, o.limiter.clone(), dp.rebalance_interval);
             let served = listen::serve(l, o, handler, self.stop.clone());
             self.tracker.spawn(tasks.named("listener dp-server", shown(Some(identity), self.stop.clone(), served)));
         }

@@ -119,7 +119,8 @@ async fn server(args: &[String]) -> Result<(), Failure> {
         tls: Some(Arc::new(tls)),
         head: Duration::from_secs(600),
         timeouts: None,
-        places: listen::Places::new(budget, Some(budget), "-"),
+        limiter: listen::ConnectionLimiter::new(budget, Some(budget)),
+        limit_setting: "-",
         grace: Duration::from_secs(1),
     };
     tokio::spawn(listen::serve(listener, options, move |request| handle(ads.clone(), request), CancellationToken::new()));

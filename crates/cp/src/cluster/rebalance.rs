@@ -4,7 +4,7 @@
 //! numbers, and closes the connections of a few proxies while it has more than its share. Nothing is written to the store.
 
 use super::Readiness;
-use crate::listen::Places;
+use crate::listen::ConnectionLimiter;
 use async_trait::async_trait;
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_proxies::Proxies;
@@ -126,7 +126,7 @@ pub struct Rebalancer {
     pub cluster: Arc<ClusterNode>,
     pub proxies: Arc<Proxies>,
     /// The connections of the DP server.
-    pub connections: Arc<Places>,
+    pub connections: Arc<ConnectionLimiter>,
     pub readiness: watch::Receiver<Readiness>,
     pub instance: String,
 }

@@ -1,11 +1,9 @@
 //! Time for the heads of requests on an HTTP/1 connection. hyper has one limit for the wait between two requests and for a head that has begun,
 //! and a client that sends a byte now and then may take as long as others may rest.
 
-use super::{
-    places::{Place, Stage},
-    timeouts::OpenRequest,
-};
+use super::timeouts::OpenRequest;
 use hyper::body::{Body, Frame, SizeHint};
+use ikada_connection_limiter::{Permit, Stage};
 use std::{
     io,
     pin::Pin,
@@ -21,15 +19,15 @@ use tokio::{
 /// A stream that fails when a head takes longer than it may.
 pub struct Heads<I> {
     io: I,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     within: Duration,
     timer: Pin<Box<Sleep>>,
 }
 
 impl<I> Heads<I> {
     /// The time for the first head runs from now on.
-    pub fn new(io: I, place: Arc<Place>, within: Duration) -> Self {
-        Heads { io, place, within, timer: Box::pin(sleep(within)) }
+    pub fn new(io: I, permit: Arc<Permit>, within: Duration) -> Self {
+        Heads { io, permit, within, timer: Box::pin(sleep(within)) }
     }
 }
 
@@ -38,11 +36,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for Heads<I> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let read = Pin::new(&mut this.io).poll_read(cx, buf);
-        if this.place.stage() == Stage::Idle && buf.filled().len() > before {
-            this.place.head();
+        if this.permit.stage() == Stage::Idle && buf.filled().len() > before {
+            this.permit.head_started();
             this.timer.as_mut().reset(Instant::now() + this.within);
         }
-        if read.is_pending() && this.place.stage() == Stage::Head {
+        if read.is_pending() && this.permit.stage() == Stage::Head {
             ready!(this.timer.as_mut().poll(cx));
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading the request headers")));
         }
@@ -72,15 +70,15 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Heads<I> {
 pub struct Answer<B> {
     pub body: B,
     /// `None` on HTTP/2, whose connections have several requests.
-    pub place: Option<Arc<Place>>,
+    pub permit: Option<Arc<Permit>>,
     /// Keeps an HTTP/2 connection from counting as idle.
     pub _open: Option<OpenRequest>,
 }
 
 impl<B> Drop for Answer<B> {
     fn drop(&mut self) {
-        if let Some(place) = &self.place {
-            place.answered();
+        if let Some(permit) = &self.permit {
+            permit.request_ended();
         }
     }
 }

@@ -2,11 +2,10 @@
 
 mod batched;
 mod heads;
-mod places;
 mod small_frames;
 mod timeouts;
 
-pub use places::Places;
+pub use ikada_connection_limiter::ConnectionLimiter;
 pub use timeouts::Timeouts;
 
 #[cfg(feature = "jemalloc")]
@@ -18,14 +17,14 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use places::{Place, Stage};
+use ikada_connection_limiter::{AddressLimitReached, Permit, Stage};
 use small_frames::SmallFrames;
 use std::{convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll, time::Duration};
 use timeouts::{Requests, WriteTimeout};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
-    time::timeout,
+    time::{Instant, timeout},
 };
 use tokio_rustls::{TlsAcceptor, rustls::ServerConfig, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -50,8 +49,10 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Handshakes at a time on one listener. Further ones wait in the order in which they came, and their time does not run: when thousands come at
 /// once, each is quick when it is its turn, instead of all being slow together and giving up.
 const HANDSHAKES: usize = 256;
-/// After this a handshake goes on without its place: who waits for the client takes it from nobody.
-const PLACE: Duration = Duration::from_millis(250);
+/// After this long a handshake no longer counts, so that a slow client delays no other.
+const HANDSHAKE_SLOT: Duration = Duration::from_millis(250);
+/// The shortest time between two warnings about the per-address limit of one listener.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of one connection that wait to be encrypted or sent.
 const TLS_BUFFER: usize = 32 * 1024;
 /// Bytes of one HTTP/2 stream that wait to be sent.
@@ -110,8 +111,10 @@ pub struct Options {
     pub head: Duration,
     /// The limits for idle and slow clients. Listeners whose streams stay open for good have none.
     pub timeouts: Option<Timeouts>,
-    /// Connections at a time, of the listeners that share it. Further ones wait in the kernel's queue.
-    pub places: Arc<Places>,
+    /// The connection limits, which several listeners can share. Further connections wait in the kernel's queue.
+    pub limiter: Arc<ConnectionLimiter>,
+    /// What the log refers to when an address reaches its limit.
+    pub limit_setting: &'static str,
     /// How long open requests may take to end at shutdown.
     pub grace: Duration,
 }
@@ -125,12 +128,8 @@ where
     let tasks = TaskTracker::new();
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
     let forced = CancellationToken::new();
-    loop {
-        let permit = tokio::select! {
-            () = stop.cancelled() => break,
-            permit = options.places.room() => permit,
-        };
-        let Some(permit) = permit else { break };
+    let mut warned_at = None::<Instant>;
+    while let Some(reservation) = stop.run_until_cancelled(options.limiter.reserve()).await {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
             accepted = listener.accept() => accepted,
@@ -139,17 +138,26 @@ where
             Ok((stream, address)) => {
                 // IPv4 clients of an IPv6 socket are IPv4 clients.
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-                let Some(place) = options.places.admit(address, permit) else { continue };
-                let served = place.clone();
+                let permit = match options.limiter.admit(address, reservation) {
+                    Ok(permit) => Arc::new(permit),
+                    Err(AddressLimitReached { address, limit }) => {
+                        if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+                            warned_at = Some(Instant::now());
+                            tracing::warn!(%address, connections = limit, "per-address connection limit reached; see {}", options.limit_setting);
+                        }
+                        continue;
+                    }
+                };
+                let served = permit.clone();
                 let (options, handler, stop, forced, handshakes) =
                     (options.clone(), handler.clone(), stop.clone(), forced.clone(), handshakes.clone());
                 let task = tasks.spawn(async move {
                     tokio::select! {
                         () = forced.cancelled() => {}
-                        () = connection(stream, address, place, &options, handler, handshakes, stop) => {}
+                        () = connection(stream, address, permit, &options, handler, handshakes, stop) => {}
                     }
                 });
-                served.served_by(task.abort_handle());
+                served.set_task(task.abort_handle());
             }
             Err(e) => {
                 // Out of descriptors or memory: existing connections go on; new ones wait.
@@ -171,7 +179,7 @@ where
 async fn connection<F, Fut>(
     stream: TcpStream,
     address: SocketAddr,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     options: &Options,
     handler: F,
     handshakes: Arc<Semaphore>,
@@ -184,26 +192,26 @@ async fn connection<F, Fut>(
     keep_alive(&stream);
     let (idle, requests) = (options.timeouts.map_or(IDLE, |timeouts| timeouts.idle), options.timeouts.map(|_| Requests::new()));
     let service = |tls: bool, several: bool| {
-        let (place, requests) = (place.clone(), requests.clone().filter(|_| several));
+        let (permit, requests) = (permit.clone(), requests.clone().filter(|_| several));
         hyper::service::service_fn(move |mut request: Request<Incoming>| {
-            place.request();
+            permit.request_started();
             request.extensions_mut().insert(Peer { address, tls });
             let reply = Box::pin(handler(request));
-            let place = (!several).then(|| place.clone());
+            let permit = (!several).then(|| permit.clone());
             let open = requests.as_ref().map(Requests::open);
-            async move { Ok::<_, Infallible>(reply.await.map(|body| Answer { body, place, _open: open })) }
+            async move { Ok::<_, Infallible>(reply.await.map(|body| Answer { body, permit, _open: open })) }
         })
     };
     let Some(tls) = &options.tls else {
         if options.is_grpc {
-            return unless_silent(Box::pin(http2(TokioIo::new(stream), service(false, true), stop)), options, &place).await;
+            return unless_silent(Box::pin(http2(TokioIo::new(stream), service(false, true), stop)), options, &permit).await;
         }
-        let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), place.clone(), options.head));
+        let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), permit.clone(), options.head));
         return Box::pin(http1(io, service(false, false), idle, stop)).await;
     };
     let Some(stream) = Box::pin(handshake(stream, address, options.name, tls.clone(), handshakes)).await else { return };
     if !options.is_grpc && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-        let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), place.clone(), options.head));
+        let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), permit.clone(), options.head));
         return Box::pin(http1(io, service(true, false), idle, stop)).await;
     }
     let service = service(true, true);
@@ -217,7 +225,7 @@ async fn connection<F, Fut>(
             Box::pin(until_idle(http2(io, service, stop.clone()), requests, timeouts, stop))
         }
     };
-    unless_silent(serve, options, &place).await;
+    unless_silent(serve, options, &permit).await;
 }
 
 /// Shuts an HTTP/2 connection down when it has been idle, and drops it if the client does not go along with that.
@@ -233,12 +241,12 @@ async fn until_idle(serve: impl Future<Output = ()>, requests: Requests, timeout
     }
 }
 
-/// Who says nothing after the handshake would hold a place for ever: HTTP/2 has no limit of its own before its preface.
-async fn unless_silent(mut serve: Pin<Box<dyn Future<Output = ()> + Send>>, options: &Options, place: &Place) {
+/// A client that sends nothing after the handshake would hold its permit for ever: HTTP/2 has no limit of its own before its preface.
+async fn unless_silent(mut serve: Pin<Box<dyn Future<Output = ()> + Send>>, options: &Options, permit: &Permit) {
     // The timer ends with the first request, or it would wake every connection once more.
     let has_request = poll_fn(|cx| match serve.as_mut().poll(cx) {
         Poll::Ready(()) => Poll::Ready(false),
-        Poll::Pending if place.stage() == Stage::Request => Poll::Ready(true),
+        Poll::Pending if permit.stage() == Stage::Request => Poll::Ready(true),
         Poll::Pending => Poll::Pending,
     });
     if timeout(options.head.max(HANDSHAKE), has_request).await == Ok(true) {
@@ -261,14 +269,14 @@ async fn handshake(
     address: SocketAddr,
     name: &str,
     tls: Arc<ServerConfig>,
-    places: Arc<Semaphore>,
+    handshakes: Arc<Semaphore>,
 ) -> Option<Box<TlsStream<TcpStream>>> {
-    let place = places.acquire_owned().await.ok()?;
+    let permit = handshakes.acquire_owned().await.ok()?;
     let mut accept = TlsAcceptor::from(tls).accept(stream);
-    let accepted = match timeout(PLACE, &mut accept).await {
+    let accepted = match timeout(HANDSHAKE_SLOT, &mut accept).await {
         Ok(accepted) => accepted,
         Err(_) => {
-            drop(place);
+            drop(permit);
             timeout(HANDSHAKE, accept).await.ok()?
         }
     };

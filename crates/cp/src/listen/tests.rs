@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const HEAD: Duration = Duration::from_millis(300);
 
-/// A listener with so many places, on which a head may take so long.
-async fn listener(places: usize, head: Duration) -> (SocketAddr, CancellationToken) {
+/// A listener with this connection limit, on which a head may take so long.
+async fn listener(connections: usize, head: Duration) -> (SocketAddr, CancellationToken) {
     let listener = bind("127.0.0.1:0".parse().unwrap(), "test", "nothing").unwrap();
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let options = Options {
@@ -17,7 +17,8 @@ async fn listener(places: usize, head: Duration) -> (SocketAddr, CancellationTok
         is_grpc: false,
         head,
         timeouts: None,
-        places: Places::new(places, None, "nothing"),
+        limiter: ConnectionLimiter::new(connections, None),
+        limit_setting: "nothing",
         grace: Duration::ZERO,
     };
     let handler = |_: Request<Incoming>| async { reply(StatusCode::OK, "text/plain", "here") };

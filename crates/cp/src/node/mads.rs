@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     diagnostics::Diagnostics,
-    listen::{self, Peer, Places, Timeouts, reply},
+    listen::{self, ConnectionLimiter, Peer, Timeouts, reply},
     tls::Identity,
 };
 use anyhow::Result;
@@ -60,8 +60,17 @@ impl Node {
         let tls = identity.as_ref().zip(mads.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
         // The port has no authentication, so its clients get a share of their own and cannot take connections from proxies or the API.
         let connections = (outside.connections / 16).clamp(8, 256);
-        let places = Places::new(connections, None, "the MADS limits in docs/reference/limits.md");
-        let options = listen::Options { name: "mads", tls, is_grpc: false, head: HEAD_TIMEOUT, timeouts: Some(TIMEOUTS), places, grace: API_GRACE };
+        let (limiter, limit_setting) = (ConnectionLimiter::new(connections, None), "the MADS limits in docs/reference/limits.md");
+        let options = listen::Options {
+            name: "mads",
+            tls,
+            is_grpc: false,
+            head: HEAD_TIMEOUT,
+            timeouts: Some(TIMEOUTS),
+            limiter,
+            limit_setting,
+            grace: API_GRACE,
+        };
         let limits = Options { refresh_interval: mads.refresh_interval, default_fetch_timeout: mads.default_fetch_timeout, waiters: connections / 2 };
         let server = Arc::new(Server::new(self.store.clone(), limits, self.load.clone(), self.stop.clone()));
         let (metrics, agreement) = (diagnostics.metrics.clone(), self.agreement.clone());

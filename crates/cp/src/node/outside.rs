@@ -3,7 +3,7 @@
 use super::API_GRACE;
 use crate::{
     diagnostics::Diagnostics,
-    listen::{self, Places},
+    listen::{self, ConnectionLimiter},
     socket::{self, Socket},
     tls::{Certificate, Identity, Issuer},
 };
@@ -147,14 +147,15 @@ impl Outside {
         let identity = tls.map(|t| self.certificates.of(t.files.as_ref())).transpose()?;
         let server = tls.zip(identity.as_ref()).map(|(t, identity)| identity.server(&t.rules)).transpose()?;
         // Few, and of their own: a probe must get through when clients of the API have taken all of theirs.
-        let places = Places::new((self.connections / 16).clamp(8, 256), None, "no setting: probes need few");
+        let (limiter, limit_setting) = (ConnectionLimiter::new((self.connections / 16).clamp(8, 256), None), "no setting: probes need few");
         let options = listen::Options {
             name: "diagnostics",
             tls: server,
             is_grpc: false,
             head: Duration::from_secs(1),
             timeouts: None,
-            places,
+            limiter,
+            limit_setting,
             grace: API_GRACE,
         };
         let own = diagnostics.clone();

@@ -8,7 +8,7 @@ use crate::{
     cluster::{Instances, Rebalancer},
     debug::Tasks,
     diagnostics::Diagnostics,
-    listen::Places,
+    listen::ConnectionLimiter,
 };
 use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
 use ikada_model::{Kind, Mode};
@@ -42,7 +42,7 @@ impl Node {
     }
 
     /// Every node with a DP server tells the others how many proxies it has, and releases some if that is more than its share.
-    pub(super) fn run_rebalancing(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, connections: Arc<Places>, interval: Duration) {
+    pub(super) fn run_rebalancing(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, connections: Arc<ConnectionLimiter>, interval: Duration) {
         let (cluster, proxies, instance) = (self.cluster.clone(), proxies.clone(), self.agreement.instance().to_owned());
         let rebalancer = Arc::new(Rebalancer { cluster, proxies, connections, readiness: diagnostics.readiness.subscribe(), instance });
         let stop = self.stop.clone();

@@ -8,7 +8,7 @@ use crate::{
     cluster::{Instances, Rollouts},
     diagnostics::Diagnostics,
     envoy_admin::{EnvoyAdmin, GlobalRollouts, LocalEnvoys, RemoteEnvoys, ZoneRollouts},
-    listen::{self, Peer, Places},
+    listen::{self, ConnectionLimiter, Peer},
     telemetry::count_call,
 };
 use anyhow::Result;
@@ -136,7 +136,7 @@ impl Node {
 
         let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;
         let tls = identity.as_ref().zip(server.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
-        let places = Places::new(outside.connections / 2, None, "no setting: a zone needs one");
+        let (limiter, limit_setting) = (ConnectionLimiter::new(outside.connections / 2, None), "no setting: a zone needs one");
         let service = global.clone();
         let grpc = self.telemetry.metrics.grpc.clone();
         let handler = move |request: Request<Incoming>| {
@@ -145,7 +145,7 @@ impl Node {
             let response = count_call(counts, request.map(tonic::body::Body::new), move |request| global.handle(request, address));
             async { response.await.map(|body| body.map_err(Into::into).boxed_unsync()) }
         };
-        let options = listen::Options { name: "kds", tls, is_grpc: true, head: HEAD, timeouts: None, places, grace: GRACE };
+        let options = listen::Options { name: "kds", tls, is_grpc: true, head: HEAD, timeouts: None, limiter, limit_setting, grace: GRACE };
         let served = listen::serve(listener, options, handler, self.stop.clone());
         self.tracker.spawn(tasks.named("listener kds", shown(identity, self.stop.clone(), served)));
         tracing::info!(address = %server.address, tls = server.tls_rules.is_some(), tokens = server.requires_token, "taking zones");
