@@ -1,6 +1,8 @@
 //! The log flags of `ikada-cp` and `ikada-dp`. As in Kuma, they may stand before or after the command.
 
 use clap::{Args, ValueEnum};
+use ikada_log_rotation::Rotation;
+use std::time::Duration;
 
 /// The log flags.
 #[derive(Debug, Clone, Args)]
@@ -19,12 +21,12 @@ pub struct LogArgs {
     #[arg(long, global = true, value_name = "FILE")]
     pub log_output_path: Option<String>,
     #[command(flatten)]
-    pub rotation: Rotation,
+    pub rotation: RotationArgs,
 }
 
 /// When the log file is rotated, and which rotated files are kept.
 #[derive(Debug, Clone, Copy, Args)]
-pub struct Rotation {
+pub struct RotationArgs {
     /// Rotate the log file at this size
     #[arg(long, global = true, default_value_t = DEFAULT_MAX_SIZE, value_name = "MB")]
     pub log_max_size: u32,
@@ -36,8 +38,18 @@ pub struct Rotation {
     pub log_max_age: u32,
 }
 
+impl From<RotationArgs> for Rotation {
+    fn from(args: RotationArgs) -> Rotation {
+        Rotation {
+            max_bytes: u64::from(if args.log_max_size == 0 { DEFAULT_MAX_SIZE } else { args.log_max_size }) << 20,
+            max_files: (args.log_max_retained_files > 0).then_some(args.log_max_retained_files),
+            max_age: (args.log_max_age > 0).then(|| Duration::from_hours(24 * u64::from(args.log_max_age))),
+        }
+    }
+}
+
 /// In MB. As in Kuma, a size of 0 also means this.
-pub(crate) const DEFAULT_MAX_SIZE: u32 = 100;
+const DEFAULT_MAX_SIZE: u32 = 100;
 
 /// Kuma has `off`, `info` and `debug`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -1,19 +1,16 @@
 //! The log file and its rotation.
 
-use crate::args::{DEFAULT_MAX_SIZE, Rotation};
+use ikada_log_rotation::{Naming, Rotation, Rotator, is_moved};
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    path::Path,
 };
 
-/// A file that is renamed to `NAME.until-MICROSECONDS` when it is full, and created again when another program has moved or deleted it.
+/// A file that is rotated when it is full, and created again when another program has moved or deleted it.
 pub struct LogFile {
-    path: PathBuf,
     file: File,
-    rotation: Rotation,
+    rotator: Rotator,
 }
 
 fn append_to(path: &Path) -> io::Result<File> {
@@ -26,41 +23,27 @@ fn append_to(path: &Path) -> io::Result<File> {
 impl LogFile {
     pub fn open(path: &Path, rotation: Rotation) -> io::Result<LogFile> {
         let path = std::path::absolute(path)?;
-        Ok(LogFile { file: append_to(&path)?, path, rotation })
+        Ok(LogFile { file: append_to(&path)?, rotator: Rotator { path, naming: Naming::Until, rotation } })
     }
 
-    fn maintain(&mut self) -> io::Result<()> {
-        let open = self.file.metadata()?;
-        // `/dev/stdout` can lead to a regular file, and must still not be renamed.
-        if !open.is_file() || ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|special| self.path.starts_with(special)) {
-            return Ok(());
-        }
-        let max_size = Some(self.rotation.log_max_size).filter(|size| *size > 0).unwrap_or(DEFAULT_MAX_SIZE);
-        if !self.path.metadata().is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
-            self.file = append_to(&self.path)?;
-        } else if open.len() >= u64::from(max_size) << 20 {
-            self.rotate()?;
+    fn maintain(&mut self, incoming: usize) -> io::Result<()> {
+        let (open, path) = (self.file.metadata()?, &self.rotator.path);
+        if is_moved(path, &open) {
+            self.file = append_to(path)?;
+        } else if self.rotator.is_due(&open, incoming) {
+            self.rotator.rotate()?;
+            self.file = append_to(path)?;
+            // This thread writes the log, so it cannot log. The next rotation tries again.
+            self.rotator.delete_expired(|_, _| {});
         }
         Ok(())
-    }
-
-    fn rotate(&mut self) -> io::Result<()> {
-        let (prefix, now) = (format!("{}.until-", self.path.display()), SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
-        fs::rename(&self.path, format!("{prefix}{now}"))?;
-        self.file = append_to(&self.path)?;
-        let entries = fs::read_dir(self.path.parent().unwrap_or(&self.path))?.flatten();
-        let mut ends: Vec<u128> = entries.filter_map(|entry| entry.path().to_str()?.strip_prefix(&prefix)?.parse().ok()).collect();
-        ends.sort_unstable();
-        let (count, age) = (self.rotation.log_max_retained_files, Duration::from_hours(24 * u64::from(self.rotation.log_max_age)).as_micros());
-        let is_expired = |(newer, end): &(usize, u128)| (count > 0 && *newer >= count) || (age > 0 && now.saturating_sub(*end) > age);
-        ends.into_iter().rev().enumerate().filter(is_expired).try_for_each(|(_, end)| fs::remove_file(format!("{prefix}{end}")))
     }
 }
 
 impl Write for LogFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // A file that is too long is better than a lost line.
-        let _ = self.maintain();
+        let _ = self.maintain(line.len());
         self.file.write(line)
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -72,7 +55,7 @@ impl Write for LogFile {
 mod tests {
     use super::*;
 
-    const ROTATION: Rotation = Rotation { log_max_size: 1, log_max_retained_files: 2, log_max_age: 30 };
+    const ROTATION: Rotation = Rotation { max_bytes: 1 << 20, max_files: Some(2), max_age: None };
 
     #[test]
     fn rotation_keeps_the_newest_files_and_those_of_other_programs() {

@@ -47,7 +47,7 @@ pub fn stderr() -> &'static Sink {
 pub fn init(args: &LogArgs, filter: EnvFilter, style: Style) -> anyhow::Result<()> {
     let (sink, color) = match args.log_output_path.as_deref().filter(|path| !path.is_empty()) {
         Some(path) => {
-            let file = file::LogFile::open(Path::new(path), args.rotation).with_context(|| format!("cannot open the log file {path}"))?;
+            let file = file::LogFile::open(Path::new(path), args.rotation.into()).with_context(|| format!("cannot open the log file {path}"))?;
             (FILE.get_or_init(|| Sink::new(file)), false)
         }
         None => (stderr(), io::stderr().is_terminal()),

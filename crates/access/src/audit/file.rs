@@ -1,18 +1,16 @@
 //! The file backend. Rotated files are named as Kong Mesh names them: `audit-2021-06-07T09-15-18.265.log` beside `audit.log`.
 
 use super::{Activity, Outcome, Position, Record, now};
+use ikada_log_rotation::{Naming, Rotation, Rotator, is_moved};
 use ikada_model::Timestamp;
 use serde::Deserialize;
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    time::Duration,
 };
-use time::{OffsetDateTime, PrimitiveDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
-const STAMP: &[BorrowedFormatItem<'static>] = format_description!("[year]-[month]-[day]T[hour]-[minute]-[second].[subsecond digits:3]");
 /// How much of the end of a file is searched for the last recorded change.
 const TAIL: u64 = 4 << 20;
 
@@ -25,19 +23,9 @@ pub struct FileBackend {
     pub rotation: Option<Rotation>,
 }
 
-/// When a file is rotated, and how long rotated files are kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rotation {
-    /// The size at which the file is rotated.
-    pub max_bytes: u64,
-    /// The number of rotated files that are kept.
-    pub max_files: Option<usize>,
-    /// The age at which a rotated file is deleted.
-    pub max_age: Option<Duration>,
-}
-
 pub(super) struct AuditFile {
-    backend: FileBackend,
+    path: PathBuf,
+    rotator: Option<Rotator>,
     /// It is `None` after an error, until the next record.
     file: Option<File>,
     /// The last change that an earlier process recorded. A restart applies log entries again.
@@ -75,13 +63,12 @@ fn last_change(file: &File) -> io::Result<Option<Position>> {
 }
 
 impl AuditFile {
-    pub fn open(backend: FileBackend) -> io::Result<AuditFile> {
-        backend.path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let file = open(&backend.path)?;
+    pub fn open(FileBackend { path, rotation }: FileBackend) -> io::Result<AuditFile> {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        let file = open(&path)?;
         let recorded = last_change(&file)?;
-        let audit = AuditFile { backend, file: Some(file), recorded, is_dirty: false, is_failing: false, missing: 0 };
-        audit.delete_old_files();
-        Ok(audit)
+        let rotator = rotation.map(|rotation| Rotator { path: path.clone(), naming: Naming::Dated, rotation }).inspect(delete_expired);
+        Ok(AuditFile { path, rotator, file: Some(file), recorded, is_dirty: false, is_failing: false, missing: 0 })
     }
 
     /// Appends whole lines. A failure is logged, and reported in the file once it can be written again.
@@ -97,8 +84,8 @@ impl AuditFile {
     fn write(&mut self, lines: &str) -> bool {
         let result = self.try_write(lines);
         match &result {
-            Err(error) if !self.is_failing => tracing::error!(file = %self.backend.path.display(), %error, "audit records cannot be written"),
-            Ok(()) if self.is_failing => tracing::info!(file = %self.backend.path.display(), "audit records are written again"),
+            Err(error) if !self.is_failing => tracing::error!(file = %self.path.display(), %error, "audit records cannot be written"),
+            Ok(()) if self.is_failing => tracing::info!(file = %self.path.display(), "audit records are written again"),
             _ => {}
         }
         self.is_failing = result.is_err();
@@ -106,12 +93,14 @@ impl AuditFile {
     }
 
     fn try_write(&mut self, lines: &str) -> io::Result<()> {
-        let mut file = self.file.take().map_or_else(|| open(&self.backend.path), Ok)?;
-        let size = file.metadata()?.len();
-        if self.backend.rotation.is_some_and(|rotation| size > 0 && size + lines.len() as u64 > rotation.max_bytes) {
+        let mut file = self.file.take().map_or_else(|| open(&self.path), Ok)?;
+        if let Some(rotator) = &self.rotator
+            && rotator.is_due(&file.metadata()?, lines.len())
+        {
             file.sync_data()?;
-            self.rotate()?;
-            file = open(&self.backend.path)?;
+            rotator.rotate()?;
+            delete_expired(rotator);
+            file = open(&self.path)?;
         }
         file.write_all(lines.as_bytes())?;
         (self.file, self.is_dirty) = (Some(file), true);
@@ -136,57 +125,22 @@ impl AuditFile {
             && let Err(error) = file.sync_data()
             && error.kind() != io::ErrorKind::InvalidInput
         {
-            tracing::error!(file = %self.backend.path.display(), %error, "audit file cannot be flushed");
+            tracing::error!(file = %self.path.display(), %error, "audit file cannot be flushed");
         }
-        if file.metadata().ok().map(|open| open.ino()) != fs::metadata(&self.backend.path).ok().map(|named| named.ino()) {
+        if file.metadata().ok().is_none_or(|open| is_moved(&self.path, &open)) {
             self.file = None;
         }
     }
+}
 
-    /// What stands before and after the time in the name of a rotated file.
-    fn affixes(&self) -> (String, String) {
-        let path = &self.backend.path;
-        let extension = path.extension().map(|extension| format!(".{}", extension.to_string_lossy())).unwrap_or_default();
-        (format!("{}-", path.file_stem().unwrap_or_default().to_string_lossy()), extension)
-    }
-
-    fn rotate(&self) -> io::Result<()> {
-        let ((prefix, suffix), mut time) = (self.affixes(), OffsetDateTime::now_utc());
-        loop {
-            let rotated = self.backend.path.with_file_name(format!("{prefix}{}{suffix}", time.format(STAMP).map_err(io::Error::other)?));
-            if !rotated.exists() {
-                fs::rename(&self.backend.path, rotated)?;
-                self.delete_old_files();
-                return Ok(());
-            }
-            time += Duration::from_millis(1);
-        }
-    }
-
-    fn delete_old_files(&self) {
-        let Some(rotation) = self.backend.rotation else { return };
-        let (prefix, suffix) = self.affixes();
-        let directory = self.backend.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let dated = |entry: fs::DirEntry| {
-            let time = PrimitiveDateTime::parse(entry.file_name().to_str()?.strip_prefix(&prefix)?.strip_suffix(&suffix)?, STAMP).ok()?;
-            Some((time.assume_utc(), entry.path()))
-        };
-        let mut rotated: Vec<(OffsetDateTime, PathBuf)> = fs::read_dir(directory).into_iter().flatten().flatten().filter_map(dated).collect();
-        rotated.sort_by(|a, b| b.cmp(a));
-        for (newer, (time, path)) in rotated.iter().enumerate() {
-            let is_old = rotation.max_age.is_some_and(|age| OffsetDateTime::now_utc() - *time > age);
-            if (is_old || rotation.max_files.is_some_and(|most| newer >= most))
-                && let Err(error) = fs::remove_file(path)
-            {
-                tracing::warn!(file = %path.display(), %error, "old audit file cannot be deleted");
-            }
-        }
-    }
+fn delete_expired(rotator: &Rotator) {
+    rotator.delete_expired(|path, error| tracing::warn!(file = %path.display(), %error, "old audit file cannot be deleted"));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     fn change(index: u64, seconds: u64) -> (String, Option<Position>) {
         let time = Timestamp::from_millis(seconds * 1000 + 123);

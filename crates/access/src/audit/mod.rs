@@ -7,7 +7,8 @@ mod changes;
 mod file;
 mod record;
 
-pub use file::{FileBackend, Rotation};
+pub use file::FileBackend;
+pub use ikada_log_rotation::Rotation;
 pub use record::{Activity, Actor, Outcome, Record, ResourceId, Token};
 
 use file::AuditFile;
