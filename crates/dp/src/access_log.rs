@@ -1,6 +1,6 @@
 //! Forwards access logs over TCP. Envoy writes lines into a FIFO, and each line names its destination address.
 
-use crate::{logging::Complaint, net::within};
+use crate::{logging::ThrottledWarning, net::within};
 use anyhow::Context;
 use serde::Deserialize;
 use std::{
@@ -112,7 +112,7 @@ impl Streamer {
     pub async fn run(mut self) {
         let (mut queues, all_queues) = (HashMap::<String, Queue>::new(), Arc::new(Semaphore::new(ALL_QUEUES_BYTES)));
         let mut reader = BufReader::with_capacity(MAX_LINE, &mut self.receiver);
-        let (mut line, mut is_cut, complaint) = (Vec::new(), false, Complaint::default());
+        let (mut line, mut is_cut, warning) = (Vec::new(), false, ThrottledWarning::default());
         loop {
             line.clear();
             match tokio::io::AsyncReadExt::take(&mut reader, MAX_LINE as u64).read_until(b'\n', &mut line).await {
@@ -127,7 +127,7 @@ impl Streamer {
             // The rest of a long line is what a client sent: it must not pass for an address.
             let was_cut = std::mem::replace(&mut is_cut, !line.ends_with(b"\n"));
             if was_cut || is_cut {
-                complaint.make(format_args!("an access log line is dropped: it is longer than {MAX_LINE} bytes"));
+                warning.log(format_args!("an access log line is dropped: it is longer than {MAX_LINE} bytes"));
                 continue;
             }
             let Some((address, text)) = parse(String::from_utf8_lossy(&line).trim_end_matches('\n')) else {
@@ -144,7 +144,7 @@ impl Streamer {
                 queue
             });
             if queue.push(text, &all_queues).is_none() {
-                complaint.make(format_args!("access log lines are dropped: their receiver is unreachable or too slow"));
+                warning.log(format_args!("access log lines are dropped: their receiver is unreachable or too slow"));
             }
             // Envoy writes thousands of lines at once; the senders get their turn in between.
             tokio::task::coop::consume_budget().await;
@@ -155,11 +155,11 @@ impl Streamer {
 /// Writes the lines of one address over one connection. While its receiver is away they wait; after a long silence or outage this ends, and the
 /// next line starts a new task.
 async fn stream(address: String, mut lines: mpsc::Receiver<Queued>) {
-    let (mut connection, complaint) = (None, Complaint::default());
+    let (mut connection, warning) = (None, ThrottledWarning::default());
     while let Ok(Some(line)) = timeout(GIVE_UP_AFTER, lines.recv()).await {
         let start = Instant::now();
         while let Err(e) = within(SEND_TIMEOUT, send(&address, &mut connection, &line.text)).await {
-            complaint.make(format_args!("access logs cannot be sent to {address}: {e:#}"));
+            warning.log(format_args!("access logs cannot be sent to {address}: {e:#}"));
             if start.elapsed() > GIVE_UP_AFTER {
                 return;
             }

@@ -1,8 +1,6 @@
 //! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
-use crate::{
-    admin::AdminAddress, cli::Run, client, control_plane::Nodes, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy, token::Token,
-};
+use crate::{admin::AdminAddress, cli::Run, control_plane::Nodes, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy, token::Token};
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_cli::{ServerTrust, client_builder, parse_yaml};
@@ -216,7 +214,7 @@ pub async fn fetch(args: &Run, nodes: &Nodes, trust: &ServerTrust, request: &Req
         anyhow::ensure!(!urls.is_empty(), "--cp-address is empty");
         for url in &urls {
             let builder = client_builder(url, trust, TIMEOUT).context("cannot connect to the control plane")?;
-            let client = client::after_failures(builder, failures).build().context("cannot create an HTTP client")?;
+            let client = ikada_http_client::after_failures(builder, failures).build().context("cannot create an HTTP client")?;
             let reason = match call(&client, url, request).await {
                 Ok(bootstrap) => return Ok(bootstrap),
                 Err(Failure::Final(e)) => return Err(e),

@@ -2,7 +2,7 @@
 
 use crate::{
     admin::{self, AdminAddress},
-    logging::Complaint,
+    logging::ThrottledWarning,
 };
 use http::{HeaderValue, StatusCode};
 use serde::de::DeserializeOwned;
@@ -28,13 +28,13 @@ impl Source {
         let (sender, latest) = watch::channel(None);
         let source = self.clone();
         tasks.spawn(async move {
-            let (mut etag, mut has_failed, complaint) = (None, false, Complaint::default());
+            let (mut etag, mut has_failed, warning) = (None, false, ThrottledWarning::default());
             loop {
                 let failure = source.refresh(path, &mut etag, &sender).await.err();
                 // A single broken connection is an Envoy that stops, or closes the listener.
                 let is_repeated = std::mem::replace(&mut has_failed, failure.is_some());
                 if let Some(e) = failure.filter(|e| is_repeated || e.is::<serde_json::Error>()) {
-                    complaint.make(format_args!("cannot update the dynamic configuration {path}, so the previous one stays in use: {e:#}"));
+                    warning.log(format_args!("cannot update the dynamic configuration {path}, so the previous one stays in use: {e:#}"));
                 }
                 tokio::time::sleep(source.interval.max(SHORTEST_INTERVAL)).await;
             }

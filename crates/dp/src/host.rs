@@ -1,6 +1,6 @@
 //! What this machine is like.
 
-use crate::logging::Complaint;
+use crate::logging::ThrottledWarning;
 use anyhow::{Context, bail};
 use ikada_pki::tls::SYSTEM_CA_PATHS;
 use ipnet::IpNet;
@@ -88,11 +88,11 @@ pub fn address_towards(urls: &str, timeout: Duration) -> anyhow::Result<IpAddr> 
     let parse = |url: String| reqwest::Url::parse(&url).with_context(|| format!("{url} is not a valid URL"));
     let all = crate::control_plane::addresses(urls).into_iter().map(parse).collect::<anyhow::Result<Vec<_>>>()?;
     let source = || all.iter().map(source_towards).reduce(Result::or).unwrap_or_else(|| Err(anyhow::anyhow!("no address is given")));
-    let (start, complaint) = (Instant::now(), Complaint::default());
+    let (start, warning) = (Instant::now(), ThrottledWarning::default());
     loop {
         match source().with_context(|| format!("networking.address is not set, and there is no route to {urls} to derive it from")) {
             Ok(ip) if ip.is_loopback() => return only_address(addresses()),
-            Err(e) if start.elapsed() < timeout => complaint.make(format_args!("waiting for the network: {e:#}")),
+            Err(e) if start.elapsed() < timeout => warning.log(format_args!("waiting for the network: {e:#}")),
             result => return result,
         }
         std::thread::sleep(Duration::from_secs(1));

@@ -8,7 +8,7 @@ use anyhow::Context;
 use ikada_cli::read_bounded;
 use std::{
     fs::File,
-    io::Write,
+    io::{self, Write},
     os::unix::fs::{MetadataExt, fchown},
     path::{Path, PathBuf},
 };
@@ -24,10 +24,18 @@ fn copy_of(path: &Path, directory: &Path) -> PathBuf {
     directory.join(format!("copy-{}", ikada_enroll::fingerprint(&path.to_string_lossy())))
 }
 
+fn open_or_copy(path: &Path, copies: Option<PathBuf>) -> io::Result<File> {
+    File::open(path).or_else(|e| copies.and_then(|directory| File::open(copy_of(path, &directory)).ok()).ok_or(e))
+}
+
+/// Opens a file, or its copy if the file cannot be opened.
+pub fn open(path: &Path) -> io::Result<File> {
+    open_or_copy(path, runtime_directory())
+}
+
 fn read(path: &Path, what: &str, copies: Option<PathBuf>) -> anyhow::Result<String> {
     let name = format!("the {what} {}", path.display());
-    let file = File::open(path).or_else(|e| copies.and_then(|directory| File::open(copy_of(path, &directory)).ok()).ok_or(e));
-    read_bounded(file.with_context(|| format!("cannot read {name}"))?, &name, MAX_INPUT).map_err(anyhow::Error::msg)
+    read_bounded(open_or_copy(path, copies).with_context(|| format!("cannot read {name}"))?, &name, MAX_INPUT).map_err(anyhow::Error::msg)
 }
 
 /// The text of a file, or of its copy if the file cannot be opened. Errors call it `what`.

@@ -9,7 +9,6 @@ mod access_log;
 mod admin;
 mod bootstrap;
 mod cli;
-mod client;
 mod control_plane;
 mod dns;
 mod dynamic;
@@ -38,6 +37,9 @@ mod workdir;
 use anyhow::Context;
 use cli::{Cli, Command, Installed, Uninstalled};
 use std::process::ExitCode;
+
+/// The `User-Agent` of scrapes and OTLP exports.
+const USER_AGENT: &str = "ikada-dp";
 
 fn main() -> ExitCode {
     let cli = match cli::parse(std::env::args_os()) {

@@ -77,7 +77,7 @@ impl Services {
             admin: bootstrap.admin.clone(),
             address: bootstrap.address.clone(),
             dns: self.dns_counters.clone(),
-            complaint: Default::default(),
+            warning: Default::default(),
         };
         let metrics = Metrics::new(name, scraper, policy.clone(), bootstrap.aggregate.clone());
         match listen_at(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {

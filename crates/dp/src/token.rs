@@ -8,7 +8,7 @@
 use crate::{
     cli::Run,
     input::read_file,
-    logging::Complaint,
+    logging::ThrottledWarning,
     workdir::{WorkDir, write_secret},
 };
 use anyhow::{Context, ensure};
@@ -107,11 +107,11 @@ impl Token {
 
     /// Keeps the token and its copy up to date until dropped.
     pub async fn follow(self) {
-        let complaint = Complaint::default();
+        let warning = ThrottledWarning::default();
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             if let Err(e) = self.reload() {
-                complaint.make(format_args!("the previous token stays in use: {e:#}"));
+                warning.log(format_args!("the previous token stays in use: {e:#}"));
             }
         }
     }

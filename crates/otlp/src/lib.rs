@@ -3,7 +3,7 @@
 //! Each signal has one task and at most one request in flight. No other task waits for them: spans reach the exporter through a bounded queue,
 //! and metrics are read from the text that Prometheus scrapes.
 
-mod client;
+mod collector;
 mod metrics;
 mod resource;
 mod settings;
@@ -13,7 +13,7 @@ mod tests;
 
 pub use metrics::export_metrics;
 pub use resource::Resource;
-pub use settings::{Destination, MetricSettings, Settings, Switches, TraceSettings};
+pub use settings::{MetricSettings, Settings, Switches, TraceSettings};
 pub use spans::{SpanCounters, export_spans};
 
 use std::time::Duration;

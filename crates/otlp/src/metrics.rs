@@ -4,9 +4,10 @@
 
 use crate::{
     FLUSH_TIMEOUT, MetricSettings, Resource,
-    client::Client,
+    collector::Collector,
     resource::{attribute, scope, unix_nanos},
 };
+use ikada_otlp_client::{Deadline, Signal};
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::ExportMetricsServiceRequest,
     common::v1::{KeyValue, any_value::Value},
@@ -157,16 +158,17 @@ pub async fn export_metrics(
     failures: Counter,
     stop: CancellationToken,
 ) {
-    let (mut client, start) = (Client::new("metrics", settings.destination, failures), unix_nanos(SystemTime::now()));
+    let (mut collector, start) = (Collector::new(Signal::Metrics, settings.destination, failures), unix_nanos(SystemTime::now()));
     loop {
         let is_last = stop.run_until_cancelled(sleep(settings.interval)).await.is_none();
         let (scrape, resource) = (scrape.clone(), resource.clone());
         let read = move || requests(&resource, convert(&scrape(), Period { start, now: unix_nanos(SystemTime::now()) }));
         let messages = tokio::task::spawn_blocking(read).await.unwrap_or_default();
-        let deadline = Instant::now() + if is_last { FLUSH_TIMEOUT } else { settings.deadline };
+        let now = Instant::now();
+        let deadline = Deadline { retry_until: now, abort_at: Some(now + if is_last { FLUSH_TIMEOUT } else { settings.deadline }) };
         let send = async {
-            for message in &messages {
-                if client.send(message, deadline - Instant::now()).await.is_err() {
+            for message in messages {
+                if collector.send(message, deadline).await.is_none() {
                     break;
                 }
             }

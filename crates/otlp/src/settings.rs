@@ -4,9 +4,10 @@
 //! quote the value, because headers and URLs can hold credentials.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use ikada_otlp_client::{Destination, Signal};
 use ikada_trace::Sampler;
 use reqwest::Url;
-use std::{collections::BTreeMap, fmt, ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -57,35 +58,10 @@ pub struct MetricSettings {
     pub(crate) deadline: Duration,
 }
 
-/// The collector of one signal. `Display` shows its address without credentials.
-pub struct Destination {
-    /// The URL to which requests are posted.
-    pub(crate) url: Url,
-    pub(crate) is_grpc: bool,
-    pub(crate) headers: HeaderMap,
-    pub(crate) is_gzip: bool,
-    pub(crate) timeout: Duration,
-    pub(crate) ca_file: Option<PathBuf>,
-    /// The client's certificate chain and its key.
-    pub(crate) identity_files: Option<(PathBuf, PathBuf)>,
+/// The signal's name in variables.
+fn upper_case(signal: Signal) -> String {
+    signal.name().to_ascii_uppercase()
 }
-
-impl fmt::Display for Destination {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.url.origin().ascii_serialization(), if self.is_grpc { "grpc" } else { "http/protobuf" })
-    }
-}
-
-struct Signal {
-    /// Its name in variables.
-    name: &'static str,
-    http_path: &'static str,
-    grpc_path: &'static str,
-}
-
-const TRACES: Signal = Signal { name: "TRACES", http_path: "/v1/traces", grpc_path: "/opentelemetry.proto.collector.trace.v1.TraceService/Export" };
-const METRICS: Signal =
-    Signal { name: "METRICS", http_path: "/v1/metrics", grpc_path: "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export" };
 
 struct Reader<'a> {
     variables: &'a BTreeMap<String, String>,
@@ -110,8 +86,8 @@ impl<'a> Reader<'a> {
     }
 
     /// The name of the signal's own variable if that is set, and otherwise of the one for all signals.
-    fn name(&self, signal: &Signal, option: &str) -> String {
-        let own = format!("OTEL_EXPORTER_OTLP_{}_{option}", signal.name);
+    fn name(&self, signal: Signal, option: &str) -> String {
+        let own = format!("OTEL_EXPORTER_OTLP_{}_{option}", upper_case(signal));
         if self.get(&own).is_some() { own } else { format!("OTEL_EXPORTER_OTLP_{option}") }
     }
 
@@ -163,8 +139,8 @@ impl<'a> Reader<'a> {
         headers
     }
 
-    fn uses_otlp(&mut self, signal: &Signal) -> bool {
-        let name = format!("OTEL_{}_EXPORTER", signal.name);
+    fn uses_otlp(&mut self, signal: Signal) -> bool {
+        let name = format!("OTEL_{}_EXPORTER", upper_case(signal));
         let exporters = self.get(&name).unwrap_or("otlp").to_ascii_lowercase();
         if !["otlp", "none"].contains(&exporters.as_str()) {
             self.warn(&name, "names an exporter other than otlp, which is the only one that is supported");
@@ -173,26 +149,24 @@ impl<'a> Reader<'a> {
     }
 
     /// An invalid endpoint turns the signal off, so that its headers are never sent to the default address instead.
-    fn url(&mut self, signal: &Signal, is_grpc: bool, setting: Option<&str>) -> Option<Url> {
+    fn url(&mut self, signal: Signal, is_grpc: bool, setting: Option<&str>) -> Option<Url> {
         let variable = self.name(signal, "ENDPOINT");
         let default = if is_grpc { "http://localhost:4317" } else { "http://localhost:4318" };
         let text = setting.or(self.get(&variable)).unwrap_or(default);
         let scheme = if setting.is_some() || self.is_true(&self.name(signal, "INSECURE")) { "http" } else { "https" };
         let parsed = Url::parse(&if text.contains("://") { text.to_owned() } else { format!("{scheme}://{text}") });
         let Some(mut url) = parsed.ok().filter(|url| matches!(url.scheme(), "http" | "https")) else {
-            let problem = format!("must be HOST:PORT or an http or https URL; {} are not exported", signal.name.to_ascii_lowercase());
+            let problem = format!("must be HOST:PORT or an http or https URL; {} are not exported", signal.name());
             self.warn(if setting.is_some() { "tracing.openTelemetry.endpoint" } else { &variable }, &problem);
             return None;
         };
-        if is_grpc {
-            url.set_path(signal.grpc_path);
-        } else if !variable.contains(signal.name) {
-            url.set_path(&format!("{}{}", url.path().trim_end_matches('/'), signal.http_path));
+        if !is_grpc && !variable.contains(&upper_case(signal)) {
+            url.set_path(&format!("{}/v1/{}", url.path().trim_end_matches('/'), signal.name()));
         }
         Some(url)
     }
 
-    fn destination(&mut self, signal: &Signal, setting: Option<&str>) -> Option<Destination> {
+    fn destination(&mut self, signal: Signal, setting: Option<&str>) -> Option<Destination> {
         if !self.uses_otlp(signal) {
             return None;
         }
@@ -205,14 +179,17 @@ impl<'a> Reader<'a> {
         if certificate_file.is_some() != key_file.is_some() {
             self.warn(&certificate, &format!("and {key} must both be set; no client certificate is used"));
         }
+        let (client_certificate, client_key) = certificate_file.zip(key_file).unzip();
         Some(Destination {
             url: self.url(signal, is_grpc, setting)?,
+            socket: None,
             is_grpc,
             headers: self.headers(&headers),
             is_gzip: self.choice(&compression, &["none", "gzip"]) == "gzip",
             timeout: self.millis(&timeout, 10_000, 1),
             ca_file,
-            identity_files: certificate_file.zip(key_file),
+            client_certificate,
+            client_key,
         })
     }
 
@@ -235,7 +212,7 @@ impl<'a> Reader<'a> {
     }
 
     fn traces(&mut self, setting: Option<&str>) -> Option<TraceSettings> {
-        let destination = self.destination(&TRACES, setting)?;
+        let destination = self.destination(Signal::Traces, setting)?;
         let queue = self.number("OTEL_BSP_MAX_QUEUE_SIZE", 2048, 1..=1_000_000) as usize;
         Some(TraceSettings {
             destination,
@@ -248,9 +225,9 @@ impl<'a> Reader<'a> {
     }
 
     fn metrics(&mut self) -> Option<MetricSettings> {
-        self.get(&self.name(&METRICS, "ENDPOINT"))?;
+        self.get(&self.name(Signal::Metrics, "ENDPOINT"))?;
         Some(MetricSettings {
-            destination: self.destination(&METRICS, None)?,
+            destination: self.destination(Signal::Metrics, None)?,
             interval: self.millis("OTEL_METRIC_EXPORT_INTERVAL", 60_000, 100),
             deadline: self.millis("OTEL_METRIC_EXPORT_TIMEOUT", 30_000, 1),
         })
@@ -275,6 +252,7 @@ impl Settings {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::collector::describe;
     use rand::{SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
     const BOTH: Switches<'static> = Switches { traces: true, trace_endpoint: None, metrics: true };
@@ -300,16 +278,16 @@ pub(crate) mod tests {
         assert_eq!(is_on(read(&[endpoint, ("OTEL_METRICS_EXPORTER", "none")])), (true, false));
         assert_eq!(is_on(read(&[endpoint, ("~TRACES_ENDPOINT", "unix:///run/otel")])), (false, true));
         let kuma = read_with(Switches { trace_endpoint: Some("old:4317"), ..defaults }, &[endpoint, ("~PROTOCOL", "http/protobuf")]);
-        assert_eq!(kuma.traces.unwrap().destination.to_string(), "http://old:4317 (grpc)");
+        assert_eq!(describe(&kuma.traces.unwrap().destination), "http://old:4317 (grpc)");
     }
 
     #[test]
     fn urls_follow_the_rules_of_the_protocol() {
         let url = |variables: &[(&str, &str)]| read(variables).traces.unwrap().destination.url.to_string();
         let http = ("~PROTOCOL", "http/protobuf");
-        assert_eq!(url(&[]), format!("http://localhost:4317{}", TRACES.grpc_path));
-        assert_eq!(url(&[("~ENDPOINT", "c:1")]), format!("https://c:1{}", TRACES.grpc_path));
-        assert_eq!(url(&[("~ENDPOINT", "[::1]:1"), ("~INSECURE", "true")]), format!("http://[::1]:1{}", TRACES.grpc_path));
+        assert_eq!(url(&[]), "http://localhost:4317/");
+        assert_eq!(url(&[("~ENDPOINT", "c:1")]), "https://c:1/");
+        assert_eq!(url(&[("~ENDPOINT", "[::1]:1"), ("~INSECURE", "true")]), "http://[::1]:1/");
         assert_eq!(url(&[http]), "http://localhost:4318/v1/traces");
         assert_eq!(url(&[http, ("~ENDPOINT", "https://c/otlp/")]), "https://c/otlp/v1/traces");
         assert_eq!(url(&[http, ("~ENDPOINT", "https://c"), ("~TRACES_ENDPOINT", "https://t/in")]), "https://t/in");
@@ -340,7 +318,7 @@ pub(crate) mod tests {
             assert!(!warnings.concat().contains("s3cret"), "{warnings:?}");
             if let Some(traces) = traces {
                 assert!(traces.batch > 0 && (0.0..=1.0).contains(&traces.sampler.ratio), "{variables:?}");
-                assert!(!traces.destination.to_string().contains("s3cret"), "{variables:?}");
+                assert!(!describe(&traces.destination).contains("s3cret"), "{variables:?}");
             }
         }
     }

@@ -2,9 +2,10 @@
 
 use crate::{
     FLUSH_TIMEOUT, Resource, TraceSettings,
-    client::Client,
+    collector::Collector,
     resource::{attribute, scope, unix_nanos},
 };
+use ikada_otlp_client::{Deadline, Signal};
 use ikada_trace::{Span, SpanKind, Value};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::ExportTraceServiceRequest,
@@ -16,12 +17,10 @@ use prost::Message;
 use std::time::Duration;
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
-/// The wait before the first retry. It doubles with each further one.
-const BACKOFF: Duration = Duration::from_millis(500);
 /// The W3C flag of a sampled trace.
 const SAMPLED: u32 = 1;
 
@@ -63,7 +62,7 @@ fn convert(span: &Span) -> proto::Span {
 }
 
 struct Exporter {
-    client: Client,
+    collector: Collector,
     resource: Resource,
     counters: SpanCounters,
     /// The spans that are being collected or sent.
@@ -76,15 +75,9 @@ impl Exporter {
         let scope_spans = vec![ScopeSpans { scope: Some(scope()), spans: self.batch.iter().map(convert).collect(), ..ScopeSpans::default() }];
         let resource_spans = vec![ResourceSpans { resource: Some(self.resource.encode()), scope_spans, ..ResourceSpans::default() }];
         let message = ExportTraceServiceRequest { resource_spans }.encode_to_vec();
-        let (count, deadline, mut backoff) = (self.batch.len() as u64, Instant::now() + limit, BACKOFF);
-        let lost = loop {
-            match self.client.send(&message, deadline - Instant::now()).await {
-                Ok(rejected) => break rejected.min(count),
-                Err(error) if error.is_retryable() && Instant::now() + backoff < deadline => sleep(backoff).await,
-                Err(_) => break count,
-            }
-            backoff *= 2;
-        };
+        let (count, end) = (self.batch.len() as u64, Instant::now() + limit);
+        let rejected = self.collector.send(message, Deadline { retry_until: end, abort_at: Some(end) }).await;
+        let lost = rejected.map_or(count, |rejected| rejected.min(count));
         self.counters.exported.inc_by(count - lost);
         self.counters.dropped.inc_by(lost);
         self.batch.clear();
@@ -100,7 +93,8 @@ pub async fn export_spans(
     stop: CancellationToken,
 ) {
     let TraceSettings { destination, batch: size, delay, deadline, .. } = settings;
-    let mut exporter = Exporter { client: Client::new("traces", destination, counters.failures.clone()), resource, counters, batch: Vec::new() };
+    let mut exporter =
+        Exporter { collector: Collector::new(Signal::Traces, destination, counters.failures.clone()), resource, counters, batch: Vec::new() };
     let run = async {
         while queue.recv_many(&mut exporter.batch, size).await > 0 {
             let due = Instant::now() + delay;

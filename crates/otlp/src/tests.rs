@@ -15,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone, Copy)]
 enum Answer {
     Status(u16),
+    /// 429 with a `Retry-After` of one hour.
+    Throttle,
     RejectOne,
     Never,
 }
@@ -42,12 +44,14 @@ async fn start(answers: &[Answer], variables: &[(&str, &str)]) -> Setup {
             let (status, rejected_spans) = match answer {
                 None => (200, 0),
                 Some(Answer::Status(status)) => (status, 0),
+                Some(Answer::Throttle) => (429, 0),
                 Some(Answer::RejectOne) => (200, 1),
                 Some(Answer::Never) => std::future::pending().await,
             };
             let body =
                 ExportTraceServiceResponse { partial_success: Some(ExportTracePartialSuccess { rejected_spans, error_message: String::new() }) };
-            Ok::<_, Infallible>(Response::builder().status(status).body(Full::new(Bytes::from(body.encode_to_vec()))).unwrap())
+            let response = Response::builder().status(status).header("retry-after", if status == 429 { 3600 } else { 0 });
+            Ok::<_, Infallible>(response.body(Full::new(Bytes::from(body.encode_to_vec()))).unwrap())
         }
     });
     tokio::spawn(async move {
@@ -87,6 +91,14 @@ async fn only_a_temporary_failure_is_retried() {
     setup.record(12);
     assert_eq!(setup.settled(12).await, [7, 5, 3]);
     assert_eq!(*setup.requests.lock(), [4, 4, 4, 4]);
+}
+
+#[tokio::test]
+async fn a_collector_that_asks_for_a_pause_gets_no_request_during_it() {
+    let setup = start(&[Answer::Throttle], &[("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "4")]).await;
+    setup.record(8);
+    assert_eq!(setup.settled(8).await, [0, 8, 1]);
+    assert_eq!(*setup.requests.lock(), [4]);
 }
 
 #[tokio::test]

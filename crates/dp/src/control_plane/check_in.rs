@@ -2,7 +2,7 @@
 
 use super::{Relay, relay};
 use crate::{
-    logging::Complaint,
+    logging::ThrottledWarning,
     net::{collect, within},
     token::Lifetime,
 };
@@ -21,7 +21,7 @@ pub const MAX_RESPONSE: usize = 256 << 10;
 
 /// Checks in once a minute and after each new connection, until dropped.
 pub async fn run(relay: Arc<Relay>, name: String) {
-    let complaint = Complaint::default();
+    let warning = ThrottledWarning::default();
     loop {
         let lifetime = || relay.token.as_ref().and_then(|token| Lifetime::of_renewable(&token.current()));
         let pause = lifetime().map_or(INTERVAL, |lifetime| (lifetime.length() / 10).clamp(SHORTEST_INTERVAL, INTERVAL));
@@ -31,7 +31,7 @@ pub async fn run(relay: Arc<Relay>, name: String) {
         if (renew_as.is_some() || relay.nodes.follows())
             && let Err(e) = within(TIMEOUT, call(&relay, renew_as)).await
         {
-            complaint.make(format_args!("cannot {task}, trying again: {e:#}"));
+            warning.log(format_args!("cannot {task}, trying again: {e:#}"));
         }
         tokio::time::sleep(SHORTEST_INTERVAL).await;
     }

@@ -2,8 +2,7 @@
 
 use super::Nodes;
 use crate::{
-    client,
-    logging::Complaint,
+    logging::ThrottledWarning,
     net::{accept_all, within},
     token::Token,
 };
@@ -53,7 +52,7 @@ pub struct Relay {
     pub connected: Notify,
     tls: TlsConnector,
     upstream: Mutex<Upstream>,
-    complaint: Complaint,
+    warning: ThrottledWarning,
 }
 
 fn uri(authority: &str, path: &str) -> anyhow::Result<Uri> {
@@ -78,7 +77,7 @@ impl Relay {
         let mut tls = client_config(Trust::Bundle(ca_pem)).context("the control plane's CA cannot be used")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let (tls, connected) = (Arc::new(tls).into(), Notify::new());
-        Ok(Arc::new(Relay { nodes, token, connected, tls, upstream: Mutex::default(), complaint: Complaint::default() }))
+        Ok(Arc::new(Relay { nodes, token, connected, tls, upstream: Mutex::default(), warning: ThrottledWarning::default() }))
     }
 
     /// Serves Envoy until dropped.
@@ -96,7 +95,7 @@ impl Relay {
         match self.send(request.map(BodyExt::boxed)).await {
             Ok(response) => Ok(response.map(BodyExt::boxed)),
             Err(e) => {
-                self.complaint.make(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {e:#}"));
+                self.warning.log(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {e:#}"));
                 let mut response = Response::new(body(Vec::new()));
                 for (name, value) in [("content-type", "application/grpc"), ("grpc-status", "14"), ("grpc-message", "see the log of ikada-dp")] {
                     response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -150,7 +149,7 @@ impl Relay {
         let (authority, host) = (format!("{host}:{port}"), host.trim_matches(['[', ']']));
         let addresses = within(CONNECT_TIMEOUT, async { Ok(tokio::net::lookup_host((host, port)).await?.collect::<Vec<_>>()) }).await?;
         let mut last_error = anyhow!("the name has no address");
-        for address in client::rotated(addresses, turn) {
+        for address in ikada_http_client::rotated(addresses, turn) {
             match within(CONNECT_TIMEOUT, self.handshake(address, host, &authority)).await {
                 Ok(sender) => return Ok(Connection { sender, authority, has_carried_xds: false }),
                 Err(e) => last_error = e,

@@ -10,7 +10,7 @@ pub use records::Records;
 pub use sockets::fallback;
 pub use upstream::Upstream;
 
-use crate::{dynamic::Latest, logging::Complaint, net::accept_all};
+use crate::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
 use hickory_proto::op::{Message, ResponseCode};
 use std::{
     net::SocketAddr,
@@ -73,11 +73,11 @@ impl Server {
     }
 
     async fn listen(self: &Arc<Self>, address: SocketAddr, shares_port: bool) {
-        let complaint = Complaint::default();
+        let warning = ThrottledWarning::default();
         let (udp, tcp) = loop {
             match sockets::bind(address, shares_port) {
                 Ok(sockets) => break sockets,
-                Err(e) => complaint.make(format_args!("cannot serve DNS on {address}: {e}; set another --dns-proxy-port, or --dns-enabled=false")),
+                Err(e) => warning.log(format_args!("cannot serve DNS on {address}: {e}; set another --dns-proxy-port, or --dns-enabled=false")),
             }
             sleep(RETRY).await;
         };

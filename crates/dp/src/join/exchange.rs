@@ -1,9 +1,10 @@
 //! Exchanges an enrollment token for the control plane's CA and the proxy's own token.
 
-use crate::{client::read_body, control_plane::check_in::MAX_RESPONSE};
+use crate::control_plane::check_in::MAX_RESPONSE;
 use anyhow::{Context, bail, ensure};
 use ikada_cli::{ServerTrust, http_client};
 use ikada_enroll::{ProxyInvitation, check_in, fingerprint};
+use ikada_http_client::read_body;
 use reqwest::{RequestBuilder, StatusCode};
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Merges the metrics of Envoy and of applications. Prometheus scrapes them through Envoy, and they are pushed to OpenTelemetry collectors.
 
 mod labels;
-mod messages;
 mod otlp;
 mod scrape;
 mod selection;
@@ -10,7 +9,6 @@ mod text;
 pub use scrape::{Application, Scraper};
 
 use crate::{
-    client,
     dynamic::Latest,
     net::{accept_all, serve_http},
     otel::Exporter,
@@ -116,7 +114,7 @@ impl Metrics {
         let series = scopes.iter().flat_map(|scope| scope.families.values()).map(|family| family.samples.len()).sum();
         if shorten(&mut labels, series) {
             let limit = MAX_LABEL_BYTES >> 20;
-            self.scraper.complaint.make(format_args!("the longest tags of the Dataplane are left out: on {series} series they exceed {limit} MiB"));
+            self.scraper.warning.log(format_args!("the longest tags of the Dataplane are left out: on {series} series they exceed {limit} MiB"));
         }
         Some((scopes, labels))
     }
@@ -153,7 +151,7 @@ impl Metrics {
         if !request.headers.get_all("accept-encoding").iter().filter_map(|value| value.to_str().ok()).any(accepts_gzip) {
             return Ok((text.into(), false));
         }
-        Ok((beside(&slot, move || client::gzip(text.as_bytes())).await??, true))
+        Ok((beside(&slot, move || ikada_http_client::gzip(text.as_bytes())).await??, true))
     }
 
     async fn exposition(&self, request: &Parts) -> anyhow::Result<(String, Slot)> {
@@ -194,8 +192,7 @@ impl Metrics {
             // Retries stop when the next round is due: it has the cumulative values.
             let next_round = ticks.tick().await + ticks.period();
             for request in self.clone().requests().await.unwrap_or_default() {
-                // The exporter logs what is lost.
-                let _ = exporter.send(request.into(), next_round).await;
+                exporter.send(request.into(), next_round).await;
             }
         }
     }
@@ -285,7 +282,7 @@ mod tests {
     fn without_envoy() -> Arc<Metrics> {
         let document = r#"{"observability":{"metrics":{"sidecar":{"profiles":{"appendProfiles":[{"name":"None"}]}}}}}"#;
         let (_, policy) = tokio::sync::watch::channel(Some(Arc::new(serde_json::from_str::<Document>(document).unwrap())));
-        Metrics::new("web", Scraper { admin: None, address: String::new(), dns: Arc::default(), complaint: Default::default() }, policy, Vec::new())
+        Metrics::new("web", Scraper { admin: None, address: String::new(), dns: Arc::default(), warning: Default::default() }, policy, Vec::new())
     }
 
     #[tokio::test]
@@ -301,7 +298,7 @@ mod tests {
         for (accepted, expected) in [("gzip", true), ("zstd, GZIP ;q=0.5", true), ("gzip;q=0", false), ("identity", false)] {
             let request = http::Request::get("/").header("accept-encoding", accepted).body(()).unwrap().into_parts().0;
             let (body, is_gzip) = without_envoy().body(&request).await.unwrap();
-            let text = if is_gzip { client::gunzip(&body, 1 << 20, |_| Ok(())).unwrap() } else { body };
+            let text = if is_gzip { ikada_http_client::gunzip(&body, 1 << 20, |_| Ok(())).unwrap() } else { body };
             assert!(is_gzip == expected && text.starts_with(b"# HELP"), "{accepted}");
         }
     }
@@ -317,7 +314,7 @@ mod tests {
     async fn a_silent_application_is_given_up_before_prometheus_gives_up() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let application = serde_json::json!([{"name": "silent", "address": "127.0.0.1", "port": silent.local_addr().unwrap().port(), "path": "/"}]);
-        let scraper = Scraper { admin: None, address: String::new(), dns: Arc::default(), complaint: Default::default() };
+        let scraper = Scraper { admin: None, address: String::new(), dns: Arc::default(), warning: Default::default() };
         let metrics = Metrics::new("web", scraper, tokio::sync::watch::channel(None).1, serde_json::from_value(application).unwrap());
         for (header_value, seconds) in [("2.5", 2), ("3600", 10), ("-1", 10), ("soon", 10)] {
             let request = http::Request::get("/").header("x-prometheus-scrape-timeout-seconds", header_value).body(()).unwrap();

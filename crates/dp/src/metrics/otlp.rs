@@ -1,19 +1,25 @@
-//! Scraped metrics as OpenTelemetry has them. Pure.
+//! Converts scraped metrics to OTLP requests.
 
 use super::{
     labels::Packed,
-    messages::{
-        Attribute, CUMULATIVE, Histogram, HistogramPoint, Metric, NumberPoint, Numbers, Quantile, Request, Resource, ResourceMetrics, ScopeMetrics,
-        Summary, SummaryPoint, Text,
-    },
     scrape::Scope,
     text::{Family, Kind, Labels, Sample},
+};
+use opentelemetry_proto::tonic::{
+    collector::metrics::v1::ExportMetricsServiceRequest as Request,
+    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value},
+    metrics::v1::{
+        AggregationTemporality, Gauge, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum, Summary,
+        SummaryDataPoint, metric::Data, number_data_point, summary_data_point::ValueAtQuantile,
+    },
+    resource::v1::Resource,
 };
 use prost::Message;
 use std::collections::BTreeMap;
 
 /// A request, and a metric in it, is closed when it has this many bytes: twice that in all. Collectors take 4 MiB.
 const REQUEST_SIZE: usize = 1 << 20;
+const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
 
 /// What all points of an export share. Times are nanoseconds since 1970.
 pub struct Export<'a> {
@@ -33,8 +39,9 @@ struct Distribution {
     steps: Vec<(f64, f64)>,
 }
 
-fn attribute(key: &str, value: &str) -> Attribute {
-    Attribute { key: key.to_owned(), value: Some(Text { text: Some(value.to_owned()) }) }
+fn attribute(key: &str, value: &str) -> KeyValue {
+    let value = AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) };
+    KeyValue { key: key.to_owned(), value: Some(value), ..KeyValue::default() }
 }
 
 fn distributions(samples: Vec<Sample>, step_label: &str) -> impl Iterator<Item = (Packed, Distribution)> {
@@ -52,7 +59,7 @@ fn distributions(samples: Vec<Sample>, step_label: &str) -> impl Iterator<Item =
     all.into_iter()
 }
 
-/// In lists that a request can take.
+/// Splits messages into lists that fit into a request.
 fn in_pieces<M: Message>(messages: impl Iterator<Item = M>) -> impl Iterator<Item = Vec<M>> {
     let mut messages = messages.fuse();
     std::iter::from_fn(move || {
@@ -79,62 +86,75 @@ impl Export<'_> {
 
     fn request(&self, scope: &str, metrics: Vec<Metric>) -> Request {
         let service = self.labels.get("kuma.workload").or(self.labels.get("service")).map_or(self.instance, String::as_str);
-        let resource = Resource { attributes: vec![attribute("service.name", service), attribute("service.instance.id", self.instance)] };
-        let scope_metrics = vec![ScopeMetrics { scope: Some(Text { text: Some(scope.to_owned()) }), metrics }];
-        Request { resource_metrics: vec![ResourceMetrics { resource: Some(resource), scope_metrics }] }
+        let attributes = vec![attribute("service.name", service), attribute("service.instance.id", self.instance)];
+        let scope = InstrumentationScope { name: scope.to_owned(), ..InstrumentationScope::default() };
+        let scope_metrics = vec![ScopeMetrics { scope: Some(scope), metrics, ..ScopeMetrics::default() }];
+        let resource = Some(Resource { attributes, ..Resource::default() });
+        Request { resource_metrics: vec![ResourceMetrics { resource, scope_metrics, ..ResourceMetrics::default() }] }
     }
 
     /// A large family becomes several metrics of one name. A series is never divided.
-    fn metrics(&self, name: String, Family { kind, help, samples }: Family) -> Box<dyn Iterator<Item = Metric> + '_> {
-        let bare = Metric { name, description: help, ..Metric::default() };
+    fn metrics(&self, name: String, Family { kind, help, samples }: Family) -> impl Iterator<Item = Metric> + '_ {
         let numbers = move |samples: Vec<Sample>| in_pieces(samples.into_iter().map(move |sample| self.number(&sample)));
-        match kind {
-            Kind::Counter => Box::new(
-                numbers(samples)
-                    .map(move |points| Metric { sum: Some(Numbers { points, temporality: CUMULATIVE, is_monotonic: true }), ..bare.clone() }),
-            ),
-            Kind::Gauge | Kind::Untyped => {
-                Box::new(numbers(samples).map(move |points| Metric { gauge: Some(Numbers { points, ..Numbers::default() }), ..bare.clone() }))
+        let pieces: Box<dyn Iterator<Item = Data> + '_> = match kind {
+            Kind::Counter => {
+                Box::new(numbers(samples).map(|data_points| Data::Sum(Sum { data_points, aggregation_temporality: CUMULATIVE, is_monotonic: true })))
             }
+            Kind::Gauge | Kind::Untyped => Box::new(numbers(samples).map(|data_points| Data::Gauge(Gauge { data_points }))),
             Kind::Histogram => {
                 let pieces = in_pieces(distributions(samples, "le").map(move |d| self.histogram(d)));
-                Box::new(pieces.map(move |points| Metric { histogram: Some(Histogram { points, temporality: CUMULATIVE }), ..bare.clone() }))
+                Box::new(pieces.map(|data_points| Data::Histogram(Histogram { data_points, aggregation_temporality: CUMULATIVE })))
             }
             Kind::Summary => {
                 let pieces = in_pieces(distributions(samples, "quantile").map(move |d| self.summary(d)));
-                Box::new(pieces.map(move |points| Metric { summary: Some(Summary { points }), ..bare.clone() }))
+                Box::new(pieces.map(|data_points| Data::Summary(Summary { data_points })))
             }
-        }
+        };
+        pieces.map(move |data| Metric { name: name.clone(), description: help.clone(), data: Some(data), ..Metric::default() })
     }
 
-    fn attributes(&self, own: &Packed) -> Vec<Attribute> {
+    fn attributes(&self, own: &Packed) -> Vec<KeyValue> {
         own.and(self.labels).map(|(key, value)| attribute(key, value)).collect()
     }
 
-    fn number(&self, sample: &Sample) -> NumberPoint {
-        NumberPoint { start: self.start, time: self.time, value: Some(sample.value), attributes: self.attributes(&sample.labels) }
+    fn number(&self, sample: &Sample) -> NumberDataPoint {
+        NumberDataPoint {
+            attributes: self.attributes(&sample.labels),
+            start_time_unix_nano: self.start,
+            time_unix_nano: self.time,
+            value: Some(number_data_point::Value::AsDouble(sample.value)),
+            ..NumberDataPoint::default()
+        }
     }
 
     /// A bucket of Prometheus includes those below it, one of OpenTelemetry does not.
-    fn histogram(&self, (labels, lines): (Packed, Distribution)) -> HistogramPoint {
+    fn histogram(&self, (labels, lines): (Packed, Distribution)) -> HistogramDataPoint {
         let (mut count, mut bucket_counts) = (0, Vec::new());
         for up_to_here in lines.steps.iter().map(|step| step.1).chain([lines.count]) {
             bucket_counts.push((up_to_here as u64).saturating_sub(count));
             count = count.max(up_to_here as u64);
         }
-        let bounds = lines.steps.iter().map(|step| step.0).collect();
-        HistogramPoint { start: self.start, time: self.time, count, sum: lines.sum, bucket_counts, bounds, attributes: self.attributes(&labels) }
+        HistogramDataPoint {
+            attributes: self.attributes(&labels),
+            start_time_unix_nano: self.start,
+            time_unix_nano: self.time,
+            count,
+            sum: lines.sum,
+            bucket_counts,
+            explicit_bounds: lines.steps.iter().map(|step| step.0).collect(),
+            ..HistogramDataPoint::default()
+        }
     }
 
-    fn summary(&self, (labels, lines): (Packed, Distribution)) -> SummaryPoint {
-        let quantiles = lines.steps.into_iter().map(|(quantile, value)| Quantile { quantile, value }).collect();
-        SummaryPoint {
-            start: self.start,
-            time: self.time,
-            count: lines.count as u64,
-            sum: lines.sum,
-            quantiles,
+    fn summary(&self, (labels, lines): (Packed, Distribution)) -> SummaryDataPoint {
+        SummaryDataPoint {
             attributes: self.attributes(&labels),
+            start_time_unix_nano: self.start,
+            time_unix_nano: self.time,
+            count: lines.count as u64,
+            sum: lines.sum.unwrap_or_default(),
+            quantile_values: lines.steps.into_iter().map(|(quantile, value)| ValueAtQuantile { quantile, value }).collect(),
+            ..SummaryDataPoint::default()
         }
     }
 }
@@ -162,8 +182,12 @@ mod tests {
             for bytes in (Export { labels: &labels, instance: "web", start: 1, time: 2 }).requests(vec![Scope { name: None, families }]) {
                 assert!(bytes.len() < 4 << 20, "{kind}");
                 let m = Request::decode(&bytes[..]).unwrap().resource_metrics[0].scope_metrics[0].metrics.remove(0);
-                points += m.sum.or(m.gauge).unwrap_or_default().points.len();
-                points += m.histogram.unwrap_or_default().points.len() + m.summary.unwrap_or_default().points.len();
+                points += match m.data.unwrap() {
+                    Data::Sum(Sum { data_points, .. }) | Data::Gauge(Gauge { data_points }) => data_points.len(),
+                    Data::Histogram(histogram) => histogram.data_points.len(),
+                    Data::Summary(summary) => summary.data_points.len(),
+                    Data::ExponentialHistogram(_) => 0,
+                };
             }
             assert_eq!(points, 500, "{kind}");
         }

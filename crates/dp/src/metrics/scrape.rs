@@ -7,9 +7,9 @@ use super::{
 };
 use crate::{
     admin::{self, AdminAddress},
-    client, dns,
+    dns,
     host::{self, Family as AddressFamily},
-    logging::Complaint,
+    logging::ThrottledWarning,
     net::within,
 };
 use anyhow::{Context, anyhow, ensure};
@@ -84,7 +84,7 @@ pub struct Scraper {
     /// `networking.address`.
     pub address: String,
     pub dns: Arc<dns::Counters>,
-    pub complaint: Complaint,
+    pub warning: ThrottledWarning,
 }
 
 /// The bytes that the applications of one scrape may still use.
@@ -112,7 +112,7 @@ impl Scraper {
 
     async fn scrape_within(&self, wanted: &Wanted<'_>, budget: &Budget) -> Vec<Scope> {
         if wanted.applications.len() > MAX_APPLICATIONS {
-            self.complaint.make(format_args!("only the first {MAX_APPLICATIONS} of {} applications are scraped", wanted.applications.len()));
+            self.warning.log(format_args!("only the first {MAX_APPLICATIONS} of {} applications are scraped", wanted.applications.len()));
         }
         let applications = wanted.applications.iter().take(MAX_APPLICATIONS);
         let applications = applications.map(|application| within(wanted.timeout, self.of_application(application, wanted.slot, budget)));
@@ -122,7 +122,7 @@ impl Scraper {
             let source = name.as_deref().unwrap_or("envoy");
             up.push(by_source(source, f64::from(result.is_ok())));
             let families =
-                result.inspect_err(|e| self.complaint.make(format_args!("the metrics of {source} cannot be scraped: {e:#}"))).unwrap_or_default();
+                result.inspect_err(|e| self.warning.log(format_args!("the metrics of {source} cannot be scraped: {e:#}"))).unwrap_or_default();
             Scope { name, families }
         };
         let mut own = scope(None, envoy);
@@ -173,17 +173,19 @@ impl Scraper {
         let targets: Vec<SocketAddr> =
             tokio::net::lookup_host((host.as_str(), port)).await.with_context(|| format!("cannot resolve {host}"))?.collect();
         // Applications are scraped over plain HTTP, so the TLS configuration is never used.
-        let client = client::builder(client_config(Trust::Anything)?, |_| true).resolve_to_addrs(host, &targets).local_address(source_for(&targets));
+        let client = ikada_http_client::builder(client_config(Trust::Anything)?, crate::USER_AGENT, |_| true)
+            .resolve_to_addrs(host, &targets)
+            .local_address(source_for(&targets));
         let path = if application.path.is_empty() { "metrics" } else { application.path.trim_start_matches('/') };
         let request = client.build()?.get(format!("http://{authority}/{path}")).header("via", &*VIA);
         let mut response = request.header("accept", "text/plain;version=0.0.4,*/*;q=0.1").header("accept-encoding", "gzip").send().await?;
         ensure!(response.status().is_success(), "{} returned {}", response.url(), response.status());
         let is_gzip = response.headers().get("content-encoding").is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"gzip"));
-        let body = client::read_body(&mut response, MAX_RESPONSE, |bytes| budget.charge(bytes)).await?;
+        let body = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |bytes| budget.charge(bytes)).await?;
         // Every series gets the application's name as a label.
         let (budget, line_cost) = (budget.clone(), LINE_OVERHEAD + application.title().len());
         let read = move || {
-            let body = if is_gzip { client::gunzip(&body, MAX_RESPONSE, |bytes| budget.charge(bytes))?.into() } else { body };
+            let body = if is_gzip { ikada_http_client::gunzip(&body, MAX_RESPONSE, |bytes| budget.charge(bytes))?.into() } else { body };
             budget.charge(body.split(|byte| *byte == b'\n').count().saturating_mul(line_cost))?;
             parse(&body)
         };
@@ -212,7 +214,7 @@ mod tests {
 
     fn respond(path: &str) -> http::Response<http_body_util::Full<bytes::Bytes>> {
         let redirect = |status: u16, to: &str| http::Response::builder().status(status).header("location", to).body(Default::default());
-        let packed = |text: &[u8]| http::Response::builder().header("content-encoding", "gzip").body(client::gzip(text).unwrap().into());
+        let packed = |text: &[u8]| http::Response::builder().header("content-encoding", "gzip").body(ikada_http_client::gzip(text).unwrap().into());
         match path {
             "/moved" => redirect(301, "again"),
             "/again" => redirect(302, "/packed"),
@@ -231,7 +233,7 @@ mod tests {
         let serve = |stream| serve_http(stream, |request| std::future::ready(respond(request.uri().path())));
         tokio::spawn(async move { accept_all(|| listener.accept(), serve).await });
         let applications: Vec<_> = paths.iter().map(|path| Application { port, path: (*path).to_owned(), ..Application::default() }).collect();
-        let scraper = Scraper { admin: None, address: "127.0.0.1".to_owned(), dns: Arc::default(), complaint: Complaint::default() };
+        let scraper = Scraper { admin: None, address: "127.0.0.1".to_owned(), dns: Arc::default(), warning: ThrottledWarning::default() };
         let slot = &Arc::new(Arc::new(tokio::sync::Semaphore::new(1)).acquire_owned().await.unwrap());
         let wanted = Wanted { applications: &applications, query: "", selection: None, timeout: Duration::from_secs(60), slot };
         scraper.scrape_within(&wanted, &Budget(Arc::new(budget.into()))).await.iter().skip(1).map(|scope| !scope.families.is_empty()).collect()

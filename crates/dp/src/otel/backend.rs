@@ -1,15 +1,13 @@
 //! Where a signal goes: what the control plane says of a backend, weighed against the environment. Pure.
 
-use super::{
-    environment::{self, Environment, Layer},
-    exporter::Destination,
-    protocol::Signal,
-};
+use super::environment::{self, Environment, Layer};
 use anyhow::{Context, ensure};
 use ikada_model::{
     GoDuration,
     kinds::mesh_open_telemetry_backend::{EnvMode, EnvPrecedence},
 };
+use ikada_otlp_client::{Destination, Signal};
+use reqwest::Url;
 use serde::Deserialize;
 use std::{path::PathBuf, time::Duration};
 
@@ -99,13 +97,19 @@ impl Backend {
         // The URL of a single signal is used as it is.
         let is_whole = grpc || own.get("endpoint") == Some(&base);
         let url = if is_whole { base } else { format!("{}/v1/{}", base.trim_end_matches('/'), signal.name()) };
+        let mut url: Url = url.parse().with_context(|| format!("{url} is not a valid URL"))?;
+        // A user and a password in the URL are neither sent nor logged.
+        ensure!(url.set_username("").and(url.set_password(None)).is_ok(), "the collector's URL has no host");
         Ok(Destination {
-            url: url.parse().with_context(|| format!("{url} is not a valid URL"))?,
+            url,
             socket: None,
-            grpc,
+            is_grpc: grpc,
             headers: credential("headers").and_then(environment::headers).unwrap_or_default(),
-            gzip: variable("compression") == Some("gzip"),
-            timeout: variable("timeout").and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0).map(Duration::from_millis),
+            is_gzip: variable("compression") == Some("gzip"),
+            timeout: variable("timeout")
+                .and_then(|ms| ms.parse().ok())
+                .filter(|ms| *ms > 0)
+                .map_or(Destination::DEFAULT_TIMEOUT, Duration::from_millis),
             ca_file: credential("certificate").map(PathBuf::from),
             client_certificate: credential("client_certificate").map(PathBuf::from),
             client_key: credential("client_key").map(PathBuf::from),
@@ -132,6 +136,7 @@ mod tests {
         let blocked = |reason: &str| json!({"logs": {"enabled": true, "blockedReasons": [reason]}});
         assert_eq!(logs_go_to(json!({"endpoint": ":9"}), &[]), "http://[::1]:9/base/v1/logs 0");
         assert_eq!(logs_go_to(json!({}), &[("ENDPOINT", "bare:1"), ("PROTOCOL", "grpc")]), "https://bare:1/base 0");
+        assert_eq!(logs_go_to(json!({}), &[("ENDPOINT", "http://user:secret@c:1")]), "http://c:1/v1/logs 0");
         assert_eq!(logs_go_to(json!({}), &[("HEADERS", "k=v")]), "http://given:4318/base/v1/logs 1");
         for (changes, expected) in [
             (json!({}), "http://own/in 1"),

@@ -1,7 +1,7 @@
 //! The `OTEL_EXPORTER_OTLP_…` variables. Their values stay on this machine: the control plane learns only which are set.
 
-use super::protocol::Signal;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use ikada_otlp_client::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

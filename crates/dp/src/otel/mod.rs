@@ -4,12 +4,10 @@
 mod backend;
 mod environment;
 mod exporter;
-mod protocol;
 mod relay;
-mod response;
 
 pub use backend::{Backend, Document};
 pub use environment::Environment;
 pub use exporter::Exporter;
-pub use protocol::Signal;
+pub use ikada_otlp_client::Signal;
 pub use relay::relay;

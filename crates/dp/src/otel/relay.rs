@@ -1,11 +1,8 @@
 //! The gRPC server that receives spans and logs from Envoy and queues them for the collector.
 
-use super::{
-    exporter::Exporter,
-    protocol::{frame, unframe},
-};
+use super::exporter::Exporter;
 use crate::{
-    logging::Complaint,
+    logging::ThrottledWarning,
     net::{accept_all, collect, within},
 };
 use bytes::Bytes;
@@ -13,6 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_otlp_client::{frame, unframe};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{net::UnixListener, sync::Semaphore, time::Instant};
 
@@ -40,7 +38,7 @@ struct Relay {
     exporters: Vec<Arc<Exporter>>,
     reads: Semaphore,
     queue: Arc<Semaphore>,
-    overflow: Complaint,
+    overflow: ThrottledWarning,
 }
 
 /// Forwards each request to the exporter of its signal, until dropped.
@@ -58,7 +56,7 @@ pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
 impl Relay {
     fn new(exporters: Vec<Exporter>) -> Relay {
         let (exporters, queue) = (exporters.into_iter().map(Arc::new).collect(), Arc::new(Semaphore::new(QUEUE_BYTES)));
-        Relay { exporters, reads: Semaphore::new(MAX_READS), queue, overflow: Complaint::default() }
+        Relay { exporters, reads: Semaphore::new(MAX_READS), queue, overflow: ThrottledWarning::default() }
     }
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
@@ -73,7 +71,7 @@ impl Relay {
     }
 
     async fn receive(&self, request: Request<Incoming>) -> Result<(), Status> {
-        let exporter = self.exporters.iter().find(|exporter| exporter.signal.method() == request.uri().path()).ok_or(Status::Unimplemented)?;
+        let exporter = self.exporters.iter().find(|exporter| exporter.signal().method() == request.uri().path()).ok_or(Status::Unimplemented)?;
         let _slot = self.reads.try_acquire().map_err(|_| Status::ResourceExhausted)?;
         let body = within(Duration::from_secs(10), collect(request.into_body(), MAX_REQUEST)).await.map_err(|_| Status::ResourceExhausted)?;
         self.enqueue(exporter.clone(), unframe(&body.to_bytes()).ok_or(Status::InvalidArgument)?)
@@ -83,12 +81,11 @@ impl Relay {
     fn enqueue(&self, exporter: Arc<Exporter>, message: Bytes) -> Result<(), Status> {
         let cost = u32::try_from(message.len() + REQUEST_OVERHEAD).unwrap_or(u32::MAX);
         let (Ok(own), Ok(shared)) = (self.queue.clone().try_acquire_many_owned(cost), ALL_QUEUES.try_acquire_many(cost)) else {
-            self.overflow.make(format_args!("{} are dropped: the queue for the collector is full", exporter.signal.name()));
+            self.overflow.log(format_args!("{} are dropped: the queue for the collector is full", exporter.signal().name()));
             return Err(Status::ResourceExhausted);
         };
         tokio::spawn(async move {
-            // The exporter logs what is lost.
-            let _ = exporter.send(message, Instant::now() + RETRY_WINDOW).await;
+            exporter.send(message, Instant::now() + RETRY_WINDOW).await;
             drop((own, shared));
         });
         Ok(())

@@ -38,7 +38,7 @@ impl Step {
         Step { command: command.into(), input: String::new() }
     }
 
-    /// Gives its output; the error has its complaint.
+    /// Returns the command's output. An error quotes its standard error.
     pub fn run(&self) -> anyhow::Result<String> {
         let failed = || format!("cannot run `{}`", self.command);
         let mut command = Command::new(find(&self.command).context("the program is not installed").with_context(failed)?);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     host::{self, Family},
-    logging::Complaint,
+    logging::ThrottledWarning,
     net::within,
 };
 use anyhow::{Context, ensure};
@@ -102,7 +102,7 @@ pub async fn guard(args: &Guard) -> anyhow::Result<()> {
     let firewall = args.firewall.or_else(super::working_firewall).context(super::NO_FIREWALL)?;
     let mut machine = Machine { proxy_user, resolver_user: super::user_named("systemd-resolve"), name_servers: Vec::new() };
     let (mut holder, mut may_hold) = (None::<Holder>, firewall == Firewall::Nftables);
-    let (mut installed_for, mut listed, complaint) = (None, Instant::now(), Complaint::default());
+    let (mut installed_for, mut listed, warning) = (None, Instant::now(), ThrottledWarning::default());
     let mut terminate = signal(SignalKind::terminate())?;
     loop {
         machine.name_servers = name_servers(&config);
@@ -118,7 +118,7 @@ pub async fn guard(args: &Guard) -> anyhow::Result<()> {
         };
         if is_lost || installed_for != inputs {
             if let Err(e) = install(&config, &machine, firewall) {
-                complaint.make(format_args!("cannot install all rules, trying again: {e:#}"));
+                warning.log(format_args!("cannot install all rules, trying again: {e:#}"));
                 if timeout(Duration::from_secs(1), terminate.recv()).await.is_ok() {
                     return Ok(());
                 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// What is sent.
+/// A type of telemetry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     Traces,
@@ -21,7 +21,7 @@ impl Signal {
         }
     }
 
-    /// Path of its gRPC method.
+    /// The path of the signal's gRPC method.
     pub fn method(self) -> &'static str {
         match self {
             Signal::Traces => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
@@ -31,12 +31,12 @@ impl Signal {
     }
 }
 
-/// A message as the body of a gRPC call.
+/// Wraps a message as the body of a gRPC call.
 pub fn frame(message: &[u8], is_compressed: bool) -> Bytes {
     [&[u8::from(is_compressed)][..], &(message.len() as u32).to_be_bytes(), message].concat().into()
 }
 
-/// The message of a body that has exactly one, not compressed.
+/// Returns the message of a gRPC body that has exactly one, and no compression.
 pub fn unframe(body: &Bytes) -> Option<Bytes> {
     let ([0, length @ ..], message) = body.split_first_chunk::<5>()? else { return None };
     (u32::from_be_bytes(*length) as usize == message.len()).then(|| body.slice(5..))

@@ -1,4 +1,4 @@
-//! The HTTP client for scrapes of applications and for OpenTelemetry collectors.
+//! What HTTP clients need for servers that Ikada does not control: safe redirects, another address after a failure, and bounded responses.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -20,8 +20,8 @@ const MAX_REDIRECTS: usize = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// An HTTP client that ignores the proxy variables and follows the redirects that `follows` accepts. It never follows one to another
-/// scheme, host or port: the request may carry credentials, and this program's connections bypass the mesh.
-pub fn builder(tls: rustls::ClientConfig, follows: fn(StatusCode) -> bool) -> ClientBuilder {
+/// scheme, host or port: the request may carry credentials, and the connections of `ikada-dp` bypass the mesh.
+pub fn builder(tls: rustls::ClientConfig, user_agent: &str, follows: fn(StatusCode) -> bool) -> ClientBuilder {
     let redirects = Policy::custom(move |attempt| {
         if attempt.previous().len() > MAX_REDIRECTS {
             attempt.error(format!("there are more than {MAX_REDIRECTS} redirects"))
@@ -34,7 +34,7 @@ pub fn builder(tls: rustls::ClientConfig, follows: fn(StatusCode) -> bool) -> Cl
             attempt.stop()
         }
     });
-    let builder = reqwest::Client::builder().no_proxy().use_preconfigured_tls(tls).user_agent("ikada-dp").referer(false);
+    let builder = reqwest::Client::builder().no_proxy().use_preconfigured_tls(tls).user_agent(user_agent).referer(false);
     builder.connect_timeout(CONNECT_TIMEOUT).redirect(redirects)
 }
 
@@ -76,6 +76,7 @@ pub async fn read_body(response: &mut reqwest::Response, limit: usize, on_chunk:
     Ok(body.into())
 }
 
+/// Compresses at the fastest level.
 pub fn gzip(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     encoder.write_all(bytes)?;
