@@ -1,10 +1,12 @@
 //! Serves the proxies that are connected to this node.
 //!
 //! - [`connect`] authenticates a stream, registers its Dataplane, and cleans up when it closes.
-//! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It also issues certificates and resolves DNS names.
+//! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It also resolves DNS names.
+//! - [`certificates`] issues and renews their certificates.
 //! - [`progress`] tracks acknowledgements, for DataplaneInsights and `/propagation`.
 //! - [`health`] receives Envoy's health checks of the application (HDS).
 
+mod certificates;
 mod configure;
 mod connect;
 pub mod health;
@@ -16,6 +18,7 @@ mod tests;
 pub use connect::enrollment::EnrollmentError;
 pub use connect::open::ProxySource;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_envoy::{Assignments, Settings};
 use ikada_metrics::Metrics;
 #[cfg(test)]
@@ -23,13 +26,13 @@ use ikada_model::now;
 use ikada_model::{DataplaneInsight, Mode, ProxyId, Resource, dataplane_insight::Subscription, kinds::zone_proxy_insight::ZoneProxyInsight};
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
-use ikada_xds::{Encoded, Snapshot, StreamHandle};
+use ikada_xds::{Snapshot, StreamHandle};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{Arc, Weak, atomic::AtomicBool},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 use tokio::sync::watch;
 use tonic::Status;
@@ -69,6 +72,7 @@ pub struct Proxies {
     metrics: Arc<Metrics>,
     /// Locked before `departed` and before the state of a proxy.
     table: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
+    certificates: certificates::Certificates,
     connect: connect::Connect,
     configure: configure::Configure,
     progress: progress::Progress,
@@ -91,8 +95,7 @@ pub struct Proxy {
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     /// The dataplane came with the stream, so it leaves with it.
     registered: bool,
-    /// Its token says which workload it is, or none is asked for: its label `kuma.io/workload` is true.
-    is_bound: bool,
+    certificates: Arc<certificates::Holder>,
     /// What its token allows. The stream ends when that is withdrawn.
     grant: connect::grant::Grant,
     /// The start and the end of its token's life, in seconds since 1970.
@@ -103,25 +106,7 @@ pub struct Proxy {
 
 /// Changing facts about a proxy. Never locked across an await.
 struct State {
-    identity: Option<configure::identity::Identity>,
-    /// What a ZoneEgress has in its place.
-    egress: configure::zone_proxy::EgressCertificates,
-    /// The version of the identity secret that it says it has.
-    claim: Option<Box<str>>,
-    /// Until then it may say so before another certificate is issued.
-    claim_until: Option<SystemTime>,
-    /// A generation left the identity undecided, so the claim must cause another one.
-    waits_for_claim: bool,
-    /// The admin listener, with its certificate.
-    admin: Option<Arc<Encoded>>,
-    /// It came back with what it had from an earlier stream.
-    resumes: bool,
     subscription: progress::insight::Subscription,
-    mtls: Option<progress::insight::MtlsInsight>,
-    /// What the insight will tell of it when the proxy has acknowledged the snapshot with this digest.
-    trust: Option<(Option<u64>, progress::insight::Trust)>,
-    /// Before this no renewal of the certificate is tried again.
-    renewal_retry: Option<SystemTime>,
     /// When it was given something new.
     pushed: Option<Instant>,
     /// How long its last generation took.
@@ -157,6 +142,7 @@ impl Proxies {
         Arc::new(Proxies {
             store,
             connect: connect::Connect::new(options.token_keys.clone()),
+            certificates: certificates::Certificates::new(options.zone.clone(), metrics.clone()),
             configure: configure::Configure::new(options.settings.clone()),
             progress: progress::Progress::default(),
             health: health::State::default(),
@@ -191,6 +177,11 @@ impl Proxies {
 fn subscriptions(insight: &Resource) -> &[Subscription] {
     let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
     insight.view::<DataplaneInsight>().map(|i| &i.subscriptions[..]).or_else(of_zone_proxy).unwrap_or_default()
+}
+
+/// The decoded `data` of a secret.
+fn secret_data(secret: &Resource) -> Option<Vec<u8>> {
+    STANDARD.decode(secret.spec.value().get("data")?.as_str()?).ok()
 }
 
 fn stopping() -> Status {

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    time::SystemTime,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -105,6 +106,9 @@ impl Bench {
     fn dataplane(&self, name: &str) -> Option<Arc<Resource>> {
         self.store.world().get(&self.id(name).key()).cloned()
     }
+    fn secrets(&self, name: &str) -> Result<(), certificates::CertificateError> {
+        self.proxies.certificates.secrets(&self.store.world(), &self.proxy(name).certificates, &self.dataplane(name).unwrap(), false).map(drop)
+    }
     fn subscriptions(&self, name: &str) -> Vec<Value> {
         let world = self.store.world();
         let insight = world.get(&self.id(name).insight()).map(|i| i.spec.value().clone()).unwrap_or_default();
@@ -158,8 +162,8 @@ async fn a_certificate_is_renewed_without_any_other_change() {
     // The dataplane goes while the proxy stays: the due certificate cannot be renewed, and that must keep nobody busy.
     b.apply(vec![Op::Delete { key: b.id("web").key(), expect: Expect::Any }]).await;
     let before = certificate();
-    eventually("it is due", LIMIT, || b.proxy("web").state.lock().renewal_retry.is_some()).await;
-    let due = b.proxies.mark_due_certificates();
+    eventually("it is due", LIMIT, || b.proxy("web").certificates.is_retrying()).await;
+    let due = b.proxies.certificates.take_due().1;
     assert!(due.is_some_and(|at| at > SystemTime::now() + Duration::from_secs(2)), "looked at again after a pause: {due:?}");
     assert_eq!(certificate(), before, "nothing is taken away");
     stop.cancel();
@@ -179,7 +183,7 @@ async fn mtls_off_and_on_again() {
     let mesh = |spec: &Value| Op::Put(Put::new(Key::new(Kind::Mesh, "", "default"), Labels::new(), Json::from_value(spec)));
     b.apply(vec![mesh(&json!({}))]).await;
     eventually("no secrets", LIMIT, || secrets() == Some(0)).await;
-    assert!(b.proxy("web").state.lock().mtls.is_none());
+    assert!(b.proxy("web").certificates.insight().is_none());
     b.apply(vec![mesh(&rotating("1h"))]).await;
     eventually("secrets again", LIMIT, || secrets() == Some(2)).await;
     stop.cancel();

@@ -14,7 +14,7 @@ const SHOWN_SHARE: usize = 16;
 impl Proxies {
     fn dry_run(&self, world: &World, dataplane: &Resource, metadata: &ProxyMetadata, shadow: bool) -> Result<Vec<Generated>, InspectError> {
         let proxy = self.connected(&ProxyId::dataplane(dataplane.mesh(), dataplane.name()));
-        let secrets = ProxySecrets { unbound: proxy.is_some_and(|p| !p.is_bound), redacted: true, ..ProxySecrets::dummy() };
+        let secrets = ProxySecrets { unbound: proxy.is_some_and(|p| !p.grant.is_bound), redacted: true, ..ProxySecrets::dummy() };
         let settings = self.configure.settings.load();
         let context = ProxyContext { world, dataplane, metadata, settings: &settings, secrets: &secrets, include_shadow: shadow };
         let resources = generate(&context).map_err(|e| InspectError::Failed(e.to_string()))?;

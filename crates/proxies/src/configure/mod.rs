@@ -1,22 +1,32 @@
 //! From a change to the configuration of the proxies that it concerns.
 
-pub(crate) mod admin;
 pub(crate) mod assemble;
-pub(crate) mod authorities;
 pub(crate) mod hosts;
-pub(crate) mod identity;
 pub(crate) mod inspect;
 pub(crate) mod plan;
 pub(crate) mod queue;
 pub(crate) mod reconcile;
-pub(crate) mod zone_proxy;
 
+use crate::certificates::CertificateError;
 use arc_swap::ArcSwap;
-use ikada_envoy::{Memo, Settings};
-use ikada_xds::Interner;
+use ikada_envoy::{GenerateError, Memo, Settings};
+use ikada_xds::{Interner, MissingEndpoints};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore};
+
+/// Why a proxy gets no new configuration. Users see the text as `lastError` in its insight.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GenerationError {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Envoy(#[from] GenerateError),
+    #[error(transparent)]
+    Snapshot(#[from] MissingEndpoints),
+    #[error("generation panicked; this is a defect, please report it with the log")]
+    Panicked,
+}
 
 /// What generations are made with, and what waits for them.
 pub(crate) struct Configure {
@@ -28,8 +38,6 @@ pub(crate) struct Configure {
     pub(super) wake: Notify,
     /// A round of lookups of names is over.
     pub(super) looked_up: Notify,
-    pub(super) cas: authorities::CaCache,
-    pub(super) renewals: identity::Renewals,
     /// Equal resources of all proxies exist once.
     pub(super) interner: Interner,
     /// Generations for `_config` at a time: anybody may ask, and proxies and the store share the threads.
@@ -37,11 +45,6 @@ pub(crate) struct Configure {
 }
 
 impl Configure {
-    /// The lookups in the cache of issuing CAs so far, by their result.
-    pub(super) fn ca_lookups(&self) -> [(&'static str, usize); 3] {
-        self.cas.lookups()
-    }
-
     pub(super) fn new(settings: Settings) -> Configure {
         Configure {
             settings: ArcSwap::from_pointee(settings),
@@ -49,8 +52,6 @@ impl Configure {
             inbox: Mutex::default(),
             wake: Notify::new(),
             looked_up: Notify::new(),
-            cas: authorities::CaCache::default(),
-            renewals: identity::Renewals::default(),
             interner: Interner::default(),
             inspections: Arc::new(Semaphore::new(2)),
         }

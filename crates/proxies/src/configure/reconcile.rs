@@ -6,14 +6,14 @@
 use crate::{
     Proxies, Proxy,
     configure::{
+        GenerationError,
         assemble::wire,
         plan::{Plan, Round},
         queue::Changed,
     },
     progress::changes::TRACE,
 };
-use ikada_envoy::{GenerateError, Generation, Memo, ProxyContext, Settings, generate_traced, version_warnings};
-use ikada_model::{Mesh, ProxyKind};
+use ikada_envoy::{Generation, Memo, ProxyContext, Settings, generate_traced, version_warnings};
 use ikada_world::World;
 use ikada_xds::Snapshot;
 use ikada_xds_planner::Outcome;
@@ -58,7 +58,10 @@ impl Proxies {
         // Changes that concern many are merged until then.
         let mut merging = Instant::now();
         while !stop.is_cancelled() {
-            let due = self.mark_due_certificates();
+            let (renewals, due) = self.certificates.take_due();
+            if !renewals.is_empty() {
+                self.mark(renewals);
+            }
             plan.catch_up().await;
             let now = Instant::now();
             let large = now >= merging && plan.queue.has_many();
@@ -203,10 +206,13 @@ impl Proxies {
         let _span = tracing::debug_span!(target: TRACE, "generate", revision = inputs.world.index(), proxy = %proxy.id).entered();
         let start = Instant::now();
         let mut outcome = Outcome::failed(proxy.metadata().admin_port != 0);
-        let result = std::panic::catch_unwind(AssertUnwindSafe(|| self.snapshot_of(inputs, proxy, &mut outcome)))
-            .unwrap_or_else(|_| Err("generation panicked; this is a defect, please report it with the log".to_owned()));
+        let result =
+            std::panic::catch_unwind(AssertUnwindSafe(|| self.snapshot_of(inputs, proxy, &mut outcome))).unwrap_or(Err(GenerationError::Panicked));
         let took = start.elapsed();
-        self.after_generation(proxy);
+        self.end_turn(proxy);
+        if self.certificates.end_generation(&proxy.certificates) {
+            self.insight_changed(proxy);
+        }
         proxy.state.lock().took = Some(took);
         let changed = match result {
             Ok(None) => Ok(self.generated(proxy, inputs.world.index(), None)),
@@ -215,7 +221,7 @@ impl Proxies {
                 Ok(self.publish(inputs, proxy, snapshot))
             }
             Err(error) => {
-                self.set_error(proxy, Some(error));
+                self.set_error(proxy, Some(error.to_string()));
                 self.not_generated(proxy);
                 Err(())
             }
@@ -241,10 +247,8 @@ impl Proxies {
         if sent {
             proxy.state.lock().pushed = Some(Instant::now());
         }
-        if let Some((of, _)) = &mut proxy.state.lock().trust {
-            *of = Some(digest);
-        }
-        self.tell_trust(proxy);
+        proxy.certificates.published(digest);
+        self.report_trust(proxy);
         changed
     }
 
@@ -280,7 +284,7 @@ impl Proxies {
     }
 
     /// What a proxy should have. `outcome`: what that depends on, which stays as it is when it is not known.
-    fn snapshot_of(&self, inputs: &Inputs, proxy: &Proxy, outcome: &mut Outcome) -> Result<Option<Snapshot>, String> {
+    fn snapshot_of(&self, inputs: &Inputs, proxy: &Proxy, outcome: &mut Outcome) -> Result<Option<Snapshot>, GenerationError> {
         proxy.state.lock().assignments = None;
         let world = &*inputs.world;
         // Deleted: nothing that is configured is torn down because of that.
@@ -288,17 +292,13 @@ impl Proxies {
             outcome.reach = Default::default();
             return Ok(None);
         };
-        let secrets = match world.mesh(&proxy.id.mesh).and_then(|m| m.view::<Mesh>()) {
-            _ if proxy.id.kind != ProxyKind::Dataplane => self.zone_proxy_secrets(world, proxy)?,
-            Some(mesh) => self.secrets(world, proxy, mesh, dataplane)?,
-            None => return Err(GenerateError::NoMesh(proxy.id.mesh.to_string()).to_string()),
-        };
+        let secrets = self.certificates.secrets(world, &proxy.certificates, dataplane, proxy.metadata().admin_port != 0)?;
         let context =
             ProxyContext { world, dataplane, metadata: proxy.metadata(), settings: &inputs.settings, secrets: &secrets, include_shadow: false };
         let Generation { resources, reach, assignments } = generate_traced(&context, &inputs.shared);
         outcome.reach = reach;
         self.set_warnings(proxy, version_warnings(&context, &inputs.shared));
-        let snapshot = self.assemble(world, proxy, dataplane, resources.map_err(|e| e.to_string())?)?;
+        let snapshot = self.assemble(world, proxy, dataplane, resources?)?;
         proxy.state.lock().assignments = assignments;
         Ok(Some(snapshot))
     }

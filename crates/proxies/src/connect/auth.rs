@@ -6,8 +6,8 @@ use crate::{
         grant::{Grant, check_kubernetes_labels},
         verified::VerifiedTokens,
     },
+    secret_data,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_config::TokenKeys;
 use ikada_model::{Dataplane, Kind, Mesh, Resource, labels};
 use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Revocations, Validated, VerificationKeys, check_dataplane, key_id};
@@ -38,11 +38,6 @@ pub struct KeyCache {
     /// By the name of the list, with the versions of its secrets.
     revoked: Mutex<RevocationLists>,
     verified: VerifiedTokens,
-}
-
-/// Decoded `data` of a secret.
-pub fn secret_data(r: &Resource) -> Option<Vec<u8>> {
-    STANDARD.decode(r.spec.value().get("data")?.as_str()?).ok()
 }
 
 fn scope(mesh: &str) -> KeyScope {

@@ -44,7 +44,7 @@ impl Proxies {
     /// The stream of a proxy ended.
     pub(crate) fn depart(self: Arc<Self>, proxy: Arc<Proxy>) {
         proxy.state.lock().subscription.disconnect();
-        self.configure.renewals.remove(&proxy);
+        self.certificates.detach(&proxy.certificates);
         self.left(&proxy);
         {
             let mut table = self.table.lock();

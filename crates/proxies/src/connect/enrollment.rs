@@ -4,7 +4,7 @@
 //! and claims. One revocation therefore ends the enrollment token, every token that was exchanged for it, and every stolen copy. The first
 //! renewal also binds the token to one proxy's name.
 
-use crate::{Proxies, connect::auth::secret_data};
+use crate::{Proxies, secret_data};
 use ikada_enroll::check_in::RENEW_FOR;
 use ikada_model::{Json, Key, Kind, Labels, Resource, ident::name_error};
 use ikada_pki::token::{Claims, KeyScope, SigningKey, generate_signing_key, issue_with_id, unverified_claims};

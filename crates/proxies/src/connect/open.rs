@@ -3,7 +3,7 @@
 use crate::structs::struct_to_json;
 use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
-    configure::identity::CLAIM_WAIT,
+    certificates::Holder,
     connect::{departure::deregistered, grant::Grant, session::ProxySession, zone_proxy::keep_services},
     health,
     progress::{insight::Subscription, sync},
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 use tokio::sync::watch;
 use tonic::Status;
@@ -247,17 +247,7 @@ impl Proxies {
         let node_metadata = self.connect.metadata.keep(node_metadata);
         let said = node_metadata.shared().clone();
         let state = State {
-            identity: None,
-            egress: Default::default(),
-            claim: None,
-            claim_until: open.resumes.then(|| SystemTime::now() + CLAIM_WAIT),
-            waits_for_claim: false,
-            admin: None,
-            resumes: open.resumes,
             subscription,
-            mtls: None,
-            trust: None,
-            renewal_retry: None,
             pushed: None,
             took: None,
             node_metadata,
@@ -279,7 +269,7 @@ impl Proxies {
             peer_port: open.peer.map_or(0, |p| p.port()),
             snapshot: watch::channel(None).0,
             registered,
-            is_bound: grant.is_bound,
+            certificates: Holder::new(id.clone(), open.stream_id, grant.is_bound, open.resumes),
             grant,
             token_validity: open.credential.as_deref().and_then(ikada_pki::token::unverified_validity),
             state: Mutex::new(state),
@@ -290,24 +280,7 @@ impl Proxies {
         let old = {
             let mut table = self.table.lock();
             let old = table.insert(id.clone(), proxy.clone());
-            if let Some(old) = &old {
-                // What the old stream had stays valid: same proxy, same certificate, one insight.
-                let mut from = old.state.lock();
-                let mut to = proxy.state.lock();
-                to.identity = from.identity.take();
-                to.admin = from.admin.take();
-                to.mtls = from.mtls.take();
-            }
-            let mut state = proxy.state.lock();
-            match (&state.identity, state.claim_until) {
-                (Some(identity), _) => {
-                    self.configure.renewals.add(identity.renew_at(), &proxy);
-                    state.claim_until = None;
-                }
-                (None, Some(until)) => self.configure.renewals.add(until, &proxy),
-                (None, None) => {}
-            }
-            drop(state);
+            self.certificates.attach(&proxy.certificates, old.as_ref().map(|old| &*old.certificates));
             self.metrics.streams(table.len());
             known = old.as_ref().is_some_and(|old| old.snapshot.borrow().is_some());
             old

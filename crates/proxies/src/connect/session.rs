@@ -28,8 +28,8 @@ impl Session for ProxySession {
         self.proxy.snapshot.subscribe()
     }
     fn on_first(&self, type_url: &str, has: &HashMap<String, String>) {
-        if type_url == type_url::SECRET {
-            self.proxies.on_claim(&self.proxy, has);
+        if type_url == type_url::SECRET && self.proxy.certificates.claim(has) {
+            self.proxies.mark([self.proxy.id.clone()]);
         }
     }
     fn rejected_before(&self) -> bool {
@@ -37,7 +37,8 @@ impl Session for ProxySession {
     }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         tracing::debug!(proxy = %self.proxy.id, type_url, ?names, "the proxy's resource versions differ from the expected ones");
-        self.proxies.on_missing(&self.proxy, type_url);
+        self.proxy.certificates.forget_missing(type_url);
+        self.proxies.mark([self.proxy.id.clone()]);
     }
     fn on_sent(&self, sent: &Sent<'_>) {
         let span = tracing::debug_span!(target: TRACE, "send", proxy = %self.proxy.id, type_url = sent.type_url, nonce = sent.nonce);
@@ -82,7 +83,7 @@ impl Session for ProxySession {
             self.proxies.progress.insight_wake.notify_one();
         }
         self.proxies.synced(&self.proxy, digest);
-        self.proxies.tell_trust(&self.proxy);
+        self.proxies.report_trust(&self.proxy);
     }
     fn on_unacknowledged(&self, late: &Unacknowledged<'_>) {
         tracing::warn!(proxy = %self.proxy.id, type_url = late.type_url, seconds = late.age.as_secs(), "the proxy has not acknowledged its configuration");

@@ -2,7 +2,8 @@
 
 use crate::{
     Proxies, ProxyId,
-    connect::{auth::secret_data, enrollment, grant::Grant, open::refused},
+    connect::{enrollment, grant::Grant, open::refused},
+    secret_data,
 };
 use ikada_model::{Kind, Mode, ProxyKind, Resource, labels};
 use ikada_pki::token::{KeyScope, VerificationKeys, ZoneClaims, ZoneProxy, check_zone, key_id, validate};

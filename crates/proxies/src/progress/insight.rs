@@ -2,10 +2,9 @@
 //!
 //! Kept in memory per stream and written in batches: one command for many proxies.
 
-use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, subscriptions};
+use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, subscriptions};
 use ikada_ca::rotation::EGRESS_RECEIPTS;
-use ikada_model::now;
-use ikada_model::{Json, Labels, ProxyKind, Timestamp, kinds::dataplane_insight::Certificate};
+use ikada_model::{Json, Labels, ProxyKind, Timestamp, now};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
 use serde_json::{Map, Value, json};
@@ -179,60 +178,22 @@ fn is_compatible(version: &str) -> bool {
     }
 }
 
-/// `mTLS` of an insight.
-pub struct MtlsInsight {
-    /// End of the certificate; unknown when somebody else issues it.
-    pub expiration: Option<Timestamp>,
-    /// When it was issued.
-    pub last_regeneration: Option<Timestamp>,
-    /// How many were issued on this stream.
-    pub regenerations: u32,
-    /// As the proxy has acknowledged it.
-    pub trust: Trust,
-}
-
-/// Who vouches for a proxy, and for whom it takes others.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trust {
-    /// Backend of the mesh that issues its certificate, or identifier of its MeshIdentity.
-    pub issuer: String,
-    /// Backends of the mesh, and identifiers of MeshTrusts.
-    pub accepts: Vec<String>,
-    /// What its MeshIdentity calls it.
-    pub spiffe_id: Option<String>,
-    /// Terms of MeshIdentities that its configuration goes by (`ikada_policy::identity::notices`).
-    pub notices: Vec<String>,
-}
-
-impl MtlsInsight {
-    /// Of a proxy that has no certificate yet, with what an earlier insight tells.
-    pub fn new(told: Option<Certificate>) -> Self {
-        let told = told.unwrap_or_default();
-        let trust = Trust {
-            issuer: told.issued_backend.into(),
-            accepts: told.supported_backends.into_iter().map(Into::into).collect(),
-            spiffe_id: told.spiffe_id.map(Into::into),
-            notices: told.notices.into_iter().map(Into::into).collect(),
-        };
-        MtlsInsight { expiration: None, last_regeneration: None, regenerations: told.certificate_regenerations, trust }
+fn mtls_json(mtls: &MtlsInsight) -> Value {
+    let mut all = json!({"issuedBackend": mtls.trust.issuer, "supportedBackends": mtls.trust.accepts});
+    if let (Some(end), Some(at)) = (mtls.expiration, mtls.last_regeneration) {
+        all["certificateExpirationTime"] = end.to_string().into();
+        all["lastCertificateRegeneration"] = at.to_string().into();
+        all["certificateRegenerations"] = mtls.regenerations.into();
     }
-    fn to_json(&self) -> Value {
-        let mut all = json!({"issuedBackend": self.trust.issuer, "supportedBackends": self.trust.accepts});
-        if let (Some(end), Some(at)) = (self.expiration, self.last_regeneration) {
-            all["certificateExpirationTime"] = end.to_string().into();
-            all["lastCertificateRegeneration"] = at.to_string().into();
-            all["certificateRegenerations"] = self.regenerations.into();
-        }
-        if let Some(id) = &self.trust.spiffe_id {
-            // Ours: clients of the proxy accept this name for as long as it has it.
-            all["spiffeId"] = id.clone().into();
-        }
-        if !self.trust.notices.is_empty() {
-            // Ours: an identity changes when everybody knows how.
-            all["notices"] = self.trust.notices.clone().into();
-        }
-        all
+    if let Some(id) = &mtls.trust.spiffe_id {
+        // Kuma lacks this field. The proxy's clients accept this name for as long as it is here.
+        all["spiffeId"] = id.clone().into();
     }
+    if !mtls.trust.notices.is_empty() {
+        // Kuma lacks this field. A MeshIdentity changes only after all proxies report the change here.
+        all["notices"] = mtls.trust.notices.clone().into();
+    }
+    all
 }
 
 /// Closes open subscriptions that `which` chooses, in place. True when something changed.
@@ -311,8 +272,8 @@ impl Proxies {
             return rest;
         }
         let mut metadata = state.node_metadata.to_json();
-        match &state.mtls {
-            Some(mtls) if id.kind == ProxyKind::Dataplane => spec["mTLS"] = mtls.to_json(),
+        match &last.certificates.insight() {
+            Some(mtls) if id.kind == ProxyKind::Dataplane => spec["mTLS"] = mtls_json(mtls),
             Some(mtls) if !mtls.trust.accepts.is_empty() => metadata[EGRESS_RECEIPTS] = mtls.trust.accepts.clone().into(),
             _ => {}
         }
@@ -328,6 +289,20 @@ impl Proxies {
             spec["warnings"] = state.warnings.clone().into();
         }
         spec
+    }
+
+    /// Has the insight of a proxy written soon.
+    pub(crate) fn insight_changed(&self, proxy: &Proxy) {
+        proxy.state.lock().insight_dirty = true;
+        self.progress.insight_wake.notify_one();
+    }
+
+    /// Puts a changed issuer or trust bundle into the insight, if the proxy has acknowledged it.
+    pub(crate) fn report_trust(&self, proxy: &Proxy) {
+        let acknowledged = proxy.sync.lock().acknowledged();
+        if acknowledged.is_some_and(|digest| proxy.certificates.acknowledged(digest)) {
+            self.insight_changed(proxy);
+        }
     }
 
     /// Whether the stored insight counts a rejected response on the stream that the proxy had before this one.
@@ -498,8 +473,7 @@ impl Proxies {
         if subscriptions(after).iter().any(|s| s.disconnect_time.is_none()) {
             return;
         }
-        proxy.state.lock().insight_dirty = true;
-        self.progress.insight_wake.notify_one();
+        self.insight_changed(&proxy);
     }
 
     /// A dataplane that was deleted took the insight along; when it is made again while its proxy is connected, the insight is too.
@@ -507,8 +481,7 @@ impl Proxies {
         let created = change.before.is_none().then(|| change.key()).flatten();
         let proxy = created.and_then(|k| self.connected(&ProxyId::of(k)?));
         if let Some(proxy) = proxy {
-            proxy.state.lock().insight_dirty = true;
-            self.progress.insight_wake.notify_one();
+            self.insight_changed(&proxy);
         }
     }
 

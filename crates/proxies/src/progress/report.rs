@@ -74,7 +74,7 @@ fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
 impl Proxies {
     /// What the metrics look up when somebody asks for them.
     pub fn observed(&self) -> Observed {
-        let mut observed = Observed { interned: self.configure.interner.len(), ca_lookups: self.configure.ca_lookups(), ..Observed::default() };
+        let mut observed = Observed { interned: self.configure.interner.len(), ca_lookups: self.certificates.ca_lookups(), ..Observed::default() };
         for waiting in [Waiting::Generate, Waiting::Failed, Waiting::Send, Waiting::Ack, Waiting::Rejected] {
             observed.waiting.insert(waiting.name(), 0);
         }
@@ -83,7 +83,7 @@ impl Proxies {
             if let Some((_, waiting, _)) = proxy.sync.lock().waits().last() {
                 *observed.waiting.entry(waiting.name()).or_default() += 1;
             }
-            if let Some(end) = proxy.state.lock().mtls.as_ref().and_then(|m| m.expiration).map(|end| end.0 / 1_000_000_000) {
+            if let Some(end) = proxy.certificates.expiration().map(|end| end.0 / 1_000_000_000) {
                 let first = observed.expirations.entry(proxy.id.mesh.to_string()).or_insert(end);
                 *first = end.min(*first);
             }

@@ -40,14 +40,9 @@ fn metadata(name: &str, labels: Value) -> Value {
 }
 
 impl Bench {
-    /// What the certificate of a proxy should say, after a look at it.
-    fn named(&self, name: &str) -> Result<(String, Vec<u8>), String> {
-        let (world, proxy) = (self.store.world(), self.proxy(name));
-        let mesh = world.mesh("default").unwrap().view().unwrap();
-        self.proxies.secrets(&world, &proxy, mesh, world.get(&self.id(name).key()).unwrap())?;
-        let state = proxy.state.lock();
-        let identity = state.identity.as_ref().unwrap();
-        Ok((identity.spiffe_id().unwrap().to_owned(), identity.subject().to_vec()))
+    /// Issues what is due, and returns the SPIFFE ID and the subject of the proxy's certificate.
+    fn named(&self, name: &str) -> Result<(String, Vec<u8>), certificates::CertificateError> {
+        self.secrets(name).map(|()| self.proxy(name).certificates.issued_for().unwrap())
     }
 }
 
@@ -63,7 +58,7 @@ async fn a_replaced_ca_issues_nothing_until_it_is_accepted() {
     b.apply(ca(&new)).await;
     assert_eq!(b.named("web").unwrap(), first, "it keeps what it has");
     let _late = b.connect_with("late", &metadata("late", json!({}))).await;
-    assert!(b.named("late").unwrap_err().contains("not all proxies trust"));
+    assert!(b.named("late").unwrap_err().to_string().contains("not all proxies trust"));
     b.apply(vec![identity("/all", &new.cert_pem)]).await;
     let second = b.named("web").unwrap();
     assert!(second.0 == first.0 && second.1 != first.1 && b.named("late").is_ok());
@@ -102,10 +97,8 @@ async fn a_proxy_that_cannot_be_named_stays_with_the_ca_of_the_mesh() {
     b.apply(ca(&pair)).await;
     b.apply(vec![identity("/workload/{{ .Workload }}", &pair.cert_pem)]).await;
     let _web = b.connect_with("web", &metadata("web", json!({}))).await;
-    let (world, proxy) = (b.store.world(), b.proxy("web"));
-    let dataplane = world.get(&b.id("web").key()).unwrap();
-    b.proxies.secrets(&world, &proxy, world.mesh("default").unwrap().view().unwrap(), dataplane).unwrap();
-    assert_eq!(proxy.state.lock().mtls.as_ref().unwrap().trust.issuer, "ca-1");
+    b.secrets("web").unwrap();
+    assert_eq!(b.proxy("web").certificates.insight().unwrap().trust.issuer, "ca-1");
 }
 
 #[tokio::test]

@@ -100,10 +100,8 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
         node.proxies
             .connected(&b.id("web"))
             .unwrap()
-            .state
-            .lock()
-            .mtls
-            .as_ref()
+            .certificates
+            .insight()
             .map(|m| (m.expiration.unwrap(), m.last_regeneration.unwrap(), m.regenerations))
     };
     let (there, here) = (insight(&one).unwrap(), insight(&two).unwrap());
@@ -169,11 +167,8 @@ async fn a_claim_causes_a_generation_only_if_one_has_waited_for_it() {
 
     let late = b.connect_as(&b.proxies, "api", &metadata("api"), true).await;
     assert_eq!(marked(), [b.id("api")]);
-    let world = b.store.world();
-    let mesh = world.mesh("default").unwrap().view::<ikada_model::Mesh>().unwrap();
-    let proxy = b.proxy("api");
-    proxy.state.lock().claim_until = Some(SystemTime::now() + Duration::from_secs(3600));
-    b.proxies.secrets(&world, &proxy, mesh, world.get(&b.id("api").key()).unwrap()).unwrap();
+    b.proxy("api").certificates.wait_for_claim_until(SystemTime::now() + Duration::from_secs(3600));
+    b.secrets("api").unwrap();
     late.on_first(type_url::SECRET, &claim);
     assert_eq!(marked(), [b.id("api")]);
 }

@@ -1,0 +1,55 @@
+//! Why a proxy cannot get its certificates. Users see these texts as `lastError` in the proxy's insight.
+
+use ikada_model::Key;
+
+/// Why a CA cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CaError {
+    /// Its certificate or key cannot be read from where the resource says.
+    #[error("{0}")]
+    Source(String),
+    #[error(transparent)]
+    Pki(#[from] ikada_pki::Error),
+    #[error("CA of backend {0:?}: {1}")]
+    InvalidBackend(String, ikada_pki::Error),
+    #[error("GlobalSecret \"envoy-admin-ca\" is missing or not PEM")]
+    AdminMissing,
+    #[error("GlobalSecret \"envoy-admin-ca\": {0}")]
+    AdminInvalid(ikada_pki::Error),
+}
+
+/// Why a MeshIdentity issues nothing to a proxy.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IdentityError {
+    #[error("it is made of the label kuma.io/workload, which the token of the proxy does not confirm")]
+    UnconfirmedWorkload,
+    /// Its template gives no valid SPIFFE ID for this proxy.
+    #[error("{0}")]
+    Template(String),
+    #[error("its provider changes")]
+    ProviderChanging,
+    #[error("its CA has changed, and not all proxies trust the new one yet")]
+    CaNotTrusted,
+    #[error(transparent)]
+    Ca(#[from] CaError),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CertificateError {
+    #[error(transparent)]
+    Ca(#[from] CaError),
+    #[error("{0}: {1}")]
+    Identity(Key, IdentityError),
+    #[error("{0} is for this proxy and not ready, see its status")]
+    IdentityNotReady(Key),
+    #[error(transparent)]
+    NoMesh(ikada_envoy::GenerateError),
+    #[error("the stored dataplane cannot be read")]
+    UnreadableDataplane,
+    #[error("cannot issue a certificate: {0}")]
+    Issue(ikada_pki::Error),
+    #[error("cannot issue the admin listener's certificate: {0}")]
+    IssueAdmin(ikada_pki::Error),
+    #[error("the admin listener has no place for a certificate")]
+    AdminWithoutTls,
+}

@@ -1,0 +1,141 @@
+//! Issues, keeps and renews the certificates of the connected proxies.
+//!
+//! [`Certificates`] has what all proxies share, and a [`Holder`] has the certificates of one stream. Neither knows streams, generation or the
+//! insight writer: they tell the caller when a proxy has to be regenerated or its insight has changed. A holder's lock is therefore taken last.
+
+mod admin;
+mod authorities;
+mod egress;
+mod error;
+mod holder;
+mod renewals;
+mod version;
+mod workload;
+
+pub(crate) use error::CertificateError;
+pub(crate) use holder::{Holder, MtlsInsight};
+
+use ikada_envoy::ProxySecrets;
+use ikada_metrics::Metrics;
+use ikada_model::{ProxyId, ProxyKind, Resource, mesh::CaBackend, mesh::parse_lifetime};
+use ikada_world::World;
+use ikada_xds::Encoded;
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+/// The shortest time between two certificates of a proxy, however short their life.
+const SHORTEST_ROTATION: Duration = Duration::from_secs(1);
+/// The pause after a failed renewal. It is the default of Kuma's `general.certGenerationBaseBackoff`.
+const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+
+/// A certificate is replaced after four fifths of its life.
+fn renew_at(issued_at: SystemTime, not_after: SystemTime) -> SystemTime {
+    issued_at + not_after.duration_since(issued_at).unwrap_or_default().mul_f64(0.8).max(SHORTEST_ROTATION)
+}
+
+/// The lifetime of the workload certificates of a backend.
+fn lifetime(backend: &CaBackend) -> Duration {
+    let text = backend.dp_cert.as_ref().and_then(|d| d.rotation.as_ref()).map(|r| r.expiration.as_str()).unwrap_or("");
+    parse_lifetime(text).filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY)
+}
+
+/// The CAs and the renewal schedule of one node.
+pub(crate) struct Certificates {
+    zone: String,
+    metrics: Arc<Metrics>,
+    cas: authorities::CaCache,
+    renewals: renewals::Renewals,
+}
+
+impl Certificates {
+    pub fn new(zone: String, metrics: Arc<Metrics>) -> Certificates {
+        Certificates { zone, metrics, cas: authorities::CaCache::default(), renewals: renewals::Renewals::default() }
+    }
+
+    /// Starts to track a stream. It takes over the certificates of `previous`, the proxy's older stream on this node.
+    pub fn attach(&self, holder: &Arc<Holder>, previous: Option<&Holder>) {
+        let inherited = previous.map(|previous| {
+            let mut from = previous.state.lock();
+            (from.identity.take(), from.admin_listener.take(), from.insight.take())
+        });
+        let state = &mut *holder.state.lock();
+        (state.identity, state.admin_listener, state.insight) = inherited.unwrap_or_default();
+        if state.identity.is_some() {
+            state.claim_until = None;
+        }
+        if let Some(at) = state.next_deadline() {
+            self.renewals.add(at, holder);
+        }
+    }
+
+    /// Stops tracking a stream that has closed.
+    pub fn detach(&self, holder: &Holder) {
+        self.renewals.remove(holder);
+    }
+
+    /// Returns the secrets that a proxy is generated with, and issues the certificates that are missing or due. `resource` is the proxy's
+    /// Dataplane, ZoneIngress or ZoneEgress in `world`. The generated resources then go through [`Certificates::encode`].
+    pub fn secrets(&self, world: &World, holder: &Arc<Holder>, resource: &Resource, has_admin: bool) -> Result<ProxySecrets, CertificateError> {
+        let mut secrets = match holder.id.kind {
+            ProxyKind::Dataplane => self.workload_secrets(world, holder, resource)?,
+            ProxyKind::Egress => self.egress_secrets(world, holder),
+            ProxyKind::Ingress => ProxySecrets::default(),
+        };
+        if has_admin {
+            // `encode` puts the certificate into the listener, unless the proxy has one.
+            secrets.admin_server = Some(Default::default());
+            secrets.admin_ca = Some(self.cas.admin(world)?.cert_pem.clone());
+        }
+        Ok(secrets)
+    }
+
+    /// Returns the proxy's own form of a generated resource that holds its private key, and `None` for every other resource.
+    pub fn encode(
+        &self,
+        world: &World,
+        holder: &Holder,
+        resource: &Resource,
+        generated: &ikada_xds::Resource,
+    ) -> Result<Option<Arc<Encoded>>, CertificateError> {
+        if holder.id.kind == ProxyKind::Dataplane && workload::is_identity_secret(generated) {
+            return Ok(Some(workload::identity_secret(holder, generated)));
+        }
+        admin::is_admin_listener(generated).then(|| self.admin_listener(world, holder, resource, generated)).transpose()
+    }
+
+    /// Ends a generation, whether it succeeded or not. If it left a due certificate in place, the renewal is retried after a pause.
+    /// Returns whether [`Holder::insight`] has changed.
+    #[must_use]
+    pub fn end_generation(&self, holder: &Arc<Holder>) -> bool {
+        let now = SystemTime::now();
+        let mut state = holder.state.lock();
+        let is_due = state.identity.as_ref().is_some_and(|identity| identity.renew_at() <= now);
+        state.retry_at = is_due.then(|| now + RENEWAL_RETRY);
+        if let Some(at) = state.retry_at {
+            self.renewals.add(at, holder);
+        }
+        std::mem::take(&mut state.insight_changed)
+    }
+
+    /// Returns the proxies that have to be regenerated for their certificates now, and the time at which to ask again.
+    pub fn take_due(&self) -> (Vec<ProxyId>, Option<SystemTime>) {
+        let (now, mut due) = (SystemTime::now(), Vec::new());
+        while let Some(holder) = self.renewals.pop_due(now) {
+            let deadline = holder.state.lock().next_deadline();
+            match deadline {
+                Some(at) if at <= now => due.push(holder.id.clone()),
+                // The deadline has moved since it was scheduled.
+                Some(at) => self.renewals.add(at, &holder),
+                None => {}
+            }
+        }
+        (due, self.renewals.next())
+    }
+
+    /// The number of lookups in the cache of issuing CAs, by their result.
+    pub fn ca_lookups(&self) -> [(&'static str, usize); 3] {
+        self.cas.lookups()
+    }
+}

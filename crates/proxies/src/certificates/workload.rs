@@ -1,0 +1,343 @@
+//! The certificate of a Dataplane, from the CA of its mesh or from a MeshIdentity.
+
+use super::{
+    CertificateError, Certificates, Holder, MtlsInsight,
+    authorities::MeshCa,
+    error::IdentityError,
+    holder::{PendingTrust, State, Trust},
+    lifetime, renew_at,
+    version::{self, Subject, subject},
+};
+use ikada_envoy::{GenerateError, ProxySecrets};
+use ikada_model::{
+    Dataplane, Kind, Kri, Mesh, MeshService, Resource,
+    kinds::mesh_identity::{Bundled, MeshIdentity, ProviderType},
+    mesh::CaBackend,
+};
+use ikada_pki::WorkloadCertificate;
+use ikada_policy::identity::{Selected, has_identities, notices, selected_identity, trusts};
+use ikada_world::World;
+use ikada_xds::{Encoded, type_url};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+/// A new SPIFFE ID is first used this long after the MeshServices list it, so that clients accept it by then.
+const RENAME_DELAY: Duration = Duration::from_secs(1);
+/// A new SPIFFE ID is used after this long, even if a MeshService does not list it.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The certificate of a Dataplane.
+pub(super) struct Identity {
+    pub subject: Subject,
+    /// The certificate is valid from a moment earlier, to allow for clock skew.
+    issued_at: SystemTime,
+    not_after: SystemTime,
+    secret: Secret,
+    /// It is set if a MeshIdentity has issued the certificate.
+    pub name: Option<SpiffeName>,
+    rename: Option<PendingRename>,
+}
+
+pub(super) struct SpiffeName {
+    /// The KRI of the MeshIdentity.
+    issuer: String,
+    pub spiffe_id: String,
+}
+
+/// The proxy's labels give it another SPIFFE ID, which its clients have to accept first.
+struct PendingRename {
+    spiffe_id: String,
+    wanted_since: SystemTime,
+    /// The last time at which a MeshService lacked the new ID.
+    unlisted_at: SystemTime,
+}
+
+impl PendingRename {
+    fn due_at(&self) -> SystemTime {
+        (self.unlisted_at + RENAME_DELAY).min(self.wanted_since + RENAME_TIMEOUT)
+    }
+}
+
+/// The xDS secret of a certificate.
+enum Secret {
+    /// The certificate is new, and in no snapshot yet.
+    Issued(Box<IssuedCertificate>),
+    /// The proxy has the certificate under this version, and it is in no snapshot yet.
+    Claimed(Box<str>),
+    /// The secret as snapshots have it.
+    Encoded(Arc<Encoded>),
+}
+
+struct IssuedCertificate {
+    chain_pem: String,
+    key_pem: String,
+    version: String,
+}
+
+impl Identity {
+    pub fn renew_at(&self) -> SystemTime {
+        renew_at(self.issued_at, self.not_after)
+    }
+
+    /// When the certificate has to be replaced by one with another SPIFFE ID.
+    pub fn rename_at(&self) -> Option<SystemTime> {
+        self.rename.as_ref().map(PendingRename::due_at)
+    }
+
+    /// Whether snapshots have only the version of the certificate, because the proxy got it on an earlier stream.
+    pub fn is_held(&self) -> bool {
+        matches!(&self.secret, Secret::Encoded(encoded) if encoded.is_held())
+    }
+
+    fn spiffe_id_from(&self, issuer: &str) -> Option<&String> {
+        self.name.as_ref().filter(|name| name.issuer == issuer).map(|name| &name.spiffe_id)
+    }
+}
+
+/// What the control plane does about the certificate of a proxy.
+enum Action {
+    Issue(CertificateRequest),
+    /// An agent beside the proxy provides the certificate.
+    LeaveToAgent,
+    /// The MeshIdentity cannot issue now. A proxy keeps a certificate from it, and any other proxy gets this error.
+    Keep(CertificateError),
+}
+
+/// The certificate that a proxy should have.
+struct CertificateRequest {
+    ca: Arc<MeshCa>,
+    subject: Subject,
+    names: Names,
+    lifetime: Duration,
+}
+
+/// The names in a certificate.
+enum Names {
+    /// The mesh's CA certifies the proxy's services and tags.
+    Services { services: BTreeSet<String>, tags: BTreeMap<String, BTreeSet<String>> },
+    /// A MeshIdentity certifies one SPIFFE ID.
+    SpiffeId(String),
+}
+
+impl CertificateRequest {
+    fn issue(&self, mesh: &str, now: SystemTime) -> Result<WorkloadCertificate, ikada_pki::Error> {
+        match &self.names {
+            Names::Services { services, tags } => self.ca.ca.workload_certificate(mesh, services, tags, self.lifetime, now),
+            Names::SpiffeId(id) => self.ca.ca.identity_certificate(id, self.lifetime, now),
+        }
+    }
+}
+
+/// Whether a MeshService lists the old SPIFFE ID and not the new one.
+fn is_unlisted(world: &World, mesh: &str, old: &str, new: &str) -> bool {
+    let mut services = world.list_in(Kind::MeshService, mesh).filter_map(|r| r.view::<MeshService>());
+    services.any(|s| s.identities.iter().any(|i| i.value == old) && s.identities.iter().all(|i| i.value != new))
+}
+
+/// The KRIs of the MeshTrusts of a mesh.
+fn trusted(world: &World, mesh: &str) -> Vec<String> {
+    let mut all: Vec<String> = trusts(world, mesh).map(|(r, _)| Kri::of(r).to_string()).collect();
+    all.sort_unstable();
+    all
+}
+
+/// Whether a generated resource is the secret with the proxy's own certificate.
+pub(super) fn is_identity_secret(generated: &ikada_xds::Resource) -> bool {
+    generated.type_url == type_url::SECRET
+        && ["identity_cert:secret:", "system_mtls_identity_", "kri_mid_"].iter().any(|prefix| generated.name.starts_with(prefix))
+}
+
+/// Returns the identity secret that replaces the generated one in a snapshot.
+pub(super) fn identity_secret(holder: &Holder, generated: &ikada_xds::Resource) -> Arc<Encoded> {
+    let mut state = holder.state.lock();
+    let Some(identity) = state.identity.as_mut() else { return Encoded::undecided(&generated.name, generated.type_url) };
+    let encoded = match &identity.secret {
+        Secret::Issued(issued) => Encoded::marked(generated, &issued.version),
+        Secret::Claimed(version) => Encoded::held(&generated.name, generated.type_url, version),
+        Secret::Encoded(encoded) => encoded.clone(),
+    };
+    identity.secret = Secret::Encoded(encoded.clone());
+    encoded
+}
+
+impl Certificates {
+    pub(super) fn workload_secrets(&self, world: &World, holder: &Arc<Holder>, dataplane: &Resource) -> Result<ProxySecrets, CertificateError> {
+        let no_mesh = || CertificateError::NoMesh(GenerateError::NoMesh(holder.id.mesh.to_string()));
+        let mesh = world.mesh(&holder.id.mesh).and_then(|mesh| mesh.view::<Mesh>()).ok_or_else(no_mesh)?;
+        // A proxy with a MeshIdentity trusts the mesh's CAs too, because other proxies may have certificates from them.
+        let bundle = mesh.enabled_backend().map(|backend| self.cas.trust_bundle(world, &holder.id.mesh, backend)).transpose()?;
+        let mut secrets = ProxySecrets { unbound: !holder.is_bound, mesh_ca: bundle.as_ref().map(|b| b.pem.clone()), ..ProxySecrets::default() };
+        // A broken CA of another mesh must not hold up this proxy.
+        for name in ikada_policy::gateway::cross_mesh::trusted_meshes(world, dataplane) {
+            let backend = world.mesh(name).and_then(|other| other.view::<Mesh>()?.enabled_backend());
+            let mesh_ca = backend.and_then(|backend| self.cas.trust_bundle(world, name, backend).ok()).map(|other| other.pem.clone());
+            secrets.meshes.insert(name.to_owned(), ProxySecrets { mesh_ca, ..ProxySecrets::default() });
+        }
+        let Some((mut trust, action)) = self.decide(world, holder, mesh, dataplane)? else {
+            let state = &mut *holder.state.lock();
+            state.insight_changed |= state.identity.is_some() || state.insight.is_some();
+            (state.identity, state.insight, state.pending_trust) = (None, None, None);
+            return Ok(secrets);
+        };
+        trust.accepts.extend(bundle.iter().flat_map(|bundle| bundle.rotation_entries.iter().cloned()));
+        let has_agent = matches!(action, Action::LeaveToAgent);
+        let state = &mut *holder.state.lock();
+        match action {
+            Action::Issue(request) => {
+                self.ensure_certificate(world, holder, state, &request)?;
+                if let (Some(identity), Names::SpiffeId(spiffe_id)) = (&mut state.identity, request.names) {
+                    identity.name = Some(SpiffeName { issuer: trust.issuer.clone(), spiffe_id });
+                }
+            }
+            Action::Keep(error) => {
+                let kept = state.identity.as_ref().and_then(|identity| identity.spiffe_id_from(&trust.issuer)).ok_or(error)?;
+                trust.spiffe_id = Some(kept.clone());
+            }
+            Action::LeaveToAgent => {
+                state.identity = None;
+                let insight = state.insight.get_or_insert_with(|| MtlsInsight::stored(world, &holder.id));
+                (insight.expiration, insight.last_regeneration) = (None, None);
+            }
+        }
+        // A new proxy has no earlier trust, so its insight need not wait for an ACK.
+        if let Some(insight) = state.insight.as_mut().filter(|insight| insight.trust.issuer.is_empty()) {
+            insight.trust = trust.clone();
+            state.insight_changed = true;
+        }
+        // The trust is unknown while the proxy has yet to report which certificate it has.
+        let has_changed = (has_agent || state.identity.is_some()) && state.insight.as_ref().is_some_and(|insight| insight.trust != trust);
+        state.pending_trust = has_changed.then_some(PendingTrust { trust, digest: None });
+        secrets.identity = Some(match &state.identity {
+            Some(Identity { secret: Secret::Issued(issued), .. }) => (issued.chain_pem.clone(), issued.key_pem.clone()),
+            // `identity_secret` replaces what is generated from this.
+            _ => Default::default(),
+        });
+        Ok(secrets)
+    }
+
+    /// Finds the issuer of a proxy. It returns `None` if the proxy has no mTLS.
+    fn decide(&self, world: &World, holder: &Arc<Holder>, mesh: &Mesh, dataplane: &Resource) -> Result<Option<(Trust, Action)>, CertificateError> {
+        let (resource, terms) = match selected_identity(world, mesh, dataplane, &self.zone, holder.is_bound) {
+            Selected::Identity(resource, terms) => (resource, terms),
+            Selected::Awaited(resource) => return Err(CertificateError::IdentityNotReady(resource.key.clone())),
+            Selected::None => {
+                return mesh.enabled_backend().map(|backend| self.decide_for_backend(world, holder, mesh, backend, dataplane)).transpose();
+            }
+        };
+        let of_identity = |error| CertificateError::Identity(resource.key.clone(), error);
+        if terms.spec.names_workload() && !holder.is_bound {
+            return Err(of_identity(IdentityError::UnconfirmedWorkload));
+        }
+        let id = terms.spec.spiffe_id(resource, dataplane, &self.zone).map_err(|error| of_identity(IdentityError::Template(error)))?;
+        let (issuer, mesh) = (Kri::of(resource).to_string(), &holder.id.mesh);
+        let mut trust = Trust { issuer, accepts: trusted(world, mesh), spiffe_id: Some(id.clone()), notices: notices(world, mesh) };
+        if terms.spec.provider.as_ref().is_some_and(|provider| provider.kind != ProviderType::Bundled) {
+            return Ok(Some((trust, Action::LeaveToAgent)));
+        }
+        let (ca, bundled) = match self.trusted_ca(world, resource, &terms.ca) {
+            Ok(trusted) => trusted,
+            Err(error) => return Ok(Some((trust, Action::Keep(of_identity(error))))),
+        };
+        let id = self.usable_spiffe_id(world, holder, &trust.issuer, id);
+        trust.spiffe_id = Some(id.clone());
+        let given = bundled.certificate_parameters.as_ref().and_then(|p| p.expiry?.to_std());
+        let lifetime = given.filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY);
+        let subject = subject(&format!("{} {id} {}", trust.issuer, lifetime.as_nanos()), &BTreeMap::new(), &BTreeSet::new(), &ca.cert_pem);
+        Ok(Some((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::SpiffeId(id), lifetime }))))
+    }
+
+    fn decide_for_backend(
+        &self,
+        world: &World,
+        holder: &Holder,
+        mesh: &Mesh,
+        backend: &CaBackend,
+        dataplane: &Resource,
+    ) -> Result<(Trust, Action), CertificateError> {
+        let (name, spec) = (&holder.id.mesh, dataplane.view::<Dataplane>().ok_or(CertificateError::UnreadableDataplane)?);
+        let ca = self.cas.of_mesh(world, name, backend)?;
+        let mtls = world.mesh(name).and_then(|m| m.spec.value().get("mtls")).map(ToString::to_string).unwrap_or_default();
+        let (services, tags) = (spec.identities(&dataplane.labels), spec.tag_set());
+        let subject = subject(&mtls, &tags, &services, &ca.cert_pem);
+        let accepts = mesh.mtls.iter().flat_map(|m| &m.backends).map(|b| b.name.clone()).collect();
+        let mut trust = Trust { issuer: backend.name.clone(), accepts, ..Trust::default() };
+        if has_identities(mesh) {
+            trust.accepts.extend(trusted(world, name));
+            trust.notices = notices(world, name);
+        }
+        Ok((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::Services { services, tags }, lifetime: lifetime(backend) })))
+    }
+
+    /// Returns the CA that a MeshIdentity's spec names, if it is `in_use`, the one that its status says all proxies trust.
+    fn trusted_ca<'r>(&self, world: &World, resource: &'r Resource, in_use: &str) -> Result<(Arc<MeshCa>, &'r Bundled), IdentityError> {
+        let (spec, bundled) =
+            resource.view::<MeshIdentity>().and_then(|spec| Some((spec, spec.bundled()?))).ok_or(IdentityError::ProviderChanging)?;
+        let ca = self.cas.of_identity(world, resource, spec, bundled)?;
+        if in_use.is_empty() || in_use == ca.cert_pem { Ok((ca, bundled)) } else { Err(IdentityError::CaNotTrusted) }
+    }
+
+    /// Returns the SPIFFE ID for the proxy's next certificate. That is its current one for as long as clients would reject `new`.
+    fn usable_spiffe_id(&self, world: &World, holder: &Arc<Holder>, issuer: &str, new: String) -> String {
+        let mut state = holder.state.lock();
+        let Some(identity) = &mut state.identity else { return new };
+        let domain = |id: &str| id.split('/').nth(2).map(str::to_owned);
+        let Some(old) = identity.spiffe_id_from(issuer).filter(|old| **old != new && domain(old) == domain(&new)).cloned() else {
+            identity.rename = None;
+            return new;
+        };
+        let now = SystemTime::now();
+        identity.rename.take_if(|rename| rename.spiffe_id != new);
+        let rename = identity.rename.get_or_insert_with(|| PendingRename { spiffe_id: new.clone(), wanted_since: now, unlisted_at: now });
+        if is_unlisted(world, &holder.id.mesh, &old, &new) {
+            rename.unlisted_at = now;
+        }
+        if rename.due_at() <= now {
+            return new;
+        }
+        self.renewals.add(rename.due_at(), holder);
+        old
+    }
+
+    /// Makes sure that the proxy has the requested certificate: the current one, the one that it claims to have, or a new one.
+    fn ensure_certificate(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        state: &mut State,
+        request: &CertificateRequest,
+    ) -> Result<(), CertificateError> {
+        let (now, id, subject) = (SystemTime::now(), &holder.id, request.subject);
+        if state.identity.as_ref().is_some_and(|identity| identity.subject == subject && identity.renew_at() > now) {
+            return Ok(());
+        }
+        let claimed = state.claim.take().and_then(|claim| Some((version::verify(&request.ca, id, &subject, &claim)?, claim)));
+        let ((issued_at, not_after), secret) = match claimed.filter(|((at, end), _)| *at <= now && renew_at(*at, *end) > now) {
+            Some((times, version)) => {
+                self.metrics.cert_kept(&id.mesh);
+                (times, Secret::Claimed(version))
+            }
+            None if state.claim_until.is_some_and(|until| until > now) => {
+                // The proxy keeps its certificate until its claim arrives.
+                (state.identity, state.waits_for_claim) = (None, true);
+                return Ok(());
+            }
+            None => {
+                let issued = request.issue(&id.mesh, now).inspect_err(|_| self.metrics.cert_generation_failure(&id.mesh));
+                let WorkloadCertificate { chain_pem, key_pem, not_after, .. } = issued.map_err(CertificateError::Issue)?;
+                self.metrics.cert_generation(&id.mesh);
+                let version = version::sign(&request.ca, id, &subject, now, not_after);
+                ((now, not_after), Secret::Issued(Box::new(IssuedCertificate { chain_pem, key_pem, version })))
+            }
+        };
+        let insight = state.insight.get_or_insert_with(|| MtlsInsight::stored(world, id));
+        (insight.expiration, insight.last_regeneration) = (Some(not_after.into()), Some(issued_at.into()));
+        insight.regenerations = insight.regenerations.saturating_add(u32::from(matches!(secret, Secret::Issued(_))));
+        state.insight_changed = true;
+        let identity = state.identity.insert(Identity { subject, issued_at, not_after, secret, name: None, rename: None });
+        self.renewals.add(identity.renew_at(), holder);
+        Ok(())
+    }
+}
