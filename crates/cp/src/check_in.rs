@@ -30,8 +30,9 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use POST\n");
     }
     let token = parts.headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
-    if let Err(status) = proxies.check_credential(token) {
-        return reply(StatusCode::UNAUTHORIZED, TEXT, format!("{}\n", status.message()));
+    if let Err(status) = proxies.check_credential(token).await {
+        let code = if status.code() == tonic::Code::Unavailable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::UNAUTHORIZED };
+        return reply(code, TEXT, format!("{}\n", status.message()));
     }
     let request = match read_body(&proxies.load(), &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
         Ok(received) => serde_json::from_slice::<check_in::Request>(&received.bytes),

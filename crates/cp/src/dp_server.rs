@@ -129,7 +129,7 @@ impl DpServer {
     }
 
     async fn health_discovery(&self, service: HealthDiscoveryServiceServer<Hds>, request: Request<Incoming>) -> Reply {
-        let credential = self.proxies.check_credential(request.headers().get(header::AUTHORIZATION).and_then(|token| token.to_str().ok()));
+        let credential = self.proxies.check_credential(request.headers().get(header::AUTHORIZATION).and_then(|token| token.to_str().ok())).await;
         match Intake::new(self.load.clone(), health::MAX_REQUEST).accept(request) {
             Ok(request) => infallible(service.oneshot(request.map(|messages| messages.into_body_with(credential))).await),
             Err(rejection) => rejected(rejection),

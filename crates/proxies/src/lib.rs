@@ -1,11 +1,13 @@
 //! Serves the proxies that are connected to this node.
 //!
-//! - [`connect`] authenticates a stream, registers its Dataplane, and cleans up when it closes.
+//! - [`authentication`] decides whether a stream may act as a proxy.
+//! - [`connect`] opens a stream, registers its Dataplane, and cleans up when it closes.
 //! - [`configure`] regenerates the proxies that a change affects and publishes their snapshots. It also resolves DNS names.
 //! - [`certificates`] issues and renews their certificates.
 //! - [`progress`] tracks acknowledgements, for DataplaneInsights and `/propagation`.
 //! - [`health`] receives Envoy's health checks of the application (HDS).
 
+mod authentication;
 mod certificates;
 mod configure;
 mod connect;
@@ -15,7 +17,7 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
-pub use connect::enrollment::EnrollmentError;
+pub use authentication::{Attempt, AuthError, Authenticator, EnrollmentError, RenewalRejection, Required, SigningError, Verified};
 pub use connect::open::ProxySource;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -68,10 +70,10 @@ pub struct ProxiesOptions {
 pub struct Proxies {
     store: Arc<dyn Replicator>,
     options: ProxiesOptions,
-    required: Mutex<connect::required::Required>,
     metrics: Arc<Metrics>,
     /// Locked before `departed` and before the state of a proxy.
     table: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
+    authentication: authentication::Authentication,
     certificates: certificates::Certificates,
     connect: connect::Connect,
     configure: configure::Configure,
@@ -97,7 +99,7 @@ pub struct Proxy {
     registered: bool,
     certificates: Arc<certificates::Holder>,
     /// What its token allows. The stream ends when that is withdrawn.
-    grant: connect::grant::Grant,
+    grant: authentication::Grant,
     /// The start and the end of its token's life, in seconds since 1970.
     token_validity: Option<(i64, i64)>,
     state: Mutex<State>,
@@ -137,16 +139,25 @@ impl Proxy {
 }
 
 impl Proxies {
-    /// None connected yet.
+    /// Proxies authenticate with the tokens of this control plane.
     pub fn new(store: Arc<dyn Replicator>, options: ProxiesOptions, metrics: Arc<Metrics>) -> Arc<Self> {
+        Proxies::with_authenticator(store, options, metrics, |tokens| tokens)
+    }
+    /// `wrap` gets the authenticator of this control plane's tokens, and returns the one that verifies all credentials.
+    pub fn with_authenticator(
+        store: Arc<dyn Replicator>,
+        options: ProxiesOptions,
+        metrics: Arc<Metrics>,
+        wrap: impl FnOnce(Arc<dyn Authenticator>) -> Arc<dyn Authenticator>,
+    ) -> Arc<Self> {
         Arc::new(Proxies {
             store,
-            connect: connect::Connect::new(options.token_keys.clone()),
+            authentication: authentication::Authentication::new(&options, wrap),
+            connect: connect::Connect::default(),
             certificates: certificates::Certificates::new(options.zone.clone(), metrics.clone()),
             configure: configure::Configure::new(options.settings.clone()),
             progress: progress::Progress::default(),
             health: health::State::default(),
-            required: Mutex::new(connect::required::Required::of(&options)),
             options,
             metrics,
             table: Mutex::default(),

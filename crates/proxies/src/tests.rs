@@ -1,5 +1,6 @@
 //! Streams that come, go and come back.
 
+mod authenticator;
 mod budget;
 mod first_report;
 mod grants;
@@ -9,10 +10,7 @@ mod namesakes;
 mod storm;
 mod trouble;
 
-use super::{
-    connect::{auth, session},
-    *,
-};
+use super::{connect::session, *};
 use ikada_fake_store::FakeStore;
 use ikada_model::{Json, Key, Kind, Labels, Resource};
 use ikada_world::{Change, ChangeSet, Command, Expect, Op, Put, World};
@@ -532,16 +530,11 @@ async fn nodes_do_not_undo_each_others_insights() {
 
 #[tokio::test]
 async fn meshes_that_do_not_exist_leave_nothing_in_the_key_cache() {
-    let b = Bench::new(Duration::ZERO).await;
-    b.mesh(json!({})).await;
-    let world = b.store.world();
-    let dataplane = Resource::new(b.id("web").key(), Json::default());
-    let cache = auth::KeyCache::default();
+    let b = grants::bench().await;
     for n in 0..100 {
-        let id = ProxyId::dataplane(format!("m{n}"), "web");
-        assert!(cache.authenticate((&world, "default"), &id, &[&dataplane], Some("x")).is_err());
+        assert!(b.proxies.authenticate(&ProxyId::dataplane(format!("m{n}"), "web"), Some("x")).await.is_err());
     }
-    assert_eq!(cache.len(), 0);
-    cache.authenticate((&world, "default"), &b.id("web"), &[&dataplane], Some("x")).unwrap_err();
-    assert_eq!(cache.len(), 1);
+    assert_eq!(b.proxies.authentication.cached_meshes(), 0);
+    assert!(b.proxies.authenticate(&b.id("web"), Some("x")).await.is_err());
+    assert_eq!(b.proxies.authentication.cached_meshes(), 1);
 }

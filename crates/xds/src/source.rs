@@ -73,11 +73,11 @@ pub trait Source: Send + Sync + 'static {
     type Session: Session;
 
     /// Checks the credential alone, before any request is read. A stream that fails this may still send one small request, so that
-    /// [`Source::open`] can name the proxy in its error.
+    /// [`Source::open`] can name the proxy in its error. The source limits how long this takes; it is cancelled when the client disconnects.
     ///
     /// # Errors
     /// The credential is not valid for any proxy.
-    fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
+    async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
         let _ = credential;
         Ok(())
     }

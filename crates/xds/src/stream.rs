@@ -126,7 +126,10 @@ where
 {
     let opening = async move {
         let Incoming { id, mut requests, credential, peer } = incoming;
-        let checked = credential.clone().and_then(|credential| source.check_credential(credential.as_deref()));
+        let checked = match &credential {
+            Ok(credential) => source.check_credential(credential.as_deref()).await,
+            Err(status) => Err(status.clone()),
+        };
         let first = match timeout(options.first_request_timeout, requests.first_message(checked)).await {
             Ok(Ok(Some(first))) => first,
             Ok(Ok(None)) => return Err(None),

@@ -3,8 +3,9 @@
 use crate::structs::struct_to_json;
 use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
+    authentication::{Grant, check_exists},
     certificates::Holder,
-    connect::{departure::deregistered, grant::Grant, session::ProxySession, zone_proxy::keep_services},
+    connect::{departure::deregistered, session::ProxySession},
     health,
     progress::{insight::Subscription, sync},
     stopping,
@@ -13,11 +14,10 @@ use async_trait::async_trait;
 use ikada_admission::{Author, Wish};
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{
-    Json, Kind, ProxyKind, Resource,
+    Json, ProxyKind, Resource,
     decode::{self, DecodeError},
     now,
 };
-use ikada_pki::token::{KeyScope, unverified_claims};
 use ikada_world::{Op, ProposeError, Put, Reason, World};
 use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
@@ -32,13 +32,8 @@ use tonic::Status;
 /// Largest dataplane that is read from metadata, in bytes.
 const MAX_RESOURCE: usize = 1024 * 1024;
 
-/// A token that names no mesh is tried with the keys of this many meshes before the first request is read. In further meshes it works too, but
-/// only with a small first request.
-const MESHES_TRIED: usize = 16;
-
-pub(crate) fn refused(text: impl std::fmt::Display) -> Status {
-    Status::unauthenticated(format!("authentication failed: {text}"))
-}
+/// The field of a ZoneIngress that the control plane writes.
+const AVAILABLE_SERVICES: &str = "availableServices";
 
 /// How long a write may be on its way after nobody waits for it any more.
 const ABANDONED_DELAY: Duration = Duration::from_secs(2);
@@ -62,8 +57,8 @@ pub struct ProxySource(pub Arc<Proxies>);
 impl Source for ProxySource {
     type Session = ProxySession;
 
-    fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
-        self.0.check_credential(credential)
+    async fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
+        self.0.check_credential(credential).await
     }
 
     async fn open(&self, open: StreamOpen) -> Result<ProxySession, Status> {
@@ -71,11 +66,12 @@ impl Source for ProxySource {
         let metadata = ProxyMetadata::from_json(&node_metadata);
         let id = identify(&open.node.id, &node_metadata)?;
         let refused = |status: &Status| tracing::info!(proxy = %id, reason = status.message(), "stream refused");
+        let (mut principal, credential) = (None, open.credential.as_deref());
         let brought = match metadata.dataplane_resource.clone() {
             Some(text) => {
-                // What is large is read when the token is good for anything at all.
+                // A large resource is parsed only after authentication.
                 if text.len() > ikada_request_budget::SMALL {
-                    self.0.authenticate_alone(&id, open.credential.as_deref()).inspect_err(refused)?;
+                    principal = Some(self.0.authenticate(&id, credential).await.inspect_err(refused)?);
                 }
                 let (of, text) = (id.clone(), Arc::<str>::from(text));
                 let read = self.0.options.load.work(text.clone().as_bytes(), async move { read_resource(&of, &text) }).await;
@@ -83,14 +79,19 @@ impl Source for ProxySource {
             }
             None => None,
         };
-        let grant = self.0.authenticate(&id, brought.as_ref(), open.credential.as_deref()).inspect_err(refused)?;
+        check_exists(&self.0.store.world(), &id, brought.as_ref()).map_err(Status::from).inspect_err(refused)?;
+        let principal = match principal {
+            Some(principal) => principal,
+            None => self.0.authenticate(&id, credential).await.inspect_err(refused)?,
+        };
+        self.0.authorize(&id, &principal, brought.as_ref()).inspect_err(refused)?;
         if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
             self.0.check_name(&id, text, open.peer).inspect_err(refused)?;
         }
         if let Some(resource) = &brought {
             self.0.register(&id, resource).await.inspect_err(refused)?;
         }
-        let session = self.0.admit(id.clone(), open, node_metadata, (brought.is_some(), grant));
+        let session = self.0.admit(id.clone(), open, node_metadata, (brought.is_some(), principal.grant));
         if brought.is_some()
             && self.0.store.world().get(&id.key()).is_none()
             && let Some(proxy) = self.0.connected(&id)
@@ -137,64 +138,14 @@ pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status
     Ok(Resource::new(id.key(), decoded.spec).with_labels(decoded.labels))
 }
 
+/// A ZoneIngress that registers again keeps the services that it offered.
+fn keep_services(stored: &Value, sent: &mut Value) {
+    if let (Some(services), Some(fields)) = (stored.get(AVAILABLE_SERVICES), sent.as_object_mut()) {
+        fields.insert(AVAILABLE_SERVICES.to_owned(), services.clone());
+    }
+}
+
 impl Proxies {
-    /// Checks the credential against what the proxy says it is and, stricter than Kuma, against what is stored under its name: a token must
-    /// not be able to take over somebody else's dataplane.
-    pub(crate) fn authenticate(&self, id: &ProxyId, brought: Option<&Resource>, credential: Option<&str>) -> Result<Grant, Status> {
-        let world = self.store.world();
-        let stored = world.get(&id.key());
-        if brought.is_none() && stored.is_none() {
-            return Err(refused(format!(
-                "resource {:?} not found; create a {} in Kuma CP first or pass it as an argument to kuma-dp",
-                id.name,
-                id.kind.resource()
-            )));
-        }
-        let dataplanes: Vec<&Resource> = brought.into_iter().chain(stored.map(|r| &**r)).collect();
-        if id.kind != ProxyKind::Dataplane {
-            return self.authenticate_zone_proxy(&world, id, &dataplanes, credential);
-        }
-        if !self.required().dataplane_token {
-            return Ok(Grant::unrestricted());
-        }
-        let checked = self.connect.keys.authenticate((&world, &self.options.zone), id, &dataplanes, credential);
-        checked.map_err(|(which, e)| match (brought, which) {
-            (Some(_), 1) => refused(format!("you are trying to override existing proxy to which you don't have an access: {e}")),
-            _ => refused(e),
-        })
-    }
-
-    /// Checks that a credential is valid for some proxy. It needs no more than the headers of a request.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED`.
-    pub fn check_credential(&self, credential: Option<&str>) -> Result<(), Status> {
-        // Anybody can claim to be of a type that needs no token.
-        if !self.required().dataplane_token || !self.required().zone_token {
-            return Ok(());
-        }
-        let (world, token) = (self.store.world(), credential.unwrap_or(""));
-        let in_mesh = |mesh: &Arc<str>| self.connect.keys.verify(&world, mesh, token).map(drop);
-        let checked = match unverified_claims(token).as_ref().and_then(KeyScope::of_claims) {
-            Some(KeyScope::Zone) => self.zone_claims(&world, token).map(drop),
-            Some(KeyScope::Dataplane { mesh }) if !mesh.is_empty() => in_mesh(&mesh.into()),
-            _ if world.list(Kind::Mesh).take(MESHES_TRIED).any(|mesh| in_mesh(&mesh.key.name).is_ok()) => Ok(()),
-            _ => in_mesh(&"default".into()),
-        };
-        checked.map_err(refused)
-    }
-
-    /// Checks the credential for the proxy's mesh and type, without a look at its Dataplane.
-    pub(crate) fn authenticate_alone(&self, id: &ProxyId, credential: Option<&str>) -> Result<(), Status> {
-        if id.kind != ProxyKind::Dataplane {
-            return self.authenticate_zone_proxy(&self.store.world(), id, &[], credential).map(drop);
-        }
-        if !self.required().dataplane_token {
-            return Ok(());
-        }
-        self.connect.keys.authenticate((&self.store.world(), &self.options.zone), id, &[], credential).map(drop).map_err(|(_, e)| refused(e))
-    }
-
     /// The write that a registration takes; none when everything is stored already.
     async fn registration(&self, world: &World, id: &ProxyId, brought: &Resource) -> Result<Option<Put>, Status> {
         let invalid = |t: String| Status::failed_precondition(format!("could not register proxy passed in kuma-dp run: {t}"));

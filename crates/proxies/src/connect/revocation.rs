@@ -1,12 +1,8 @@
 //! Ends the open streams of proxies whose token is revoked, whose signing key is gone, or whose Dataplane got a role that the token does not
 //! allow. Such a proxy keeps its configuration, and gets no update and no new certificate.
 
-use crate::{
-    Proxies, Proxy, ProxyId,
-    connect::{grant::Grant, open::refused},
-};
-use ikada_model::{Kind, ProxyKind};
-use ikada_pki::token::KeyScope;
+use crate::{Proxies, Proxy, ProxyId, authentication::Grant};
+use ikada_model::Kind;
 use ikada_world::ChangeSet;
 use std::sync::Arc;
 use tokio::sync::broadcast::error::RecvError;
@@ -57,15 +53,6 @@ impl Proxies {
 
     /// Whether a grant still holds in the current world.
     pub(crate) fn check_grant(&self, id: &ProxyId, grant: &Grant) -> Result<(), Status> {
-        let world = self.store.world();
-        let scope = if id.kind == ProxyKind::Dataplane { KeyScope::Dataplane { mesh: id.mesh.to_string() } } else { KeyScope::Zone };
-        let required = self.required();
-        match id.kind {
-            ProxyKind::Dataplane => grant.check_settings(required.dataplane_token, required.dataplane_token_secrets),
-            _ => grant.check_settings(required.zone_token, required.zone_token_secrets),
-        }
-        .map_err(refused)?;
-        grant.check_token(&world, &self.connect.keys.revocations(&world, &scope)).map_err(refused)?;
-        world.get(&id.key()).map_or(Ok(()), |stored| grant.check_role(stored, Some(stored))).map_err(refused)
+        Ok(self.authentication.check_grant(&self.store.world(), id, grant)?)
     }
 }

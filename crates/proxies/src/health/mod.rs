@@ -13,7 +13,7 @@ mod stream;
 
 pub(super) use report::keep_states;
 
-use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId, connect::grant::Grant};
+use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId, authentication::Grant};
 use async_trait::async_trait;
 use envoy_types::pb::envoy::service::health::v3::{
     HealthCheckRequestOrEndpointHealthResponse, HealthCheckSpecifier,

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     Proxies, ProxyId,
-    connect::open::{identify, read_resource, refused},
+    authentication::unauthenticated,
+    connect::open::{identify, read_resource},
     structs::struct_to_json,
 };
 use envoy_types::pb::envoy::{
@@ -64,8 +65,8 @@ fn credential<T>(request: &Request<T>) -> Result<Option<String>, Status> {
     let values: Vec<_> = request.metadata().get_all("authorization").iter().collect();
     match values.as_slice() {
         [] => Ok(None),
-        [one] => one.to_str().map(|t| Some(t.to_owned())).map_err(|_| refused("the \"authorization\" header is not text")),
-        more => Err(refused(format!("request must have exactly 1 \"authorization\" header, got {}", more.len()))),
+        [one] => one.to_str().map(|t| Some(t.to_owned())).map_err(|_| unauthenticated("the \"authorization\" header is not text")),
+        more => Err(unauthenticated(format!("request must have exactly 1 \"authorization\" header, got {}", more.len()))),
     }
 }
 
@@ -105,16 +106,16 @@ impl Session {
         if id.kind != ikada_model::ProxyKind::Dataplane {
             return Err(Status::invalid_argument("a zone proxy has no application whose health it could report"));
         }
-        proxies.authenticate_alone(&id, credential)?;
+        let principal = proxies.authenticate(&id, credential).await?;
         let brought = metadata.dataplane_resource.as_deref().map(|text| read_resource(&id, text)).transpose()?;
         if brought.is_some() {
             // A credential that is wrong need not wait.
-            proxies.authenticate(&id, brought.as_ref(), credential)?;
+            proxies.authorize(&id, &principal, brought.as_ref())?;
         }
         timeout(REGISTRATION, registered(&proxies, &id)).await.ok();
         // What the stream speaks for from here on is what is stored.
-        let grant = proxies.authenticate(&id, brought.as_ref(), credential)?;
-        let entry = Arc::new(Entry { id: stream, grant, changed: Notify::new(), end: watch::channel(None).0 });
+        proxies.authorize(&id, &principal, brought.as_ref())?;
+        let entry = Arc::new(Entry { id: stream, grant: principal.grant, changed: Notify::new(), end: watch::channel(None).0 });
         let old = proxies.health.table.lock().insert(id.clone(), entry.clone());
         if let Some(old) = old {
             old.end(Status::aborted("another health discovery stream of this proxy took over"));

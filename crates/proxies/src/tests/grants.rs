@@ -10,7 +10,7 @@ use ikada_world::secrets;
 use tonic::Code;
 
 /// A control plane that requires tokens.
-async fn bench() -> Bench {
+pub(super) async fn bench() -> Bench {
     let mut b = Bench::new(Duration::from_secs(3600)).await;
     let mut options = ProxiesOptions { require_token: true, ..b.proxies.options.clone() };
     options.zone_proxies.require_token = true;
@@ -19,13 +19,13 @@ async fn bench() -> Bench {
     b
 }
 
-fn token(b: &Bench, claims: Value) -> String {
+pub(super) fn token(b: &Bench, claims: Value) -> String {
     let (scope, all) = (KeyScope::Dataplane { mesh: "default".into() }, secrets::all(&b.store.world(), "default"));
     let key = SigningKey::latest(&scope, all.iter().map(|(name, data)| (name.as_str(), data.as_slice()))).unwrap().unwrap();
     issue(&serde_json::from_value::<DataplaneClaims>(claims).unwrap(), &key, Duration::from_secs(3600), SystemTime::now()).unwrap()
 }
 
-async fn connect(b: &Bench, dataplane: &Value, token: &str) -> Result<session::ProxySession, Status> {
+pub(super) async fn connect(b: &Bench, dataplane: &Value, token: &str) -> Result<session::ProxySession, Status> {
     let fields = [("dataplane.resource".to_owned(), Pb { kind: Some(value::Kind::StringValue(dataplane.to_string())) })];
     let node =
         Node { id: format!("default.{}", dataplane["name"].as_str().unwrap()), metadata: Some(Struct { fields: fields.into() }), ..Node::default() };
@@ -150,9 +150,9 @@ async fn open_streams_end_when_the_cluster_gets_stricter() {
 async fn a_credential_is_checked_from_the_headers_alone() {
     let b = bench().await;
     for claims in [json!({"Mesh": "default", "Name": "web"}), json!({})] {
-        assert!(b.proxies.check_credential(Some(&token(&b, claims))).is_ok());
+        assert!(b.proxies.check_credential(Some(&token(&b, claims))).await.is_ok());
     }
     for bad in [None, Some("a.b.c"), Some(&*token(&b, json!({"Mesh": "other"})))] {
-        assert_eq!(b.proxies.check_credential(bad).unwrap_err().code(), Code::Unauthenticated);
+        assert_eq!(b.proxies.check_credential(bad).await.unwrap_err().code(), Code::Unauthenticated);
     }
 }

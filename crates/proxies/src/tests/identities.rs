@@ -1,10 +1,7 @@
 //! Certificates of MeshIdentities: a proxy keeps the one that it has until others know the next.
 
 use super::*;
-use ikada_pki::{
-    PemPair,
-    token::{DataplaneClaims, KeyScope, SigningKey, issue},
-};
+use ikada_pki::PemPair;
 
 fn secret(name: &str, pem: &str) -> Op {
     let spec = ikada_world::secrets::spec(pem.as_bytes());
@@ -102,30 +99,25 @@ async fn a_proxy_that_cannot_be_named_stays_with_the_ca_of_the_mesh() {
 }
 
 #[tokio::test]
-async fn tokens_are_judged_by_the_identity_that_a_proxy_has() {
-    let b = Bench::new(Duration::from_secs(3600)).await;
-    b.mesh(exclusive()).await;
-    let scope = KeyScope::Dataplane { mesh: "default".into() };
-    let secrets = ikada_world::secrets::all(&b.store.world(), "default");
-    let key = SigningKey::latest(&scope, secrets.iter().map(|(name, data)| (name.as_str(), data.as_slice()))).unwrap().unwrap();
-    let claims = DataplaneClaims { name: "web".into(), mesh: "default".into(), ..Default::default() };
-    let token = issue(&claims, &key, Duration::from_secs(60), SystemTime::now()).unwrap();
+async fn tokens_are_checked_against_the_identity_that_a_proxy_has() {
+    let b = grants::bench().await;
+    let token = grants::token(&b, json!({"Name": "web", "Mesh": "default"}));
+    let principal = b.proxies.authenticate(&b.id("web"), Some(&token)).await.unwrap();
+    assert!(!principal.grant.is_bound);
     let labels = Labels::from([("kuma.io/workload".to_owned(), "web".to_owned())]);
     let dataplane = Resource::new(b.id("web").key(), Json::default()).with_labels(labels);
-    let check = || {
-        auth::KeyCache::default().authenticate((&b.store.world(), "default"), &b.id("web"), &[&dataplane], Some(&token)).map(|grant| grant.is_bound)
-    };
+    let check = || b.proxies.authorize(&b.id("web"), &principal, Some(&dataplane));
     let Op::Put(of_workload) = identity("/workload/{{ .Workload }}", "") else { panic!("it is put") };
     // It is not in use yet.
     b.apply(vec![Op::Put(Put { status: None, ..of_workload.clone() })]).await;
-    assert_eq!(check(), Ok(false));
+    check().unwrap();
     b.apply(vec![Op::Put(of_workload)]).await;
-    assert!(check().unwrap_err().1.contains("workload-bound"));
+    assert!(check().unwrap_err().message().contains("workload-bound"));
     // A narrower one is the proxy's.
     let Op::Put(narrow) = identity("/all", "") else { panic!("it is put") };
     let mut status = narrow.status.as_ref().unwrap().value().clone();
     status["inUse"]["selector"] = json!({"dataplane": {"matchLabels": {"kuma.io/workload": "web"}}});
     let key = Key::new(Kind::MeshIdentity, "default", "narrow");
     b.apply(vec![Op::Put(Put { key, status: Some(Json::from_value(&status)), ..narrow })]).await;
-    assert_eq!(check(), Ok(false));
+    check().unwrap();
 }

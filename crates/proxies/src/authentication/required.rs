@@ -25,7 +25,7 @@ pub struct Required {
 
 impl Required {
     /// What this node's own configuration says.
-    pub fn of(options: &ProxiesOptions) -> Required {
+    pub(super) fn of(options: &ProxiesOptions) -> Required {
         let zone_proxies = &options.zone_proxies;
         Required {
             mode: options.mode,
@@ -43,7 +43,7 @@ impl Required {
 impl Proxies {
     /// The authentication settings that apply now.
     pub fn required(&self) -> Required {
-        *self.required.lock()
+        *self.authentication.required.lock()
     }
 
     /// Applies the authentication settings of this configuration from now on, and closes the streams that they do not allow.
@@ -57,8 +57,7 @@ impl Proxies {
             issues_dataplane_tokens: config.dp.as_ref().is_some_and(|dp| dp.dp_token_issuer),
             issues_zone_tokens: config.dp.as_ref().is_some_and(|dp| dp.zone_token_issuer),
         };
-        self.connect.keys.use_secrets(required.dataplane_token_secrets);
-        let before = std::mem::replace(&mut *self.required.lock(), required);
+        let before = std::mem::replace(&mut *self.authentication.required.lock(), required);
         if before != required {
             self.enforce_all_grants();
         }

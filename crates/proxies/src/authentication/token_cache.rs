@@ -1,4 +1,4 @@
-//! Remembers tokens whose signature was verified a moment ago.
+//! Caches tokens whose signature was verified a moment ago.
 //!
 //! A stream's token is checked twice: before its first request is read, and then against the proxy that the request names. The instances of a
 //! workload often share a token too. Only the signature and the claims are cached. Expiry and revocation are checked every time, and a change of
@@ -39,9 +39,9 @@ impl Entry {
 
 /// Verified tokens, by their hashes.
 #[derive(Default)]
-pub struct VerifiedTokens(Mutex<HashMap<[u8; 32], Entry>>);
+pub struct TokenCache(Mutex<HashMap<[u8; 32], Entry>>);
 
-impl VerifiedTokens {
+impl TokenCache {
     /// Gives the same result as [`validate`].
     pub fn validate(
         &self,
@@ -78,7 +78,7 @@ mod tests {
         let keys = Arc::new(VerificationKeys::from_secrets(scope.clone(), [(scope.secret_name("1").as_str(), pem.as_bytes())]));
         let (now, hour) = (UNIX_EPOCH + Duration::from_secs(2_000_000_000), Duration::from_secs(3600));
         let token = issue(&DataplaneClaims::default(), &SigningKey::parse("1", pem.as_bytes()).unwrap(), hour, now).unwrap();
-        let (cache, none) = (VerifiedTokens::default(), Revocations::default());
+        let (cache, none) = (TokenCache::default(), Revocations::default());
         let first = cache.validate(&token, &keys, &none, now).unwrap();
         assert!(Arc::ptr_eq(&first, &cache.validate(&token, &keys, &none, now + hour / 2).unwrap()), "the signature is verified once");
 

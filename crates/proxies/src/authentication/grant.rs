@@ -1,5 +1,6 @@
 //! What a verified token allows a proxy, kept for as long as its stream is open.
 
+use super::AuthError;
 use ikada_model::{Dataplane, Resource, labels};
 use ikada_pki::token::{DataplaneClaims, Revocations, TokenError};
 use ikada_world::World;
@@ -35,7 +36,7 @@ pub struct Grant {
     role: Role,
     /// The token is for one name or one workload, so the holder may have the role that is stored for it.
     is_specific: bool,
-    /// The label `kuma.io/workload` of the proxy is true.
+    /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
     pub is_bound: bool,
 }
 
@@ -62,52 +63,44 @@ impl Grant {
     }
 
     /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under its name.
-    pub fn check_role(&self, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), String> {
+    pub fn check_role(&self, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
         let (wanted, stored) = (Role::of(dataplane), stored.filter(|_| self.is_specific).map_or(Role::Sidecar, Role::of));
         if wanted <= self.role.max(stored) {
             return Ok(());
         }
         let (listener, proxy_type) = if wanted == Role::Egress { ("ZoneEgress", "egress") } else { ("ZoneIngress", "ingress") };
-        Err(format!(
-            "the dataplane has a {listener} listener, which its token does not allow: use a token from `ikadactl generate dataplane-token \
-             --proxy-type {proxy_type}`, or store the Dataplane through the API and use a token for its name"
-        ))
+        Err(AuthError::Role { listener, proxy_type })
     }
 
     /// Whether the stream would still be accepted after another node of the cluster has brought stricter settings.
-    pub fn check_settings(&self, requires_token: bool, uses_secrets: bool) -> Result<(), String> {
+    pub fn check_settings(&self, requires_token: bool, uses_secrets: bool) -> Result<(), AuthError> {
         if requires_token && self.token_id.is_none() {
-            return Err("the cluster requires tokens now, and this stream was opened without a token check".to_owned());
+            return Err(AuthError::TokenRequired);
         }
         match &self.signing_key {
-            Some(key) if !uses_secrets => Err(format!("the cluster no longer accepts tokens of the stored signing key {:?}", key.name())),
+            Some(key) if !uses_secrets => Err(AuthError::StoredKeyDisabled(key.key.name.clone())),
             _ => Ok(()),
         }
     }
 
     /// Whether the token is still good. Its expiry does not matter, because an open stream outlives that, as in Kuma.
-    pub fn check_token(&self, world: &World, revoked: &Revocations) -> Result<(), String> {
+    pub fn check_token(&self, world: &World, revoked: &Revocations) -> Result<(), AuthError> {
         if self.token_id.as_deref().is_some_and(|id| revoked.contains(id)) {
-            return Err(TokenError::Revoked.to_string());
+            return Err(TokenError::Revoked.into());
         }
         match &self.signing_key {
-            Some(key) if world.get(&key.key).is_none_or(|now| now.spec != key.spec) => {
-                Err(format!("the signing key {:?} of the token was deleted or replaced", key.name()))
-            }
+            Some(key) if world.get(&key.key).is_none_or(|now| now.spec != key.spec) => Err(AuthError::KeyReplaced(key.key.name.clone())),
             _ => Ok(()),
         }
     }
 }
 
 /// A proxy may claim a Kubernetes namespace or service account only if its token lists that value as a tag, or its stored Dataplane has it.
-pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), String> {
+pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
     for (label, value) in KUBERNETES_LABELS.into_iter().filter_map(|label| Some((label, dataplane.label(label)?))) {
         let is_in_token = claims.tags.get(label).is_some_and(|allowed| allowed.iter().any(|allowed| allowed == value));
         if !is_in_token && stored.and_then(|stored| stored.label(label)) != Some(value) {
-            return Err(format!(
-                "the dataplane has the label {label}={value:?}, which its token does not allow: give the token and the inbounds that tag, or store \
-                 the Dataplane through the API"
-            ));
+            return Err(AuthError::KubernetesLabel { label, value: value.to_owned() });
         }
     }
     Ok(())

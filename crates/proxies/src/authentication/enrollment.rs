@@ -4,6 +4,7 @@
 //! and claims. One revocation therefore ends the enrollment token, every token that was exchanged for it, and every stolen copy. The first
 //! renewal also binds the token to one proxy's name.
 
+use super::AuthError;
 use crate::{Proxies, secret_data};
 use ikada_enroll::check_in::RENEW_FOR;
 use ikada_model::{Json, Key, Kind, Labels, Resource, ident::name_error};
@@ -23,24 +24,50 @@ const NAME: &str = "Name";
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollmentError {
-    /// The token is not valid, or cannot be renewed.
-    #[error("{0}")]
-    Rejected(String),
-    /// This control plane has no key for it, or must not use one.
-    #[error("{0}")]
-    CannotSign(String),
+    #[error(transparent)]
+    Rejected(#[from] RenewalRejection),
+    #[error(transparent)]
+    CannotSign(#[from] SigningError),
     #[error(transparent)]
     Store(#[from] ProposeError),
+}
+
+/// Why a token is not renewed.
+#[derive(Debug, thiserror::Error)]
+pub enum RenewalRejection {
+    #[error("the token is malformed")]
+    Malformed,
+    #[error("the token is not for a proxy")]
+    NotForProxy,
+    #[error(transparent)]
+    Invalid(AuthError),
+    #[error("only tokens from `ikadactl enroll` are renewed")]
+    NotEnrolled,
+    #[error("the token is not valid for a proxy of this name")]
+    OtherName,
+}
+
+/// Why this control plane cannot sign a token.
+#[derive(Debug, thiserror::Error)]
+pub enum SigningError {
+    #[error("these are not the claims of a proxy")]
+    NotForProxy,
+    #[error("this control plane does not sign such tokens: see enableIssuer and useSecrets in dpServer.authn")]
+    Disabled,
+    #[error("there is no mesh {0:?}")]
+    NoMesh(String),
+    #[error("there is no signing key for this token")]
+    NoKey,
+    #[error(transparent)]
+    Pki(#[from] ikada_pki::Error),
+    #[error(transparent)]
+    KeyGeneration(#[from] tokio::task::JoinError),
 }
 
 #[derive(Serialize, Deserialize)]
 struct AnyClaims(Map<String, Value>);
 
 impl Claims for AnyClaims {}
-
-fn cannot_sign(cause: impl ToString) -> EnrollmentError {
-    EnrollmentError::CannotSign(cause.to_string())
-}
 
 /// The stored key of [`ZONE_PROXY_KID`], and its PEM.
 pub(super) fn zone_proxy_key(world: &World) -> Option<(Arc<Resource>, String)> {
@@ -55,11 +82,11 @@ pub(super) fn bound_name(token: &str) -> Option<String> {
 }
 
 impl Proxies {
-    fn signing_key(&self, world: &World, scope: &KeyScope) -> Result<SigningKey, EnrollmentError> {
+    fn signing_key(&self, world: &World, scope: &KeyScope) -> Result<SigningKey, SigningError> {
         let required = self.required();
         let key = match scope {
             KeyScope::Dataplane { mesh } if required.dataplane_token_secrets && required.issues_dataplane_tokens => {
-                world.mesh(mesh).ok_or_else(|| cannot_sign(format!("there is no mesh {mesh:?}")))?;
+                world.mesh(mesh).ok_or_else(|| SigningError::NoMesh(mesh.clone()))?;
                 let stored = world.list_in(Kind::Secret, mesh).filter(|secret| scope.serial_of(secret.name()).is_some());
                 let stored: Vec<_> = stored.filter_map(|secret| Some((secret.name(), secret_data(secret)?))).collect();
                 SigningKey::latest(scope, stored.iter().map(|(name, data)| (*name, data.as_slice())))
@@ -67,16 +94,16 @@ impl Proxies {
             KeyScope::Zone if required.zone_token_secrets && required.issues_zone_tokens => {
                 zone_proxy_key(world).map(|(_, pem)| SigningKey::parse(ZONE_PROXY_KID, pem.as_bytes())).transpose()
             }
-            _ => return Err(cannot_sign("this control plane does not sign such tokens: see enableIssuer and useSecrets in dpServer.authn")),
+            _ => return Err(SigningError::Disabled),
         };
-        key.map_err(cannot_sign)?.ok_or_else(|| cannot_sign("there is no signing key for this token"))
+        key?.ok_or(SigningError::NoKey)
     }
 
     async fn ensure_zone_proxy_key(&self) -> Result<(), EnrollmentError> {
         if zone_proxy_key(&self.store.world()).is_some() {
             return Ok(());
         }
-        let pem = tokio::task::spawn_blocking(generate_signing_key).await.map_err(cannot_sign)?.map_err(cannot_sign)?;
+        let pem = tokio::task::spawn_blocking(generate_signing_key).await.map_err(SigningError::from)?.map_err(SigningError::from)?;
         let put = Put::new(Key::new(Kind::Config, "", ZONE_PROXY_KEY), Labels::new(), Json::from_value(&json!({"key": pem})));
         match self.store.propose(Command { id: self.store.new_id(), ops: vec![Op::Put(Put { expect: Expect::Absent, ..put })] }).await {
             // Another node has created it meanwhile.
@@ -88,36 +115,38 @@ impl Proxies {
     /// Issues the token of an enrollment, from dataplane or zone claims.
     pub async fn enroll(&self, claims: Value, valid_for: Duration, renew_for: Duration) -> Result<String, EnrollmentError> {
         let (Some(scope), Value::Object(mut claims)) = (KeyScope::of_claims(&claims), claims) else {
-            return Err(cannot_sign("these are not the claims of a proxy"));
+            return Err(SigningError::NotForProxy.into());
         };
         if scope == KeyScope::Zone {
             self.ensure_zone_proxy_key().await?;
         }
         claims.insert(RENEW_FOR.to_owned(), renew_for.as_secs().into());
         let key = self.signing_key(&*self.store.linearizable().await?, &scope)?;
-        issue_with_id(&AnyClaims(claims), &key, uuid::Uuid::new_v4().to_string(), valid_for, SystemTime::now()).map_err(cannot_sign)
+        issue_with_id(&AnyClaims(claims), &key, uuid::Uuid::new_v4().to_string(), valid_for, SystemTime::now())
+            .map_err(|e| SigningError::from(e).into())
     }
 
     /// Renews a valid token for the proxy `name`, with the newest signing key.
     pub fn renew(&self, token: &str, name: &str) -> Result<String, EnrollmentError> {
-        let (world, rejected) = (self.store.world(), |why: &str| EnrollmentError::Rejected(why.to_owned()));
-        let claims = unverified_claims(token).ok_or_else(|| rejected("the token is malformed"))?;
-        let scope = KeyScope::of_claims(&claims).ok_or_else(|| rejected("the token is not for a proxy"))?;
+        let world = self.store.world();
+        let claims = unverified_claims(token).ok_or(RenewalRejection::Malformed)?;
+        let scope = KeyScope::of_claims(&claims).ok_or(RenewalRejection::NotForProxy)?;
+        let (tokens, attempt) = (&self.authentication.tokens, self.authentication.attempt(&world, Some(token)));
         let verified = match &scope {
-            KeyScope::Dataplane { mesh } => self.connect.keys.verify(&world, &mesh.as_str().into(), token).map(drop),
-            KeyScope::Zone => self.zone_claims(&world, token).map(drop),
-            KeyScope::User => Err("the token is not for a proxy".to_owned()),
+            KeyScope::Dataplane { mesh } => tokens.dataplane_token(&attempt, &mesh.as_str().into()).map(drop),
+            KeyScope::Zone => tokens.zone_token(&attempt).map(drop),
+            KeyScope::User => return Err(RenewalRejection::NotForProxy.into()),
         };
-        verified.map_err(EnrollmentError::Rejected)?;
+        verified.map_err(RenewalRejection::Invalid)?;
         let id = claims["jti"].as_str().filter(|id| !id.is_empty()).map(str::to_owned);
-        let (id, life) = id.zip(claims[RENEW_FOR].as_u64()).ok_or_else(|| rejected("only tokens from `ikadactl enroll` are renewed"))?;
+        let (id, life) = id.zip(claims[RENEW_FOR].as_u64()).ok_or(RenewalRejection::NotEnrolled)?;
         if name_error(name).is_some() || bound_name(token).is_some_and(|bound| bound != name) {
-            return Err(rejected("the token is not valid for a proxy of this name"));
+            return Err(RenewalRejection::OtherName.into());
         }
         let mut claims = claims.as_object().cloned().unwrap_or_default();
         claims.retain(|claim, _| !["exp", "nbf", "iat", "jti"].contains(&claim.as_str()));
         claims.insert(NAME.to_owned(), name.into());
         let key = self.signing_key(&world, &scope)?;
-        issue_with_id(&AnyClaims(claims), &key, id, Duration::from_secs(life), SystemTime::now()).map_err(cannot_sign)
+        issue_with_id(&AnyClaims(claims), &key, id, Duration::from_secs(life), SystemTime::now()).map_err(|e| SigningError::from(e).into())
     }
 }

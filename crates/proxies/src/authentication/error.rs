@@ -1,0 +1,58 @@
+//! Why a stream is not accepted. The proxy gets these texts.
+
+use ikada_model::{Key, ProxyId};
+use ikada_pki::token::TokenError;
+use std::{fmt::Display, sync::Arc};
+use tonic::Status;
+
+/// Why a proxy is not authenticated or not authorized.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthError {
+    /// The credential is invalid, or its claims do not fit the proxy.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// A verification key cannot be parsed.
+    #[error(transparent)]
+    Key(#[from] ikada_pki::Error),
+    #[error("resource {:?} not found; create a {} in Kuma CP first or pass it as an argument to kuma-dp", .0.name, .0.kind.resource())]
+    NotFound(ProxyId),
+    #[error("you are trying to override existing proxy to which you don't have an access: {0}")]
+    Override(Box<AuthError>),
+    #[error("proxy name from requestor: {requested} is different than in token: {bound}")]
+    OtherName { requested: Arc<str>, bound: String },
+    #[error("{key} belongs to another zone, and this is zone {zone:?}")]
+    OtherZone { key: Key, zone: String },
+    #[error(
+        "the dataplane has a {listener} listener, which its token does not allow: use a token from `ikadactl generate dataplane-token \
+         --proxy-type {proxy_type}`, or store the Dataplane through the API and use a token for its name"
+    )]
+    Role { listener: &'static str, proxy_type: &'static str },
+    #[error(
+        "the dataplane has the label {label}={value:?}, which its token does not allow: give the token and the inbounds that tag, or store \
+         the Dataplane through the API"
+    )]
+    KubernetesLabel { label: &'static str, value: String },
+    #[error("the cluster requires tokens now, and this stream was opened without a token check")]
+    TokenRequired,
+    #[error("the cluster no longer accepts tokens of the stored signing key {0:?}")]
+    StoredKeyDisabled(Arc<str>),
+    #[error("the signing key {0:?} of the token was deleted or replaced")]
+    KeyReplaced(Arc<str>),
+    #[error("too many credentials are being verified; try again")]
+    Overloaded,
+    #[error("the credential could not be verified in time; try again")]
+    Timeout,
+}
+
+impl From<AuthError> for Status {
+    fn from(error: AuthError) -> Status {
+        match error {
+            AuthError::Overloaded | AuthError::Timeout => Status::unavailable(error.to_string()),
+            _ => unauthenticated(error),
+        }
+    }
+}
+
+pub(crate) fn unauthenticated(reason: impl Display) -> Status {
+    Status::unauthenticated(format!("authentication failed: {reason}"))
+}
