@@ -39,30 +39,30 @@ use std::{
 use tokio::sync::watch;
 use tonic::Status;
 
-/// Settings of this module.
+/// The settings of [`Proxies`].
 #[derive(Clone, Debug)]
 pub struct ProxiesOptions {
-    /// Mode of the control plane.
+    /// The mode of the control plane.
     pub mode: Mode,
-    /// Own zone.
+    /// The name of this zone.
     pub zone: String,
-    /// Id of this process, shown in insights.
+    /// The id of this process. Insights show it.
     pub instance_id: String,
-    /// Dataplanes must bring a token.
+    /// Whether Dataplanes must present a token.
     pub require_token: bool,
-    /// Keys of those tokens.
+    /// The keys that verify those tokens.
     pub token_keys: ikada_config::TokenKeys,
-    /// Zone ingresses and egresses.
+    /// The settings for zone ingresses and egresses.
     pub zone_proxies: ikada_config::ZoneProxies,
-    /// Generation.
+    /// The settings for generating Envoy's configuration.
     pub settings: Settings,
-    /// Least time between two pushes to one proxy.
+    /// The shortest time between two pushes to one proxy.
     pub refresh_interval: Duration,
-    /// Insights.
+    /// The settings for insights.
     pub insights: ikada_config::Insights,
-    /// Health discovery.
+    /// The settings for health discovery.
     pub health: ikada_config::Health,
-    /// The budget for what proxies bring along, shared with the API.
+    /// The memory budget for requests, which the API shares.
     pub load: Load,
 }
 
@@ -79,7 +79,7 @@ pub struct Proxies {
     configure: configure::Configure,
     progress: progress::Progress,
     health: health::State,
-    /// Streams end because the process does: proxies are not deregistered then.
+    /// The process is stopping, so a proxy whose stream closes is not deregistered.
     stopping: AtomicBool,
 }
 
@@ -90,12 +90,12 @@ pub struct Proxy {
     stream_id: u64,
     handle: StreamHandle,
     shared_metadata: Arc<connect::metadata::SharedMetadata>,
-    /// Where it calls from.
+    /// The address from which it connects.
     peer: Option<IpAddr>,
-    /// The port from which it calls.
+    /// The port from which it connects.
     peer_port: u16,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
-    /// The dataplane came with the stream, so it leaves with it.
+    /// The proxy has registered its own Dataplane, which is therefore deleted after the stream closes.
     registered: bool,
     certificates: Arc<certificates::Holder>,
     /// What its token allows. The stream ends when that is withdrawn.
@@ -106,33 +106,33 @@ pub struct Proxy {
     sync: Mutex<progress::sync::State>,
 }
 
-/// Changing facts about a proxy. Never locked across an await.
+/// The mutable state of a proxy. It is never locked across an await.
 struct State {
     subscription: progress::insight::Subscription,
-    /// When it was given something new.
+    /// When its last snapshot was published.
     pushed: Option<Instant>,
     /// How long its last generation took.
     took: Option<Duration>,
-    /// Node metadata as shown in the insight.
+    /// The node metadata, as the insight shows it.
     node_metadata: connect::metadata::NodeMetadata,
     /// The insight has to be written.
     insight_dirty: bool,
-    /// Its counts of responses are not those that were written.
+    /// Its response counters have changed since the insight was written.
     insight_counted: bool,
-    /// What its endpoints were made from, after a generation that succeeded.
+    /// The inputs of its endpoints. They are set after a successful generation.
     assignments: Option<Assignments>,
     /// Why the last generation failed.
     error: Option<String>,
-    /// Policies that select it and need a newer Envoy.
+    /// The policies that select it and need a newer Envoy.
     warnings: Vec<String>,
-    /// Another proxy that wants its name.
-    namesake: Option<connect::namesake::Namesake>,
-    /// Its first configuration is being made.
-    turn: Option<connect::admission::Permit>,
+    /// Another proxy that connects with the same name.
+    name_conflict: Option<connect::name_conflict::NameConflict>,
+    /// It is held while the proxy's first configuration is generated.
+    first_generation: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
 impl Proxy {
-    /// What it said of itself.
+    /// The node metadata that it has sent.
     fn metadata(&self) -> &ikada_envoy::ProxyMetadata {
         &self.shared_metadata.metadata
     }
@@ -164,7 +164,7 @@ impl Proxies {
             stopping: AtomicBool::new(false),
         })
     }
-    /// Ends all streams: the process stops. Proxies keep what they have and are not deregistered.
+    /// Closes all streams because the process is stopping. Proxies keep their configuration and are not deregistered.
     pub fn begin_stop(&self) {
         self.stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         for proxy in self.all() {
@@ -172,7 +172,7 @@ impl Proxies {
         }
         self.health.end_streams();
     }
-    /// The budget for what proxies bring along.
+    /// The memory budget for requests.
     pub fn load(&self) -> Load {
         self.options.load.clone()
     }
@@ -199,7 +199,7 @@ fn stopping() -> Status {
     Status::unavailable("the control plane is stopping")
 }
 
-/// Retries of a write that lost a race against another one.
+/// The number of attempts for a write that conflicts with another one.
 const CONFLICT_RETRIES: usize = 5;
-/// Wait before such a retry.
+/// The pause between those attempts.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(5);

@@ -1,12 +1,12 @@
-//! protobuf `Struct` as JSON.
+//! Converts a protobuf `Struct` to JSON.
 
 use envoy_types::pb::google::protobuf::{Struct, Value as Pb, value::Kind};
 use serde_json::{Map, Number, Value};
 
-/// Deepest nesting that is read; what lies below is left out.
+/// Values that are nested deeper than this are left out.
 const MAX_DEPTH: usize = 32;
 
-/// A struct as a JSON object. Whole numbers become integers.
+/// Converts a struct to a JSON object. Whole numbers become integers.
 pub fn struct_to_json(s: &Struct) -> Value {
     object(s, MAX_DEPTH)
 }

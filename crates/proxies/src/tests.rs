@@ -5,10 +5,10 @@ mod budget;
 mod first_report;
 mod grants;
 mod identities;
+mod last_error;
 mod moving;
-mod namesakes;
+mod name_conflicts;
 mod storm;
-mod trouble;
 
 use super::{connect::session, *};
 use ikada_fake_store::FakeStore;
@@ -227,7 +227,7 @@ async fn the_way_of_a_change_is_reported() {
     assert!(waiting.reason.as_deref().is_some_and(|r| r.contains("no room")), "{waiting:?}");
     assert_eq!(b.proxies.sync_report(revision).proxies.iter().map(|p| p.synced).collect::<Vec<_>>(), [false, true]);
 
-    // What concerns no proxy wakes none, and they have it all the same.
+    // A change that affects no proxy regenerates none, and they are in sync with it.
     b.apply(vec![Op::Put(Put::new(Key::new(Kind::GlobalSecret, "", "anything"), Labels::new(), Json::from_value(&json!({"data": "YQ=="}))))]).await;
     let other = b.store.world().index();
     eventually("it was looked at", LIMIT, || b.proxies.propagation_report(Some(1)).changes[0].revision == other).await;
@@ -251,7 +251,7 @@ async fn the_way_of_a_change_is_reported() {
 }
 
 #[tokio::test]
-async fn a_registration_is_judged_like_any_other_write() {
+async fn a_registration_is_validated_like_any_other_write() {
     let b = Bench::new(Duration::from_secs(3600)).await;
     b.mesh(json!({})).await;
     let with = |name: &str, change: &dyn Fn(&mut Value)| {
@@ -295,7 +295,7 @@ async fn the_last_insight_of_a_stream_waits_for_a_store_that_takes_it() {
     b.proxies.flush_insights().await;
     let all = b.subscriptions("web");
     assert!(all.iter().all(|s| s.get("disconnectTime").is_some()), "{all:?}");
-    assert!(b.proxies.connect.departed.lock().is_empty());
+    assert!(b.proxies.connect.disconnected.lock().is_empty());
 }
 
 #[tokio::test]
@@ -522,7 +522,7 @@ async fn nodes_do_not_undo_each_others_insights() {
     here.proxies.finalize(&here.store.world(), &living(&["here"]), &stop).await;
     assert!(bus.try_recv().is_err(), "closed once");
     let insight = here.store.world().get(&here.id("web").insight()).cloned();
-    there.defend_insight(&Change { before: None, after: insight });
+    there.reopen_insight(&Change { before: None, after: insight });
     there.flush_insights().await;
     assert_eq!(open(&here.subscriptions("web")), ["there"]);
     drop(moved);

@@ -72,7 +72,7 @@ impl Grant {
         Err(AuthError::Role { listener, proxy_type })
     }
 
-    /// Whether the stream would still be accepted after another node of the cluster has brought stricter settings.
+    /// Whether the stream would still be accepted after another node of the cluster has stricter settings.
     pub fn check_settings(&self, requires_token: bool, uses_secrets: bool) -> Result<(), AuthError> {
         if requires_token && self.token_id.is_none() {
             return Err(AuthError::TokenRequired);

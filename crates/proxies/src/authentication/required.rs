@@ -9,11 +9,11 @@ use ikada_model::Mode;
 pub struct Required {
     /// The mode, which decides whose keys sign zone tokens.
     pub mode: Mode,
-    /// Dataplanes must bring a token.
+    /// Dataplanes must present a token.
     pub dataplane_token: bool,
     /// The stored signing keys of dataplane tokens count.
     pub dataplane_token_secrets: bool,
-    /// Zone ingresses and egresses must bring a token.
+    /// Zone ingresses and egresses must present a token.
     pub zone_token: bool,
     /// The stored signing keys of zone tokens count.
     pub zone_token_secrets: bool,
@@ -33,7 +33,7 @@ impl Required {
             dataplane_token_secrets: options.token_keys.secrets,
             zone_token: zone_proxies.require_token,
             zone_token_secrets: zone_proxies.token_keys.secrets,
-            // Nothing is signed until `require` has brought the settings of the cluster.
+            // Nothing is signed until `require` has applied the settings of the cluster.
             issues_dataplane_tokens: false,
             issues_zone_tokens: false,
         }

@@ -16,9 +16,9 @@ use std::{
 use tokio::{sync::broadcast::error::RecvError, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Longest wait for one name.
+/// The timeout for one name.
 const LOOKUP: Duration = Duration::from_secs(5);
-/// Lookups at a time.
+/// The most lookups at a time.
 const PARALLEL: usize = 32;
 const WITH_ADDRESSES: [Kind; 4] = [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress, Kind::MeshZoneAddress];
 
@@ -31,7 +31,7 @@ fn names(r: &Resource) -> impl Iterator<Item = &String> {
         .filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err())
 }
 
-/// Names with the number of addresses that are one. Kept in step by changes, so that one of them does not cost a look at all dataplanes.
+/// Counts the addresses that use each name. It follows the changes, so that one change does not cost a scan of all Dataplanes.
 #[derive(Default)]
 struct Names(BTreeMap<String, usize>);
 
@@ -52,7 +52,7 @@ impl Names {
             }
         }
     }
-    /// True when other names are there than before.
+    /// Returns whether a resource has other names now.
     fn follow(&mut self, changes: &ChangeSet) -> bool {
         let mut other = false;
         for change in changes.policy.iter().filter(|c| c.key().is_some_and(|key| WITH_ADDRESSES.contains(&key.kind))) {
@@ -95,7 +95,7 @@ async fn resolve(names: BTreeSet<String>) -> BTreeMap<String, Option<String>> {
 }
 
 impl Proxies {
-    /// Waits, for a while, until the names that were stored at the start are looked up: proxies that come back would lose endpoints.
+    /// Waits, with a timeout, until the names that were stored at the start are resolved. Reconnecting proxies would otherwise lose endpoints.
     pub async fn first_lookups(&self) {
         timeout(LOOKUP + Duration::from_secs(1), self.configure.looked_up.notified()).await.ok();
     }
@@ -103,7 +103,7 @@ impl Proxies {
     /// Keeps the names of dataplanes resolved until `stop`.
     pub async fn run_hosts(self: Arc<Self>, ttl: Duration, stop: CancellationToken) {
         let mut bus = self.store.subscribe();
-        // Changes that this world has already, and that come from the bus all the same, are left out.
+        // The bus can repeat changes that this world already has. They are skipped.
         let world = self.store.world();
         let (mut names, mut counted) = (Names::of(&world), world.index());
         drop(world);
@@ -160,8 +160,8 @@ impl Proxies {
         }
     }
 
-    /// Takes over what was found. A name that did not resolve this time keeps its last address: a failing resolver must not take
-    /// endpoints away. Gives the names without any address.
+    /// Applies the results of lookups, and returns the names without an address. A name that did not resolve keeps its last address, because a
+    /// failing resolver must not remove endpoints.
     fn take_hosts(&self, wanted: BTreeSet<String>, found: &BTreeMap<String, Option<String>>) -> BTreeSet<String> {
         let before = self.configure.settings.load_full();
         let (mut hosts, mut unresolved) = (BTreeMap::new(), BTreeSet::new());

@@ -23,7 +23,7 @@ impl Proxies {
             _ => Ok(resources),
         }
     }
-    /// What a proxy said about itself: to this node, else as its insight tells. `None` when it never connected.
+    /// The metadata that a proxy has sent to this node, or else the one in its insight. It is `None` if the proxy never connected.
     fn metadata(&self, world: &World, mesh: &str, name: &str) -> Option<ProxyMetadata> {
         if let Some(proxy) = self.connected(&ProxyId::dataplane(mesh, name)) {
             return Some(proxy.metadata().clone());

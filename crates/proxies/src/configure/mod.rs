@@ -1,4 +1,4 @@
-//! From a change to the configuration of the proxies that it concerns.
+//! Regenerates the configuration of the proxies that a change affects.
 
 pub(crate) mod assemble;
 pub(crate) mod hosts;
@@ -28,19 +28,19 @@ pub(crate) enum GenerationError {
     Panicked,
 }
 
-/// What generations are made with, and what waits for them.
+/// The inputs and caches of generation.
 pub(crate) struct Configure {
-    /// Settings of generation; replaced when a resolved address changes.
+    /// The settings are replaced when a resolved address changes.
     pub(super) settings: ArcSwap<Settings>,
-    /// What proxies have in common, from round to round.
+    /// Caches what proxies have in common.
     pub(super) memo: Arc<Memo>,
     pub(super) inbox: Mutex<plan::Inbox>,
     pub(super) wake: Notify,
-    /// A round of lookups of names is over.
+    /// Signals that a round of DNS lookups has ended.
     pub(super) looked_up: Notify,
-    /// Equal resources of all proxies exist once.
+    /// Stores equal resources of all proxies once.
     pub(super) interner: Interner,
-    /// Generations for `_config` at a time: anybody may ask, and proxies and the store share the threads.
+    /// Limits the generations for `_config`, because anybody may ask for one and they share the threads with proxies and the store.
     pub(super) inspections: Arc<Semaphore>,
 }
 

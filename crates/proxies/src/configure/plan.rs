@@ -1,4 +1,4 @@
-//! Changes → the proxies that they concern → their turn.
+//! Finds the proxies that changes affect, and queues them.
 
 use crate::{
     Proxies, ProxyId,
@@ -19,17 +19,17 @@ use tokio::{
     time::timeout,
 };
 
-/// A change that concerns more proxies than this is a large one: others go before it.
+/// A change that affects more proxies than this is large, and smaller ones go first.
 const LARGE: usize = 256;
-/// What has changed in a world is told right after the world is published. It is not waited for any longer than this.
-const TOLD: Duration = Duration::from_millis(200);
+/// The bus delivers a change set right after its world is published. It is awaited for at most this long.
+const CHANGE_SET_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What other tasks have for the planner.
+/// The messages from other tasks to the planner.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    /// To be generated, for another reason than a change of the world.
+    /// The proxies to regenerate for a reason other than a change of the world.
     pub(crate) marked: Vec<ProxyId>,
-    /// Streams that ended.
+    /// The proxies whose streams have closed.
     gone: Vec<ProxyId>,
     /// DNS names that have another address now.
     resolved: BTreeSet<String>,
@@ -49,39 +49,39 @@ impl Proxies {
             self.mark(self.all().iter().map(|proxy| proxy.id.clone()));
         }
     }
-    /// A proxy is not in the table any more.
+    /// Tells the planner that a proxy has disconnected.
     pub(crate) fn gone(&self, id: ProxyId) {
         self.configure.inbox.lock().gone.push(id);
         self.configure.wake.notify_one();
     }
-    /// These names have other addresses now.
+    /// Tells the planner that these names have other addresses now.
     pub(crate) fn resolved(&self, names: BTreeSet<String>) {
         self.configure.inbox.lock().resolved.extend(names);
         self.configure.wake.notify_one();
     }
 }
 
-/// What came out of the proxies of one mesh that were generated together.
+/// The results for the proxies of one mesh that were generated together.
 pub(crate) struct Round {
     pub(crate) mesh: Arc<str>,
-    /// Index of the world that they were generated from.
+    /// The index of the world that they were generated from.
     pub(crate) index: u64,
     pub(crate) outcomes: Vec<(ProxyId, Option<Outcome>)>,
 }
 
-/// The planner with those whom it woke.
+/// The planner, and the queue of the affected proxies.
 pub(crate) struct Plan {
     proxies: Arc<Proxies>,
     pub(crate) planner: Planner,
     pub(crate) queue: Queues,
     bus: Receiver<Arc<ChangeSet>>,
-    /// What came from the bus while there was nothing else to do.
+    /// What the bus delivered while the planner was idle.
     first: Option<Result<Arc<ChangeSet>, RecvError>>,
-    /// Up to here all changes have been taken from the bus.
+    /// The index up to which all changes were taken from the bus.
     taken: u64,
 }
 
-/// Index of the last entry that changed anything.
+/// The index of the last entry that changed anything.
 fn changed(world: &ikada_world::World) -> u64 {
     world.revision().max(world.status_revision())
 }
@@ -98,27 +98,27 @@ impl Plan {
     /// Waits for the next change.
     pub(crate) async fn changed(&mut self) {
         match self.bus.recv().await {
-            // The store is gone: there are no changes any more.
+            // The store has stopped, so no further change comes.
             Err(RecvError::Closed) => std::future::pending().await,
             first => self.first = Some(first),
         }
     }
 
-    /// Takes in everything that happened: afterwards the planner's world is the newest one.
+    /// Processes all changes and messages. Afterwards the planner has the newest world.
     pub(crate) async fn catch_up(&mut self) {
         let inbox = std::mem::take(&mut *self.proxies.configure.inbox.lock());
-        // A name that was resolved, or a mark, may rest on a world that is newer than the planner's: that one comes first.
+        // A resolved name or a mark can depend on a world that is newer than the planner's, so the world is read after them.
         let world = self.proxies.store.world();
         let last = changed(&world);
-        let woken = if world.index() == self.planner.world().index() { Vec::new() } else { self.planner.advance(world) };
+        let affected = if world.index() == self.planner.world().index() { Vec::new() } else { self.planner.advance(world) };
         let sets = self.take_changes(last).await;
-        self.tell(&woken, &sets, last);
-        for (key, ids) in woken {
+        self.record_changes(&affected, &sets, last);
+        for (key, ids) in affected {
             self.wake(ids, |id| if ikada_xds_planner::has_only_endpoints(&key, id) { Changed::Others } else { Changed::Anything });
         }
         if !inbox.resolved.is_empty() {
-            let woken = self.planner.resolved(&inbox.resolved);
-            self.wake(woken, |_| Changed::Anything);
+            let affected = self.planner.resolved(&inbox.resolved);
+            self.wake(affected, |_| Changed::Anything);
         }
         for id in inbox.gone {
             if self.proxies.connected(&id).is_none() {
@@ -132,32 +132,32 @@ impl Plan {
     }
 
     fn wake(&mut self, mut ids: Vec<ProxyId>, what: impl Fn(&ProxyId) -> Changed) {
-        let turn = if ids.len() > LARGE { Priority::Many } else { Priority::Few };
+        let priority = if ids.len() > LARGE { Priority::Many } else { Priority::Few };
         // The instances of a workload have similar names and share most resources. One after the other, they find those in the CPU's cache.
         ids.sort_unstable();
         for id in ids {
             let what = what(&id);
-            self.queue.add(id, turn, what);
+            self.queue.add(id, priority, what);
         }
     }
 
-    /// Whom which change concerns is known now.
-    fn tell(&self, woken: &[(Key, Vec<ProxyId>)], sets: &[Arc<ChangeSet>], last: u64) {
-        let by_key: HashMap<&Key, &Vec<ProxyId>> = woken.iter().map(|(key, ids)| (key, ids)).collect();
+    /// Records which proxies each change affects.
+    fn record_changes(&self, affected: &[(Key, Vec<ProxyId>)], sets: &[Arc<ChangeSet>], last: u64) {
+        let by_key: HashMap<&Key, &Vec<ProxyId>> = affected.iter().map(|(key, ids)| (key, ids)).collect();
         let connected = |ids: BTreeSet<&ProxyId>| ids.into_iter().filter_map(|id| self.proxies.connected(id)).collect::<Vec<_>>();
         for set in sets {
             let keys = set.policy.iter().chain(&set.status).filter_map(Change::key);
-            let concerned = connected(keys.filter_map(|k| by_key.get(k)).flat_map(|ids| ids.iter()).collect());
+            let affected = connected(keys.filter_map(|k| by_key.get(k)).flat_map(|ids| ids.iter()).collect());
             let span = tracing::debug_span!(target: TRACE, "plan", revision = set.index);
-            span.in_scope(|| self.proxies.planned(set, &concerned));
+            span.in_scope(|| self.proxies.planned(set, &affected));
             set.policy.iter().for_each(|c| {
-                self.proxies.renew_insight(c);
-                self.proxies.bring_again(c);
+                self.proxies.recreate_insight(c);
+                self.proxies.close_if_deregistered(c);
             });
-            set.status.iter().for_each(|c| self.proxies.defend_insight(c));
+            set.status.iter().for_each(|c| self.proxies.reopen_insight(c));
         }
         if sets.is_empty() {
-            self.proxies.concern(last, &connected(woken.iter().flat_map(|(_, ids)| ids).collect()));
+            self.proxies.record_affected(last, &connected(affected.iter().flat_map(|(_, ids)| ids).collect()));
         }
     }
 
@@ -169,7 +169,7 @@ impl Plan {
             let next = match self.first.take() {
                 Some(first) => Ok(first),
                 None if self.taken >= last => return all,
-                None => timeout(TOLD, self.bus.recv()).await,
+                None => timeout(CHANGE_SET_TIMEOUT, self.bus.recv()).await,
             };
             match next {
                 Ok(Ok(changes)) => {
@@ -177,7 +177,7 @@ impl Plan {
                     all.push(changes);
                 }
                 Ok(Err(RecvError::Lagged(missed))) => {
-                    // The planner missed nothing, but what became of those changes would not be known.
+                    // The planner has missed nothing, but the progress of those changes would be unknown.
                     tracing::warn!(missed, "the planner fell behind the store; regenerating all proxies and rewriting all insights");
                     self.proxies.metrics.components.missed(missed);
                     self.proxies.overrun(self.taken, last);
@@ -194,7 +194,7 @@ impl Plan {
         }
     }
 
-    /// What came out of generations from the world at `index`; nothing where only endpoints were made anew.
+    /// Records what the generations from the world at `index` have read. There is no outcome if only endpoints were regenerated.
     pub(crate) fn generated(&mut self, outcomes: Vec<(ProxyId, Option<Outcome>)>, index: u64) {
         let late = self.planner.world().index() != index;
         for (id, outcome) in outcomes {
@@ -203,12 +203,12 @@ impl Plan {
                 && self.planner.generated(&id, &outcome)
                 && late
             {
-                // What it read for the first time may have changed since, and nobody knew that this concerns it.
+                // A resource that it has read for the first time may have changed before the planner knew of that dependency.
                 self.queue.add(id, Priority::Few, Changed::Anything);
             }
         }
     }
-    /// The round of a mesh is over; `None`: nobody knows of which, as it panicked.
+    /// Ends the round of a mesh. It is `None` if the round has panicked, so that its mesh is unknown.
     pub(crate) fn end(&mut self, round: Option<Round>) {
         match round {
             Some(Round { mesh, index, outcomes }) => {

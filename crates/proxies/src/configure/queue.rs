@@ -1,4 +1,4 @@
-//! Who waits for a generation, and whose turn it is.
+//! The queues of proxies that wait for a generation.
 
 use crate::ProxyId;
 use std::{
@@ -7,20 +7,20 @@ use std::{
     time::Instant,
 };
 
-/// Why a proxy waits. The least goes first.
+/// Why a proxy waits. The lowest value goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// A change that concerns few.
+    /// A change affects it and few others.
     Few,
-    /// It has just connected and has nothing yet.
+    /// It has just connected and has no configuration.
     New,
-    /// A change that concerns many.
+    /// A change affects it and many others.
     Many,
 }
 
-/// Of the proxies that are taken together, this part may be such that have nothing yet while others wait, so that a storm of those holds up nobody.
+/// The share of a round that new proxies can take while a large change waits, so that a storm of connections does not stall that change.
 const NEW: (usize, usize) = (3, 4);
-/// One in so many is none of a small change while others wait: without it, many small changes would keep newcomers without a configuration.
+/// One in this many proxies of a round is not from a small change. Otherwise many small changes would starve new proxies.
 const OTHERS: usize = 4;
 
 /// What may have changed for a proxy since its last generation.
@@ -32,8 +32,7 @@ pub(crate) enum Changed {
     Anything,
 }
 
-/// Proxies that wait, by mesh. Meshes take turns, and one whose proxies are being generated has to wait until they are: what a mesh makes
-/// expensive costs nobody else.
+/// The waiting proxies, by mesh. Meshes take turns, and a mesh waits while its proxies are being generated, so an expensive mesh delays no other.
 #[derive(Default)]
 pub(crate) struct Queues {
     meshes: BTreeMap<Arc<str>, Queue>,
@@ -43,17 +42,17 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
-    /// A proxy waits, as early as it has to for any of its reasons.
-    pub(crate) fn add(&mut self, id: ProxyId, turn: Priority, what: Changed) {
-        self.meshes.entry(id.mesh.clone()).or_default().add(id, turn, what);
+    /// Queues a proxy with the highest priority of all its reasons.
+    pub(crate) fn add(&mut self, id: ProxyId, priority: Priority, what: Changed) {
+        self.meshes.entry(id.mesh.clone()).or_default().add(id, priority, what);
     }
 
-    /// A proxy has to wait until then, whatever happens.
+    /// Holds a proxy back until then, whatever its priority.
     pub(crate) fn postpone(&mut self, id: ProxyId, what: Changed, until: Instant) {
         self.meshes.entry(id.mesh.clone()).or_default().postpone(id, what, until);
     }
 
-    /// Proxies of a mesh are being generated, or not any more.
+    /// Sets whether proxies of a mesh are being generated.
     pub(crate) fn set_busy(&mut self, mesh: &Arc<str>, busy: bool) {
         if busy {
             self.busy.insert(mesh.clone());
@@ -62,7 +61,7 @@ impl Queues {
         }
     }
 
-    /// No mesh is busy.
+    /// Marks all meshes as not busy.
     pub(crate) fn all_idle(&mut self) {
         self.busy.clear();
     }
@@ -71,18 +70,17 @@ impl Queues {
         self.meshes.iter().filter(|(mesh, _)| !self.busy.contains(*mesh)).map(|(_, queue)| queue)
     }
 
-    /// When the next one that was postponed is due, and its mesh is not busy.
+    /// When the next postponed proxy of a mesh that is not busy is due.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.idle().filter_map(Queue::due).min()
     }
 
-    /// Somebody waits with many others, and the mesh is not busy.
+    /// Whether a large change waits in a mesh that is not busy.
     pub(crate) fn has_many(&self) -> bool {
         self.idle().any(Queue::has_many)
     }
 
-    /// The next ones, at most `most`, from every mesh that is not busy as many as from the others. `many`: those that wait with many others
-    /// may be among them.
+    /// Takes up to `most` proxies, in equal shares from the meshes that are not busy. With `many`, those of large changes are included.
     pub(crate) fn next(&mut self, now: Instant, most: usize, many: bool) -> Vec<(ProxyId, Changed)> {
         self.meshes.retain(|_, queue| !queue.is_empty());
         let mut turns: Vec<Arc<str>> = self.meshes.keys().filter(|m| !self.busy.contains(*m)).cloned().collect();
@@ -106,38 +104,38 @@ impl Queues {
     }
 }
 
-/// Proxies of one mesh that wait, each once.
+/// The waiting proxies of one mesh, each once.
 #[derive(Default)]
 struct Queue {
     waiting: HashMap<ProxyId, (Priority, Changed)>,
-    /// In the order in which they came; who moved up or left is skipped.
+    /// One line for each priority, in the order of arrival. An entry is skipped if its proxy was promoted or taken.
     lines: [VecDeque<ProxyId>; 3],
-    /// Not before then, as they got something just now.
+    /// The proxies that are postponed because they got a snapshot just now.
     later: BTreeSet<(Instant, ProxyId, Changed)>,
 }
 
 impl Queue {
-    /// A proxy waits, as early as it has to for any of its reasons.
-    fn add(&mut self, id: ProxyId, turn: Priority, what: Changed) {
+    /// Queues a proxy with the highest priority of all its reasons.
+    fn add(&mut self, id: ProxyId, priority: Priority, what: Changed) {
         if let Some(known) = self.waiting.get_mut(&id) {
             known.1 = known.1.max(what);
-            if known.0 <= turn {
+            if known.0 <= priority {
                 return;
             }
-            known.0 = turn;
+            known.0 = priority;
         } else {
-            self.waiting.insert(id.clone(), (turn, what));
+            self.waiting.insert(id.clone(), (priority, what));
         }
-        self.line(turn).push_back(id);
+        self.line(priority).push_back(id);
     }
 
-    /// A proxy has to wait until then, whatever happens.
+    /// Holds a proxy back until then, whatever its priority.
     fn postpone(&mut self, id: ProxyId, what: Changed, until: Instant) {
         let what = self.waiting.remove(&id).map_or(what, |(_, known)| known.max(what));
         self.later.insert((until, id, what));
     }
 
-    /// When the next one that was postponed is due.
+    /// When the next postponed proxy is due.
     fn due(&self) -> Option<Instant> {
         self.later.first().map(|(at, _, _)| *at)
     }
@@ -146,27 +144,27 @@ impl Queue {
         self.waiting.is_empty() && self.later.is_empty()
     }
 
-    fn line(&mut self, turn: Priority) -> &mut VecDeque<ProxyId> {
-        match turn {
+    fn line(&mut self, priority: Priority) -> &mut VecDeque<ProxyId> {
+        match priority {
             Priority::Few => &mut self.lines[0],
             Priority::New => &mut self.lines[1],
             Priority::Many => &mut self.lines[2],
         }
     }
 
-    fn take(&mut self, turn: Priority, most: usize, out: &mut Vec<(ProxyId, Changed)>) {
+    fn take(&mut self, priority: Priority, most: usize, out: &mut Vec<(ProxyId, Changed)>) {
         let end = out.len() + most;
         while out.len() < end {
-            let Some(id) = self.line(turn).pop_front() else { return };
+            let Some(id) = self.line(priority).pop_front() else { return };
             // It has been taken from another line already.
-            if let Some((_, what)) = self.waiting.get(&id).copied().filter(|(of, _)| *of == turn) {
+            if let Some((_, what)) = self.waiting.get(&id).copied().filter(|(of, _)| *of == priority) {
                 self.waiting.remove(&id);
                 out.push((id, what));
             }
         }
     }
 
-    /// The next ones, at most `most`. `many`: those that wait with many others may be among them.
+    /// Takes up to `most` proxies. With `many`, those of large changes are included.
     fn next(&mut self, now: Instant, most: usize, many: bool) -> Vec<(ProxyId, Changed)> {
         while let Some((at, _, _)) = self.later.first()
             && *at <= now
@@ -187,9 +185,9 @@ impl Queue {
         out
     }
 
-    /// Somebody waits with many others.
+    /// Whether a large change waits.
     fn has_many(&self) -> bool {
-        self.lines[2].iter().any(|id| self.waiting.get(id).is_some_and(|(turn, _)| *turn == Priority::Many))
+        self.lines[2].iter().any(|id| self.waiting.get(id).is_some_and(|(priority, _)| *priority == Priority::Many))
     }
 }
 

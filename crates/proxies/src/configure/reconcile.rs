@@ -1,7 +1,7 @@
-//! Proxies whose turn it is → generation → snapshots.
+//! Generates the queued proxies and publishes their snapshots.
 //!
-//! Proxies are generated because something changed that they are made from, never by a timer; the one clock here is the end of a certificate's
-//! life. Whom a change concerns is the planner's to say. What is sent is only the difference, since equal resources have equal versions.
+//! A proxy is regenerated when one of its inputs changes or its certificate is due, never periodically. Only the difference is sent, because equal
+//! resources have equal versions.
 
 use crate::{
     Proxies, Proxy,
@@ -29,33 +29,33 @@ use std::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// After a change that concerned many proxies, what follows within this time and concerns many is merged into one.
+/// After a large change, further large changes within this time are merged into one.
 const MERGE: Duration = Duration::from_millis(100);
-/// Proxies that are generated before changes are looked at again.
+/// The most proxies that are generated before the planner looks at changes again.
 const ROUND: usize = 64;
-/// So few are generated where they were planned, ...
+/// Up to this many proxies are generated on the planner's task, if each took at most [`INLINE_TIME`] before.
 const INLINE: usize = 2;
-/// ... if none of them takes longer than that: streams are served by the same threads. As long endpoints alone are made there.
-const SHORT: Duration = Duration::from_micros(500);
-/// After that other meshes go on without those whose proxies are not ready. Hardly any takes so long.
-const PATIENCE: Duration = Duration::from_millis(50);
-/// Longest sleep until certificates are looked at again.
+/// The longest generation on the planner's task, whose thread also serves streams. It also limits the updates of endpoints there.
+const INLINE_TIME: Duration = Duration::from_micros(500);
+/// After this long the other meshes continue without one whose round is still running.
+const SLOW_ROUND: Duration = Duration::from_millis(50);
+/// The longest sleep between two checks of the certificates.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
 /// What all proxies of one round are generated from.
 struct Inputs {
     world: Arc<World>,
     settings: Arc<Settings>,
-    /// What they have in common is made once.
+    /// Caches what they have in common.
     shared: Arc<Memo>,
 }
 
 impl Proxies {
-    /// Generates whom changes concern until `stop`.
+    /// Regenerates the proxies that changes affect, until `stop`.
     pub async fn run_reconcile(self: Arc<Self>, stop: CancellationToken) {
         let mut plan = Plan::new(self.clone());
         let mut running: JoinSet<Round> = JoinSet::new();
-        // Changes that concern many are merged until then.
+        // Large changes are merged until then.
         let mut merging = Instant::now();
         while !stop.is_cancelled() {
             let (renewals, due) = self.certificates.take_due();
@@ -65,7 +65,7 @@ impl Proxies {
             plan.catch_up().await;
             let now = Instant::now();
             let large = now >= merging && plan.queue.has_many();
-            let round = self.turn(&mut plan, now, now >= merging);
+            let round = self.next_round(&mut plan, now, now >= merging);
             if round.is_empty() {
                 let certificate = due.and_then(|at| at.duration_since(SystemTime::now()).ok()).unwrap_or(LONGEST_SLEEP);
                 let mut sleep = certificate.clamp(Duration::from_millis(10), LONGEST_SLEEP);
@@ -92,8 +92,8 @@ impl Proxies {
         }
     }
 
-    /// The proxies whose turn it is. Those that got something a moment ago wait, if that is asked for.
-    fn turn(&self, plan: &mut Plan, now: Instant, many: bool) -> Vec<(Arc<Proxy>, Changed)> {
+    /// Takes the next proxies. One that got a snapshot within the refresh interval is postponed.
+    fn next_round(&self, plan: &mut Plan, now: Instant, many: bool) -> Vec<(Arc<Proxy>, Changed)> {
         let interval = self.options.refresh_interval;
         let mut round = Vec::new();
         while round.is_empty() {
@@ -113,8 +113,7 @@ impl Proxies {
         round
     }
 
-    /// Generates these, each on its own; each gets what is new as soon as it is made. Those of one mesh are a round of their own, and one that
-    /// takes long is left to itself.
+    /// Generates these proxies, and publishes each snapshot at once. Each mesh is a round of its own, and a slow round continues in the background.
     async fn generate_all(
         self: &Arc<Self>,
         inputs: &Arc<Inputs>,
@@ -122,10 +121,10 @@ impl Proxies {
         plan: &mut Plan,
         running: &mut JoinSet<Round>,
     ) {
-        // Another thread takes longer to wake.
+        // Updating endpoints here is faster than waking another thread.
         let start = Instant::now();
-        round.retain(|(proxy, what)| *what == Changed::Anything || start.elapsed() > SHORT || !self.renew_endpoints(inputs, proxy));
-        if round.len() <= INLINE && round.iter().all(|(p, _)| p.state.lock().took.is_some_and(|took| took <= SHORT)) {
+        round.retain(|(proxy, what)| *what == Changed::Anything || start.elapsed() > INLINE_TIME || !self.regenerate_endpoints(inputs, proxy));
+        if round.len() <= INLINE && round.iter().all(|(p, _)| p.state.lock().took.is_some_and(|took| took <= INLINE_TIME)) {
             let outcomes = round.iter().map(|(p, what)| (p.id.clone(), self.regenerate(inputs, p, *what))).collect();
             return plan.generated(outcomes, inputs.world.index());
         }
@@ -136,22 +135,22 @@ impl Proxies {
             plan.queue.set_busy(&mesh, true);
             running.spawn(self.clone().generate_mesh(inputs.clone(), mesh, proxies));
         }
-        let patience = tokio::time::sleep(PATIENCE);
-        tokio::pin!(patience);
+        let slow_round = tokio::time::sleep(SLOW_ROUND);
+        tokio::pin!(slow_round);
         while begun > 0 {
             tokio::select! {
                 Some(done) = running.join_next() => {
                     begun -= usize::from(done.as_ref().map_or(true, |done| done.index == inputs.world.index()));
                     plan.end(done.ok());
                 }
-                () = &mut patience => return,
+                () = &mut slow_round => return,
             }
         }
     }
 
     /// Generates proxies of one mesh, on as many threads as there are cores.
     async fn generate_mesh(self: Arc<Self>, inputs: Arc<Inputs>, mesh: Arc<str>, proxies: Vec<(Arc<Proxy>, Changed)>) -> Round {
-        // Asking reads files of the cgroup.
+        // The call reads files of the cgroup.
         static CORES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::thread::available_parallelism().map_or(2, |n| n.get()));
         let workers = proxies.len().min(*CORES);
         let work = Arc::new((proxies, AtomicUsize::new(0)));
@@ -174,8 +173,8 @@ impl Proxies {
         Round { mesh, index: inputs.world.index(), outcomes }
     }
 
-    /// Makes only those endpoints of a proxy anew that are others now, if nothing else can have changed for it.
-    fn renew_endpoints(&self, inputs: &Inputs, proxy: &Proxy) -> bool {
+    /// Regenerates only the changed endpoints of a proxy. Returns false if it needs a whole generation.
+    fn regenerate_endpoints(&self, inputs: &Inputs, proxy: &Proxy) -> bool {
         let start = Instant::now();
         let Some(mut assignments) = proxy.state.lock().assignments.take() else { return false };
         let _span = tracing::debug_span!(target: TRACE, "generate", revision = inputs.world.index(), proxy = %proxy.id, endpoints = true).entered();
@@ -198,9 +197,10 @@ impl Proxies {
         true
     }
 
-    /// One proxy in one world. Errors and panics concern this proxy alone, which keeps what it has. `None`: the planner knows everything about it.
+    /// Regenerates one proxy. After an error or a panic it keeps its configuration, and no other proxy is affected. Returns `None` if its
+    /// dependencies have not changed.
     fn regenerate(&self, inputs: &Inputs, proxy: &Proxy, what: Changed) -> Option<Outcome> {
-        if what == Changed::Others && self.renew_endpoints(inputs, proxy) {
+        if what == Changed::Others && self.regenerate_endpoints(inputs, proxy) {
             return None;
         }
         let _span = tracing::debug_span!(target: TRACE, "generate", revision = inputs.world.index(), proxy = %proxy.id).entered();
@@ -209,7 +209,7 @@ impl Proxies {
         let result =
             std::panic::catch_unwind(AssertUnwindSafe(|| self.snapshot_of(inputs, proxy, &mut outcome))).unwrap_or(Err(GenerationError::Panicked));
         let took = start.elapsed();
-        self.end_turn(proxy);
+        self.end_first_generation(proxy);
         if self.certificates.end_generation(&proxy.certificates) {
             self.insight_changed(proxy);
         }
@@ -230,7 +230,7 @@ impl Proxies {
         Some(outcome)
     }
 
-    /// Gives a proxy what it should have in this world, if that is something new.
+    /// Publishes a snapshot, and returns whether it differs from the last one.
     fn publish(&self, inputs: &Inputs, proxy: &Proxy, snapshot: Snapshot) -> bool {
         let digest = snapshot.digest();
         let changed = self.generated(proxy, inputs.world.index(), Some(digest));
@@ -283,11 +283,11 @@ impl Proxies {
         self.progress.insight_wake.notify_one();
     }
 
-    /// What a proxy should have. `outcome`: what that depends on, which stays as it is when it is not known.
+    /// Generates the snapshot of a proxy, and records its dependencies in `outcome` if they become known.
     fn snapshot_of(&self, inputs: &Inputs, proxy: &Proxy, outcome: &mut Outcome) -> Result<Option<Snapshot>, GenerationError> {
         proxy.state.lock().assignments = None;
         let world = &*inputs.world;
-        // Deleted: nothing that is configured is torn down because of that.
+        // A proxy whose Dataplane is deleted keeps its configuration.
         let Some(dataplane) = world.get(&proxy.id.key()) else {
             outcome.reach = Default::default();
             return Ok(None);

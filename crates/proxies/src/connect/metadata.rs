@@ -1,4 +1,4 @@
-//! What proxies say of themselves. Most say the same but for the dataplane that they bring along, so it is kept once.
+//! The node metadata of proxies. It is the same for most of them, except for their Dataplane, so it is stored once.
 
 use ikada_envoy::ProxyMetadata;
 use ikada_xds::content_hash;
@@ -9,33 +9,33 @@ use std::{
     sync::{Arc, Weak},
 };
 
-/// What many proxies say.
+/// The metadata that several proxies have in common.
 pub struct SharedMetadata {
-    /// As generation reads it, without the dataplane.
+    /// The form that generation reads, without the Dataplane.
     pub metadata: ProxyMetadata,
-    /// JSON of all of it, without the dataplane.
+    /// The whole metadata as JSON, without the Dataplane.
     text: Box<str>,
 }
 
-/// Metadata of one proxy's node.
+/// The node metadata of one proxy.
 pub struct NodeMetadata {
     shared: Arc<SharedMetadata>,
-    /// JSON text of the dataplane that it brought along.
+    /// The Dataplane that the proxy has sent, as JSON.
     dataplane: Option<Box<str>>,
 }
 
 const DATAPLANE: &str = "dataplane.resource";
 
 impl NodeMetadata {
-    /// As generation reads it, without the dataplane.
+    /// The form that generation reads, without the Dataplane.
     pub fn shared(&self) -> &Arc<SharedMetadata> {
         &self.shared
     }
-    /// JSON text of the dataplane that it brought along.
-    pub fn brought(&self) -> Option<&str> {
+    /// The Dataplane that the proxy has sent, as JSON.
+    pub fn dataplane(&self) -> Option<&str> {
         self.dataplane.as_deref()
     }
-    /// As the node sent it; null when it sent nothing.
+    /// The metadata as the proxy has sent it, or null if it has sent none.
     pub fn to_json(&self) -> Value {
         let mut all: Value = serde_json::from_str(&self.shared.text).unwrap_or_default();
         if let (Some(dataplane), Some(fields)) = (&self.dataplane, all.as_object_mut()) {
@@ -45,32 +45,32 @@ impl NodeMetadata {
     }
 }
 
-/// What is not said any more is looked for when there are so many, and twice as many as were alive then.
+/// Unused entries are removed when the table has this size, and has doubled since the last sweep.
 const SWEEP_FROM: usize = 64;
 
-/// Texts of live proxies.
+/// The distinct metadata of the connected proxies.
 #[derive(Default)]
 pub struct MetadataTable(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
     by_hash: HashMap<u64, Weak<SharedMetadata>>,
-    /// Size at which it is swept.
+    /// The size at which unused entries are removed next.
     sweep_at: usize,
 }
 
 impl Table {
-    fn put(&mut self, hash: u64, said: &Arc<SharedMetadata>) {
+    fn put(&mut self, hash: u64, shared: &Arc<SharedMetadata>) {
         if self.by_hash.len() >= self.sweep_at.max(SWEEP_FROM) {
             self.by_hash.retain(|_, s| s.strong_count() > 0);
             self.sweep_at = 2 * self.by_hash.len();
         }
-        self.by_hash.insert(hash, Arc::downgrade(said));
+        self.by_hash.insert(hash, Arc::downgrade(shared));
     }
 }
 
 impl MetadataTable {
-    /// Keeps what a node sent.
+    /// Stores the metadata that a proxy has sent.
     pub fn keep(&self, mut metadata: Value) -> NodeMetadata {
         let dataplane = match metadata.as_object_mut().map(|m| (m.remove(DATAPLANE), m)) {
             Some((Some(Value::String(text)), _)) => Some(text.into_boxed_str()),
@@ -83,12 +83,12 @@ impl MetadataTable {
         let text = metadata.to_string();
         let hash = content_hash([text.as_bytes()]);
         let mut all = self.0.lock();
-        if let Some(said) = all.by_hash.get(&hash).and_then(Weak::upgrade).filter(|s| *s.text == *text) {
-            return NodeMetadata { shared: said, dataplane };
+        if let Some(shared) = all.by_hash.get(&hash).and_then(Weak::upgrade).filter(|s| *s.text == *text) {
+            return NodeMetadata { shared, dataplane };
         }
-        let said = Arc::new(SharedMetadata { metadata: ProxyMetadata::from_json(&metadata), text: text.into() });
-        all.put(hash, &said);
-        NodeMetadata { shared: said, dataplane }
+        let shared = Arc::new(SharedMetadata { metadata: ProxyMetadata::from_json(&metadata), text: text.into() });
+        all.put(hash, &shared);
+        NodeMetadata { shared, dataplane }
     }
 }
 

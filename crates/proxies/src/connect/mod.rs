@@ -1,11 +1,11 @@
-//! How proxies come and go.
+//! Opens and closes the streams of proxies.
 
-pub(crate) mod admission;
-pub(crate) mod departure;
+pub(crate) mod disconnect;
+pub(crate) mod first_generation;
 pub(crate) mod metadata;
-pub(crate) mod moving;
-pub(crate) mod namesake;
+pub(crate) mod name_conflict;
 pub(crate) mod open;
+pub(crate) mod rebalance;
 pub(crate) mod registration;
 mod revocation;
 pub(crate) mod session;
@@ -14,13 +14,13 @@ use super::{Proxy, ProxyId};
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 
-/// What is known of proxies that come and go.
+/// The state for opening and closing streams.
 #[derive(Default)]
 pub(crate) struct Connect {
     pub(super) metadata: metadata::MetadataTable,
     pub(super) registrations: Arc<registration::Registrations>,
-    pub(super) admission: admission::Admission,
-    /// Streams that ended and whose last insight is not written yet.
-    pub(super) departed: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
-    pub(super) moves: Mutex<moving::Moves>,
+    pub(super) first_generations: first_generation::FirstGenerations,
+    /// The closed streams whose last insight is not written yet.
+    pub(super) disconnected: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
+    pub(super) releases: Mutex<rebalance::Releases>,
 }

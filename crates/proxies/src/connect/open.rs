@@ -1,11 +1,11 @@
-//! First request of a stream: who is it, may it, and what is its dataplane.
+//! Handles the first request of a stream: it identifies and authenticates the proxy, and registers its Dataplane.
 
 use crate::structs::struct_to_json;
 use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     authentication::{Grant, check_exists},
     certificates::Holder,
-    connect::{departure::deregistered, session::ProxySession},
+    connect::{disconnect::deregistered, session::ProxySession},
     health,
     progress::{insight::Subscription, sync},
     stopping,
@@ -29,16 +29,16 @@ use std::{
 use tokio::sync::watch;
 use tonic::Status;
 
-/// Largest dataplane that is read from metadata, in bytes.
+/// The largest Dataplane that is read from the node metadata, in bytes.
 const MAX_RESOURCE: usize = 1024 * 1024;
 
 /// The field of a ZoneIngress that the control plane writes.
 const AVAILABLE_SERVICES: &str = "availableServices";
 
-/// How long a write may be on its way after nobody waits for it any more.
+/// How long a write can still be in flight after its client has disconnected.
 const ABANDONED_DELAY: Duration = Duration::from_secs(2);
 
-/// A registration whose end nobody waited for, as the client went away: it may have taken place, and nobody would undo it.
+/// Undoes a registration whose client has disconnected before the outcome was known.
 struct Abandoned(Option<(Arc<Proxies>, ProxyId)>);
 
 impl Drop for Abandoned {
@@ -106,17 +106,17 @@ fn unsupported(kind: &str) -> Status {
     Status::unimplemented(format!("proxies of type {kind:?} are not supported in this version"))
 }
 
-/// Which proxy a node is.
+/// Finds the proxy that an xDS node stands for.
 pub(crate) fn identify(node_id: &str, node_metadata: &Value) -> Result<ProxyId, Status> {
     let kind = ProxyMetadata::proxy_kind(node_metadata).map_err(|e| unsupported(&e.0))?;
 
     let malformed = || Status::invalid_argument(format!("node id {node_id:?} must have the form <mesh>.<name>"));
     let id = ProxyId::from_node_id(kind, node_id).ok_or_else(malformed)?;
-    // A zone proxy is in no mesh, whichever its launcher was told.
+    // A zone proxy is in no mesh, whichever its node id names.
     Ok(if kind == ProxyKind::Dataplane { id } else { ProxyId { mesh: "".into(), ..id } })
 }
 
-/// The Dataplane that a proxy sent along, decoded and valid.
+/// Decodes and validates the resource that a proxy has sent.
 pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status> {
     let invalid = |t: String| Status::invalid_argument(format!("could not register proxy passed in kuma-dp run: {t}"));
     if text.len() > MAX_RESOURCE {
@@ -168,7 +168,7 @@ impl Proxies {
         Ok(put.filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
     }
 
-    /// Stores the dataplane that a proxy brought along.
+    /// Stores the resource that a proxy has sent.
     async fn register(self: &Arc<Self>, id: &ProxyId, brought: &Resource) -> Result<(), Status> {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
@@ -192,11 +192,11 @@ impl Proxies {
         Err(Status::unavailable("could not register proxy passed in kuma-dp run: the dataplane is being changed by others, try again"))
     }
 
-    /// Puts the stream into the table; an older stream of the same proxy ends.
+    /// Puts the stream into the table, and closes an older stream of the same proxy.
     fn admit(self: &Arc<Self>, id: ProxyId, open: StreamOpen, node_metadata: Value, (registered, grant): (bool, Grant)) -> ProxySession {
         let subscription = Subscription::new(&self.options.instance_id, &node_metadata);
         let node_metadata = self.connect.metadata.keep(node_metadata);
-        let said = node_metadata.shared().clone();
+        let shared_metadata = node_metadata.shared().clone();
         let state = State {
             subscription,
             pushed: None,
@@ -207,15 +207,15 @@ impl Proxies {
             assignments: None,
             error: None,
             warnings: Vec::new(),
-            namesake: None,
-            turn: None,
+            name_conflict: None,
+            first_generation: None,
         };
         let proxy = Arc::new_cyclic(|me| Proxy {
             me: me.clone(),
             id: id.clone(),
             stream_id: open.stream_id,
             handle: open.handle,
-            shared_metadata: said,
+            shared_metadata,
             peer: open.peer.map(|p| p.ip().to_canonical()),
             peer_port: open.peer.map_or(0, |p| p.port()),
             snapshot: watch::channel(None).0,
@@ -226,7 +226,7 @@ impl Proxies {
             state: Mutex::new(state),
             sync: Mutex::new(sync::State::default()),
         });
-        // One that is known has been admitted: what it was about to get, it gets now.
+        // A proxy that had a configuration on its older stream does not wait for a permit again.
         let known;
         let old = {
             let mut table = self.table.lock();
@@ -248,7 +248,7 @@ impl Proxies {
         if known {
             self.mark([id]);
         } else {
-            self.admit_in_order(&proxy);
+            self.queue_first_generation(&proxy);
         }
         self.progress.insight_wake.notify_one();
         ProxySession::new(self.clone(), proxy)

@@ -1,4 +1,4 @@
-//! Dataplanes that proxies bring along, written many at a time: when a node restarts, all its proxies register at once.
+//! Writes the Dataplanes that proxies register, in batches. When a node restarts, all its proxies register at once.
 
 use ikada_model::{Key, Kind, Mode};
 use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator, World};
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::oneshot;
 
-/// Most dataplanes in one entry, and the bytes of their specs.
+/// The most Dataplanes in one log entry, and the most bytes of their specs.
 const BATCH: usize = 256;
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -17,7 +17,7 @@ struct Waiting {
     done: oneshot::Sender<Outcome>,
 }
 
-/// The writer. While one entry is on its way, what comes meanwhile gathers for the next one; a lone dataplane goes out at once.
+/// While one entry is in flight, further registrations gather for the next one. A single registration is written at once.
 #[derive(Default)]
 pub struct Registrations(Mutex<Queue>);
 
@@ -46,7 +46,7 @@ pub fn log_no_effect(world: &World, mode: Mode, key: &Key) {
 }
 
 impl Registrations {
-    /// Writes a dataplane, if its mesh is there and what it expects holds. May be dropped: then nobody learns what became of it.
+    /// Writes a Dataplane if its mesh exists and its precondition holds. Dropping the future does not cancel the write.
     pub async fn put(self: &Arc<Self>, store: &Arc<dyn Replicator>, put: Put) -> Outcome {
         let (done, outcome) = oneshot::channel();
         let starts = {
@@ -67,7 +67,7 @@ impl Registrations {
         self.0.lock().waiting.len()
     }
 
-    /// The next batch; `None` ends the writing.
+    /// Takes the next batch. `None` ends the writer's task.
     fn take(&self) -> Option<Vec<Waiting>> {
         let mut queue = self.0.lock();
         let mut bytes = 0;
@@ -90,7 +90,7 @@ impl Registrations {
                 let puts: Vec<_> = batch.iter().map(|w| w.put.clone()).collect();
                 match store.propose(command(&**store, &puts)).await {
                     Ok(_) => batch.into_iter().for_each(|w| drop(w.done.send(Ok(())))),
-                    // One of them does not fit the others' world: the halves show which.
+                    // One of the writes is at fault, and halving the batch finds it.
                     Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. }) if batch.len() > 1 => {
                         let half = batch.split_off(batch.len() / 2);
                         todo.extend([half, batch]);

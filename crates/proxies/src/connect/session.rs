@@ -1,4 +1,4 @@
-//! What a stream reports.
+//! Receives the events of an open xDS stream.
 
 use crate::{
     Proxies, Proxy,
@@ -75,7 +75,7 @@ impl Session for ProxySession {
     fn on_synced(&self, digest: u64) {
         let better = {
             let mut state = self.proxy.state.lock();
-            let better = state.subscription.in_step();
+            let better = state.subscription.clear_nack();
             state.insight_dirty |= better;
             better
         };
@@ -102,6 +102,6 @@ impl Session for ProxySession {
             }
             _ => tracing::debug!(proxy = %self.proxy.id, %reason, "disconnected"),
         }
-        self.proxies.clone().depart(self.proxy.clone());
+        self.proxies.clone().on_disconnect(self.proxy.clone());
     }
 }

@@ -40,16 +40,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Path of the service's methods.
+/// The path of the service's methods.
 pub const PATH: &str = "/envoy.service.health.v3.HealthDiscoveryService/";
-/// Largest request, bytes: the node of the first one carries the Dataplane.
+/// The largest request, in bytes. The first one has the Dataplane in its node metadata.
 pub const MAX_REQUEST: usize = 4 << 20;
-/// Shortest time between two writes of states.
+/// The shortest time between two writes of states.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Most Dataplanes in one write.
+/// The most Dataplanes in one write.
 const BATCH: usize = 64;
 
-/// Streams and what they found.
+/// The open streams, and their unwritten reports.
 #[derive(Default)]
 pub(super) struct State {
     table: Mutex<HashMap<ProxyId, Arc<Entry>>>,
@@ -61,7 +61,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Every stream looks at its specifier again.
+    /// Makes every stream rebuild its specifier.
     pub(super) fn wake_all(&self) {
         self.table.lock().values().for_each(|e| e.changed.notify_one());
     }
@@ -78,7 +78,7 @@ impl State {
     }
 }
 
-/// One stream, as others see it.
+/// The handle by which other tasks reach a stream.
 struct Entry {
     id: u64,
     grant: Grant,
@@ -136,8 +136,8 @@ impl Proxies {
                 change = bus.recv() => change,
             };
             match change {
-                Ok(changes) => self.wake_concerned(&changes),
-                // Behind the bus: everything may have changed.
+                Ok(changes) => self.wake_affected(&changes),
+                // Changes were missed, so anything may have changed.
                 Err(RecvError::Lagged(_)) => {
                     self.health.created.notify_waiters();
                     self.health.wake_all();
@@ -147,7 +147,7 @@ impl Proxies {
         }
     }
 
-    fn wake_concerned(&self, changes: &ChangeSet) {
+    fn wake_affected(&self, changes: &ChangeSet) {
         let mut created = false;
         for change in changes.policy.iter().filter(|c| c.is_material()) {
             let Some(key) = change.key() else { continue };
@@ -159,7 +159,7 @@ impl Proxies {
                         entry.changed.notify_one();
                     }
                 }
-                // Its mode decides about names.
+                // The mesh's mode decides the names of clusters.
                 Kind::Mesh => self.health.table.lock().iter().filter(|(id, _)| id.mesh == key.name).for_each(|(_, e)| e.changed.notify_one()),
                 _ => {}
             }
@@ -169,7 +169,7 @@ impl Proxies {
         }
     }
 
-    /// Takes what a stream reported. A report that says what is stored already also takes back an older one that is not written yet.
+    /// Queues a report for writing. A report that matches the stored state cancels an older one that is not written yet.
     fn found(&self, id: &ProxyId, report: Report) {
         let differs = self.store.world().get(&id.key()).and_then(|r| r.view::<Dataplane>()).is_some_and(|d| report.changes(d));
         let mut found = self.health.found.lock();
@@ -190,7 +190,7 @@ impl Proxies {
             let found: Vec<_> = std::mem::take(&mut *self.health.found.lock()).into_iter().collect();
             for batch in found.chunks(BATCH) {
                 if !self.write_batch(batch).await {
-                    // One of them is being changed by others: that must not hold up the rest.
+                    // One of the Dataplanes keeps changing, which must not hold up the others.
                     for one in batch {
                         self.write_batch(std::slice::from_ref(one)).await;
                     }
@@ -203,7 +203,7 @@ impl Proxies {
         }
     }
 
-    /// False when it lost against other writes. Whatever is not written comes again with the proxy's next report.
+    /// Returns false after too many conflicts. What is not written comes again with the proxy's next report.
     async fn write_batch(&self, batch: &[(ProxyId, Report)]) -> bool {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();

@@ -1,4 +1,4 @@
-//! What Envoy found, and what follows from it for the inbounds.
+//! Reads Envoy's health reports, and derives the states of inbounds from them.
 
 use super::specifier::{ADMIN, WORKLOAD};
 use envoy_types::pb::envoy::{config::core::v3::HealthStatus, service::health::v3::EndpointHealthResponse};
@@ -6,12 +6,12 @@ use ikada_model::{Dataplane, dataplane::State};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// One response of a proxy, read.
+/// One health report of a proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
-    /// Envoy itself; `None` when it was not looked at.
+    /// Whether Envoy is ready. It is `None` if that was not checked.
     envoy: Option<bool>,
-    /// Workload port → its application answers.
+    /// Whether the application answers, by workload port.
     ports: BTreeMap<u16, bool>,
 }
 
@@ -35,12 +35,12 @@ impl Report {
         self.envoy == Some(false)
     }
 
-    /// State that an inbound should have; `None` when the report says nothing about it.
+    /// The state that an inbound should have. It is `None` if the report does not cover the inbound.
     fn healthy(&self, workload_port: u32, probed: bool) -> Option<bool> {
         let port = u16::try_from(workload_port).ok().and_then(|p| self.ports.get(&p).copied());
         match (port, self.envoy) {
             (None, None) => None,
-            // Its probe is newer than the report: that Envoy is well does not tell that the application is.
+            // The probe is newer than the report, and a healthy Envoy does not imply a healthy application.
             (None, Some(true)) if probed => None,
             (port, envoy) => Some(port.unwrap_or(true) && envoy.unwrap_or(true)),
         }
@@ -84,15 +84,15 @@ fn set(inbound: &mut Map<String, Value>, ready: bool) {
     }
 }
 
-/// States for a dataplane that a proxy brings along again. What a probe found of an inbound stays true for the inbound that is still the
-/// same; an inbound that is new or points elsewhere starts as not ready, like those of a new dataplane. A state that is given is kept.
-pub(crate) fn keep_states(stored: &Value, brought: &mut Value) {
+/// Copies the probed states into a Dataplane that a proxy registers again. An unchanged inbound keeps its state. One that is new or points elsewhere
+/// starts as not ready, like those of a new Dataplane. A state that the proxy sets is kept.
+pub(crate) fn keep_states(stored: &Value, sent: &mut Value) {
     const PLACE: [&str; 5] = ["address", "port", "serviceAddress", "servicePort", "name"];
     let address = |spec: &Value| spec.pointer("/networking/address").cloned();
     let old: &[Value] = stored.pointer("/networking/inbound").and_then(Value::as_array).map_or(&[], Vec::as_slice);
     // The machine's address is that of every inbound without its own.
-    let moved = address(stored) != address(brought);
-    let Some(new) = brought.pointer_mut("/networking/inbound").and_then(Value::as_array_mut) else { return };
+    let moved = address(stored) != address(sent);
+    let Some(new) = sent.pointer_mut("/networking/inbound").and_then(Value::as_array_mut) else { return };
     for inbound in new.iter_mut().filter_map(Value::as_object_mut) {
         if !inbound.contains_key("serviceProbe") || inbound.contains_key("state") {
             continue;
@@ -184,11 +184,11 @@ mod tests {
             {"port": 3, "serviceProbe": {}, "health": {"ready": true}},
             {"port": 4, "state": "NotReady"},
         ]));
-        let mut brought = of(json!([
+        let mut sent = of(json!([
             {"port": 1, "serviceProbe": {"timeout": "1s"}, "tags": {"a": "b"}}, {"port": 2, "serviceProbe": {}}, {"port": 3, "servicePort": 9, "serviceProbe": {}}, {"port": 4},
             {"port": 5, "serviceProbe": {}}, {"port": 6, "serviceProbe": {}, "state": "Ignored"},
         ]));
-        keep_states(&stored, &mut brought);
+        keep_states(&stored, &mut sent);
         let expected = of(json!([
             {"port": 1, "serviceProbe": {"timeout": "1s"}, "tags": {"a": "b"}, "state": "NotReady", "health": {}},
             {"port": 2, "serviceProbe": {}, "health": {"ready": true}},
@@ -197,7 +197,7 @@ mod tests {
             {"port": 5, "serviceProbe": {}, "state": "NotReady", "health": {}},
             {"port": 6, "serviceProbe": {}, "state": "Ignored"},
         ]));
-        assert_eq!(brought, expected);
+        assert_eq!(sent, expected);
         let mut moved = of(json!([{"port": 2, "serviceProbe": {}}]));
         moved["networking"]["address"] = json!("10.0.0.2");
         keep_states(&stored, &mut moved);

@@ -1,4 +1,4 @@
-//! What Envoy shall probe.
+//! Builds the specifier that tells Envoy what to probe.
 
 use envoy_types::pb::{
     envoy::{
@@ -25,18 +25,18 @@ use std::{
     time::Duration,
 };
 
-/// Names of the cluster of Envoy's admin, legacy and unified.
+/// The legacy name and the unified name of the cluster for Envoy's admin API.
 pub(super) const ADMIN: [&str; 2] = ["kuma:envoy:admin", "system_envoy_admin"];
-/// Start of the names of the clusters of applications; the workload's port follows. Also with unified names.
+/// The prefix of an application's cluster name, also with unified names. The workload's port follows it.
 pub(super) const WORKLOAD: &str = "localhost:";
 
-/// What a specifier is made of.
+/// The inputs of a specifier.
 pub(super) struct Subject<'a> {
     pub(super) dataplane: &'a Dataplane,
     pub(super) metadata: &'a ProxyMetadata,
     /// The mesh's names are unified when the proxy understands that (`meshServices.mode: Exclusive`).
     pub(super) exclusive: bool,
-    /// DNS names that are known: name → IP.
+    /// The IP address of each resolved DNS name.
     pub(super) hosts: &'a BTreeMap<String, String>,
 }
 
@@ -83,7 +83,7 @@ fn probes(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
     clusters.into_values().map(|(c, _)| c).collect()
 }
 
-/// A request where the probe has `http`, in the protocol of the inbound; else a connection.
+/// Builds an HTTP check in the inbound's protocol if the probe has `http`, and otherwise a TCP check.
 fn checker(probe: &Value, protocol: Option<&str>) -> HealthChecker {
     let Some(http) = probe.get("http") else { return HealthChecker::TcpHealthCheck(TcpHealthCheck::default()) };
     let text = |key: &str, default: &str| http.get(key).and_then(Value::as_str).filter(|t| !t.is_empty()).unwrap_or(default).to_owned();
@@ -92,17 +92,17 @@ fn checker(probe: &Value, protocol: Option<&str>) -> HealthChecker {
         host: text("host", "localhost"),
         path: text("path", "/"),
         expected_statuses: vec![Int64Range { start: 200, end: 400 }],
-        // Else one bad answer counts, whatever `unhealthyThreshold` says.
+        // Otherwise one bad answer counts, whatever `unhealthyThreshold` says.
         retriable_statuses: vec![Int64Range { start: 400, end: 600 }],
         codec_client_type: codec as i32,
         ..Default::default()
     })
 }
 
-/// Traffic of the machine is redirected to the proxy: as the configuration of inbounds decides it.
+/// Whether the machine's traffic is redirected to the proxy, by the same rule as for inbound listeners.
 fn transparent(subject: &Subject<'_>) -> bool {
     if subject.metadata.has_feature("feature-transparent-proxy-in-dataplane-metadata") {
-        // Without more it redirects on the default ports.
+        // Without further settings, it redirects on the default ports.
         return subject.metadata.transparent_proxy.as_ref().is_none_or(|t| t.inbound_port != 0 || t.outbound_port != 0);
     }
     subject.dataplane.networking.transparent_proxying.as_ref().is_some_and(|t| t.redirect_port_inbound != 0 || t.redirect_port_outbound != 0)
@@ -139,7 +139,7 @@ fn add_endpoint(cluster: &mut ClusterHealthCheck, address: Address) {
     }
 }
 
-/// A check with what the probe says, else the defaults.
+/// Builds a check from the probe's values and the defaults.
 fn check(probe: Option<&Value>, health: &Health, checker: HealthChecker) -> HealthCheck {
     let time = |key: &str| {
         let text = probe?.get(key)?.as_str()?;

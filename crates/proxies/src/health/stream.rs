@@ -34,7 +34,7 @@ use tonic::{Request, Status, Streaming};
 
 /// How long the first request may take.
 const FIRST_REQUEST: Duration = Duration::from_secs(30);
-/// How long a Dataplane may take to be registered: this stream may be there before that of its configuration.
+/// How long the stream waits for its Dataplane, because it can open before the xDS stream that registers it.
 const REGISTRATION: Duration = Duration::from_secs(30);
 /// How long a specifier may wait for the transport to take it.
 const WRITE: Duration = Duration::from_secs(30);
@@ -107,14 +107,14 @@ impl Session {
             return Err(Status::invalid_argument("a zone proxy has no application whose health it could report"));
         }
         let principal = proxies.authenticate(&id, credential).await?;
-        let brought = metadata.dataplane_resource.as_deref().map(|text| read_resource(&id, text)).transpose()?;
-        if brought.is_some() {
-            // A credential that is wrong need not wait.
-            proxies.authorize(&id, &principal, brought.as_ref())?;
+        let sent = metadata.dataplane_resource.as_deref().map(|text| read_resource(&id, text)).transpose()?;
+        if sent.is_some() {
+            // A credential that does not fit is rejected without waiting.
+            proxies.authorize(&id, &principal, sent.as_ref())?;
         }
         timeout(REGISTRATION, registered(&proxies, &id)).await.ok();
-        // What the stream speaks for from here on is what is stored.
-        proxies.authorize(&id, &principal, brought.as_ref())?;
+        // The stream reports on the stored Dataplane from here on, so the credential has to fit that too.
+        proxies.authorize(&id, &principal, sent.as_ref())?;
         let entry = Arc::new(Entry { id: stream, grant: principal.grant, changed: Notify::new(), end: watch::channel(None).0 });
         let old = proxies.health.table.lock().insert(id.clone(), entry.clone());
         if let Some(old) = old {
@@ -143,7 +143,7 @@ impl Session {
                     None => return Ok(()),
                     Some(Some(RequestType::EndpointHealthResponse(response))) => {
                         let report = Report::read(&response);
-                        // The first report may tell of a check while Envoy was starting, which serves by now: the next one decides.
+                        // The first report can be from a check while Envoy was starting, so the next one decides.
                         if !(std::mem::take(&mut is_first) && report.envoy_is_unready()) {
                             self.proxies.found(&self.id, report);
                         }

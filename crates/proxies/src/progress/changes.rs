@@ -1,6 +1,7 @@
-//! What the latest changes of policy state woke, and how long each stage took: commit, plan, generation, sending, acknowledgement.
+//! Records which proxies the latest policy changes affected, and how long each stage took: commit, plan, generation, sending and ACK.
 //!
-//! A change costs as much as it wakes proxies: each of them remembers what it [owes](Owed), and tells the [`Record`] when it is done.
+//! The cost of a change grows only with the proxies that it affects. Each of them has a [`PendingChange`], which updates the [`Record`] when it is
+//! done.
 
 use crate::{Proxies, Proxy, ProxyId};
 use ikada_metrics::{Metrics, Stage};
@@ -13,25 +14,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Target of the spans and events that follow a change from its request to its acknowledgement: `--log-filter ikada_trace=debug`.
+/// The target of the spans and events that follow a change from its request to its ACK: `--log-filter ikada_trace=debug`.
 pub const TRACE: &str = "ikada_trace";
 
-/// Changes that are remembered.
-pub const REMEMBERED: usize = 128;
-/// Resources of a change that are named.
+/// The number of changes that are kept.
+pub const HISTORY: usize = 128;
+/// The most resources that a record names.
 const NAMED: usize = 8;
-/// The slowest proxies of a change, which are named.
+/// The number of slowest proxies that a record names.
 const SLOWEST: usize = 5;
 
-/// A distribution of durations, to about 3 %: sixteen steps from each power of two to the next, in microseconds.
+/// A histogram of durations in microseconds, with an error of about 3%. It has sixteen buckets for each power of two.
 #[derive(Debug, Default, Clone)]
-pub struct Spread {
+pub struct LatencyHistogram {
     counts: BTreeMap<u16, u32>,
     count: u32,
     max: Duration,
 }
 
-impl Spread {
+impl LatencyHistogram {
     fn bucket(micros: u64) -> u16 {
         let power = micros.max(16).ilog2() - 4;
         let bucket = if micros < 16 { micros } else { u64::from(power) * 16 + (micros >> power) };
@@ -43,22 +44,19 @@ impl Spread {
         let (from, to) = (of(u64::from(bucket)), of(u64::from(bucket) + 1));
         Duration::from_nanos(from.saturating_add(to).saturating_mul(500))
     }
-    /// Another one.
     pub fn add(&mut self, d: Duration) {
         *self.counts.entry(Self::bucket(u64::try_from(d.as_micros()).unwrap_or(u64::MAX))).or_default() += 1;
         self.count = self.count.saturating_add(1);
         self.max = self.max.max(d);
     }
-    /// How many.
     #[cfg(test)]
     pub fn count(&self) -> u32 {
         self.count
     }
-    /// The longest.
     pub fn max(&self) -> Duration {
         self.max
     }
-    /// A quantile, 0 to 1; `None` of nothing.
+    /// The quantile `q`, from 0 to 1. It is `None` for an empty histogram.
     pub fn quantile(&self, q: f64) -> Option<Duration> {
         let rank = ((f64::from(self.count) * q).ceil() as u32).max(1);
         let mut below = 0;
@@ -77,14 +75,13 @@ impl Spread {
 pub struct Touched {
     /// `created`, `updated` or `deleted`.
     pub change: &'static str,
-    /// Of which resource.
     pub key: Key,
 }
 
 /// One change of policy state.
 #[derive(Debug)]
 pub struct Record {
-    /// Index of its entry.
+    /// The index of its log entry.
     pub revision: u64,
     /// When this node had applied it, on the wall clock.
     pub at: Timestamp,
@@ -97,29 +94,29 @@ pub struct Record {
     outcome: Mutex<Outcome>,
 }
 
-/// What became of a change.
+/// The progress of a change.
 #[derive(Debug, Default, Clone)]
 pub struct Outcome {
-    /// Proxies that it concerns.
-    pub woken: usize,
-    /// Proxies that have acknowledged everything of it.
+    /// The proxies that it affects.
+    pub affected: usize,
+    /// The proxies that have acknowledged it.
     pub acknowledged: usize,
-    /// Proxies whose configuration turned out to be what it was.
+    /// The proxies whose configuration did not change.
     pub unchanged: usize,
-    /// Proxies that disconnected, or were overtaken by too many changes, before they had it.
+    /// The proxies that disconnected, or fell too many changes behind, before they acknowledged it.
     pub left: usize,
     /// By [`Stage`], without the plan.
-    stages: [Spread; 4],
-    /// The slowest that acknowledged, slowest first.
+    stages: [LatencyHistogram; 4],
+    /// The proxies with the latest ACKs, slowest first.
     pub slowest: Vec<(Duration, ProxyId)>,
 }
 
 impl Outcome {
-    /// Proxies that do not have it yet.
+    /// The number of proxies for which it is still pending.
     pub fn pending(&self) -> usize {
-        self.woken.saturating_sub(self.acknowledged + self.unchanged + self.left)
+        self.affected.saturating_sub(self.acknowledged + self.unchanged + self.left)
     }
-    fn spread(&mut self, stage: Stage) -> Option<&mut Spread> {
+    fn histogram(&mut self, stage: Stage) -> Option<&mut LatencyHistogram> {
         self.stages.get_mut((stage as usize).checked_sub(1)?)
     }
     fn slow(&mut self, took: Duration, id: &ProxyId) {
@@ -142,7 +139,7 @@ fn touched(change: &Change) -> Option<Touched> {
 }
 
 impl Record {
-    pub(crate) fn new(changes: &ChangeSet, woken: usize) -> Record {
+    pub(crate) fn new(changes: &ChangeSet, affected: usize) -> Record {
         let planned = Instant::now();
         let committed = changes.published.unwrap_or(planned).min(planned);
         let ago = i64::try_from(planned.duration_since(committed).as_nanos()).unwrap_or(i64::MAX);
@@ -153,23 +150,23 @@ impl Record {
             resources: changes.policy.len(),
             committed,
             planned,
-            outcome: Mutex::new(Outcome { woken, ..Outcome::default() }),
+            outcome: Mutex::new(Outcome { affected, ..Outcome::default() }),
         }
     }
-    /// From commit until it was known whom it concerns.
+    /// The time from the commit until the affected proxies were known.
     pub fn plan(&self) -> Duration {
         self.planned.duration_since(self.committed)
     }
-    /// What became of it so far.
+    /// Its progress so far.
     pub fn outcome(&self) -> Outcome {
         self.outcome.lock().clone()
     }
-    /// Figures of a stage of all proxies that have acknowledged; of the plan there is one.
-    pub fn spread(&self, stage: Stage) -> Spread {
-        match self.outcome.lock().spread(stage) {
-            Some(spread) => spread.clone(),
+    /// The durations of a stage for all proxies that have acknowledged. The plan has a single one.
+    pub fn histogram(&self, stage: Stage) -> LatencyHistogram {
+        match self.outcome.lock().histogram(stage) {
+            Some(histogram) => histogram.clone(),
             None => {
-                let mut plan = Spread::default();
+                let mut plan = LatencyHistogram::default();
                 plan.add(self.plan());
                 plan
             }
@@ -177,29 +174,29 @@ impl Record {
     }
 }
 
-/// A change that a proxy does not have yet.
+/// A change that a proxy has not acknowledged yet.
 #[derive(Debug)]
-pub struct Owed {
+pub struct PendingChange {
     pub(crate) record: Arc<Record>,
-    /// The proxy was generated with it.
+    /// When the proxy was generated with it.
     pub(crate) generated: Option<Instant>,
-    /// The first response after that was sent.
+    /// When the first response after that was sent.
     pub(crate) sent: Option<Instant>,
 }
 
-impl Owed {
+impl PendingChange {
     pub(crate) fn new(record: Arc<Record>) -> Self {
-        Owed { record, generated: None, sent: None }
+        PendingChange { record, generated: None, sent: None }
     }
-    /// Nothing changed for the proxy.
+    /// Counts a proxy whose configuration did not change.
     pub(crate) fn unchanged(&self) {
         self.record.outcome.lock().unchanged += 1;
     }
-    /// The proxy will not have it.
+    /// Counts a proxy that will never acknowledge it.
     pub(crate) fn left(&self) {
         self.record.outcome.lock().left += 1;
     }
-    /// The proxy has it.
+    /// Counts a proxy that has acknowledged it.
     pub(crate) fn acknowledged(&self, id: &ProxyId, metrics: &Metrics) {
         let now = Instant::now();
         let record = &self.record;
@@ -209,14 +206,14 @@ impl Owed {
         outcome.acknowledged += 1;
         outcome.slow(total, id);
         let mut took = |stage, d| {
-            if let Some(spread) = outcome.spread(stage) {
-                spread.add(d);
+            if let Some(histogram) = outcome.histogram(stage) {
+                histogram.add(d);
             }
             metrics.propagated(stage, d);
         };
         if let Some(generated) = self.generated {
             took(Stage::Generate, generated.saturating_duration_since(record.planned));
-            // Nothing was sent: the proxy did not ask for what changed.
+            // Nothing is sent if the proxy has not subscribed to what changed.
             if let Some(sent) = self.sent {
                 took(Stage::Send, sent.saturating_duration_since(generated));
                 took(Stage::Ack, now.saturating_duration_since(sent));
@@ -235,7 +232,7 @@ impl Changes {
         let record = Arc::new(record);
         let mut all = self.0.lock();
         all.push_back(record.clone());
-        if all.len() > REMEMBERED {
+        if all.len() > HISTORY {
             all.pop_front();
         }
         record
@@ -247,20 +244,20 @@ impl Changes {
 }
 
 impl Proxies {
-    /// It is known whom a change concerns: `woken`, each once. To be called for every change set, in order, before one of them is generated from it.
-    pub(crate) fn planned(&self, changes: &ChangeSet, woken: &[Arc<Proxy>]) {
+    /// Records the proxies that a change set affects, each once. The planner calls this for every change set in order, before it generates from it.
+    pub(crate) fn planned(&self, changes: &ChangeSet, affected: &[Arc<Proxy>]) {
         if !changes.policy.is_empty() {
-            let record = self.progress.changes.push(Record::new(changes, woken.len()));
-            tracing::debug!(target: TRACE, revision = changes.index, proxies = woken.len(), ms = record.plan().as_secs_f64() * 1e3, "planned");
-            self.metrics.planned(woken.len(), record.plan());
-            for proxy in woken {
-                proxy.sync.lock().owe(&record);
+            let record = self.progress.changes.push(Record::new(changes, affected.len()));
+            tracing::debug!(target: TRACE, revision = changes.index, proxies = affected.len(), ms = record.plan().as_secs_f64() * 1e3, "planned");
+            self.metrics.planned(affected.len(), record.plan());
+            for proxy in affected {
+                proxy.sync.lock().add_pending(&record);
             }
             if let Some(traces) = self.progress.traces.get() {
                 traces.follow(&record);
             }
         } else {
-            self.concern(changes.index, woken);
+            self.record_affected(changes.index, affected);
         }
         self.progress.commits.taken(changes);
     }
@@ -271,25 +268,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spread_is_exact_to_a_few_percent() {
-        let mut spread = Spread::default();
-        assert_eq!(spread.quantile(0.5), None);
+    fn a_histogram_is_exact_to_a_few_percent() {
+        let mut histogram = LatencyHistogram::default();
+        assert_eq!(histogram.quantile(0.5), None);
         for micros in 1..=100_000u64 {
-            spread.add(Duration::from_micros(micros));
+            histogram.add(Duration::from_micros(micros));
         }
         for (q, exact) in [(0.0, 1.0), (0.000_1, 10.0), (0.01, 1000.0), (0.5, 50_000.0), (0.99, 99_000.0), (1.0, 100_000.0)] {
-            let got = spread.quantile(q).unwrap().as_secs_f64() * 1e6;
+            let got = histogram.quantile(q).unwrap().as_secs_f64() * 1e6;
             assert!((got - exact).abs() <= (exact * 0.035).max(0.6), "{q}: {got} for {exact}");
         }
-        assert_eq!((spread.count(), spread.max()), (100_000, Duration::from_millis(100)));
+        assert_eq!((histogram.count(), histogram.max()), (100_000, Duration::from_millis(100)));
         let mut last = None;
         for micros in (0..10_000).chain((14..64).map(|p| (1u64 << p) - 1)).chain([u64::MAX]) {
-            let bucket = Spread::bucket(micros);
+            let bucket = LatencyHistogram::bucket(micros);
             assert!(last <= Some(bucket), "{micros}");
             last = Some(bucket);
         }
-        spread.add(Duration::MAX);
-        assert!(spread.quantile(1.0).unwrap() > Duration::from_secs(1 << 30));
+        histogram.add(Duration::MAX);
+        assert!(histogram.quantile(1.0).unwrap() > Duration::from_secs(1 << 30));
     }
 
     #[test]

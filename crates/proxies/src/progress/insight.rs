@@ -1,6 +1,6 @@
-//! DataplaneInsights: who is connected since when, what was accepted, which certificate it has.
+//! Writes the insights of proxies: their subscriptions, response counters and certificates.
 //!
-//! Kept in memory per stream and written in batches: one command for many proxies.
+//! Each stream keeps its state in memory, and one command writes the insights of many proxies.
 
 use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, subscriptions};
 use ikada_ca::rotation::EGRESS_RECEIPTS;
@@ -15,28 +15,27 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Shortest time after which insights of a control plane that is gone are closed.
+/// The shortest time after which the subscriptions of a stopped control plane are closed.
 const SHORTEST_IDLE: Duration = Duration::from_millis(100);
-/// Insights in one command, and the size of their specs in bytes: an entry may have 2 MiB, keys and framing included.
+/// The most insights in one command, and the most bytes of their specs. An entry may have 2 MiB, including keys and framing.
 const BATCH: usize = 1000;
 const BATCH_BYTES: usize = 3 << 19;
-/// Insights that are made without letting others run.
+/// The number of insights that are built before the task yields.
 const AT_ONCE: usize = 32;
 /// The first write of a new stream waits this long for others to join it.
 const GATHER: Duration = Duration::from_millis(50);
 
-/// Insights of which nothing is new but how many responses there were are written at the flush interval, at most so many each time: with ten
-/// thousand busy proxies nothing else would be written any more.
+/// The most insights per flush interval in which only response counters have changed. Ten thousand busy proxies would otherwise starve other writes.
 const COUNTED: usize = 500;
-/// After a flush of more than so many insights the next one waits so long.
-const CROWD: usize = 64;
-const CROWDED: Duration = Duration::from_secs(2);
-/// In a crowd a new stream is written when it has all that it should have and was quiet for so long, ...
+/// A flush of more insights than this is a burst, and the next one waits for [`BURST_PAUSE`].
+const BURST: usize = 64;
+const BURST_PAUSE: Duration = Duration::from_secs(2);
+/// During a burst, the insight of a new stream is written once the stream has been quiet for this long.
 const QUIET: Duration = Duration::from_secs(1);
-/// ... or is older than this.
-const YOUNG: Duration = Duration::from_secs(30);
+/// During a burst, a stream that is older than this is written even if it is not quiet.
+const MAX_DEFERRAL: Duration = Duration::from_secs(30);
 
-/// Responses of one type.
+/// The response counters of one type.
 #[derive(Default, Clone, Copy)]
 pub struct Counts {
     sent: u64,
@@ -66,26 +65,23 @@ pub struct Subscription {
     total: Counts,
     /// CDS, EDS, LDS, RDS.
     by_type: [Counts; 4],
-    /// JSON text.
+    /// The proxy's versions, as JSON.
     version: Box<str>,
     last_nack: Option<String>,
-    /// Type and description of a response that is not answered.
+    /// The type and the description of a response without an answer.
     unanswered: Option<(String, String)>,
 }
 
 /// What happened to a response.
 #[derive(Clone, Copy)]
 pub enum Event {
-    /// Sent.
     Sent,
-    /// Accepted.
     Acknowledged,
-    /// Rejected.
     Rejected,
 }
 
 impl Subscription {
-    /// A new stream. `metadata` is the node's.
+    /// Starts the subscription of a new stream with this node metadata.
     pub fn new(instance: &str, metadata: &Value) -> Self {
         let mut version = metadata.get("version").cloned().unwrap_or_else(|| json!({}));
         if let Some(Value::Object(kuma_dp)) = version.get_mut("kumaDp") {
@@ -119,32 +115,32 @@ impl Subscription {
         }
         self.last_update = Some(now());
     }
-    /// Remembers what the proxy rejected last.
+    /// Records the proxy's last NACK.
     pub fn rejected(&mut self, message: String) {
         self.last_nack = Some(message);
     }
-    /// A response has not been answered for so long.
+    /// Records that a response has had no answer for this long.
     pub fn unanswered(&mut self, url: &str, age: Duration) {
         self.unanswered = Some((url.to_owned(), format!("{url} not answered for {} s", age.as_secs())));
     }
-    /// A response of this type was accepted. True when it was told before that it is not answered.
+    /// Records an ACK of this type. Returns whether that clears a reported error.
     pub fn answered(&mut self, url: &str) -> bool {
         self.unanswered.take_if(|(late, _)| late == url).is_some()
     }
-    /// The proxy has accepted all that it should have. True when something else was told of it before.
-    pub fn in_step(&mut self) -> bool {
+    /// Records that the proxy has acknowledged its whole snapshot. Returns whether that clears a reported NACK.
+    pub fn clear_nack(&mut self) -> bool {
         self.last_nack.take().is_some()
     }
-    /// It is new and on its way to what it should have. `has_all`: it has had that already.
-    fn begins(&self, now: Timestamp, has_all: bool) -> bool {
+    /// Whether the stream is new and still receives its first configuration. `has_all` says that it has been in sync once.
+    fn is_starting(&self, now: Timestamp, has_all: bool) -> bool {
         let within = |at: Timestamp, time: Duration| u128::try_from(now.0.saturating_sub(at.0)).is_ok_and(|ago| ago < time.as_nanos());
-        self.disconnected.is_none() && within(self.connected, YOUNG) && self.last_update.map_or(!has_all, |at| within(at, QUIET))
+        self.disconnected.is_none() && within(self.connected, MAX_DEFERRAL) && self.last_update.map_or(!has_all, |at| within(at, QUIET))
     }
-    /// What is wrong with the stream.
-    fn trouble(&self) -> Option<&String> {
+    /// The stream's last NACK, or else its unanswered response.
+    fn last_error(&self) -> Option<&String> {
         self.last_nack.as_ref().or(self.unanswered.as_ref().map(|(_, text)| text))
     }
-    /// The stream is over.
+    /// Records that the stream has closed.
     pub fn disconnect(&mut self) {
         self.disconnected.get_or_insert_with(now);
     }
@@ -196,7 +192,7 @@ fn mtls_json(mtls: &MtlsInsight) -> Value {
     all
 }
 
-/// Closes open subscriptions that `which` chooses, in place. True when something changed.
+/// Closes the open subscriptions that `which` selects. Returns whether it has closed any.
 fn close_subscriptions(insight: &mut Value, at: Timestamp, which: impl Fn(&Map<String, Value>) -> bool) -> bool {
     let mut changed = false;
     for s in insight.get_mut("subscriptions").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut) {
@@ -216,15 +212,15 @@ fn text<'v>(subscription: &'v Map<String, Value>, field: &str) -> &'v str {
     subscription.get(field).and_then(Value::as_str).unwrap_or("")
 }
 
-/// Puts a subscription in its place by the time at which it began: the last one is the newest, whichever node serves it.
-fn place(list: &mut Vec<Value>, mine: Value, connected: Timestamp) {
+/// Inserts a subscription by its connect time, so that the last one is the newest, whichever node serves it.
+fn insert_by_time(list: &mut Vec<Value>, mine: Value, connected: Timestamp) {
     list.retain(|s| s.get("id") != mine.get("id"));
     let newer = |s: &Value| s.as_object().and_then(connect_time).is_some_and(|t| t > connected);
     let at = list.iter().rposition(|s| !newer(s)).map_or(0, |last| last + 1);
     list.insert(at, mine);
 }
 
-/// In groups that fit into one entry each.
+/// Splits writes into groups that fit into one entry each.
 fn by_size<T>(puts: Vec<(Op, T)>) -> Vec<Vec<(Op, T)>> {
     let (mut groups, mut bytes) = (vec![Vec::new()], 0);
     for put in puts {
@@ -242,8 +238,8 @@ fn by_size<T>(puts: Vec<(Op, T)>) -> Vec<Vec<(Op, T)>> {
 }
 
 impl Proxies {
-    /// The whole insight of a proxy: stored subscriptions with these streams' put in, oldest first. The newest one tells the rest, and an open
-    /// one closes those that began before it; both count wherever the stream is, so that nodes do not undo each other's.
+    /// Builds the insight of a proxy from the stored subscriptions and those of `streams`, oldest first. The newest subscription supplies the other
+    /// fields, and an open one closes the earlier ones. Both rules hold across nodes, so that nodes do not undo each other's writes.
     fn insight_spec(&self, world: &World, id: &ProxyId, streams: &[Arc<Proxy>]) -> Value {
         let stored = world.get(&id.insight()).map(|r| r.spec.parsed()).unwrap_or_else(|| json!({}));
         let mut spec = json!({"subscriptions": stored.get("subscriptions").cloned().unwrap_or_else(|| json!([]))});
@@ -255,7 +251,7 @@ impl Proxies {
                 close_subscriptions(&mut spec, now(), |s| text(s, "id") != mine.id && connect_time(s).is_none_or(|t| t <= connected));
             }
             if let Some(list) = spec.get_mut("subscriptions").and_then(Value::as_array_mut) {
-                place(list, mine.to_json(), connected);
+                insert_by_time(list, mine.to_json(), connected);
                 let surplus = list.len().saturating_sub(self.options.insights.subscription_limit);
                 list.drain(..surplus);
                 newest = list.last().and_then(|s| s.get("id").cloned()).unwrap_or_default();
@@ -264,7 +260,7 @@ impl Proxies {
         let Some(last) = streams.last() else { return spec };
         let state = last.state.lock();
         if newest != *state.subscription.id {
-            // Another node serves the proxy now: what it says of it stays.
+            // Another node serves the proxy now, so its fields stay.
             let mut rest = stored;
             if let Some(subscriptions) = spec.get_mut("subscriptions") {
                 rest["subscriptions"] = subscriptions.take();
@@ -280,9 +276,9 @@ impl Proxies {
         if !metadata.is_null() {
             spec["metadata"] = metadata;
         }
-        let namesake = state.namesake.as_ref().map(|n| &n.text);
-        if let Some(error) = state.error.as_ref().or(state.subscription.trouble()).or(namesake) {
-            // Ours, beside Kuma's fields: readers of the insight ignore what they do not know.
+        let name_conflict = state.name_conflict.as_ref().map(|n| &n.text);
+        if let Some(error) = state.error.as_ref().or(state.subscription.last_error()).or(name_conflict) {
+            // Kuma lacks this field. Readers of an insight ignore unknown fields.
             spec["lastError"] = error.clone().into();
         }
         if !state.warnings.is_empty() {
@@ -314,7 +310,7 @@ impl Proxies {
         previous.is_some_and(|s| !s["status"]["total"]["responsesRejected"].is_null())
     }
 
-    /// A response of a proxy was sent or answered: that is written at leisure.
+    /// Counts a response or its answer. The counters are written at the flush interval.
     pub(crate) fn counted(&self, proxy: &Proxy, url: &str, event: Event) {
         let mut state = proxy.state.lock();
         state.subscription.count(url, event);
@@ -323,7 +319,7 @@ impl Proxies {
         }
     }
 
-    /// Has up to so many insights written whose counts are not those that were written, the oldest first.
+    /// Marks up to `most` insights with unwritten counters as dirty, oldest first.
     fn mark_counted(&self, most: usize) {
         let mut marked = 0;
         while marked < most
@@ -331,7 +327,7 @@ impl Proxies {
         {
             let Some(proxy) = next.upgrade() else { continue };
             let mut state = proxy.state.lock();
-            // Else it was written meanwhile.
+            // The flag is clear if the insight was written meanwhile.
             if std::mem::take(&mut state.insight_counted) {
                 state.insight_dirty = true;
                 marked += 1;
@@ -339,21 +335,21 @@ impl Proxies {
         }
     }
 
-    /// What has to be written: per proxy its streams, one that ended before the one that is open. And how many others there are: when a crowd
-    /// connects, each is written once it has what it should have, not at every step on the way. One that comes from another node is written at once.
+    /// Takes the dirty insights as the streams of each proxy, with a closed one before the open one. It also returns how many were deferred: during a
+    /// burst, a new proxy is written once it is in sync, unless it comes from another node.
     pub(crate) fn take_dirty_insights(&self) -> (Vec<Vec<Arc<Proxy>>>, usize) {
         let table = self.table.lock();
-        let crowd = table.values().filter(|p| p.state.lock().insight_dirty).nth(CROWD).is_some();
+        let is_burst = table.values().filter(|p| p.state.lock().insight_dirty).nth(BURST).is_some();
         let (now, world, mut later) = (now(), self.store.world(), 0);
         let mut all: BTreeMap<ProxyId, Vec<Arc<Proxy>>> =
-            std::mem::take(&mut *self.connect.departed.lock()).into_iter().map(|(id, p)| (id, vec![p])).collect();
+            std::mem::take(&mut *self.connect.disconnected.lock()).into_iter().map(|(id, p)| (id, vec![p])).collect();
         for (id, proxy) in &*table {
-            let has_all = crowd && proxy.sync.lock().has_had_all();
+            let has_all = is_burst && proxy.sync.lock().was_in_sync();
             let mut state = proxy.state.lock();
-            let departed = all.contains_key(id);
-            if crowd && state.insight_dirty && !departed && state.subscription.begins(now, has_all) && !self.is_elsewhere(&world, id) {
+            let disconnected = all.contains_key(id);
+            if is_burst && state.insight_dirty && !disconnected && state.subscription.is_starting(now, has_all) && !self.is_elsewhere(&world, id) {
                 later += 1;
-            } else if std::mem::take(&mut state.insight_dirty) || departed {
+            } else if std::mem::take(&mut state.insight_dirty) || disconnected {
                 state.insight_counted = false;
                 all.entry(id.clone()).or_default().push(proxy.clone());
             }
@@ -361,27 +357,27 @@ impl Proxies {
         (all.into_values().collect(), later)
     }
 
-    /// These were not written: they are taken again with the next flush.
-    fn give_back(&self, unwritten: impl IntoIterator<Item = Vec<Arc<Proxy>>>) {
+    /// Marks unwritten insights as dirty again, for the next flush.
+    fn requeue_insights(&self, unwritten: impl IntoIterator<Item = Vec<Arc<Proxy>>>) {
         let table = self.table.lock();
-        let mut departed = self.connect.departed.lock();
+        let mut disconnected = self.connect.disconnected.lock();
         for proxy in unwritten.into_iter().flatten() {
             if table.get(&proxy.id).is_some_and(|p| Arc::ptr_eq(p, &proxy)) {
                 proxy.state.lock().insight_dirty = true;
             } else {
                 // One that ended later is in there already.
-                departed.entry(proxy.id.clone()).or_insert(proxy);
+                disconnected.entry(proxy.id.clone()).or_insert(proxy);
             }
         }
     }
 
-    /// Writes all insights that changed. Gives how many there were.
+    /// Writes all changed insights, and returns their number.
     pub(crate) async fn flush_insights(&self) -> usize {
         self.flush(usize::MAX).await
     }
 
-    /// Writes the insights that have news, and up to so many others. The only writer of this node, so that no write builds on what another one
-    /// is about to replace. What the store does not take is tried again with the next flush. Gives how many there were.
+    /// Writes the dirty insights and up to `counted` with changed counters, and returns their number. This is the node's only writer, so its writes
+    /// never conflict with each other. What the store rejects is retried with the next flush.
     async fn flush(&self, counted: usize) -> usize {
         self.mark_counted(counted);
         let (dirty, later) = self.take_dirty_insights();
@@ -398,7 +394,7 @@ impl Proxies {
                 continue;
             }
             let world = self.store.world();
-            // Insights of dataplanes that are gone would be left over.
+            // The insight of a deleted Dataplane would never be removed.
             let alive = batch.iter().filter(|streams| streams.first().is_some_and(|p| world.get(&p.id.key()).is_some()));
             let mut puts = Vec::with_capacity(batch.len());
             for (n, streams) in alive.enumerate() {
@@ -413,7 +409,7 @@ impl Proxies {
             unwritten.extend(self.write_insights(puts).await);
         }
         if !unwritten.is_empty() {
-            self.give_back(unwritten);
+            self.requeue_insights(unwritten);
         }
         dirty.len() + later
     }
@@ -426,8 +422,8 @@ impl Proxies {
         Op::Put(Put { owner: Some(id.key()), expect, ..Put::new(id.insight(), Labels::new(), spec) })
     }
 
-    /// Writes in as few commands as their size allows; in halves when one is too large all the same, when one of the dataplanes is gone, or when
-    /// another node wrote one of the insights meanwhile. Gives what was not written.
+    /// Writes insights in as few commands as their size allows, and returns the unwritten ones. A command is halved if it is too large, if one of its
+    /// Dataplanes is deleted, or if another node has written one of its insights.
     pub(crate) async fn write_insights(&self, puts: Vec<(Op, Vec<Arc<Proxy>>)>) -> Vec<Vec<Arc<Proxy>>> {
         let mut todo = by_size(puts);
         let mut overtaken = Vec::new();
@@ -446,12 +442,12 @@ impl Proxies {
                     let proxy = puts.first().and_then(|(_, s)| s.first()).map(|p| p.id.to_string());
                     tracing::warn!(proxy, %error, "an insight is not written: the metadata of the proxy's node is too large");
                 }
-                // To be built on what the other node wrote.
+                // The next attempt builds on what the other node has written.
                 Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) => {
                     overtaken.extend(puts.into_iter().map(|(_, streams)| streams));
                     self.progress.insight_wake.notify_one();
                 }
-                // Its dataplane is gone.
+                // Its Dataplane is deleted.
                 Err(ProposeError::Rejected(_)) => {}
                 Err(error) => {
                     todo.push(puts);
@@ -464,9 +460,9 @@ impl Proxies {
         overtaken
     }
 
-    /// Another node took the process for dead and closed what is open here: it is written again. An open stream elsewhere is newer, or soon
-    /// closed.
-    pub(crate) fn defend_insight(&self, change: &Change) {
+    /// Writes an insight again after another node has taken this one for dead and closed its subscription. If the insight has an open subscription,
+    /// that one is newer or is closed soon.
+    pub(crate) fn reopen_insight(&self, change: &Change) {
         let Some(after) = change.after.as_ref() else { return };
         let Some(id) = ProxyId::of(&after.key) else { return };
         let Some(proxy) = self.connected(&id) else { return };
@@ -476,8 +472,8 @@ impl Proxies {
         self.insight_changed(&proxy);
     }
 
-    /// A dataplane that was deleted took the insight along; when it is made again while its proxy is connected, the insight is too.
-    pub(crate) fn renew_insight(&self, change: &Change) {
+    /// Writes the insight again when the Dataplane of a connected proxy is recreated. It was deleted with the Dataplane.
+    pub(crate) fn recreate_insight(&self, change: &Change) {
         let created = change.before.is_none().then(|| change.key()).flatten();
         let proxy = created.and_then(|k| self.connected(&ProxyId::of(k)?));
         if let Some(proxy) = proxy {
@@ -500,11 +496,11 @@ impl Proxies {
             if due {
                 next = now + interval;
             }
-            if self.flush(if due { COUNTED } else { 0 }).await > CROWD {
-                // Thousands that connect would each be written at every step that they take.
+            if self.flush(if due { COUNTED } else { 0 }).await > BURST {
+                // Without a pause, thousands of connecting proxies would each be written at every step.
                 tokio::select! {
                     () = stop.cancelled() => break,
-                    () = tokio::time::sleep(interval.min(CROWDED)) => {}
+                    () = tokio::time::sleep(interval.min(BURST_PAUSE)) => {}
                 }
             }
         }
@@ -514,14 +510,14 @@ impl Proxies {
             state.subscription.disconnect();
             state.insight_dirty = true;
         }
-        // More than once for what another node wrote at the same time: the proxies go there now.
+        // The proxies move to other nodes now, whose writes can conflict with this one.
         for _ in 0..CONFLICT_RETRIES {
             self.flush_insights().await;
         }
     }
 
-    /// On the leader: closes subscriptions of processes that are gone, when a process had time to come back and its proxies to connect; and
-    /// again after that time, for what the store did not take. `living` gives the ids of the processes that are not.
+    /// On the leader, closes the subscriptions of stopped processes at each idle timeout. That leaves a process time to restart, and its proxies time
+    /// to reconnect. `living` returns the ids of the running processes.
     pub async fn run_finalizer(self: Arc<Self>, living: impl Fn(&World, Duration) -> BTreeSet<String> + Send, stop: CancellationToken) {
         let interval = self.options.insights.idle_timeout.max(SHORTEST_IDLE);
         let leads = self.store.leadership();
@@ -537,7 +533,7 @@ impl Proxies {
         }
     }
 
-    /// Closes what the processes that are not among `living` left open, and what this one did.
+    /// Closes the subscriptions that were left open by this process, and by processes that are not in `living`.
     pub(crate) async fn finalize(&self, world: &World, living: &BTreeSet<String>, stop: &CancellationToken) {
         for r in ProxyKind::ALL.map(|kind| world.list(kind.insight())).into_iter().flatten() {
             if stop.is_cancelled() {
@@ -561,7 +557,7 @@ impl Proxies {
             }
             let op = Op::Put(Put { expect: Expect::Version(r.version), ..Put::new(r.key.clone(), r.labels.clone(), Json::from_value(&spec)) });
             match self.store.propose(Command { id: self.store.new_id(), ops: vec![op] }).await {
-                // Rejected: somebody wrote it meanwhile, so it is looked after.
+                // A rejection means that another node has just written the insight.
                 Ok(_) | Err(ProposeError::Rejected(_)) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot close the subscriptions of a stopped control plane; retrying later");
@@ -599,10 +595,10 @@ mod tests {
     fn the_newest_is_last_whoever_writes() {
         let s = |id: &str, second: i64| json!({"id": id, "connectTime": Timestamp(second * 1_000_000_000).to_string()});
         let mut list = vec![s("a", 1), s("b", 5)];
-        place(&mut list, s("c", 3), Timestamp(3_000_000_000));
-        place(&mut list, s("d", 9), Timestamp(9_000_000_000));
-        // Written again with news: it stays where it was.
-        place(&mut list, s("a", 1), Timestamp(1_000_000_000));
+        insert_by_time(&mut list, s("c", 3), Timestamp(3_000_000_000));
+        insert_by_time(&mut list, s("d", 9), Timestamp(9_000_000_000));
+        // A subscription that is written again keeps its position.
+        insert_by_time(&mut list, s("a", 1), Timestamp(1_000_000_000));
         let ids: Vec<_> = list.iter().map(|s| s["id"].as_str().unwrap()).collect();
         assert_eq!(ids, ["a", "c", "b", "d"]);
     }

@@ -1,4 +1,4 @@
-//! How far each proxy is, and who is told.
+//! Tracks which changes each proxy has acknowledged, and reports that.
 
 pub(crate) mod changes;
 pub(crate) mod insight;
@@ -15,14 +15,14 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What became of changes, and which insights have to be written.
+/// The progress of changes, and the insights that have to be written.
 #[derive(Default)]
 pub(crate) struct Progress {
     pub(super) commits: sync::Commits,
     pub(super) changes: changes::Changes,
-    /// Set if traces are exported.
+    /// It is set if traces are exported.
     traces: OnceLock<traces::Traces>,
     pub(super) insight_wake: Notify,
-    /// Those with counts that are not written, oldest first.
+    /// The proxies with unwritten response counters, oldest first.
     pub(super) counted: Mutex<VecDeque<Weak<Proxy>>>,
 }

@@ -1,9 +1,9 @@
-//! What `/propagation` and `ikadactl inspect propagation` show: the latest changes, what they woke, where the time went, and who does not have them.
+//! Builds the report of `/propagation` and `ikadactl inspect propagation`: the latest changes, their timings, and the proxies that are pending.
 
 use crate::{
     Proxies, ProxyId,
     progress::{
-        changes::{REMEMBERED, Record, Spread},
+        changes::{HISTORY, LatencyHistogram, Record},
         sync::Waiting,
     },
 };
@@ -12,17 +12,17 @@ use ikada_metrics::Stage;
 use ikada_metrics::{Line, Observed};
 use std::{collections::HashMap, time::Duration};
 
-/// Changes that are shown unless another number is asked for.
+/// The default number of changes in a report.
 const SHOWN: usize = 20;
-/// Proxies of a change that are named as waiting.
+/// The most pending proxies that are named for one change.
 const NAMED: usize = 10;
 
 fn ms(d: Duration) -> f64 {
     (d.as_secs_f64() * 1e6).round() / 1e3
 }
 
-fn figures(spread: &Spread) -> Option<Figures> {
-    Some(Figures { p50_ms: ms(spread.quantile(0.5)?), p99_ms: ms(spread.quantile(0.99)?), max_ms: ms(spread.max()) })
+fn figures(histogram: &LatencyHistogram) -> Option<Figures> {
+    Some(Figures { p50_ms: ms(histogram.quantile(0.5)?), p99_ms: ms(histogram.quantile(0.99)?), max_ms: ms(histogram.max()) })
 }
 
 fn names(id: &ProxyId) -> (String, String) {
@@ -31,7 +31,7 @@ fn names(id: &ProxyId) -> (String, String) {
 
 fn change_report(record: &Record) -> ChangeReport {
     let outcome = record.outcome();
-    let stage = |s| figures(&record.spread(s));
+    let stage = |s| figures(&record.histogram(s));
     let resource = |t: &crate::progress::changes::Touched| ResourceReport {
         change: t.change.to_owned(),
         kind: t.key.kind.name().to_owned(),
@@ -43,7 +43,7 @@ fn change_report(record: &Record) -> ChangeReport {
         committed: record.at.to_string(),
         resources: record.touched.iter().map(resource).collect(),
         more_resources: record.resources - record.touched.len(),
-        woken: outcome.woken,
+        woken: outcome.affected,
         acknowledged: outcome.acknowledged,
         unchanged: outcome.unchanged,
         left: outcome.left,
@@ -60,7 +60,7 @@ fn change_report(record: &Record) -> ChangeReport {
     }
 }
 
-/// Version of a client as a label.
+/// The version of a client, as the value of a metric's label.
 fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
     let version = metadata.version["kumaDp"]["version"].as_str().unwrap_or("");
     let plain = |c: char| c.is_ascii_alphanumeric() || ".-+".contains(c);
@@ -72,7 +72,7 @@ fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
 }
 
 impl Proxies {
-    /// What the metrics look up when somebody asks for them.
+    /// Collects the values that are computed when the metrics are scraped.
     pub fn observed(&self) -> Observed {
         let mut observed = Observed { interned: self.configure.interner.len(), ca_lookups: self.certificates.ca_lookups(), ..Observed::default() };
         for waiting in [Waiting::Generate, Waiting::Failed, Waiting::Send, Waiting::Ack, Waiting::Rejected] {
@@ -91,7 +91,7 @@ impl Proxies {
         observed
     }
 
-    /// The streams, for the list of what the process does.
+    /// Describes the streams for the list of the process's tasks.
     pub fn lines(&self) -> Vec<Line> {
         let line = |proxy: &std::sync::Arc<crate::Proxy>| {
             let sync = proxy.sync.lock();
@@ -107,7 +107,7 @@ impl Proxies {
 
     /// The latest changes, `last` of them at most.
     pub fn propagation_report(&self, last: Option<usize>) -> PropagationReport {
-        let records = self.progress.changes.latest(last.unwrap_or(SHOWN).clamp(1, REMEMBERED));
+        let records = self.progress.changes.latest(last.unwrap_or(SHOWN).clamp(1, HISTORY));
         let mut changes: Vec<_> = records.iter().map(|r| change_report(r)).collect();
         let places: HashMap<u64, usize> = records.iter().enumerate().map(|(n, r)| (r.revision, n)).collect();
         let all = self.all();

@@ -2,7 +2,7 @@
 
 use crate::{
     Proxies, Proxy,
-    progress::{changes::REMEMBERED, sync::Waiting},
+    progress::{changes::HISTORY, sync::Waiting},
 };
 use ikada_api_types::batch::{PendingProxy, ProxyState, Rollout};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Proxies {
             Some(PendingProxy { state, mesh, name, node: node.to_owned(), zone: String::new(), reason })
         };
         let rollout = Rollout::from(self.all().iter().filter_map(pending).collect::<Vec<_>>());
-        let record = self.progress.changes.latest(REMEMBERED).into_iter().find(|record| record.revision == revision);
+        let record = self.progress.changes.latest(HISTORY).into_iter().find(|record| record.revision == revision);
         Rollout { acknowledged: record.map_or(0, |record| record.outcome().acknowledged), ..rollout }
     }
 }

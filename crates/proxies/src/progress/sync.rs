@@ -1,11 +1,11 @@
-//! How far each proxy is: since when it has acknowledged everything that a revision of the store changed for it.
+//! Tracks since when each proxy has acknowledged everything that a revision changed for it.
 //!
-//! A change touches the proxies that it concerns and one shared number, the revision up to which it is known whom the changes concern. A proxy
-//! that no change up to there concerned has that revision without being touched.
+//! A change updates only the proxies that it affects, and the shared number of the last planned revision. A proxy that no change up to that revision
+//! has affected is in sync with it.
 
 use crate::{
     Proxies, Proxy, ProxyId,
-    progress::changes::{Owed, REMEMBERED as REMEMBERED_CHANGES, Record},
+    progress::changes::{HISTORY, PendingChange, Record},
 };
 pub use ikada_api_types::propagation::Waiting;
 use ikada_metrics::Metrics;
@@ -19,23 +19,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Change sets whose times are remembered.
-const REMEMBERED: usize = 256;
-/// Periods of a proxy that are remembered.
-const PERIODS: usize = 8;
-/// Longest pause between two looks of somebody who waits. Times do not depend on it: they were taken when the acknowledgement came.
+/// The number of change sets whose times are kept.
+const MAX_COMMITS: usize = 256;
+/// The number of periods that are kept for each proxy.
+const MAX_PERIODS: usize = 8;
+/// The longest pause between two polls of a waiter. The reported times do not depend on it, because they are taken at the ACK.
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
-/// Bytes of a reason for a rejection that are kept.
-const REASON: usize = 512;
+/// The most bytes that are kept of the reason for a NACK.
+const MAX_REASON: usize = 512;
 
-/// When the latest change sets were committed, as seen on this node, and when it was known whom they concern. In order of their indices.
+/// When this node applied and planned the latest change sets, in the order of their indices.
 #[derive(Default)]
 pub struct Commits(Mutex<VecDeque<Commit>>);
 
 #[derive(Clone, Copy)]
 struct Commit {
     index: u64,
-    /// Unknown for the revision that this node began with.
+    /// It is unknown for the revision that this node started with.
     committed: Option<Instant>,
     planned: Instant,
 }
@@ -45,20 +45,20 @@ impl Commits {
         let mut commits = self.0.lock();
         if commits.back().is_none_or(|c| c.index < index) {
             commits.push_back(Commit { index, committed, planned: Instant::now() });
-            if commits.len() > REMEMBERED {
+            if commits.len() > MAX_COMMITS {
                 commits.pop_front();
             }
         }
     }
-    /// Everything up to `index` was there when this node began.
+    /// Records the index that this node started with.
     pub(crate) fn begin(&self, index: u64) {
         self.push(index, None);
     }
-    /// Whom the changes concern is known.
+    /// Records that a change set is planned.
     pub(crate) fn taken(&self, changes: &ChangeSet) {
         self.push(changes.index, changes.published);
     }
-    /// Up to where that is known.
+    /// The last planned index.
     pub(super) fn settled(&self) -> u64 {
         self.0.lock().back().map_or(0, |c| c.index)
     }
@@ -73,71 +73,71 @@ impl Commits {
 #[derive(Debug, Clone, Copy)]
 struct Period {
     from: Instant,
-    /// What it had then.
+    /// The revision that it had at the start.
     revision: u64,
-    /// What it had last, as further changes did not concern it; [`u64::MAX`] while the period lasts.
+    /// The last revision that did not affect it. It is [`u64::MAX`] while the period lasts.
     until: u64,
 }
 
-/// Progress of one proxy.
+/// The progress of one proxy.
 #[derive(Debug, Default)]
 pub struct State {
-    /// Last world it was generated from.
+    /// The index of the last world that it was generated from.
     generated: u64,
-    /// Digest of what it should have.
+    /// The digest of its published snapshot.
     published: Option<u64>,
-    /// Since when, until that is acknowledged or rejected.
+    /// When that was published. It is cleared by the ACK or the NACK.
     since: Option<Instant>,
-    /// Digest of what it has acknowledged, once it has acknowledged what is published.
+    /// The digest of the snapshot that it has acknowledged since then.
     acknowledged: Option<u64>,
-    /// What it should have cannot be generated.
+    /// Its configuration cannot be generated.
     failed: bool,
     /// The last planned revision when that happened last.
     failed_at: u64,
     /// Why it rejected what is published.
     rejected: Option<String>,
-    /// The stream is over.
+    /// The stream has closed.
     left: bool,
-    /// First and last revision that concern it and that it was not generated from yet.
+    /// The first and the last revision that affect it and that it was not generated from yet.
     due: Option<(u64, u64)>,
     periods: VecDeque<Period>,
-    /// Changes that it does not have yet, in order.
-    owed: VecDeque<Owed>,
+    /// The changes that it has not acknowledged, in order.
+    pending: VecDeque<PendingChange>,
 }
 
 impl State {
     fn open(&mut self) -> Option<&mut Period> {
         self.periods.back_mut().filter(|p| p.until == u64::MAX)
     }
-    /// It does not have what comes after `revision`.
+    /// Ends the open period, because the proxy lacks what comes after `revision`.
     fn close(&mut self, revision: u64) {
         if let Some(period) = self.open() {
             period.until = period.revision.max(revision);
         }
     }
-    fn concerns(&mut self, first: u64, last: u64) {
+    fn affect(&mut self, first: u64, last: u64) {
         let (a, b) = self.due.unwrap_or((first, last));
         self.due = Some((a.min(first), b.max(last)));
         if self.open().is_some_and(|p| p.revision < first) {
             self.close(first - 1);
         }
     }
-    /// A change concerns it.
-    pub(crate) fn owe(&mut self, record: &Arc<Record>) {
-        let owed = Owed::new(record.clone());
+    /// Records that a change affects the proxy.
+    pub(crate) fn add_pending(&mut self, record: &Arc<Record>) {
+        let pending = PendingChange::new(record.clone());
         if self.left {
-            return owed.left();
+            return pending.left();
         }
-        self.concerns(record.revision, record.revision);
-        self.owed.push_back(owed);
-        // Then the oldest is not among the remembered changes any more either.
-        if self.owed.len() > REMEMBERED_CHANGES
-            && let Some(oldest) = self.owed.pop_front()
+        self.affect(record.revision, record.revision);
+        self.pending.push_back(pending);
+        // The oldest change has then left the history too.
+        if self.pending.len() > HISTORY
+            && let Some(oldest) = self.pending.pop_front()
         {
             oldest.left();
         }
     }
-    /// Generated from the world at `index`; gives whether there is something new for it.
+    /// Records a generation from the world at `index`. Returns whether the snapshot has changed.
     fn generated(&mut self, index: u64, digest: Option<u64>, settled: u64) -> bool {
         let before = std::mem::replace(&mut self.generated, index);
         self.due = self.due.filter(|(_, last)| *last > index).map(|(first, last)| (first.max(index + 1), last));
@@ -151,21 +151,21 @@ impl State {
             self.close(settled);
         }
         let now = Instant::now();
-        self.owed.retain_mut(|owed| {
-            if owed.generated.is_some() || owed.record.revision > index {
+        self.pending.retain_mut(|pending| {
+            if pending.generated.is_some() || pending.record.revision > index {
                 return true;
             }
-            owed.generated = Some(now);
-            // A generation before the change was told may have had it already.
-            let has = changed || before >= owed.record.revision;
+            pending.generated = Some(now);
+            // A generation that ran before the change was planned can have included it already.
+            let has = changed || before >= pending.record.revision;
             if !has {
-                owed.unchanged();
+                pending.unchanged();
             }
             has
         });
         changed
     }
-    /// What it should have cannot be generated.
+    /// Its configuration cannot be generated.
     fn failed(&mut self, settled: u64) {
         (self.failed, self.failed_at) = (true, settled);
         self.close(settled);
@@ -173,8 +173,8 @@ impl State {
     fn sent(&mut self, digest: u64) {
         if self.published == Some(digest) {
             let now = Instant::now();
-            for owed in self.owed.iter_mut().filter(|o| o.generated.is_some()) {
-                owed.sent.get_or_insert(now);
+            for pending in self.pending.iter_mut().filter(|o| o.generated.is_some()) {
+                pending.sent.get_or_insert(now);
             }
         }
     }
@@ -182,13 +182,13 @@ impl State {
         if let Some(since) = self.since.take() {
             metrics.delivered(since.elapsed());
         }
-        self.rejected = reason.get(..reason.floor_char_boundary(REASON)).map(str::to_owned);
+        self.rejected = reason.get(..reason.floor_char_boundary(MAX_REASON)).map(str::to_owned);
     }
     fn leave(&mut self) {
         self.left = true;
-        self.owed.drain(..).for_each(|owed| owed.left());
+        self.pending.drain(..).for_each(|pending| pending.left());
     }
-    /// Whether it has acknowledged everything may have become another.
+    /// Completes the pending changes if the proxy has acknowledged its published snapshot.
     fn update(&mut self, id: &ProxyId, metrics: &Metrics) {
         if self.failed || self.published.is_none() || self.published != self.acknowledged {
             return;
@@ -196,31 +196,31 @@ impl State {
         if let Some(since) = self.since.take() {
             metrics.delivered(since.elapsed());
         }
-        self.owed.retain(|owed| {
-            let has = owed.generated.is_some();
+        self.pending.retain(|pending| {
+            let has = pending.generated.is_some();
             if has {
-                owed.acknowledged(id, metrics);
+                pending.acknowledged(id, metrics);
             }
             !has
         });
         if self.open().is_none() {
-            // What concerns it already, but is not generated yet, is not among what it has.
+            // The period ends before a revision that affects the proxy and is not generated yet.
             let until = self.due.map_or(u64::MAX, |(first, _)| self.generated.max(first - 1));
             self.periods.push_back(Period { from: Instant::now(), revision: self.generated, until });
-            if self.periods.len() > PERIODS {
+            if self.periods.len() > MAX_PERIODS {
                 self.periods.pop_front();
             }
         }
     }
-    /// Digest of the snapshot that it should have, once it has acknowledged that.
+    /// The digest of the published snapshot, once the proxy has acknowledged it.
     pub(crate) fn acknowledged(&self) -> Option<u64> {
         self.acknowledged
     }
-    /// It has had everything at some time.
-    pub(crate) fn has_had_all(&self) -> bool {
+    /// Whether the proxy has been in sync at some time.
+    pub(crate) fn was_in_sync(&self) -> bool {
         !self.periods.is_empty()
     }
-    /// When it had everything up to a revision.
+    /// When the proxy got in sync with a revision.
     fn at(&self, revision: u64, commits: &Commits) -> Option<Instant> {
         let period = self.periods.iter().find(|p| p.until >= revision)?;
         if period.revision >= revision {
@@ -228,21 +228,21 @@ impl State {
         }
         Some(commits.from(revision)?.planned.max(period.from))
     }
-    fn waiting(&self, owed: &Owed) -> Waiting {
-        match owed {
-            Owed { generated: None, .. } if self.failed => Waiting::Failed,
-            Owed { generated: None, .. } => Waiting::Generate,
+    fn waiting(&self, pending: &PendingChange) -> Waiting {
+        match pending {
+            PendingChange { generated: None, .. } if self.failed => Waiting::Failed,
+            PendingChange { generated: None, .. } => Waiting::Generate,
             _ if self.rejected.is_some() => Waiting::Rejected,
-            Owed { sent: None, .. } => Waiting::Send,
+            PendingChange { sent: None, .. } => Waiting::Send,
             _ => Waiting::Ack,
         }
     }
     /// What it waits for to have a planned revision, and why it rejected it. `None` if it has the revision or is not affected.
     /// For a proxy that connected after the revision, only `may_be_affected` can tell.
     pub(super) fn lacks(&self, revision: u64, may_be_affected: bool, commits: &Commits) -> Option<(Waiting, Option<String>)> {
-        let is_unplanned = !self.has_had_all() || self.owed.is_empty();
-        let waiting = match self.owed.iter().find(|owed| owed.record.revision == revision) {
-            Some(owed) => self.waiting(owed),
+        let is_unplanned = !self.was_in_sync() || self.pending.is_empty();
+        let waiting = match self.pending.iter().find(|pending| pending.record.revision == revision) {
+            Some(pending) => self.waiting(pending),
             None if self.left || !may_be_affected || !is_unplanned || self.at(revision, commits).is_some() => return None,
             None if self.failed => Waiting::Failed,
             None if self.generated < revision => Waiting::Generate,
@@ -255,18 +255,18 @@ impl State {
             _ => Some((waiting, self.rejected.clone())),
         }
     }
-    /// The changes that it waits for, with what exactly and why.
+    /// The pending revisions, each with its stage and the reason for a NACK.
     pub(crate) fn waits(&self) -> impl Iterator<Item = (u64, Waiting, Option<&str>)> {
-        self.owed.iter().map(|owed| {
-            let waiting = self.waiting(owed);
-            (owed.record.revision, waiting, self.rejected.as_deref().filter(|_| waiting == Waiting::Rejected))
+        self.pending.iter().map(|pending| {
+            let waiting = self.waiting(pending);
+            (pending.record.revision, waiting, self.rejected.as_deref().filter(|_| waiting == Waiting::Rejected))
         })
     }
 }
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "generated from revision {}, {} changes to come", self.generated, self.owed.len())?;
+        write!(f, "generated from revision {}, {} changes to come", self.generated, self.pending.len())?;
         match self.periods.back() {
             Some(p) if p.until == u64::MAX => write!(f, ", in step for {:.1?}", p.from.elapsed()),
             _ => Ok(()),
@@ -277,40 +277,38 @@ impl fmt::Display for State {
 /// One proxy in a [`SyncReport`].
 #[derive(Debug, Serialize)]
 pub struct ProxySync {
-    /// Mesh.
     pub mesh: String,
-    /// Name.
     pub name: String,
     /// It has acknowledged everything up to the revision.
     pub synced: bool,
-    /// Milliseconds from the commit on this node until then; absent when unknown.
+    /// The milliseconds from the commit on this node until then, if they are known.
     pub ms: Option<f64>,
 }
 
 /// Which proxies have what a revision changed for them.
 #[derive(Debug, Serialize)]
 pub struct SyncReport {
-    /// Revision asked for.
+    /// The requested revision.
     pub revision: u64,
     /// All connected proxies have it.
     pub synced: bool,
-    /// Proxies of this node.
+    /// The proxies of this node.
     pub proxies: Vec<ProxySync>,
 }
 
 impl Proxies {
-    /// Changes were missed: everything after `taken` may concern every proxy.
+    /// Records that changes were missed, so everything after `taken` may affect every proxy.
     pub(crate) fn overrun(&self, taken: u64, last: u64) {
         for proxy in self.all() {
-            proxy.sync.lock().concerns(taken + 1, last.max(taken + 1));
+            proxy.sync.lock().affect(taken + 1, last.max(taken + 1));
         }
     }
-    /// What changed at `revision` concerns these, though no change of policy state did.
-    pub(crate) fn concern(&self, revision: u64, proxies: &[Arc<Proxy>]) {
-        proxies.iter().for_each(|p| p.sync.lock().concerns(revision, revision));
+    /// Records that a revision without a policy change affects these proxies.
+    pub(crate) fn record_affected(&self, revision: u64, proxies: &[Arc<Proxy>]) {
+        proxies.iter().for_each(|p| p.sync.lock().affect(revision, revision));
     }
-    /// A proxy was generated from the world at `index`; `digest` is what it should have now, `None` when that stays as it was. To be called before
-    /// its stream is told. Gives whether that is something new.
+    /// Records a generation from the world at `index`, before its snapshot is published. `digest` is `None` if the snapshot stays. Returns whether
+    /// the snapshot has changed.
     pub(crate) fn generated(&self, proxy: &Proxy, index: u64, digest: Option<u64>) -> bool {
         let settled = self.progress.commits.settled();
         let mut s = proxy.sync.lock();
@@ -318,7 +316,7 @@ impl Proxies {
         s.update(&proxy.id, &self.metrics);
         changed
     }
-    /// What a proxy should have cannot be generated: it has no revision until it can.
+    /// Records a failed generation. The proxy is in sync with no further revision until one succeeds.
     pub(crate) fn not_generated(&self, proxy: &Proxy) {
         let settled = self.progress.commits.settled();
         proxy.sync.lock().failed(settled);
@@ -337,7 +335,7 @@ impl Proxies {
         s.acknowledged = Some(digest);
         s.update(&proxy.id, &self.metrics);
     }
-    /// The stream of a proxy is over.
+    /// The stream of a proxy has closed.
     pub(crate) fn left(&self, proxy: &Proxy) {
         proxy.sync.lock().leave();
     }
@@ -345,7 +343,7 @@ impl Proxies {
     fn all_synced(&self, revision: u64) -> bool {
         self.all().iter().all(|p| p.sync.lock().at(revision, &self.progress.commits).is_some())
     }
-    /// Progress of all connected proxies towards a revision.
+    /// Reports the progress of all connected proxies towards a revision.
     pub fn sync_report(&self, revision: u64) -> SyncReport {
         let committed = self.progress.commits.from(revision).filter(|c| c.index == revision).and_then(|c| c.committed);
         let mut proxies: Vec<_> = self

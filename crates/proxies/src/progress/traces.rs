@@ -77,14 +77,14 @@ fn export(tracer: &Tracer, parents: &[SpanContext], record: &Record, pending: &[
         let rollout = Span::child(*parent, "xds rollout", SpanKind::Internal)
             .since(committed)
             .number("ikada.revision", record.revision)
-            .number("ikada.proxies.affected", outcome.woken)
+            .number("ikada.proxies.affected", outcome.affected)
             .number("ikada.proxies.acknowledged", outcome.acknowledged)
             .number("ikada.proxies.unchanged", outcome.unchanged)
             .number("ikada.proxies.disconnected", outcome.left)
             .number("ikada.proxies.pending", pending.len())
-            .seconds("ikada.generate.max_seconds", record.spread(Stage::Generate).max())
-            .seconds("ikada.send.max_seconds", record.spread(Stage::Send).max())
-            .seconds("ikada.ack.max_seconds", record.spread(Stage::Ack).max())
+            .seconds("ikada.generate.max_seconds", record.histogram(Stage::Generate).max())
+            .seconds("ikada.send.max_seconds", record.histogram(Stage::Send).max())
+            .seconds("ikada.ack.max_seconds", record.histogram(Stage::Ack).max())
             .failed(pending.first().map(|_| "not every proxy has acknowledged the change"));
         let (context, planned) = (rollout.context, committed + record.plan());
         let push = |id: &ProxyId| {
@@ -114,7 +114,7 @@ impl Traces {
     /// Follows a change that was just planned, if it is traced and affects a proxy.
     pub(super) fn follow(&self, record: &Arc<Record>) {
         let entry = self.tracer.entries(record.revision.saturating_sub(1), record.revision).pop();
-        let Some(entry) = entry.filter(|_| record.outcome().woken > 0) else { return };
+        let Some(entry) = entry.filter(|_| record.outcome().affected > 0) else { return };
         let Ok(permit) = self.permits.clone().try_acquire_owned() else { return self.tracer.count_dropped(entry.spans.len()) };
         let (tracer, proxies, record) = (self.tracer.clone(), self.proxies.clone(), record.clone());
         tokio::spawn(async move {

@@ -54,7 +54,7 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newcomers_take_turns_and_all_get_theirs() {
+async fn first_generations_are_limited_and_all_proxies_get_one() {
     let b = Arc::new(Bench::new(Duration::from_secs(3600)).await);
     b.mesh(json!({})).await;
     let sessions = all_connect(&b).await;

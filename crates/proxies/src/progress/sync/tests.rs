@@ -1,4 +1,4 @@
-//! What proxies are said to have, step by step.
+//! The progress of a proxy, step by step.
 
 use super::*;
 use crate::progress::changes::Changes;
@@ -21,12 +21,12 @@ impl One {
     fn id() -> ProxyId {
         ProxyId::dataplane("default", "web")
     }
-    /// A change that concerns it, or another one.
-    fn change(&mut self, index: u64, concerned: bool) {
+    /// Plans a change that affects this proxy or another one.
+    fn change(&mut self, index: u64, affected: bool) {
         let changes = ChangeSet { index, published: Some(Instant::now()), ..ChangeSet::default() };
-        let record = self.changes.push(Record::new(&changes, usize::from(concerned)));
-        if concerned {
-            self.state.owe(&record);
+        let record = self.changes.push(Record::new(&changes, usize::from(affected)));
+        if affected {
+            self.state.add_pending(&record);
         }
         self.commits.taken(&changes);
     }
@@ -64,7 +64,7 @@ fn a_change_goes_through_its_stages() {
     assert!(p.has(10) && !p.has(11));
 
     p.change(11, true);
-    assert!(p.has(10) && !p.has(11), "it concerns the proxy");
+    assert!(p.has(10) && !p.has(11), "it affects the proxy");
     assert_eq!(p.waits(), [(11, Waiting::Generate)]);
     assert!(p.generated(11, 2));
     assert_eq!(p.waits(), [(11, Waiting::Send)]);
@@ -76,14 +76,14 @@ fn a_change_goes_through_its_stages() {
     p.synced(2);
     assert_eq!((p.has(11), p.waits(), p.outcome(11)), (true, vec![], (1, 0, 0, 0)));
     let record = &p.changes.latest(1)[0];
-    let counts = Stage::ALL.map(|s| record.spread(s).count());
+    let counts = Stage::ALL.map(|s| record.histogram(s).count());
     assert_eq!(counts, [1; 5]);
-    let total: Duration = [Stage::Plan, Stage::Generate, Stage::Send, Stage::Ack].iter().map(|s| record.spread(*s).max()).sum();
-    assert!(record.spread(Stage::Total).max() >= total, "the stages are parts of the whole");
+    let total: Duration = [Stage::Plan, Stage::Generate, Stage::Send, Stage::Ack].iter().map(|s| record.histogram(*s).max()).sum();
+    assert!(record.histogram(Stage::Total).max() >= total, "the stages are parts of the whole");
 }
 
 #[test]
-fn what_does_not_concern_it_does_not_touch_it() {
+fn a_change_of_other_proxies_leaves_it_in_sync() {
     let mut p = One::new();
     p.generated(10, 1);
     p.synced(1);
@@ -130,8 +130,8 @@ fn an_acknowledgement_of_before_does_not_count_for_what_is_due() {
     p.change(11, true);
     p.change(12, false);
     p.synced(1);
-    assert!(p.has(10) && !p.has(11) && !p.has(12), "11 concerns it and was not generated");
-    // The world was ahead of what was told.
+    assert!(p.has(10) && !p.has(11) && !p.has(12), "11 affects it and was not generated");
+    // The world was ahead of the planned changes.
     p.generated(14, 2);
     p.synced(2);
     assert!(p.has(11) && p.has(12) && p.has(14) && !p.has(15));
@@ -160,7 +160,7 @@ fn failures_and_rejections_wait_for_another_change() {
     p.sent(2);
     p.state.rejected("no such thing: ".repeat(1000).as_str(), &p.metrics);
     assert_eq!(p.waits(), [(11, Waiting::Rejected), (12, Waiting::Rejected)]);
-    assert!(p.state.waits().all(|(_, _, why)| why.is_some_and(|w| w.starts_with("no such") && w.len() <= REASON)));
+    assert!(p.state.waits().all(|(_, _, why)| why.is_some_and(|w| w.starts_with("no such") && w.len() <= MAX_REASON)));
     p.change(13, true);
     p.generated(13, 3);
     p.sent(3);
@@ -176,31 +176,31 @@ fn failures_and_rejections_wait_for_another_change() {
 #[test]
 fn what_is_kept_is_bounded() {
     let mut p = One::new();
-    for index in 11..11 + 5 * REMEMBERED_CHANGES as u64 {
+    for index in 11..11 + 5 * HISTORY as u64 {
         p.change(index, true);
         p.generated(index, index);
         if index % 3 == 0 {
             p.synced(index);
         }
     }
-    for index in 1000..1000 + 5 * REMEMBERED_CHANGES as u64 {
+    for index in 1000..1000 + 5 * HISTORY as u64 {
         p.change(index, true);
     }
-    assert_eq!((p.state.owed.len(), p.state.periods.len()), (REMEMBERED_CHANGES, PERIODS));
-    assert_eq!(p.changes.latest(usize::MAX).len(), REMEMBERED_CHANGES);
-    assert_eq!(p.commits.0.lock().len(), REMEMBERED);
+    assert_eq!((p.state.pending.len(), p.state.periods.len()), (HISTORY, MAX_PERIODS));
+    assert_eq!(p.changes.latest(usize::MAX).len(), HISTORY);
+    assert_eq!(p.commits.0.lock().len(), MAX_COMMITS);
     p.state.leave();
     p.change(5000, true);
-    assert_eq!((p.waits(), p.outcome(5000), p.outcome(1000 + 5 * REMEMBERED_CHANGES as u64 - 1)), (vec![], (0, 0, 1, 0), (0, 0, 1, 0)));
+    assert_eq!((p.waits(), p.outcome(5000), p.outcome(1000 + 5 * HISTORY as u64 - 1)), (vec![], (0, 0, 1, 0), (0, 0, 1, 0)));
 }
 
 #[test]
-fn missed_changes_concern_everybody() {
+fn missed_changes_affect_all_proxies() {
     let mut p = One::new();
     p.generated(10, 1);
     p.synced(1);
     // 11 to 20 were missed.
-    p.state.concerns(11, 20);
+    p.state.affect(11, 20);
     p.change(21, false);
     assert!(p.has(10) && !p.has(11) && !p.has(21));
     p.generated(15, 1);

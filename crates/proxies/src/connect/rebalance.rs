@@ -16,7 +16,7 @@ const RETURN: Duration = Duration::from_secs(120);
 
 /// The proxies that were released.
 #[derive(Default)]
-pub(crate) struct Moves {
+pub(crate) struct Releases {
     attempts: HashMap<ProxyId, u8>,
     /// The stream of each proxy in the last round.
     last_round: HashMap<ProxyId, u64>,
@@ -41,14 +41,14 @@ impl Proxies {
     pub fn release(&self, wanted: usize) -> Vec<SocketAddr> {
         let (mut candidates, now) = (self.all(), SystemTime::now());
         candidates.retain(|proxy| proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended() && proxy.can_return(now));
-        let mut moves = self.connect.moves.lock();
-        let attempts = |proxy: &Proxy| moves.attempts.get(&proxy.id).copied().unwrap_or(0);
+        let mut releases = self.connect.releases.lock();
+        let attempts = |proxy: &Proxy| releases.attempts.get(&proxy.id).copied().unwrap_or(0);
         candidates.retain(|proxy| attempts(proxy) < ATTEMPTS);
         candidates.sort_by_cached_key(|proxy| attempts(proxy));
         candidates.truncate(wanted);
-        moves.last_round = candidates.iter().map(|proxy| (proxy.id.clone(), proxy.stream_id)).collect();
+        releases.last_round = candidates.iter().map(|proxy| (proxy.id.clone(), proxy.stream_id)).collect();
         for proxy in &candidates {
-            *moves.attempts.entry(proxy.id.clone()).or_default() += 1;
+            *releases.attempts.entry(proxy.id.clone()).or_default() += 1;
         }
         candidates.iter().filter_map(|proxy| Some(SocketAddr::new(proxy.peer?, proxy.peer_port))).collect()
     }
@@ -56,19 +56,19 @@ impl Proxies {
     /// Ends a round. It forgets the proxies that are elsewhere, so the record is never larger than the table of connected proxies.
     pub fn end_release(&self) {
         let table = self.table.lock();
-        let mut moves = self.connect.moves.lock();
-        moves.last_round.clear();
-        moves.attempts.retain(|id, _| table.contains_key(id));
+        let mut releases = self.connect.releases.lock();
+        releases.last_round.clear();
+        releases.attempts.retain(|id, _| table.contains_key(id));
     }
 
     /// Makes all proxies candidates again, because the nodes that they can reach have changed.
     pub fn forget_releases(&self) {
-        self.connect.moves.lock().attempts = HashMap::new();
+        self.connect.releases.lock().attempts = HashMap::new();
     }
 
     /// How long the Dataplane of a proxy outlives its stream. A released proxy is known to run, so it gets more time to find a node.
     pub(super) fn deregistration_delay(&self, proxy: &Proxy) -> Duration {
         let delay = self.options.insights.deregistration_delay;
-        if self.connect.moves.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id) { delay.max(RETURN) } else { delay }
+        if self.connect.releases.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id) { delay.max(RETURN) } else { delay }
     }
 }

@@ -37,7 +37,7 @@ async fn the_one_that_was_started_last_keeps_the_name() {
     again.closed(&client_left());
     b.connect_as(&b.proxies, "web", &one, true).await;
     assert_eq!(address(&b), "10.0.0.1");
-    // One that is started anew has moved.
+    // A newly started proxy takes the name.
     b.connect_with("web", &two).await;
     assert_eq!(address(&b), "10.0.0.2");
 }

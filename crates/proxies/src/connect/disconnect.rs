@@ -1,4 +1,4 @@
-//! After a proxy is gone.
+//! Cleans up after a proxy has disconnected.
 
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
 use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};
@@ -10,22 +10,21 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// How often old offline dataplanes are looked for.
+/// How often the leader looks for proxies that have been offline for too long.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause before a deregistration is tried again when the store does not accept writes.
+/// The pause before a deregistration is retried while the store accepts no writes.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Status for a stream whose dataplane was deregistered while it began.
+/// The status for a stream whose Dataplane was deregistered while it opened.
 pub(crate) fn deregistered() -> Status {
     Status::unavailable("the dataplane was just deregistered, after an earlier stream: connect again to register it")
 }
 
-/// Last subscription of an insight.
 fn last_subscription(insight: &Resource) -> Option<&Subscription> {
     subscriptions(insight).last()
 }
 
-/// Proxies of a type that have been offline for longer than this, with the versions of their resources.
+/// Returns the proxies of a type that have been offline for longer than `age`, with the versions of their resources.
 fn offline(world: &World, kind: ProxyKind, age: Duration) -> Vec<(ProxyId, u64)> {
     let limit = Timestamp(ikada_model::now().0.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)));
     let since = |insight: &Resource| Timestamp::parse(last_subscription(insight)?.disconnect_time.as_deref()?).ok();
@@ -34,30 +33,30 @@ fn offline(world: &World, kind: ProxyKind, age: Duration) -> Vec<(ProxyId, u64)>
 }
 
 impl Proxies {
-    /// Whether another control plane was the last to write that the proxy is there. That one deletes the Dataplane of a proxy that left it, unless it
-    /// reads of the new stream in time.
+    /// Whether the newest subscription of the proxy is from another node. That node deletes the Dataplane of a proxy that has left it, unless it sees
+    /// the new subscription in time.
     pub(crate) fn is_elsewhere(&self, world: &World, id: &ProxyId) -> bool {
         let last = world.get(&id.insight()).and_then(|i| last_subscription(i));
         last.is_some_and(|s| *s.control_plane_instance_id != *self.options.instance_id)
     }
 
-    /// The stream of a proxy ended.
-    pub(crate) fn depart(self: Arc<Self>, proxy: Arc<Proxy>) {
+    /// Cleans up after a stream has closed.
+    pub(crate) fn on_disconnect(self: Arc<Self>, proxy: Arc<Proxy>) {
         proxy.state.lock().subscription.disconnect();
         self.certificates.detach(&proxy.certificates);
         self.left(&proxy);
         {
             let mut table = self.table.lock();
             if table.get(&proxy.id).is_none_or(|p| p.stream_id != proxy.stream_id) {
-                // A newer stream took over: its insight tells that this one is over.
+                // A newer stream has taken over, and its insight closes this one's subscription.
                 drop(table);
-                return self.end_turn(&proxy);
+                return self.end_first_generation(&proxy);
             }
             table.remove(&proxy.id);
             self.metrics.streams(table.len());
-            self.connect.departed.lock().insert(proxy.id.clone(), proxy.clone());
+            self.connect.disconnected.lock().insert(proxy.id.clone(), proxy.clone());
         }
-        self.end_turn(&proxy);
+        self.end_first_generation(&proxy);
         self.gone(proxy.id.clone());
         self.progress.insight_wake.notify_one();
         if proxy.registered && !self.stopping.load(Ordering::Relaxed) {
@@ -66,9 +65,9 @@ impl Proxies {
         }
     }
 
-    /// A dataplane was deleted while the proxy that brought it is connected here: it came back, to this node or from another one, while the
-    /// deletion was on its way. It has to bring it again.
-    pub(crate) fn bring_again(&self, change: &Change) {
+    /// Closes the stream of a proxy whose own Dataplane was deleted, so that it registers again. This happens if the proxy reconnected while its
+    /// deregistration was in flight.
+    pub(crate) fn close_if_deregistered(&self, change: &Change) {
         let (Some(before), None) = (&change.before, &change.after) else { return };
 
         let Some(id) = ProxyId::of(&before.key) else { return };
@@ -77,7 +76,7 @@ impl Proxies {
         }
     }
 
-    /// Deletes the dataplane that a proxy brought along, after a delay, unless the proxy is back by then.
+    /// Deletes the Dataplane that a proxy has registered, after a delay, unless the proxy has reconnected by then.
     pub(crate) fn deregister(self: Arc<Self>, id: ProxyId, delay: Duration) {
         // Streams also end when the runtime does.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
@@ -98,7 +97,7 @@ impl Proxies {
                         tracing::info!(proxy = %id, "deregistered");
                         return;
                     }
-                    // Changed meanwhile: look again.
+                    // The Dataplane or its insight has changed meanwhile.
                     Err(ProposeError::Rejected(_)) => tokio::time::sleep(CONFLICT_PAUSE).await,
                     Err(error) => {
                         tracing::warn!(proxy = %id, %error, "cannot deregister the proxy; retrying later");
