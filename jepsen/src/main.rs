@@ -29,7 +29,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start nodes, break them for a while, check the history. Needs root.
+    /// Start nodes, break them for a while, check the history. Without root, a power loss only kills a node.
     Run(RunArgs),
     /// Break a running cluster of systemd machines through a command such as ssh, and check the history. Never use it on a production cluster.
     #[command(after_help = remote::EXAMPLES)]

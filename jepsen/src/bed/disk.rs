@@ -1,6 +1,6 @@
-//! A disk for each node: an ext4 file system in a file, so that its power can be cut and its space can end.
+//! A disk for each node: an ext4 file system in a file, so that its power can be cut and its space can end. Without root it is a tmpfs.
 
-use super::{run, sys};
+use super::{has, is_real_root, run, sys};
 use anyhow::{Context, Result};
 use std::{
     fs,
@@ -17,7 +17,7 @@ pub const SIZE: u64 = 512 * 1024 * 1024;
 pub struct Disk {
     image: PathBuf,
     mount: PathBuf,
-    /// No loop device was left: it can be filled, but loses nothing with its power.
+    /// Without a loop device it can be filled, but loses nothing with its power.
     in_memory: bool,
 }
 
@@ -28,10 +28,11 @@ fn has_free_loop_device() -> bool {
 impl Disk {
     /// Makes and mounts one: `dir/NAME.img` on `dir/NAME`.
     pub fn create(dir: &Path, name: &str) -> Result<Disk> {
-        let disk = Disk { image: dir.join(format!("{name}.img")), mount: dir.join(name), in_memory: !has_free_loop_device() };
+        let in_memory = !(is_real_root() && has("mkfs.ext4") && has_free_loop_device());
+        let disk = Disk { image: dir.join(format!("{name}.img")), mount: dir.join(name), in_memory };
         fs::create_dir_all(&disk.mount)?;
         if disk.in_memory {
-            println!("{name}: no loop device is left; its disk is in memory, and a power loss only kills it");
+            println!("{name}: SKIPPED: a power loss only kills the node, because losing unsynced writes takes root, mkfs.ext4 and a loop device");
             run("mount", ["-ttmpfs".as_ref(), format!("-osize={SIZE}").as_ref(), name.as_ref(), disk.mount.as_os_str()])?;
             return Ok(disk);
         }

@@ -1,8 +1,7 @@
 //! Hosts on one machine: a network namespace and a file system of its own for each node.
 //!
-//! Everything hangs on one process: the runner is the first process of its own PID and mount namespaces. However it ends, the kernel then
-//! kills
-//! the nodes, and with the mount namespace go the mounts, loop devices and network namespaces. There is nothing to clean up after a crash.
+//! The runner is the first process of its own PID and mount namespaces. However it exits, the kernel then kills the nodes, and removes the
+//! mounts, loop devices and network namespaces. For a user other than root, all of this happens inside of a user namespace.
 
 pub mod disk;
 pub mod net;
@@ -12,23 +11,20 @@ pub mod sys;
 use anyhow::{Context, Result, bail};
 use nix::{
     sys::signal::{Signal, kill},
-    unistd::Pid,
+    unistd::{Pid, geteuid},
 };
 use std::{
     ffi::OsStr,
-    path::Path,
     process::{Command, ExitStatus, Stdio},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Set in the environment of the process inside.
+/// Set in the environment of the process inside, to the user id of the process outside.
 const INSIDE: &str = "IKADA_CHAOS_INSIDE";
 
-/// (program, Debian package)
-const TOOLS: [(&str, &str); 8] = [
+/// The programs that every run needs, each with its package in Debian.
+const TOOLS: [(&str, &str); 6] = [
     ("ip", "iproute2"),
-    ("nft", "nftables"),
-    ("mkfs.ext4", "e2fsprogs"),
     ("unshare", "util-linux"),
     ("nsenter", "util-linux"),
     ("setpriv", "util-linux"),
@@ -39,77 +35,53 @@ const TOOLS: [(&str, &str); 8] = [
 /// Debian's libfaketime; without it clocks are left alone.
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Whether a program is in the path, or where the path of some users does not lead.
+/// Whether a program is in the path.
 fn has(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    dirs.into_iter().any(|d| d.join(program).is_file())
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join(program).is_file())
 }
 
-/// Packages of the tools that are not there.
-fn missing() -> Vec<&'static str> {
-    let mut packages: Vec<_> = TOOLS.into_iter().filter(|(t, _)| !has(t)).map(|(_, p)| p).collect();
-    if !Path::new(FAKETIME).is_file() && cfg!(target_arch = "x86_64") {
-        packages.push("libfaketime");
-    }
-    packages.sort_unstable();
-    packages.dedup();
-    packages
+/// Whether root started the runner. In a user namespace it only appears to be root.
+fn is_real_root() -> bool {
+    std::env::var(INSIDE).map_or_else(|_| geteuid().is_root(), |outside| outside == "0")
 }
 
-/// Installs the tools that are missing where that is possible. Errors say what to install, or what the machine does not allow.
+/// The options of `unshare` for the runner's namespaces.
+fn namespaces() -> Vec<&'static str> {
+    let user: &[&str] = if geteuid().is_root() { &[] } else { &["--user", "--map-root-user"] };
+    [user, &["--mount", "--propagation", "private", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]].concat()
+}
+
+/// Checks that a run is possible. The error says what to install, or what the machine does not allow.
 pub fn prepare() -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        bail!("needs root: network namespaces and file systems of its own for each node");
+    if let Some((program, package)) = TOOLS.into_iter().find(|(program, _)| !has(program)) {
+        bail!("{program} is missing: install the package {package}");
     }
-    if !missing().is_empty() && has("apt-get") {
-        println!("installing {}", missing().join(" "));
-        for args in [vec!["update", "-qq"], [vec!["install", "-y", "-qq", "--no-install-recommends"], missing()].concat()] {
-            Command::new("apt-get").args(args).env("DEBIAN_FRONTEND", "noninteractive").stdout(Stdio::null()).status().ok();
-        }
-    }
-    let mut needed = missing();
-    needed.retain(|p| *p != "libfaketime");
-    if !needed.is_empty() {
-        bail!("tools are missing: apt-get install {}", needed.join(" "));
-    }
-    let probe = Command::new("unshare")
-        .args(["--mount", "--propagation", "private", "--pid", "--fork", "--mount-proc", "--net", "true"])
-        .output()
-        .context("unshare")?;
-    if !probe.status.success() {
-        bail!("this machine allows no namespaces: {}", String::from_utf8_lossy(&probe.stderr).trim());
-    }
-    if !Path::new("/dev/loop-control").exists() {
-        bail!("this machine has no loop devices (/dev/loop-control)");
-    }
-    Ok(())
+    run("unshare", namespaces().into_iter().chain(["true"])).context("this machine does not let this user create namespaces")
 }
 
-/// Puts the runner into namespaces of its own, by starting its program anew in them. Returns when it is there.
+/// Puts the runner into namespaces of its own, by starting its program again in them. Returns when it is there.
 pub fn enter() -> Result<()> {
     if std::env::var_os(INSIDE).is_some() {
-        // Names of network namespaces live on a tmpfs that only this mount namespace has.
-        std::fs::create_dir_all("/run/netns").context("/run/netns")?;
-        return run("mount", ["-t", "tmpfs", "ikada-chaos", "/run/netns"]);
+        // Names of network namespaces live on a tmpfs that only this mount namespace has. Only root may create its mount point.
+        let mount_point = if std::fs::create_dir_all("/run/netns").is_ok() { "/run/netns" } else { "/run" };
+        return run("mount", ["-t", "tmpfs", "ikada-chaos", mount_point]);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("runtime")?;
     let status = runtime.block_on(outside())?;
     std::process::exit(status.code().unwrap_or(137));
 }
 
-/// The process outside waits for the one inside. ^C reaches both, and the one inside ends by it; SIGTERM is passed on; and when this
-/// process is
-/// killed, so is everything.
+/// The process outside waits for the one inside. ^C reaches both, and SIGTERM is passed on.
+/// When this process is killed, so is everything.
 async fn outside() -> Result<ExitStatus> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut child = tokio::process::Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "unshare"])
-        .args(["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--mount-proc", "--"])
+        .args(namespaces())
         .arg(std::env::current_exe().context("own path")?)
         .args(std::env::args_os().skip(1))
-        .env(INSIDE, "1")
+        .env(INSIDE, geteuid().to_string())
         .spawn()
         .context("setpriv")?;
     let id = child.id().context("unshare ended at once")?;

@@ -1,18 +1,16 @@
-//! Hosts `n1`, `n2`, … and a switch `sw`, all in network namespaces. Cuts are made at the switch, so that the hosts notice nothing but
-//! silence.
+//! Hosts `n1`, `n2`, … and a switch `sw`, all in network namespaces. The hosts notice nothing of a cut but silence.
 
 use super::{run, sys::NetNs};
-use anyhow::{Context, Result, bail};
-use std::{
-    collections::BTreeSet,
-    io::Write,
-    path::PathBuf,
-    process::{Command, Stdio},
-};
+use anyhow::{Context, Result};
+use std::{collections::BTreeSet, path::PathBuf};
+
+/// No host has this hardware address.
+const NOWHERE: &str = "02:00:00:00:00:00";
 
 /// The network.
 pub struct Net {
     hosts: Vec<NetNs>,
+    cuts: BTreeSet<(usize, usize)>,
 }
 
 /// Address of a host in the network; hosts are numbered from 0.
@@ -50,31 +48,21 @@ impl Net {
             ip(&format!("-n {n} link set eth0 up"))?;
         }
         let hosts = (0..hosts).map(|h| NetNs::open(&namespace(h))).collect::<Result<_>>()?;
-        Ok(Net { hosts })
+        Ok(Net { hosts, cuts: BTreeSet::new() })
     }
     /// Namespace of a host.
     pub fn host(&self, host: usize) -> Result<&NetNs> {
         self.hosts.get(host).context("no such host")
     }
-    /// From now on these and only these (from, to) are cut: frames are dropped at the switch, one direction only.
-    pub fn cut(&self, cuts: &BTreeSet<(usize, usize)>) -> Result<()> {
-        let rules: String = cuts.iter().map(|&(a, b)| format!("  iifname \"sw-{}\" oifname \"sw-{}\" drop\n", name(a), name(b))).collect();
-        // The first line makes the second possible when the table is not there; the whole is one transaction.
-        let script = format!(
-            "table bridge chaos {{\n}}\ndelete table bridge chaos\ntable bridge chaos {{\n chain forward {{\n  \
-             type filter hook forward priority 0;\n{rules} }}\n}}\n"
-        );
-        let mut nft = Command::new("nsenter")
-            .args(["--net=/run/netns/sw", "--", "nft", "-f", "-"])
-            .stdin(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("nsenter")?;
-        nft.stdin.take().context("nft's input")?.write_all(script.as_bytes())?;
-        let out = nft.wait_with_output()?;
-        if !out.status.success() {
-            bail!("nft: {}", String::from_utf8_lossy(&out.stderr).trim());
+    /// Cuts exactly these links (from, to), each in one direction. The sender addresses its frames to nobody, so no firewall is needed.
+    pub fn cut(&mut self, cuts: &BTreeSet<(usize, usize)>) -> Result<()> {
+        for &(from, to) in cuts.difference(&self.cuts) {
+            ip(&format!("-n {} neighbour replace {} lladdr {NOWHERE} nud permanent dev eth0", name(from), address(to)))?;
         }
+        for &(from, to) in self.cuts.difference(cuts) {
+            ip(&format!("-n {} neighbour delete {} dev eth0", name(from), address(to)))?;
+        }
+        self.cuts.clone_from(cuts);
         Ok(())
     }
 }
