@@ -19,6 +19,7 @@ pub struct Admin {
     random: Random,
     voters: usize,
     busy_with_members: bool,
+    pause_ms: u64,
 }
 
 /// The host that leads, as far as it knows itself.
@@ -28,8 +29,8 @@ pub fn leader(hosts: &[Rc<Host>]) -> Option<(Rc<Host>, RaftStatus)> {
 }
 
 impl Admin {
-    pub fn new(shared: &Rc<Shared>, seed: u64, voters: usize, busy_with_members: bool) -> Admin {
-        Admin { shared: shared.clone(), random: Random::new(seed), voters, busy_with_members }
+    pub fn new(shared: &Rc<Shared>, seed: u64, voters: usize, busy_with_members: bool, pause_ms: u64) -> Admin {
+        Admin { shared: shared.clone(), random: Random::new(seed), voters, busy_with_members, pause_ms }
     }
 
     pub async fn run(mut self) {
@@ -37,7 +38,7 @@ impl Admin {
         self.make().await;
         self.shared.made.set(true);
         while !self.shared.stop.get() {
-            let pause = self.random.between(200, 2500);
+            let pause = self.random.between(200, self.pause_ms);
             tokio::time::sleep(Duration::from_millis(pause)).await;
             if self.busy_with_members && !self.shared.stop.get() {
                 match self.random.below(10) {

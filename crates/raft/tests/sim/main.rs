@@ -25,6 +25,8 @@ use std::{
 
 /// Set in the process that makes one run: its seed.
 const SEED: &str = "IKADA_SIM_SEED";
+/// Set in that process if the run is a short one.
+const SHORT: &str = "IKADA_SIM_SHORT";
 /// Prints everything that happens in a run.
 const VERBOSE: &str = "IKADA_SIM_VERBOSE";
 /// How many seeds `many` runs, and the first one.
@@ -36,8 +38,9 @@ const FAILURES: &str = "IKADA_SIM_FAILURES";
 const RESULT: &str = "sim-result ";
 /// From this many seeds on, every fault of [`EXERCISED`] must have occurred. `make soak` runs more.
 const ENOUGH_SEEDS: u64 = 200;
-/// Seeds of `make test`. They start at [`ikada_testkit::seed`], so each commit tries others in CI.
-const FEW_SEEDS: u64 = 10;
+/// The short and the full runs of `make test`. Their seeds start at [`ikada_testkit::seed`], so each commit tries others in CI.
+const SHORT_SEEDS: u64 = 100;
+const FEW_SEEDS: u64 = 2;
 
 /// Assertions of openraft that exist in debug builds only and do not hold, where what follows them handles the case.
 ///
@@ -71,7 +74,8 @@ fn one() {
         }
     }));
     seeded::seed_the_system(seed);
-    let outcome = std::thread::Builder::new().stack_size(16 << 20).spawn(move || run::run(seed, verbose)).map(|run| run.join());
+    let plan = if std::env::var_os(SHORT).is_some() { run::Plan::short(seed) } else { run::Plan::of(seed) };
+    let outcome = std::thread::Builder::new().stack_size(16 << 20).spawn(move || run::run(seed, &plan, verbose)).map(|run| run.join());
     let Ok(Ok(outcome)) = outcome else {
         panic!("seed {seed}: the run itself panicked");
     };
@@ -101,10 +105,11 @@ struct Said {
     output: String,
 }
 
-fn run_apart(seed: u64) -> Said {
+fn run_apart(seed: u64, is_short: bool) -> Said {
     let program = std::env::current_exe().unwrap();
     let mut command = Command::new(program);
     command.args(["--exact", "one", "--nocapture", "--test-threads=1"]).env(SEED, seed.to_string()).env_remove(VERBOSE).env_remove("RUST_LOG");
+    command.env_remove(SHORT).envs(is_short.then_some((SHORT, "1")));
     let done = command.stdin(Stdio::null()).output().unwrap();
     let output = String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr);
     let mut said = Said { hash: String::new(), failure: None, counts: BTreeMap::new(), output };
@@ -130,18 +135,39 @@ fn run_apart(seed: u64) -> Said {
 /// The same seed gives the same run, to the last event.
 #[test]
 fn a_run_is_repeated_by_its_seed() {
-    for seed in [3, 14] {
-        let (a, b) = (run_apart(seed), run_apart(seed));
+    for seed in [3, 5, 9] {
+        let (a, b) = (run_apart(seed, true), run_apart(seed, true));
         assert_eq!(a.hash.len(), 16, "{}", a.output);
         assert_eq!(a.hash, b.hash, "seed {seed}");
         assert_eq!(a.counts, b.counts, "seed {seed}");
     }
 }
 
-/// Many seeds. A failing one is named with the command that repeats it.
+/// Runs of full length.
 #[test]
 fn many() {
-    let (from, seeds) = (number(FROM).unwrap_or(ikada_testkit::seed() + 1), number(SEEDS).unwrap_or(FEW_SEEDS));
+    let seeds = number(SEEDS).unwrap_or(FEW_SEEDS);
+    let counts = run_seeds(seeds, false);
+    if seeds >= ENOUGH_SEEDS {
+        for what in EXERCISED {
+            assert!(counts.get(*what).is_some_and(|n| *n >= 5), "{what}: {:?} in {seeds} runs, so that is not tested", counts.get(*what));
+        }
+    }
+}
+
+/// Each short run has faults, and is validated like a full one. Together they have every kind of fault.
+#[test]
+fn short_runs() {
+    let counts = run_seeds(number(SEEDS).unwrap_or(SHORT_SEEDS).max(SHORT_SEEDS), true);
+    for what in nemesis::KINDS.map(nemesis::Kind::text).into_iter().chain(["commands that took effect", "linearizable reads", "snapshots installed"])
+    {
+        assert!(counts.contains_key(what), "no run had {what}");
+    }
+}
+
+/// Runs seeds on all cores, and returns the sums of their counts. A failing seed is named with the command that repeats it.
+fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
+    let (from, repeat) = (number(FROM).unwrap_or(ikada_testkit::seed() + 1), if is_short { "make sim SHORT=1" } else { "make sim" });
     let next = AtomicU64::new(from);
     let done = Mutex::new((0u64, BTreeMap::<String, u64>::new(), Vec::<(u64, Said)>::new()));
     let began = Instant::now();
@@ -155,14 +181,17 @@ fn many() {
                     if seed >= from + seeds || done.lock().unwrap().2.len() >= most_failures {
                         return;
                     }
-                    let said = run_apart(seed);
+                    let mut said = run_apart(seed, is_short);
+                    if is_short && !said.counts.contains_key(nemesis::FAULTS) {
+                        said.failure.get_or_insert_with(|| "the run had no fault".to_owned());
+                    }
                     let mut done = done.lock().unwrap();
                     done.0 += 1;
                     for (what, count) in &said.counts {
                         *done.1.entry(what.clone()).or_default() += count;
                     }
                     if let Some(failure) = &said.failure {
-                        println!("seed {seed}: {failure}\n  repeat it with: make sim SEED={seed}");
+                        println!("seed {seed}: {failure}\n  repeat it with: {repeat} SEED={seed}");
                         done.2.push((seed, said));
                     }
                     if done.0.is_multiple_of(20) {
@@ -181,13 +210,9 @@ fn many() {
     if let Some((seed, said)) = failed.first() {
         let seeds: Vec<String> = failed.iter().map(|(s, _)| s.to_string()).collect();
         println!("{}", said.output);
-        panic!("failed seeds: {}; the first one is repeated with: make sim SEED={seed}", seeds.join(" "));
+        panic!("failed seeds: {}; the first one is repeated with: {repeat} SEED={seed}", seeds.join(" "));
     }
-    if seeds >= ENOUGH_SEEDS {
-        for what in EXERCISED {
-            assert!(counts.get(*what).is_some_and(|n| *n >= 5), "{what}: {:?} in {runs} runs, so that is not tested", counts.get(*what));
-        }
-    }
+    counts
 }
 
 /// What must have happened in [`ENOUGH_SEEDS`] runs, at least five times.

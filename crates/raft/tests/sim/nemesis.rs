@@ -31,6 +31,9 @@ pub enum Kind {
     ClockJump,
 }
 
+/// The name under which a run counts its faults of all kinds.
+pub const FAULTS: &str = "faults";
+
 pub const KINDS: [Kind; 14] = [
     Kind::Partition,
     Kind::Isolate,
@@ -49,7 +52,7 @@ pub const KINDS: [Kind; 14] = [
 ];
 
 impl Kind {
-    fn text(self) -> &'static str {
+    pub fn text(self) -> &'static str {
         match self {
             Kind::Partition => "partitions",
             Kind::Isolate => "leaders cut off",
@@ -285,6 +288,7 @@ impl Nemesis {
     fn strike(&mut self, sim: &mut Sim<'_>, kind: Kind) {
         if self.try_strike(sim, kind).is_some() {
             self.shared.trace.count(kind.text());
+            self.shared.trace.count(FAULTS);
         }
     }
 

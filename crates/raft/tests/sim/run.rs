@@ -41,6 +41,8 @@ pub struct Plan {
     busy_with_members: bool,
     faults: Vec<Kind>,
     pace: u64,
+    /// The longest pause between two operations of the administrator.
+    admin_pause_ms: u64,
     length: Duration,
 }
 
@@ -79,7 +81,26 @@ impl Plan {
                 KINDS.into_iter().filter(|_| r.chance(most)).collect()
             },
             pace: r.between(300, 3000),
+            admin_pause_ms: 2500,
             length: Duration::from_millis(r.between(8000, 20_000)),
+        }
+    }
+
+    /// A fraction of the work, with faults that follow each other faster. Consecutive seeds take turns with the kind that they are sure to have.
+    pub fn short(seed: u64) -> Plan {
+        let mut plan = Plan::of(seed);
+        plan.faults.push(KINDS[(seed % KINDS.len() as u64) as usize]);
+        Plan {
+            voters: 3,
+            spares: 1,
+            tick: Duration::from_millis(5),
+            settings: Settings { snapshot_every: plan.settings.snapshot_every.div_ceil(3), ..plan.settings },
+            clients: 2,
+            pause_ms: plan.pause_ms.max(80),
+            pace: plan.pace / 4 + 200,
+            admin_pause_ms: 700,
+            length: Duration::from_secs(2),
+            ..plan
         }
     }
 }
@@ -104,8 +125,7 @@ struct Run {
     tick: Duration,
 }
 
-pub fn run(seed: u64, verbose: bool) -> Outcome {
-    let plan = Plan::of(seed);
+pub fn run(seed: u64, plan: &Plan, verbose: bool) -> Outcome {
     let trace = Rc::new(Trace::new(verbose));
     trace.line(format_args!("seed {seed}: {plan:?}"));
     let mut r = Random::new(seed ^ 0x5EED);
@@ -138,7 +158,7 @@ pub fn run(seed: u64, verbose: bool) -> Outcome {
         let (host, trace) = (host.clone(), trace.clone());
         sim.host(host.name.clone(), move || host_software(host.clone(), trace.clone()));
     }
-    let admin = Admin::new(&shared, r.next(), plan.voters, plan.busy_with_members);
+    let admin = Admin::new(&shared, r.next(), plan.voters, plan.busy_with_members, plan.admin_pause_ms);
     let clients: Vec<Client> = (0..plan.clients).map(|n| Client::new(&shared, n, r.next(), plan.pause_ms, plan.large)).collect();
     sim.client("people", async move {
         tokio::task::spawn_local(admin.run());
@@ -149,7 +169,7 @@ pub fn run(seed: u64, verbose: bool) -> Outcome {
     });
     let nemesis = Nemesis::new(&shared, r.next(), plan.faults.clone(), plan.pace, plan.latency, plan.sync_ms);
     let mut run = Run { sim, shared, nemesis, steps: 0, tick: plan.tick };
-    run.all(&plan, r.next());
+    run.all(plan, r.next());
     Outcome { failure: trace.failure(), hash: trace.hash(), simulated: trace.now.get(), counts: trace.counts(), lines: trace.last_lines() }
 }
 
