@@ -199,7 +199,11 @@ impl ControlPlane {
     }
     /// Milliseconds from the commit of a revision until each connected proxy had acknowledged what it changed for it.
     pub async fn propagation(&self, revision: u64) -> Result<Value> {
-        let url = format!("http://127.0.0.1:{}/propagation?revision={revision}&wait=50s", self.diagnostics_port);
+        self.propagation_within(revision, "50s").await
+    }
+    /// The same report, for which the node waits at most this long.
+    pub async fn propagation_within(&self, revision: u64, wait: &str) -> Result<Value> {
+        let url = format!("http://127.0.0.1:{}/propagation?revision={revision}&wait={wait}", self.diagnostics_port);
         Ok(self.api.http.get(url).timeout(Duration::from_secs(60)).send().await?.json().await?)
     }
     /// The slowest proxy of [`ControlPlane::propagation`]; an error when some proxy has not acknowledged.

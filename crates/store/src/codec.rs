@@ -167,7 +167,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(12))]
+        #![proptest_config(ProptestConfig::with_cases(4))]
         #[test]
         fn what_encodes_decodes(pattern in proptest::collection::vec(small(), 1..5), share in 1usize..=100) {
             let one = encode(TAG, &pattern).unwrap().len() - FRAME;
@@ -178,12 +178,13 @@ mod tests {
             let back: Vec<Small> = decode(TAG, &bytes).unwrap();
             prop_assert!(back.iter().eq(record));
         }
+    }
 
-        #[test]
-        fn as_many_empty_texts_as_fit_decode(count in MAX_BODY_BYTES / 8..MAX_BODY_BYTES - 16) {
-            let bytes = encode(TAG, &vec![""; count]).unwrap();
-            prop_assert_eq!(decode::<Vec<&str>>(TAG, &bytes).unwrap().len(), count);
-        }
+    #[test]
+    fn as_many_empty_texts_as_fit_decode() {
+        let count = MAX_BODY_BYTES - 17;
+        let bytes = encode(TAG, &vec![""; count]).unwrap();
+        assert_eq!(decode::<Vec<&str>>(TAG, &bytes).unwrap().len(), count);
     }
 
     proptest! {

@@ -5,9 +5,10 @@
 //!
 //! | attribute | runs in |
 //! |---|---|
-//! | `#[ignore = "needs root"]` | `make test`, if it can create network namespaces as root |
-//! | `#[ignore = "needs prometheus"]` | `make test`, if it could install Prometheus and promtool |
-//! | `#[ignore = "needs kuma_sd"]` | `make test`, if it could install a Prometheus that has Kuma's discovery |
+//! | none | `make test`, which has neither root nor system packages |
+//! | `#[ignore = "needs root"]` | `make test-system SUITES=root` |
+//! | `#[ignore = "needs prometheus"]` | `make test-system SUITES=prometheus` |
+//! | `#[ignore = "needs kuma_sd"]` | `make test-system SUITES=kuma-sd` |
 //! | `#[ignore = "needs shared"]` | `make conformance`; only these tests may call [`shared`] |
 //! | `#[ignore = "soak"]` | `make soak` |
 

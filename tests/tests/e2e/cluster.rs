@@ -159,8 +159,13 @@ async fn next(stream: &mut AdsStream) {
 }
 
 #[tokio::test]
-async fn any_node_takes_writes_and_the_leader_may_be_killed() {
+async fn a_cluster_survives_a_killed_leader_and_a_rolling_restart() {
     let mut c = Cluster::start(3).await;
+    any_node_takes_writes_and_the_leader_may_be_killed(&mut c).await;
+    a_rolling_restart_loses_no_write(&mut c).await;
+}
+
+async fn any_node_takes_writes_and_the_leader_may_be_killed(c: &mut Cluster) {
     let table = done(Some(&c.nodes[1]), &["cluster", "members"]).await;
     assert!(table.starts_with("ID") && ["cp-1", "cp-2", "cp-3"].iter().all(|n| table.contains(n)) && table.lines().count() == 4, "{table}");
     for n in 0..3 {
@@ -215,9 +220,7 @@ async fn any_node_takes_writes_and_the_leader_may_be_killed() {
     }
 }
 
-#[tokio::test]
-async fn a_rolling_restart_loses_no_write() {
-    let mut c = Cluster::start(3).await;
+async fn a_rolling_restart_loses_no_write(c: &mut Cluster) {
     let nodes: Vec<Api> = c.nodes.iter().map(|n| n.api.clone()).collect();
     let stop = tokio_util::sync::CancellationToken::new();
     let writer = tokio::spawn({

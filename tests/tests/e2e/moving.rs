@@ -30,7 +30,8 @@ async fn settle(node: &ControlPlane, proxy: &mut Proxy, name: &str, stream: &mut
     let revision = node.api.get("/meshes/default/dataplanes").await.unwrap().revision;
     let end = tokio::time::Instant::now() + LIMIT;
     loop {
-        let report = node.propagation(revision).await.unwrap();
+        // The proxies of this test ACK only while it reads their streams, so the node must not wait for them.
+        let report = node.propagation_within(revision, "100ms").await.unwrap();
         let there = report["proxies"].as_array().into_iter().flatten().any(|p| p["name"] == name && p["synced"] == true);
         let more = proxy.take(stream, QUIET).await.unwrap();
         if there && more.is_empty() {

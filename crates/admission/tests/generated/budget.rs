@@ -70,7 +70,22 @@ fn the_examples_have_every_list_of_every_policy_kind() {
 }
 
 #[test]
-fn every_list_and_every_pair_of_lists_stays_near_the_budget() {
+fn every_list_and_a_sample_of_the_pairs_stay_near_the_budget() {
+    let stopped = stay_near_the_budget(|first, second| first == second || ((first + second) as u64 + ikada_testkit::seed()).is_multiple_of(6));
+    assert!(!stopped.is_empty(), "no example reached the budget");
+}
+
+#[test]
+#[ignore = "soak"]
+fn every_pair_of_lists_stays_near_the_budget() {
+    let stopped = stay_near_the_budget(|_, _| true);
+    for of in [Kind::MeshPassthrough, Kind::MeshHTTPRoute, Kind::MeshProxyPatch, Kind::MeshAccessLog, Kind::MeshFaultInjection, Kind::MeshRetry] {
+        assert!(stopped.contains(&of), "no {of} was named as over budget; these were: {stopped:?}");
+    }
+}
+
+/// Grows the pairs of lists of each example that are chosen by their positions. Returns the kinds that were named as over budget.
+fn stay_near_the_budget(is_chosen: impl Fn(usize, usize) -> bool) -> BTreeSet<Kind> {
     let mut base = mesh::mesh(6);
     // Routes multiply what other kinds put on each of them.
     let matches: Vec<Value> = (0..20).map(|i| json!({"path": {"type": "Exact", "value": format!("/{i}")}})).collect();
@@ -86,7 +101,8 @@ fn every_list_and_every_pair_of_lists_stays_near_the_budget() {
             _ if example.pointer("/networking/listeners").is_some() => exclusive(&base),
             _ => base.clone(),
         };
-        for (first, second) in lists.iter().enumerate().flat_map(|(i, first)| lists[i..].iter().map(move |second| (first, second))) {
+        let pairs = (0..lists.len()).flat_map(|i| (i..lists.len()).map(move |j| (i, j)));
+        for (first, second) in pairs.filter(|(i, j)| is_chosen(*i, *j)).map(|(i, j)| (&lists[i], &lists[j])) {
             let resource = grown(&example, first, second);
             let world = with(&base, &resource);
             let (result, usage) = allocator::measure(|| generate(&world, BUDGET, &Memo::default()));
@@ -103,9 +119,7 @@ fn every_list_and_every_pair_of_lists_stays_near_the_budget() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    for of in [Kind::MeshPassthrough, Kind::MeshHTTPRoute, Kind::MeshProxyPatch, Kind::MeshAccessLog, Kind::MeshFaultInjection, Kind::MeshRetry] {
-        assert!(stopped.contains(&of), "no {of} was named as over budget; these were: {stopped:?}");
-    }
+    stopped
 }
 
 fn exclusive(world: &ikada_world::World) -> ikada_world::World {

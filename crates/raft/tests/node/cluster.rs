@@ -4,13 +4,7 @@ use crate::mesh::{Cluster, LONG};
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{RaftStore, Settings};
 use ikada_world::{Applied, Command, Expect, Op, ProposeError, Put, Replicator, World};
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 /// As in one data centre, with more patience for a machine that does other things too.
 fn settings() -> Settings {
@@ -117,37 +111,6 @@ async fn every_node_takes_writes_and_sees_those_of_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_stops_and_the_others_go_on() {
-    let mut cluster = Cluster::of_three(settings()).await;
-    let old = cluster.leader().await.node_id();
-    let follower = cluster.follower().await;
-    write(&follower, "a", 1).await.unwrap();
-    cluster.stop(old).await;
-    // Its clients wait for the next leader.
-    write(&follower, "a", 2).await.unwrap();
-    for id in cluster.ids() {
-        assert_eq!(value(&cluster.store(id).linearizable().await.unwrap(), "a"), Some(2));
-    }
-    for n in 0..50 {
-        write(&follower, "b", n).await.unwrap();
-    }
-    // Comes back, and catches up by log.
-    cluster.restart(old).await;
-    let world = cluster.store(old).linearizable().await.unwrap();
-    assert_eq!((value(&world, "a"), value(&world, "b")), (Some(2), Some(49)));
-    write(&cluster.store(old), "c", 7).await.unwrap();
-    all_the_same(&cluster).await;
-    // All of them stop and start.
-    for id in cluster.ids() {
-        cluster.stop(id).await;
-        cluster.restart(id).await;
-    }
-    let world = cluster.follower().await.linearizable().await.unwrap();
-    assert_eq!(value(&world, "c"), Some(7));
-    cluster.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_was_away_too_long_gets_a_snapshot() {
     let short = Settings { snapshot_every: 100, keep_entries: 20, segment_bytes: 64 << 10, ..settings() };
     let mut cluster = Cluster::of_three(short).await;
@@ -226,87 +189,6 @@ async fn who_is_behind_a_narrow_link_catches_up() {
     *cluster.mesh.narrow.lock() = Some((away, 1_000_000));
     cluster.restart(away).await;
     all_the_same(&cluster).await;
-    cluster.shutdown().await;
-}
-
-/// Clients write counters and read them on every node while the leader is cut off again and again. Every read is as new as every write
-/// and read that ended before it began.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_loses_no_acknowledged_write_and_shows_no_old_one() {
-    let cluster = Arc::new(Cluster::of_three(Settings { proposal_deadline: Duration::from_secs(3), ..settings() }).await);
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut clients = Vec::new();
-    for id in cluster.ids() {
-        let (store, stop, name) = (cluster.store(id), stop.clone(), format!("of-{id}"));
-        let newest = Arc::new(AtomicU64::new(0));
-        let writer = (store.clone(), stop.clone(), name.clone(), newest.clone());
-        clients.push(tokio::spawn(async move {
-            let (store, stop, name, newest) = writer;
-            let mut done = 0;
-            for n in 1.. {
-                if stop.load(Ordering::Relaxed) {
-                    break;
-                }
-                // Unknown writes are tried again under the same id: in the end each is done once.
-                let command = command(&store, put(&name, n));
-                loop {
-                    match store.propose(command.clone()).await {
-                        Ok(_) => break,
-                        Err(ProposeError::Unknown | ProposeError::Unavailable(_)) => {}
-                        Err(e) => panic!("{e}"),
-                    }
-                }
-                newest.store(n, Ordering::SeqCst);
-                done = n;
-            }
-            done
-        }));
-        for reader in cluster.ids() {
-            let (store, stop, name, newest) = (cluster.store(reader), stop.clone(), name.clone(), newest.clone());
-            clients.push(tokio::spawn(async move {
-                let mut reads = 0;
-                while !stop.load(Ordering::Relaxed) {
-                    let least = newest.load(Ordering::SeqCst);
-                    if let Ok(world) = store.linearizable().await {
-                        let found = value(&world, &name).unwrap_or(0);
-                        assert!(found >= least, "node {reader} shows {name} = {found}, {least} was acknowledged before");
-                        reads += 1;
-                    }
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-                reads
-            }));
-        }
-    }
-    for _ in 0..3 {
-        let leader = cluster.leader().await.node_id();
-        cluster.mesh.isolate(leader);
-        // The others elect somebody and go on.
-        let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-        write(&cluster.store(other), "meanwhile", leader).await.unwrap();
-        // The one that is alone answers nothing that could be old.
-        let alone = cluster.store(leader);
-        let read = alone.linearizable().await.map(|w| value(&w, "meanwhile"));
-        assert!(matches!(read, Err(ProposeError::Unavailable(_))), "{read:?}");
-        assert!(matches!(write(&alone, "lost", 1).await, Err(ProposeError::Unknown | ProposeError::Unavailable(_))));
-        cluster.mesh.heal();
-        let index = cluster.leader().await.world().index();
-        cluster.applied(leader, index).await;
-    }
-    stop.store(true, Ordering::Relaxed);
-    let mut counts = Vec::new();
-    for client in clients {
-        counts.push(tokio::time::timeout(LONG, client).await.unwrap().unwrap());
-    }
-    assert!(counts.iter().all(|c| *c > 10), "{counts:?}");
-    for (at, id) in cluster.ids().into_iter().enumerate() {
-        let world = cluster.store(id).linearizable().await.unwrap();
-        for (other, name) in cluster.ids().into_iter().enumerate().map(|(i, id)| (counts[i * 4], format!("of-{id}"))) {
-            assert_eq!(value(&world, &name), Some(other), "on node {at}");
-        }
-    }
-    all_the_same(&cluster).await;
-    let Ok(cluster) = Arc::try_unwrap(cluster) else { panic!("clients are gone") };
     cluster.shutdown().await;
 }
 

@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
 
 /// Seeds of `make test`, and of `make soak`, which are enough for every kind of policy to change a proxy.
-const FEW_SEEDS: u64 = 12;
+const FEW_SEEDS: u64 = 6;
 const MANY_SEEDS: u64 = 300;
 const STEPS: u64 = 100;
 
@@ -176,7 +176,7 @@ fn incremental_equals_full() {
 #[test]
 fn automatic_services_equal_a_full_generation() {
     let first = number("IKADA_SEED").unwrap_or(0);
-    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 4), true);
+    compare(first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS / 2), true);
 }
 
 #[test]

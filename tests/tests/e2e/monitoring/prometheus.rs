@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(180);
 /// Finds `prometheus`, `promtool` or `prometheus-kuma`, which has Kuma's discovery.
 pub fn tool(name: &str) -> PathBuf {
     let path = env::var_os("IKADA_PROMETHEUS_DIR").map_or_else(|| workspace().join(".venv/prometheus"), PathBuf::from).join(name);
-    assert!(path.is_file(), "{} is missing: run `make test-tools`", path.display());
+    assert!(path.is_file(), "{} is missing: run `make test-system`", path.display());
     path
 }
 

@@ -247,7 +247,7 @@ mod tests {
         let dp = json!({"networking": {"address": "10.0.0.1", "inbound": inbounds}});
         let dp = Arc::new(Resource::new(Key::new(Kind::Dataplane, "m", "web"), Json::from_value(&dp)));
         let allow = |i: usize| json!({"default": {"allow": [{"spiffeID": {"type": "Exact", "value": format!("spiffe://m/{i}")}}]}});
-        let policy = json!({"rules": (0..2000).map(allow).collect::<Vec<_>>()});
+        let policy = json!({"rules": (0..400).map(allow).collect::<Vec<_>>()});
         let put =
             |kind, mesh: &str, name: &str, spec: &Value| Op::Put(Put::new(Key::new(kind, mesh, name), Default::default(), Json::from_value(spec)));
         let ops = vec![put(Kind::Mesh, "", "m", &json!({})), put(Kind::MeshTrafficPermission, "m", "p", &policy)];

@@ -1,4 +1,4 @@
-//! The scenarios of the load generator with thirty real Envoys: its model says whom a change concerns, their configuration dumps say whom it reached.
+//! The scenarios of the load generator with real Envoys: its model says which proxies a change affects, and their dumps say which it reached.
 
 use ikada_loadgen::{scenario::Scenario, topology::Topology};
 use ikada_tests::{
@@ -13,7 +13,6 @@ use std::{
 };
 
 const LIMIT: Duration = Duration::from_secs(60);
-const SCENARIO: &str = "{name: thirty, services: 10, instances: 3, reach: {services: 4}}";
 
 /// The dataplane that the generator would have, on an address of this machine that no other one has.
 fn dataplane(topology: &Topology, i: usize) -> Value {
@@ -61,13 +60,13 @@ fn dump(config: &Value) -> Dump {
     out
 }
 
-struct Thirty {
+struct Fleet {
     cp: ControlPlane,
     topology: Topology,
     envoys: Vec<StockEnvoy>,
 }
 
-impl Thirty {
+impl Fleet {
     async fn dumps(&self) -> Vec<Dump> {
         let mut all = Vec::new();
         for envoy in &self.envoys {
@@ -105,7 +104,7 @@ impl Thirty {
             panic!("{what}:\n{}\n{}", wrong().await.join("\n"), self.cp.process.output());
         }
     }
-    /// All thirty have acknowledged a revision.
+    /// All proxies have acknowledged a revision.
     async fn acknowledged(&self, revision: u64) {
         let report = self.cp.propagation(revision).await.unwrap();
         assert_eq!(report["synced"], true, "{report}");
@@ -140,9 +139,19 @@ fn policy(name: &str, target: &Value, timeout: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thirty_envoys_get_what_concerns_them() {
+async fn twelve_envoys_get_what_affects_them() {
+    run("{name: twelve, services: 6, instances: 2, reach: {services: 2}}").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak"]
+async fn thirty_envoys_get_what_affects_them() {
+    run("{name: thirty, services: 10, instances: 3, reach: {services: 4}}").await;
+}
+
+async fn run(scenario: &str) {
     let binary = envoy();
-    let topology = Topology::new(&Scenario::parse(SCENARIO).unwrap());
+    let topology = Topology::new(&Scenario::parse(scenario).unwrap());
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     let mtls = json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
@@ -154,7 +163,7 @@ async fn thirty_envoys_get_what_concerns_them() {
         let features = if i % 5 == 4 { Features::Sotw } else { Features::Delta };
         envoys.push(StockEnvoy::start(&cp, &binary, &dir.path().join(&name), &dataplane(&topology, i), &token, features).await.unwrap());
     }
-    let mut t = Thirty { cp, topology, envoys };
+    let mut t = Fleet { cp, topology, envoys };
     t.have("all connect", &[], |_| None).await;
 
     let extra = t.topology.extra(0, 3);
