@@ -94,7 +94,7 @@ impl<'a> Finder<'a> {
         let endpoint = self.of_mesh.as_ref()?.of(resource);
         let mut target = Target::new(proxy.dataplane, endpoint.port()?, endpoint.path(), endpoint.tls_mode() == Some("providedTLS"));
         target.labels = tag_labels(proxy.dataplane);
-        if let Some(gateway) = proxy.gateway.filter(|_| proxy.dataplane.is_builtin_gateway()) {
+        if let Some(gateway) = proxy.gateway {
             target.labels.insert("kuma_io_mesh_gateway".to_owned(), gateway.name().to_owned());
         }
         Some(BTreeMap::from([(DEFAULT_CLIENT.to_owned(), target)]))

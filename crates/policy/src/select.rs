@@ -41,7 +41,7 @@ pub struct Proxy<'a> {
     pub resource: &'a Resource,
     /// Its spec.
     pub dataplane: &'a Dataplane,
-    /// The MeshGateway chosen for it, by its tags alone.
+    /// The MeshGateway that serves it. Only a builtin gateway has one.
     pub gateway: Option<&'a Arc<Resource>>,
     listeners: Vec<Listener<'a>>,
 }
@@ -56,10 +56,10 @@ pub fn labels_match(selector: &Tags, labels: &Tags) -> bool {
     selector.iter().all(|(k, v)| labels.get(k) == Some(v))
 }
 
-/// The MeshGateway that serves a dataplane: the selector with the most tags, then the most concrete ones, then the youngest, then the
-/// first name. Gateways of other zones are not candidates.
+/// The MeshGateway that serves a builtin gateway: the selector with the most tags, then the most concrete ones, then the youngest, then the
+/// first name. Gateways of other zones are not candidates. No other proxy has one, whatever its tags are.
 pub fn selected_gateway<'a>(world: &'a World, resource: &Resource, dp: &Dataplane) -> Option<&'a Arc<Resource>> {
-    let tag_sets: Vec<&Tags> = dp.networking.inbound.iter().map(|i| &i.tags).chain(dp.networking.gateway.iter().map(|g| &g.tags)).collect();
+    let tags = &dp.networking.gateway.as_ref().filter(|_| dp.is_builtin_gateway())?.tags;
     let zone = resource.zone();
     let mut best: Option<((usize, usize), &Arc<Resource>)> = None;
     for candidate in world.list_in(Kind::MeshGateway, resource.mesh()) {
@@ -69,7 +69,7 @@ pub fn selected_gateway<'a>(world: &'a World, resource: &Resource, dp: &Dataplan
         }
         let Some(spec) = candidate.view::<MeshGateway>() else { continue };
         let rank_of = |s: &Selector| (s.tags.len(), s.tags.values().filter(|v| *v != "*").count());
-        let matching = spec.selectors.iter().filter(|s| tag_sets.iter().any(|t| tags_match(&s.tags, t)));
+        let matching = spec.selectors.iter().filter(|s| tags_match(&s.tags, tags));
         let Some(rank) = matching.map(rank_of).max() else { continue };
         let better = best.is_none_or(|(r, b)| rank > r || (rank == r && candidate.creation_time > b.creation_time));
         if better {
@@ -89,6 +89,7 @@ impl<'a> Proxy<'a> {
     /// [`Proxy::new`] with this MeshGateway, whatever others would choose the dataplane.
     pub fn served_by(resource: &'a Resource, gateway: Option<&'a Arc<Resource>>) -> Option<Self> {
         let dataplane = resource.view::<Dataplane>()?;
+        let gateway = gateway.filter(|_| dataplane.is_builtin_gateway());
         let listeners = gateway.and_then(|g| g.view::<MeshGateway>()).into_iter().flat_map(|spec| listeners(spec, dataplane)).collect();
         Some(Proxy { resource, dataplane, gateway, listeners })
     }
@@ -137,10 +138,7 @@ impl<'a> Proxy<'a> {
         if role(policy) == Role::Producer {
             return true;
         }
-        let proxy = match self.gateway {
-            Some(g) if self.dataplane.is_builtin_gateway() => g.as_ref(),
-            _ => self.resource,
-        };
+        let proxy = self.gateway.map_or(self.resource, Arc::as_ref);
         let proxy_origin = proxy.label(labels::ORIGIN);
         if proxy_origin.is_none_or(|o| o == "global") || policy.label(labels::ORIGIN) != Some("zone") {
             return true;
@@ -189,7 +187,7 @@ impl<'a> Proxy<'a> {
             TargetRefKind::MeshGateway => {
                 let named = self.gateway.is_some_and(|g| g.display_name() == target.name);
                 let mut s = Selection::default();
-                if named && self.dataplane.is_builtin_gateway() {
+                if named {
                     s.gateway_listeners = self.listeners.iter().filter(|l| tags_match(&target.tags, &l.tags)).map(|l| l.key.clone()).collect();
                 }
                 Ok(s)
@@ -207,7 +205,7 @@ impl<'a> Proxy<'a> {
     }
 
     fn by_dataplane_ref(&self, policy: &Resource, target: &TargetRef) -> Selection {
-        if self.gateway.is_some() || self.dataplane.is_builtin_gateway() {
+        if self.dataplane.is_builtin_gateway() {
             return Selection::default();
         }
         let selected = if !target.labels.is_empty() {
@@ -263,6 +261,30 @@ mod tests {
         assert!(tags_match(&tags(&[("a", "*")]), &tags(&[("a", "1"), ("b", "2")])));
         assert!(!tags_match(&tags(&[("a", "*")]), &tags(&[("b", "2")])));
         assert!(!labels_match(&tags(&[("a", "*")]), &tags(&[("a", "1")])), "labels know no wildcard");
+    }
+
+    #[test]
+    fn a_mesh_gateway_changes_the_selection_of_builtin_gateways_only() {
+        let resource = |kind, spec| Resource::new(Key::new(kind, "m", "r"), Json::from_value(&spec));
+        let listeners = json!([{"port": 8080, "protocol": "HTTP", "tags": {"tier": "edge"}}]);
+        let gateway = resource(Kind::MeshGateway, json!({"selectors": [{"match": {"team": "*"}}], "conf": {"listeners": listeners}}));
+        let worlds = [World::empty(), crate::testing::world(vec![gateway])];
+        let targets = [json!({"kind": "Dataplane"}), json!({"kind": "Mesh"}), json!({"kind": "MeshSubset", "tags": {"tier": "edge"}})];
+        let policies = targets.map(|target| resource(Kind::MeshTimeout, json!({"targetRef": target})));
+        let tags = json!({"kuma.io/service": "s", "team": "a"});
+        for (networking, is_served) in [
+            (json!({"inbound": [{"port": 80, "tags": tags}]}), false),
+            (json!({"gateway": {"type": "DELEGATED", "tags": tags}}), false),
+            (json!({"gateway": {"type": "BUILTIN", "tags": tags}}), true),
+        ] {
+            let dataplane = resource(Kind::Dataplane, json!({"networking": networking}));
+            let [without, with] = worlds.each_ref().map(|world| {
+                let proxy = Proxy::new(world, &dataplane).unwrap();
+                policies.each_ref().map(|policy| proxy.select(world, policy, policy.view().unwrap()).unwrap())
+            });
+            assert_eq!(without != with, is_served, "{networking}");
+            assert_eq!(with[0].is_empty(), is_served, "{networking}");
+        }
     }
 
     #[test]
