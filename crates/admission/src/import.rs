@@ -98,8 +98,8 @@ fn has_status_overlay(kind: Kind) -> bool {
     matches!(kind, Kind::MeshExternalService | Kind::MeshMultiZoneService)
 }
 
-fn config(name: &str, spec: &Value, owner: Option<Key>) -> Op {
-    Op::Put(Put { owner, ..Put::new(Key::new(Kind::Config, "", name), Labels::new(), Json::from_value(spec)) })
+fn config(name: &str, spec: &Value) -> Op {
+    Op::Put(Put::new(Key::new(Kind::Config, "", name), Labels::new(), Json::from_value(spec)))
 }
 
 /// An insight tells clients which certificate a proxy has until it connects here. Its subscription is closed, so that a proxy that never arrives
@@ -150,10 +150,10 @@ impl Import {
         }
         ops.extend(self.displaced_services(world, &written));
         for mesh in self.service_vips.keys().chain(self.host_vips.keys()).collect::<BTreeSet<_>>() {
-            ops.push(self.legacy_vips(world, mesh_key(&written, mesh)?));
+            ops.extend(self.legacy_vips(world, &mesh_key(&written, mesh)?));
         }
-        ops.extend(self.cluster_id.as_ref().map(|id| config(CLUSTER_ID, &json!({"config": id}), None)));
-        ops.push(config(MARKER, &json!({"config": now}), None));
+        ops.extend(self.cluster_id.as_ref().map(|id| config(CLUSTER_ID, &json!({"config": id}))));
+        ops.push(config(MARKER, &json!({"config": now})));
         Ok(ops)
     }
 
@@ -172,9 +172,9 @@ impl Import {
     }
 
     /// Replaces the addresses of the imported services and host names in the mesh's table. The controller completes the entries.
-    fn legacy_vips(&self, world: &World, mesh: Key) -> Op {
-        let name = addresses::config_name(&mesh.name);
-        let mut table = world.find(Kind::Config, "", &name).map(|stored| addresses::entries(stored)).unwrap_or_default();
+    fn legacy_vips(&self, world: &World, mesh: &Key) -> Vec<Op> {
+        let stored = addresses::Table::of(world, &mesh.name);
+        let mut table = stored.entries.clone();
         let external: BTreeSet<&str> = world
             .list_in(Kind::ExternalService, &mesh.name)
             .filter_map(|resource| resource.view::<ExternalService>())
@@ -194,6 +194,12 @@ impl Import {
         for (key, address) in wanted {
             table.entry(key).or_default().address = address;
         }
-        config(&name, &json!({"config": json!(table).to_string()}), Some(mesh.clone()))
+        // An import wins over a concurrent write of the controller, which also deletes the records that are left empty.
+        let unconditional = |op| match op {
+            Op::Put(put) => Some(Op::Put(Put { expect: Expect::Any, ..put })),
+            Op::Delete { key, .. } => Some(config(&key.name, &json!({"config": "{}"}))),
+            _ => None,
+        };
+        stored.replace(world, &mesh.name, &table).into_iter().filter_map(unconditional).collect()
     }
 }

@@ -4,7 +4,7 @@ use ikada_model::{
     Json, Key, Kind, Labels, Resource,
     kinds::status::{Condition, Truth},
 };
-use ikada_policy::backend::oldest_with_labels;
+use ikada_policy::{backend::oldest_with_labels, budget};
 use ikada_world::{Op, World};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,8 @@ impl References {
         }
         let all = || world.list_in(Kind::MeshOpenTelemetryBackend, mesh);
         let mut found: BTreeMap<&Labels, Option<&Key>> = BTreeMap::new();
-        let mut find = |labels| *found.entry(labels).or_insert_with(|| oldest_with_labels(all(), labels).map(|r| &r.key));
+        let compared = || all().inspect(|r| budget::for_kind(Kind::MeshOpenTelemetryBackend, || budget::steps(4 + r.labels.len())));
+        let mut find = |labels| *found.entry(labels).or_insert_with(|| oldest_with_labels(compared(), labels).map(|r| &r.key));
         let mut conditions = Vec::new();
         let others = self.by_policy.keys().filter(|_| !backends.is_empty());
         for key in policies.into_iter().chain(others).filter(|key| world.get(key).is_some()).collect::<BTreeSet<_>>() {

@@ -17,6 +17,7 @@ use ikada_model::{
     kinds::{mesh_external_service::MeshExternalServiceStatus, mesh_multi_zone_service::MeshMultiZoneServiceStatus},
     mesh_service::Vip,
 };
+use ikada_policy::budget;
 use ikada_world::{Change, Expect, Op, Put, World};
 use std::{
     collections::{BTreeSet, HashMap},
@@ -104,7 +105,12 @@ impl Derived {
         let name = &mesh.key.name;
         let known = self.meshes.remove(name);
         let (mut index, touched) = match (part, known) {
-            (Touched::Resources(touched), Some(index)) => (index, touched.clone()),
+            (Touched::Resources(touched), Some(index)) => {
+                // What earlier plans have built up counts too, or many small writes would add up to any size.
+                budget::for_kind(Kind::MeshMultiZoneService, || budget::bytes(index.matches.weight()));
+                budget::for_kind(Kind::HostnameGenerator, || budget::bytes(index.external.weight + index.multi_zone.weight));
+                (index, touched.clone())
+            }
             _ => {
                 let all = KINDS.into_iter().chain(collectors::KINDS).flat_map(|kind| world.list_in(kind, name)).map(|r| r.key.clone()).collect();
                 (Index { matches: Matches::of(world, name), ..Index::default() }, all)

@@ -6,6 +6,7 @@ use ikada_model::{
     kinds::status::{Address, AddressOrigin, Condition, GeneratorRef, GeneratorStatus, Truth},
     labels,
 };
+use ikada_policy::budget;
 use ikada_world::World;
 use serde_json::Value;
 use std::{
@@ -36,12 +37,31 @@ pub struct Wish {
     names: Vec<(String, Result<String, String>)>,
 }
 
+/// The approximate bytes of one name, here and in the status of its service.
+fn weight((generator, name): &(String, Result<String, String>)) -> usize {
+    let (Ok(text) | Err(text)) = name;
+    2048 + 4 * (generator.len() + text.len())
+}
+
 impl Wish {
     /// `since`: when the service was made, which decides who gets a name that several want.
     pub fn new(generators: &[&Arc<Resource>], service: &Resource, labels: &Labels, since: Timestamp) -> Self {
-        let selecting = generators.iter().filter(|g| selects(g, selector_field(service.kind()), labels));
-        let template = |g: &Resource| g.spec.value().get("template").and_then(Value::as_str).unwrap_or("").to_owned();
-        Wish { since, names: selecting.map(|g| (g.name().to_owned(), expand(&template(g), service, labels))).collect() }
+        let selecting = generators.iter().filter(|g| {
+            budget::steps(16 + g.spec.text().len() / 64);
+            selects(g, selector_field(service.kind()), labels)
+        });
+        let name_by = |generator: &&Arc<Resource>| {
+            let template = generator.spec.value().get("template").and_then(Value::as_str).unwrap_or("");
+            budget::steps(64 + template.len());
+            let name = (generator.name().to_owned(), expand(template, service, labels));
+            budget::bytes(weight(&name));
+            name
+        };
+        Wish { since, names: budget::for_kind(Kind::HostnameGenerator, || selecting.map(name_by).collect()) }
+    }
+
+    fn weight(&self) -> usize {
+        self.names.iter().map(weight).sum()
     }
 
     fn hosts(&self) -> impl Iterator<Item = &String> {
@@ -54,6 +74,8 @@ impl Wish {
 pub struct Names {
     wishes: HashMap<Arc<str>, Wish>,
     by_host: BTreeMap<String, BTreeSet<(Timestamp, Arc<str>)>>,
+    /// The approximate bytes that it holds.
+    pub weight: usize,
 }
 
 impl Names {
@@ -66,17 +88,20 @@ impl Names {
         concerned.insert(service.clone());
         let before = self.wishes.remove(service);
         let hosts: BTreeSet<&String> = before.iter().chain(&wish).flat_map(Wish::hosts).collect();
+        let wanted: BTreeSet<&String> = wish.iter().flat_map(Wish::hosts).collect();
+        self.weight = self.weight + wish.as_ref().map_or(0, Wish::weight) - before.as_ref().map_or(0, Wish::weight);
         for host in hosts {
             let claims = self.by_host.entry(host.clone()).or_default();
             let owner = claims.first().cloned();
             if let Some(before) = &before {
                 claims.remove(&(before.since, service.clone()));
             }
-            if let Some(wish) = wish.as_ref().filter(|w| w.hosts().any(|h| h == host)) {
+            if let Some(wish) = wish.as_ref().filter(|_| wanted.contains(host)) {
                 claims.insert((wish.since, service.clone()));
             }
             // The others are told whose name it is.
             if claims.first() != owner.as_ref() {
+                budget::for_kind(Kind::HostnameGenerator, || budget::steps(claims.len()));
                 concerned.extend(claims.iter().map(|(_, name)| name.clone()));
             }
             if claims.is_empty() {

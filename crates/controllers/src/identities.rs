@@ -19,7 +19,10 @@ use ikada_model::{
     pem::certificates,
 };
 use ikada_pki::{Ca, PemPair, identity_ca, parse_chain, tls::check_member};
-use ikada_policy::identity::{has_identities, notice, trusts};
+use ikada_policy::{
+    budget,
+    identity::{has_identities, notice, trusts},
+};
 use ikada_world::{Expect, Op, Put, World, secrets};
 use ikada_zone_state::zones::Peer;
 use std::{
@@ -72,7 +75,7 @@ fn is_of_global(resource: &Resource) -> bool {
     resource.label(labels::ORIGIN) == Some("global")
 }
 
-fn later(at: Timestamp, by: Duration) -> Timestamp {
+pub fn later(at: Timestamp, by: Duration) -> Timestamp {
     Timestamp(at.0.saturating_add(i64::try_from(by.as_nanos()).unwrap_or(i64::MAX)))
 }
 
@@ -237,8 +240,8 @@ impl Subject<'_> {
         let ca = self.ca(bundled, plan);
         conditions.push(condition("Provider", ca.as_ref().map(|_| "ProviderInitialized"), "the CA can be used"));
         let ca = ca.map_err(|(_, why)| why)?;
-        let mut trusted: String =
-            trusts(self.world, self.identity.mesh()).filter(|(_, t)| t.trust_domain == self.domain).map(|(_, t)| t.authorities()).collect();
+        let all = trusts(self.world, self.identity.mesh()).inspect(|_| budget::steps(4)).filter(|(_, t)| t.trust_domain == self.domain);
+        let mut trusted: String = all.map(|(_, t)| t.authorities()).inspect(|pems| budget::bytes(pems.len())).collect();
         if bundled.mesh_trust_creation == MeshTrustCreation::Enabled {
             let made = self.trust(&ca.cert_pem, plan);
             conditions.push(condition("MeshTrustCreated", made.as_ref().map(|()| "MeshTrustCreated"), "proxies have been sent the trust bundle"));
@@ -344,7 +347,7 @@ impl Subject<'_> {
     /// Of proxies with a certificate. One that is away from the control plane still shows it to others.
     fn holders(&self) -> impl Iterator<Item = &DataplaneInsight> {
         let all = self.world.list_in(Kind::DataplaneInsight, self.identity.mesh()).filter_map(|r| r.view::<DataplaneInsight>());
-        all.filter(|i| i.has_certificate())
+        all.inspect(|_| budget::steps(2)).filter(|i| i.has_certificate())
     }
 
     /// Of those that can acknowledge something.

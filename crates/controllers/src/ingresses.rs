@@ -1,6 +1,10 @@
 //! `availableServices` of this zone's ZoneIngresses: which legacy services other zones find here.
 
-use super::{GATHER, LONGEST_GATHER, RETRY, SHARE, write};
+use super::{
+    GATHER, LONGEST_GATHER, RETRY, SHARE,
+    stages::{self, Stage},
+    write,
+};
 use ikada_config::ZoneProxies;
 use ikada_model::{
     Dataplane, Json, Kind, Mesh, Resource, Tags,
@@ -11,9 +15,13 @@ use ikada_model::{
     labels::{self, TAG_SERVICE},
     mesh::MeshServicesMode,
 };
-use ikada_policy::gateway::cross_mesh;
+use ikada_policy::{
+    budget::{self, Limits},
+    derived::{Problem, SYNCED_RECORD_BYTES},
+    gateway::cross_mesh,
+};
 use ikada_world::{Change, ChangeSet, Expect, Op, Put, Replicator, World};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -23,6 +31,12 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
+
+/// The bytes of `availableServices` in all ingresses of this zone together.
+const MAX_TOTAL_BYTES: usize = 256 << 20;
+
+/// The problems of each mesh that has any.
+type Problems = BTreeMap<String, Vec<Problem>>;
 
 /// Instances by their tags, kept in step by what differs between two worlds.
 struct Offers {
@@ -39,6 +53,7 @@ struct Update {
     ops: Vec<Op>,
     /// More differs than numbers of instances.
     is_urgent: bool,
+    problems: Problems,
 }
 
 impl Offers {
@@ -81,7 +96,6 @@ impl Offers {
                 mesh: mesh.to_string(),
                 external_service: *external,
             })
-            .chain(cross_mesh_listeners(world))
             .collect()
     }
 
@@ -89,11 +103,13 @@ impl Offers {
         let all = world.list(Kind::ZoneIngress).filter_map(|r| Some((r, r.view::<ZoneIngress>()?)));
         let own: Vec<_> = all.filter(|(r, spec)| !spec.is_remote(&self.zone) && r.label(labels::ORIGIN) != Some("global")).collect();
         let mut update = Update::default();
-        if own.is_empty() {
+        let Some(largest) = own.iter().map(|(_, spec)| &spec.available_services).max_by_key(|services| services.len()) else {
             self.forget();
             return update;
-        }
-        let wanted = self.services(world);
+        };
+        let mut wanted = self.services(world);
+        wanted.extend(cross_mesh_listeners(world, largest, &mut update.problems));
+        let wanted = fit(wanted, largest, SYNCED_RECORD_BYTES.min(MAX_TOTAL_BYTES / own.len()), &mut update.problems);
         for (resource, spec) in own.into_iter().filter(|(_, spec)| spec.available_services != wanted) {
             let [before, after] = [&spec.available_services, &wanted].map(|all| all.iter().map(|s| (&s.mesh, &s.tags)));
             update.is_urgent |= before.ne(after);
@@ -108,27 +124,79 @@ impl Offers {
     }
 }
 
-/// The listeners that this zone's gateways offer to other meshes.
-fn cross_mesh_listeners(world: &World) -> impl Iterator<Item = AvailableService> {
+/// The listeners that this zone's gateways offer to other meshes. A mesh that exceeds its budget keeps those that are `published`.
+fn cross_mesh_listeners(world: &World, published: &[AvailableService], problems: &mut Problems) -> Vec<AvailableService> {
     let meshes: BTreeSet<&str> = world.list(Kind::MeshGateway).filter(|gateway| cross_mesh::is_offered(gateway)).map(|g| g.mesh()).collect();
-    let mut instances: BTreeMap<(&str, Tags), u32> = BTreeMap::new();
-    for dataplane in meshes.into_iter().flat_map(|mesh| world.list_in(Kind::Dataplane, mesh)) {
-        for mut listener in cross_mesh::listeners_of(world, dataplane) {
-            listener.tags.insert(labels::MESH.to_owned(), dataplane.mesh().to_owned());
-            *instances.entry((dataplane.mesh(), listener.tags)).or_default() += 1;
+    let of_mesh = |mesh: &str| {
+        let steps_to_select = world.list_in(Kind::MeshGateway, mesh).map(|gateway| 1 + gateway.spec.text().len() / 32).sum();
+        let mut instances: BTreeMap<Tags, u32> = BTreeMap::new();
+        for dataplane in world.list_in(Kind::Dataplane, mesh).filter(|r| r.view::<Dataplane>().is_some_and(Dataplane::is_builtin_gateway)) {
+            budget::steps(steps_to_select);
+            for mut listener in cross_mesh::listeners_of(world, dataplane) {
+                budget::bytes(1024 + budget::weight_of_tags(&listener.tags));
+                listener.tags.insert(labels::MESH.to_owned(), mesh.to_owned());
+                *instances.entry(listener.tags).or_default() += 1;
+            }
+        }
+        instances.into_iter().map(|(tags, instances)| AvailableService { tags, instances, mesh: mesh.to_owned(), external_service: false }).collect()
+    };
+    let within_budget = |mesh: &str| -> Vec<AvailableService> {
+        let found = Stage::IngressServices.within(Limits::MESH, || budget::for_kind(Kind::MeshGateway, || of_mesh(mesh)));
+        let found = found.unwrap_or_else(|problem| {
+            problems.entry(mesh.to_owned()).or_default().push(problem);
+            published.iter().filter(|service| service.mesh == mesh && service.tags.contains_key(labels::MESH)).cloned().collect()
+        });
+        // What no ingress has room for is not held while the other meshes are counted.
+        fit(found, published, SYNCED_RECORD_BYTES, problems)
+    };
+    meshes.into_iter().flat_map(within_budget).collect()
+}
+
+fn item(service: &AvailableService) -> Value {
+    let mut item = json!({"tags": service.tags, "instances": service.instances, "mesh": service.mesh});
+    if service.external_service {
+        item["externalService"] = true.into();
+    }
+    item
+}
+
+/// The services that fit into `room` bytes. Kuma's protocol has one resource for all meshes, so they share it: each gets an equal part, and
+/// what smaller ones leave. A mesh that needs more keeps what is `published` first.
+fn fit(services: Vec<AvailableService>, published: &[AvailableService], mut room: usize, problems: &mut Problems) -> Vec<AvailableService> {
+    // JSON has at most six bytes for one.
+    let at_most = |service: &AvailableService| 128 + service.mesh.len() + 6 * service.tags.iter().map(|(k, v)| 1 + k.len() + v.len()).sum::<usize>();
+    if services.iter().map(at_most).sum::<usize>() <= room {
+        return services;
+    }
+    let sizes: Vec<usize> = services.iter().map(|service| item(service).to_string().len() + 1).collect();
+    let published: BTreeSet<(&str, &Tags)> = published.iter().map(|service| (service.mesh.as_str(), &service.tags)).collect();
+    let mut by_mesh: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    services.iter().enumerate().for_each(|(at, service)| by_mesh.entry(&service.mesh).or_default().push(at));
+    let mut by_mesh = Vec::from_iter(by_mesh);
+    by_mesh.sort_by_cached_key(|(_, all)| all.iter().map(|at| sizes[*at]).sum::<usize>());
+    let mut is_kept = vec![false; services.len()];
+    for (meshes_left, (mesh, mut all)) in (1..=by_mesh.len()).rev().zip(by_mesh) {
+        all.sort_by_cached_key(|at| !published.contains(&(mesh, &services[*at].tags)));
+        let (share, mut used) = (room / meshes_left, 0);
+        for at in &all {
+            is_kept[*at] = used + sizes[*at] <= share;
+            used += if is_kept[*at] { sizes[*at] } else { 0 };
+        }
+        room -= used;
+        if all.iter().any(|at| !is_kept[*at]) {
+            let problem = Problem {
+                message: "other zones do not learn of all its legacy services: their tags exceed the mesh's share of the ZoneIngress".to_owned(),
+                fix: "Tell other zones fewer tags with experimental.ingressTagFilters, or use MeshServices.".to_owned(),
+                stops: true,
+            };
+            let known = problems.entry(mesh.to_owned()).or_default();
+            known.extend(Some(problem).filter(|problem| !known.contains(problem)));
         }
     }
-    instances.into_iter().map(|((mesh, tags), instances)| AvailableService { tags, instances, mesh: mesh.to_owned(), external_service: false })
+    services.into_iter().zip(is_kept).filter_map(|(service, is_kept)| is_kept.then_some(service)).collect()
 }
 
 fn with_services(ingress: &Resource, services: &[AvailableService]) -> Op {
-    let item = |service: &AvailableService| {
-        let mut item = json!({"tags": service.tags, "instances": service.instances, "mesh": service.mesh});
-        if service.external_service {
-            item["externalService"] = true.into();
-        }
-        item
-    };
     let mut spec = ingress.spec.parsed();
     if let Some(fields) = spec.as_object_mut() {
         fields.remove("availableServices");
@@ -164,7 +232,20 @@ pub async fn run_ingresses(store: Arc<dyn Replicator>, zone: String, settings: Z
                 return;
             }
             let (mut bus, began) = (store.subscribe(), Instant::now());
-            let update = offers.plan(&store.world());
+            let (world, mut planner) = (store.world(), std::mem::replace(&mut offers, Offers::new(&zone, &settings.tag_filters)));
+            let planned = tokio::task::spawn_blocking(move || (planner.plan(&world), planner, world)).await;
+            let Ok((mut update, planner, world)) = planned else {
+                tracing::error!("planning the services of ingresses panicked; this is a defect, please report it with the log. Trying again");
+                sleep(LONGEST_GATHER).await;
+                continue;
+            };
+            offers = planner;
+            for mesh in world.list(Kind::Mesh).map(|mesh| mesh.name()) {
+                let report = stages::report(&world, "ingresses", mesh, update.problems.get(mesh).map_or(&[], Vec::as_slice));
+                update.is_urgent |= report.is_some();
+                update.ops.extend(report);
+            }
+            drop(world);
             let gather = (began.elapsed() * SHARE).clamp(GATHER, LONGEST_GATHER);
             let mut again = (!update.ops.is_empty()).then_some(numbers_due);
             if again.is_some_and(|due| update.is_urgent || due <= began) {
@@ -191,7 +272,6 @@ mod tests {
         super::testing::{apply, dataplane, put},
         *,
     };
-    use serde_json::Value;
 
     /// What the ingress offers after these writes, and whether that was urgent.
     fn after(offers: &mut Offers, world: &mut World, ops: Vec<Op>) -> (Value, bool) {
@@ -201,6 +281,22 @@ mod tests {
         *world = apply(world, update.ops);
         assert!(Offers::new("east", &offers.tag_filters).plan(world).ops.is_empty(), "a new leader finds the same");
         (world.find(Kind::ZoneIngress, "", "own").unwrap().spec.value()["availableServices"].clone(), update.is_urgent)
+    }
+
+    #[test]
+    fn a_mesh_with_large_tags_leaves_room_for_the_others() {
+        let (offers, world) = (&mut Offers::new("east", &[]), &mut World::empty());
+        let large = |n: usize| {
+            let inbound = json!({"port": 1, "tags": {TAG_SERVICE: format!("s{n}"), "note": "n".repeat(100_000)}});
+            put(Kind::Dataplane, "big", &n.to_string(), json!({"networking": {"inbound": [inbound]}}))
+        };
+        let first = ["big", "m"].map(|name| put(Kind::Mesh, "", name, json!({}))).into_iter().chain([put(Kind::ZoneIngress, "", "own", json!({}))]);
+        after(offers, world, first.chain([large(99)]).collect());
+        let (offered, _) = after(offers, world, (0..30).map(large).chain([dataplane("a", "web", 1)]).collect());
+        assert!(offered.to_string().len() <= SYNCED_RECORD_BYTES + 1);
+        let has = |service: &str| offered.as_array().unwrap().iter().any(|offer| offer["tags"][TAG_SERVICE] == service);
+        assert!(has("web") && has("s99") && !has("s9"), "the other mesh and what was published come first");
+        assert_eq!(Vec::from_iter(offers.plan(world).problems.into_keys()), ["big"]);
     }
 
     #[test]

@@ -2,16 +2,17 @@
 
 use super::{mesh_services::proxy_facts, synced_services::is_synced};
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Mesh, Resource,
+    Dataplane, Json, Key, Kind, Mesh, Resource,
+    kinds::service_insight::ServiceInsight,
     mesh::{MeshServicesMode, TlsMode},
 };
-use ikada_world::{Expect, Op, Put, World};
+use ikada_policy::{
+    budget,
+    derived::{Item, SYNCED_RECORD_BYTES, distribute, write_records},
+};
+use ikada_world::{Expect, Op, World};
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeMap, sync::Arc};
-
-pub(crate) fn unchanged(stored: Option<&Arc<Resource>>) -> Expect {
-    stored.map_or(Expect::Absent, |r| Expect::Version(r.version))
-}
 
 #[derive(Default)]
 struct Count {
@@ -25,17 +26,37 @@ pub fn wants_insight(mesh: &Mesh) -> bool {
     mesh.mesh_services.mode != MeshServicesMode::Exclusive && mesh.enabled_backend().is_some_and(|b| b.mode == TlsMode::Permissive)
 }
 
-/// What has to be written so that the ServiceInsight of a mesh is as it should be.
-pub fn plan_insight(world: &World, mesh: &Arc<Resource>) -> Option<Op> {
+/// The first record has Kuma's name. Ikada reads every ServiceInsight of a mesh.
+fn insight_key(mesh: &str, number: usize) -> Key {
+    Key::new(Kind::ServiceInsight, mesh, &if number == 0 { format!("all-services-{mesh}") } else { format!("more-services-{number}") })
+}
+
+/// The operations that store these services as the ServiceInsights of a mesh.
+pub fn store_insight(world: &World, mesh: &str, services: Map<String, Value>) -> Vec<Op> {
+    let stored: Vec<_> = (0..).map_while(|number| world.get(&insight_key(mesh, number))).collect();
+    let records = stored.iter().enumerate().filter_map(|(number, record)| Some((number, record.view::<ServiceInsight>()?)));
+    let record_of: BTreeMap<&str, usize> =
+        records.flat_map(|(number, record)| record.services.keys().map(move |name| (name.as_str(), number))).collect();
+    let items = services.into_iter().map(|(name, counts)| Item {
+        bytes: json!(name).to_string().len() + counts.to_string().len() + 2,
+        record: record_of.get(name.as_str()).copied(),
+        value: (name, counts),
+    });
+    let spec = |services: Vec<(String, Value)>| Json::from_value(&json!({"services": Map::from_iter(services)}));
+    let specs: Vec<Json> = distribute(items.collect(), SYNCED_RECORD_BYTES).into_iter().map(spec).collect();
+    write_records(world, mesh, |number| insight_key(mesh, number), &specs)
+}
+
+/// What has to be written so that the ServiceInsights of a mesh are as they should be.
+pub fn plan_insight(world: &World, mesh: &Arc<Resource>) -> Vec<Op> {
     let name = mesh.name();
-    let key = Key::new(Kind::ServiceInsight, name, &format!("all-services-{name}"));
-    let stored = world.get(&key);
-    // A stock global counts for all zones.
-    if stored.is_some_and(|r| is_synced(r)) {
-        return None;
+    // A global counts for all zones.
+    if world.get(&insight_key(name, 0)).is_some_and(|r| is_synced(r)) {
+        let own = (1..).map_while(|number| world.get(&insight_key(name, number))).filter(|r| !is_synced(r));
+        return own.map(|r| Op::Delete { key: r.key.clone(), expect: Expect::Version(r.version) }).collect();
     }
     if !mesh.view::<Mesh>().is_some_and(wants_insight) {
-        return stored.map(|r| Op::Delete { key, expect: Expect::Version(r.version) });
+        return store_insight(world, name, Map::new());
     }
     let mut services: BTreeMap<String, Count> = BTreeMap::new();
     for r in world.list_in(Kind::Dataplane, name) {
@@ -43,6 +64,9 @@ pub fn plan_insight(world: &World, mesh: &Arc<Resource>) -> Option<Op> {
         let insight = world.find(Kind::DataplaneInsight, name, r.name());
         let (online, backend) = insight.map_or((false, ""), |i| (proxy_facts(i).online, proxy_facts(i).issuer));
         for service in dp.services() {
+            if !services.get(&service).is_some_and(|count| count.issued.keys().any(|known| known == backend) || backend.is_empty()) {
+                budget::for_kind(Kind::Dataplane, || budget::bytes(2048 + 4 * (service.len() + backend.len())));
+            }
             let count = services.entry(service).or_default();
             *if online { &mut count.online } else { &mut count.offline } += 1;
             if !backend.is_empty() {
@@ -50,10 +74,7 @@ pub fn plan_insight(world: &World, mesh: &Arc<Resource>) -> Option<Op> {
             }
         }
     }
-    let services: Map<String, Value> = services.into_iter().map(|(service, count)| (service, count.to_json())).collect();
-    let spec = Json::from_value(&json!({ "services": services }));
-    let same = stored.is_some_and(|r| r.spec == spec);
-    (!same).then(|| Op::Put(Put { owner: Some(mesh.key.clone()), expect: unchanged(stored), ..Put::new(key, Labels::new(), spec) }))
+    store_insight(world, name, services.into_iter().map(|(service, count)| (service, count.to_json())).collect())
 }
 
 impl Count {
@@ -86,13 +107,13 @@ mod tests {
             )
         };
         let w = apply(&World::empty(), vec![mesh("STRICT"), dataplane("a", "web", 80), dataplane("b", "web", 80), insight("a")]);
-        assert!(plan_insight(&w, w.mesh("m").unwrap()).is_none());
+        assert!(plan_insight(&w, w.mesh("m").unwrap()).is_empty());
         let w = apply(&w, vec![mesh("PERMISSIVE")]);
-        let w = apply(&w, vec![plan_insight(&w, w.mesh("m").unwrap()).unwrap()]);
+        let w = apply(&w, plan_insight(&w, w.mesh("m").unwrap()));
         let services = &w.find(Kind::ServiceInsight, "m", "all-services-m").unwrap().spec.value()["services"];
         assert_eq!(services["web"], json!({"status": "partially_degraded", "dataplanes": {"online": 1, "offline": 1}, "issuedBackends": {"ca": 1}}));
-        assert!(plan_insight(&w, w.mesh("m").unwrap()).is_none());
+        assert!(plan_insight(&w, w.mesh("m").unwrap()).is_empty());
         let w = apply(&w, vec![mesh("STRICT")]);
-        assert!(matches!(plan_insight(&w, w.mesh("m").unwrap()), Some(Op::Delete { .. })));
+        assert!(matches!(plan_insight(&w, w.mesh("m").unwrap())[..], [Op::Delete { .. }]));
     }
 }

@@ -2,13 +2,12 @@
 //! cross-mesh gateways.
 
 use super::{
-    Touched,
-    legacy::unchanged,
-    mesh_services::{NO_PORT, is_local},
+    Touched, cross_mesh,
+    mesh_services::{NO_PORT, Plan, is_local},
     vips::Allocator,
 };
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Resource, Tags,
+    Dataplane, Key, Kind, Resource, Tags,
     dataplane::State,
     kinds::{
         external_service::ExternalService,
@@ -18,17 +17,18 @@ use ikada_model::{
     labels::TAG_SERVICE,
 };
 use ikada_policy::{
-    gateway::cross_mesh::entrances,
+    budget::{self, weight_of_tags},
+    derived::Problem,
     legacy::{
-        addresses::{self, Entries, HOST, NAME, Port, SERVICE},
+        addresses::{self, Entries, HOST, NAME, Port, SERVICE, Table},
         best_rank, sources,
     },
 };
-use ikada_world::{Op, Put, World};
-use serde_json::json;
+use ikada_world::World;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
+    hash::{BuildHasher, RandomState},
     net::IpAddr,
     sync::Arc,
 };
@@ -36,8 +36,8 @@ use std::{
 /// The most host names that the VirtualOutbounds of a mesh give to one service. Each becomes a listener of every transparent proxy.
 const MAX_NAMES: usize = 1000;
 
-/// Stands in for a service in the claims of cross-mesh gateways. It sorts after every service, so a mesh keeps its own host names.
-const GATEWAYS: &str = "~";
+/// The most bytes of the ports of one address, which are stored together.
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 
 /// Addresses of legacy services. Each mesh has the whole CIDR.
 pub struct LegacyVips {
@@ -47,31 +47,44 @@ pub struct LegacyVips {
     /// `dnsServer.domain`.
     domain: String,
     meshes: HashMap<Arc<str>, Addresses>,
-    /// The services that found the CIDR used up, until the caller takes the count.
-    pub exhaustions: u64,
+    hasher: RandomState,
 }
 
 struct Addresses {
     allocator: Allocator,
-    /// The version of the stored view, and the claims that it was right for. It is only read again when one of both changes.
-    right: Option<(u64, Claims)>,
+    /// Set while the stored table is known to be right.
+    settled: Option<Settled>,
 }
 
-/// One port of the entry with this key.
-#[derive(PartialEq)]
-struct Claim {
-    key: String,
-    port: Port,
+/// The table is only read again when one of these changes.
+struct Settled {
+    /// The version of each record.
+    versions: Vec<u64>,
+    /// The hash of the claims of each service that has any.
+    claims: HashMap<Arc<str>, u64>,
 }
 
-/// The claims of each service that has any. Of two claims on one port, the first wins.
-type Claims = BTreeMap<Arc<str>, Vec<Claim>>;
+/// One port of the entry with this key. Of two claims on one port, the first wins.
+#[derive(Hash)]
+pub struct Claim {
+    pub key: String,
+    pub port: Port,
+}
+
+impl Claim {
+    /// Its approximate bytes in a record, where each quote and backslash of a tag takes up to four.
+    fn bytes(&self) -> usize {
+        let escapes = |text: &String| text.bytes().filter(|byte| matches!(byte, b'"' | b'\\' | ..b' ')).count();
+        let escapes: usize = self.port.tag_set.iter().map(|(key, value)| escapes(key) + escapes(value)).sum();
+        64 + self.key.len() + self.port.origin.len() + weight_of_tags(&self.port.tag_set) + 6 * escapes
+    }
+}
 
 impl LegacyVips {
     /// For an IPv4 CIDR such as `240.0.0.0/4`. Errors are texts for people.
     pub fn new(cidr: &str, for_services: bool, domain: &str) -> Result<Self, String> {
         Allocator::new(cidr)?;
-        Ok(LegacyVips { cidr: cidr.to_owned(), for_services, domain: domain.to_owned(), meshes: HashMap::new(), exhaustions: 0 })
+        Ok(LegacyVips { cidr: cidr.to_owned(), for_services, domain: domain.to_owned(), meshes: HashMap::new(), hasher: RandomState::new() })
     }
 
     /// Another node may have handed out addresses meanwhile.
@@ -80,64 +93,62 @@ impl LegacyVips {
     }
 
     /// What has to be written so that everything that clients can reach has an address. What is gone loses its address, which is not given to
-    /// anything else while this node leads.
-    pub fn plan(&mut self, world: &World, mesh: &Arc<Resource>, part: &Touched, zone: &str, notes: &mut Vec<String>) -> Option<Op> {
+    /// anything else while this node leads. The result is `None` if no touched service has other claims.
+    pub fn plan(&mut self, world: &World, mesh: &Resource, part: &Touched, zone: &str) -> Option<Plan> {
         let name = mesh.name();
-        let key = Key::new(Kind::Config, "", &addresses::config_name(name));
-        let stored = world.get(&key);
-        let right = self.meshes.get(name).and_then(|m| m.right.as_ref());
-        let right = right.filter(|(version, _)| stored.is_some_and(|r| r.version == *version)).map(|(_, claims)| claims);
+        let versions: Vec<u64> = addresses::records(name, |name| world.find(Kind::Config, "", name)).iter().map(|record| record.version).collect();
         let offers = Offers::of(world, name, zone, self.for_services);
-        if let (Some(claims), Touched::Services(touched)) = (right, part)
-            && touched.iter().all(|s| claims.get(s.as_str()).map_or(&[][..], Vec::as_slice) == offers.claims(s, &mut Vec::new()))
+        let hash = |claims: &[Claim]| (!claims.is_empty()).then(|| self.hasher.hash_one(claims));
+        let settled = self.meshes.get(name).and_then(|known| known.settled.as_ref()).filter(|settled| settled.versions == versions);
+        if let (Some(settled), Touched::Services(touched)) = (settled, part)
+            && touched.iter().all(|s| settled.claims.get(s.as_str()).copied() == budget::temporary(|| hash(&offers.claims(s, &mut Vec::new()))))
         {
             return None;
         }
-        let mut claims = offers.all_claims(notes);
-        claims.insert(GATEWAYS.into(), gateway_claims(world, &self.domain));
-        if right == Some(&claims) {
-            return None;
+        let (mut plan, mut table, mut hashes) = (Plan::default(), Entries::new(), HashMap::new());
+        let mut sizes = HashMap::new();
+        for service in offers.services() {
+            let claims = offers.claims(&service, &mut plan.notes);
+            hashes.extend(hash(&claims).map(|hash| (service, hash)));
+            add(&mut table, &mut sizes, claims, &mut plan);
         }
-        let before = stored.map(|config| addresses::entries(config)).unwrap_or_default();
-        let Addresses { allocator, right } = match self.meshes.get_mut(name) {
+        let stored = Table::of(world, name);
+        let (own, foreign) = cross_mesh::offers(world, name, &self.domain, &mut plan.problems);
+        add(&mut table, &mut sizes, own.into_iter().map(cross_mesh::Offer::into_claim).collect(), &mut plan);
+        let mut admitted = cross_mesh::admit(world, mesh, &self.domain, foreign, &table, &stored.entries);
+        let mut of_others = Entries::new();
+        add(&mut of_others, &mut sizes, admitted.claims, &mut plan);
+
+        let Addresses { allocator, settled } = match self.meshes.get_mut(name) {
             Some(known) => known,
             None => {
                 let mut new = Allocator::new(&self.cidr).ok()?;
-                new.start_over(before.values().map(|entry| entry.address.as_str()));
-                self.meshes.entry(name.into()).or_insert(Addresses { allocator: new, right: None })
+                new.start_over(stored.entries.values().map(|entry| entry.address.as_str()));
+                self.meshes.entry(name.into()).or_insert(Addresses { allocator: new, settled: None })
             }
         };
-        *right = None;
-        let mut view = entries(claims.values().flatten(), notes);
-        let wanted = view.len();
-        view.retain(|key, entry| {
+        let wanted = table.len() + of_others.len();
+        let mut has_address = |key: &String, entry: &mut addresses::Entry| {
             let own = key.strip_prefix(HOST).filter(|host| host.parse::<IpAddr>().is_ok());
             // Another CIDR than before: what is outside of it gets a new address.
-            let known = own.or_else(|| before.get(key).map(|entry| entry.address.as_str()).filter(|address| allocator.reserve(address)));
+            let known = own.or_else(|| stored.entries.get(key).map(|entry| entry.address.as_str()).filter(|address| allocator.reserve(address)));
             let found = known.map(str::to_owned).or_else(|| allocator.allocate(&Key::new(Kind::ServiceInsight, name, key)));
-            notes.extend(found.is_none().then(|| format!("no virtual IP is left for {}: widen dnsServer.CIDR", describe(key))));
+            plan.notes.extend(found.is_none().then(|| format!("no virtual IP is left for {}: widen dnsServer.CIDR", describe(key))));
             found.map(|address| entry.address = address).is_some()
-        });
-        self.exhaustions += allocator.take_exhaustions();
-        if view == before {
-            *right = stored.filter(|_| view.len() == wanted).map(|r| (r.version, claims));
-            return None;
-        }
-        let spec = Json::from_value(&json!({"config": json!(view).to_string()}));
-        Some(Op::Put(Put { owner: Some(mesh.key.clone()), expect: unchanged(stored), ..Put::new(key, Labels::new(), spec) }))
+        };
+        // The mesh's own names come first when addresses run out.
+        table.retain(&mut has_address);
+        of_others.retain(&mut has_address);
+        table.append(&mut of_others);
+        let is_complete = table.len() == wanted;
+        allocator.forget_departed(table.len(), |key| table.contains_key(&*key.name));
+        plan.effort.exhaustions = allocator.take_exhaustions();
+        table.append(&mut admitted.contested);
+        plan.problems.append(&mut admitted.problems);
+        plan.ops = stored.replace(world, name, &table);
+        *settled = (plan.ops.is_empty() && is_complete).then_some(Settled { versions, claims: hashes });
+        Some(plan)
     }
-}
-
-/// Every mesh has the cross-mesh listeners of all meshes.
-fn gateway_claims(world: &World, domain: &str) -> Vec<Claim> {
-    let mut all = Vec::new();
-    for gateway in world.list(Kind::MeshGateway) {
-        for entrance in entrances(gateway, domain) {
-            let origin = format!("mesh-gateway:{}:{}:{}", gateway.mesh(), gateway.name(), entrance.host);
-            all.push(Claim { key: format!("{NAME}{}", entrance.host), port: Port { port: entrance.port, tag_set: entrance.tags, origin } });
-        }
-    }
-    all
 }
 
 fn describe(key: &str) -> String {
@@ -145,24 +156,39 @@ fn describe(key: &str) -> String {
     format!("{} {name:?}", if kind == SERVICE { "service" } else { "host" })
 }
 
-/// The entries for these claims, without addresses.
-fn entries<'c>(claims: impl Iterator<Item = &'c Claim>, notes: &mut Vec<String>) -> Entries {
-    let mut view = Entries::new();
-    for Claim { key, port } in claims {
-        let ports = &mut view.entry(key.clone()).or_default().outbounds;
+/// Adds claims to the entries, without addresses. `sizes` has the bytes of each entry.
+fn add(table: &mut Entries, sizes: &mut HashMap<String, usize>, claims: Vec<Claim>, plan: &mut Plan) {
+    for claim in claims {
+        let (bytes, Claim { key, port }) = (claim.bytes(), claim);
+        let ports = table.get(&key).map_or(&[][..], |entry| &entry.outbounds);
         match ports.binary_search_by_key(&port.port, |known| known.port) {
-            Err(at) => ports.insert(at, port.clone()),
+            Err(at) => {
+                let size = sizes.entry(key.clone()).or_default();
+                if *size + bytes <= MAX_ENTRY_BYTES {
+                    *size += bytes;
+                    table.entry(key).or_default().outbounds.insert(at, port);
+                } else {
+                    plan.problems.push(Problem {
+                        message: format!(
+                            "port {} of {} is ignored: its ports and their tags exceed {MAX_ENTRY_BYTES} bytes",
+                            port.port,
+                            describe(&key)
+                        ),
+                        fix: format!("Give {} fewer ports or tags.", port.origin),
+                        stops: false,
+                    });
+                }
+            }
             Ok(at) if ports[at].tag_set == port.tag_set => {}
-            Ok(at) => notes.push(format!(
+            Ok(at) => plan.notes.push(format!(
                 "port {} of {} would lead to different instances: {} keeps it, and {} is ignored there",
                 port.port,
-                describe(key),
+                describe(&key),
                 ports[at].origin,
                 port.origin
             )),
         }
     }
-    view
 }
 
 /// Everything in a mesh that may claim an address.
@@ -175,6 +201,8 @@ struct Offers<'w> {
     ingresses: Vec<&'w ZoneIngress>,
     external: BTreeMap<&'w str, Vec<(&'w str, &'w ExternalService)>>,
     virtual_outbounds: Vec<(&'w Resource, &'w VirtualOutbound, Templates<'w>)>,
+    /// The cost of comparing one instance with their selectors.
+    steps_to_match: usize,
 }
 
 impl<'w> Offers<'w> {
@@ -185,20 +213,21 @@ impl<'w> Offers<'w> {
             external.entry(spec.service()).or_default().push((name, spec));
         }
         let policies = world.list_in(Kind::VirtualOutbound, mesh).filter_map(|r| Some((&**r, r.view::<VirtualOutbound>()?)));
-        let virtual_outbounds = policies.filter_map(|(resource, spec)| Some((resource, spec, spec.conf.templates()?))).collect();
-        Offers { world, mesh, zone, for_services, ingresses, external, virtual_outbounds }
+        let virtual_outbounds: Vec<_> = policies.filter_map(|(resource, spec)| Some((resource, spec, spec.conf.templates()?))).collect();
+        let steps_to_match = virtual_outbounds.iter().flat_map(|(resource, ..)| sources(resource)).map(|selector| 2 + selector.len()).sum();
+        Offers { world, mesh, zone, for_services, ingresses, external, virtual_outbounds, steps_to_match }
     }
 
-    fn all_claims(&self, notes: &mut Vec<String>) -> Claims {
+    fn services(&self) -> BTreeSet<Arc<str>> {
         let elsewhere = self.ingresses.iter().flat_map(|ingress| ingress.services(self.mesh)).chain(self.external.keys().copied());
-        let services: BTreeSet<Arc<str>> = self.world.services(self.mesh).cloned().chain(elsewhere.map(Arc::from)).collect();
-        services.into_iter().map(|service| (service.clone(), self.claims(&service, notes))).filter(|(_, claims)| !claims.is_empty()).collect()
+        self.world.services(self.mesh).cloned().chain(elsewhere.map(Arc::from)).collect()
     }
 
     /// The tags of the instances of a service in this zone and in the others.
     fn instances<'s>(&'s self, service: &'s str) -> impl Iterator<Item = &'s Tags> {
         let local = self.world.dataplanes_of_service(self.mesh, service).filter(|r| is_local(r, self.zone)).filter_map(|r| r.view::<Dataplane>());
         let inbounds = local
+            .inspect(|dp| budget::for_kind(Kind::Dataplane, || budget::steps(dp.networking.inbound.len())))
             .flat_map(|dp| &dp.networking.inbound)
             .filter(move |i| i.state != State::Ignored && i.port != NO_PORT && i.service() == Some(service));
         inbounds
@@ -208,9 +237,10 @@ impl<'w> Offers<'w> {
 
     fn claims(&self, service: &str, notes: &mut Vec<String>) -> Vec<Claim> {
         let whole = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
-        let claim = |kind: &str, name: &str, port, tags: &Tags, origin: String| Claim {
-            key: format!("{kind}{name}"),
-            port: Port { port, tag_set: tags.clone(), origin },
+        let claim = |kind: &str, name: &str, port, tags: &Tags, origin: String| {
+            // It is held as a new entry, as a stored entry, and as the text of both.
+            budget::bytes(2048 + 4 * (name.len() + origin.len() + weight_of_tags(tags)));
+            Claim { key: format!("{kind}{name}"), port: Port { port, tag_set: tags.clone(), origin } }
         };
         let mut all = Vec::new();
         if self.for_services && self.instances(service).next().is_some() {
@@ -228,24 +258,29 @@ impl<'w> Offers<'w> {
         // An ExternalService is selected by its service alone.
         let instances: BTreeSet<&Tags> = self.instances(service).chain(external.first().map(|_| &whole)).collect();
         let (mut seen, most) = (BTreeSet::new(), all.len() + MAX_NAMES);
-        for tags in instances {
-            let mut matching: Vec<_> =
-                self.virtual_outbounds.iter().filter_map(|policy| Some((best_rank(sources(policy.0), &[tags])?, policy))).collect();
-            matching.sort_by_key(|(rank, (resource, ..))| Reverse((*rank, resource.creation_time)));
-            for (_, (resource, spec, templates)) in matching {
-                let subset = spec.conf.subset(tags);
-                if !seen.insert((resource.name(), subset.clone())) {
-                    continue;
+        budget::for_kind(Kind::VirtualOutbound, || {
+            for tags in instances {
+                budget::steps(self.steps_to_match);
+                let mut matching: Vec<_> =
+                    self.virtual_outbounds.iter().filter_map(|policy| Some((best_rank(sources(policy.0), &[tags])?, policy))).collect();
+                matching.sort_by_key(|(rank, (resource, ..))| Reverse((*rank, resource.creation_time)));
+                for (_, (resource, spec, templates)) in matching {
+                    budget::steps(64 + resource.spec.text().len() / 8);
+                    let subset = spec.conf.subset(tags);
+                    if seen.contains(&(resource.name(), subset.clone())) {
+                        continue;
+                    }
+                    if all.len() == most {
+                        return notes
+                            .push(format!("VirtualOutbounds give service {service:?} more than {MAX_NAMES} host names, and the others are ignored"));
+                    }
+                    let origin = format!("virtual-outbound:{}", resource.name());
+                    all.extend(templates.render(tags).map(|(host, port)| claim(NAME, &host, port, &subset, origin)));
+                    budget::bytes(weight_of_tags(&subset));
+                    seen.insert((resource.name(), subset));
                 }
-                if all.len() == most {
-                    notes.push(format!("VirtualOutbounds give service {service:?} more than {MAX_NAMES} host names, and the others are ignored"));
-                    return all;
-                }
-                all.extend(
-                    templates.render(tags).map(|(host, port)| claim(NAME, &host, port, &subset, format!("virtual-outbound:{}", resource.name()))),
-                );
             }
-        }
+        });
         all
     }
 }
@@ -254,11 +289,11 @@ impl<'w> Offers<'w> {
 mod tests {
     use super::*;
     use crate::testing::{apply, dataplane, put};
-    use ikada_world::Expect;
-    use serde_json::Value;
+    use ikada_world::{Expect, Op};
+    use serde_json::{Value, json};
 
     fn plan(vips: &mut LegacyVips, world: &World) -> Option<Op> {
-        vips.plan(world, world.mesh("m").unwrap(), &Touched::Whole, "default", &mut Vec::new())
+        vips.plan(world, world.mesh("m").unwrap(), &Touched::Whole, "default")?.ops.pop()
     }
     fn view(world: &World) -> Value {
         let config = world.find(Kind::Config, "", "kuma-m-dns-vips").unwrap();
@@ -280,14 +315,14 @@ mod tests {
 
     #[test]
     fn cross_mesh_listeners_of_other_meshes_have_addresses() {
-        let listeners = json!([{"port": 80, "crossMesh": true, "hostname": "a.example"}, {"port": 81, "crossMesh": true}, {"port": 82}]);
+        let listeners = json!([{"port": 80, "crossMesh": true, "hostname": "shop.example"}, {"port": 81, "crossMesh": true}, {"port": 82}]);
         let spec = json!({"selectors": [{"match": {TAG_SERVICE: "edge"}}], "conf": {"listeners": listeners}});
         let meshes = ["m", "shop"].map(|name| put(Kind::Mesh, "", name, json!({})));
         let w = apply(&apply(&World::empty(), meshes.into()), vec![put(Kind::MeshGateway, "shop", "g", spec)]);
         let view = view(&apply(&w, vec![plan(&mut LegacyVips::new("240.0.0.0/4", true, "mesh").unwrap(), &w).unwrap()]));
         let ports: Value = view.as_object().unwrap().iter().map(|(key, entry)| json!([key, entry["outbounds"][0]["Port"]])).collect();
-        assert_eq!(ports, json!([["2:a.example", 80], ["2:internal.g.shop.mesh", 81]]));
-        assert_eq!(view["2:a.example"]["outbounds"][0]["TagSet"], json!({TAG_SERVICE: "edge", "kuma.io/mesh": "shop"}));
+        assert_eq!(ports, json!([["2:internal.g.shop.mesh", 81], ["2:shop.example", 80]]));
+        assert_eq!(view["2:shop.example"]["outbounds"][0]["TagSet"], json!({TAG_SERVICE: "edge", "kuma.io/mesh": "shop"}));
     }
 
     #[test]
@@ -339,7 +374,7 @@ mod tests {
 
         let w = apply(&w, vec![instance("c", "v2")]);
         let touched = Touched::Services(["web".to_owned()].into());
-        let w = apply(&w, vec![vips.plan(&w, w.mesh("m").unwrap(), &touched, "default", &mut Vec::new()).unwrap()]);
+        let w = apply(&w, vips.plan(&w, w.mesh("m").unwrap(), &touched, "default").unwrap().ops);
         assert_eq!([&view(&w)["2:web.v1.test"]["address"], &view(&w)["2:web.v2.test"]["address"]], ["240.0.0.0", "240.0.0.1"]);
     }
 }

@@ -4,6 +4,7 @@
 
 pub mod certificates;
 mod collectors;
+mod cross_mesh;
 mod derived;
 mod effort;
 mod hostnames;
@@ -15,6 +16,7 @@ mod mesh_services;
 mod multi_zone;
 pub mod service_insights;
 mod settle;
+mod stages;
 mod synced_services;
 mod vips;
 mod workloads;
@@ -26,9 +28,14 @@ pub use settle::settle;
 use derived::Derived;
 use ikada_metrics::{Component, Metrics};
 use ikada_model::{Dataplane, Key, Kind, Mesh, Resource, Timestamp, mesh::MeshServicesMode, now};
-use ikada_policy::gateway::cross_mesh::is_offered;
+use ikada_policy::{
+    budget::{self, Limits},
+    gateway::cross_mesh::is_offered,
+};
 use ikada_world::{Change, ChangeSet, Command, Op, ProposeError, Put, Replicator, World};
 use legacy_vips::LegacyVips;
+use mesh_services::Plan;
+use stages::{Problems, Stage};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
@@ -49,6 +56,8 @@ const CHUNK: usize = 500;
 /// Wait after a write that was not accepted; doubled with every further one up to [`LONGEST_RETRY`].
 const RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(10);
+/// Longest wait before a mesh that exceeded its budget is planned again.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
 /// Longest sleep without changes.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
@@ -98,6 +107,12 @@ fn is_news(change: &Change) -> bool {
         r.as_deref().map(mesh_services::proxy_facts)
     }
     facts(&change.before) != facts(&change.after)
+}
+
+/// Whether a change gives a service other generated host names.
+fn renames(change: &Change) -> bool {
+    let [before, after] = [&change.before, &change.after].map(|side| side.as_ref().map(|r| r.status.parsed()).unwrap_or_default());
+    cross_mesh::generated_hosts(&before).ne(cross_mesh::generated_hosts(&after))
 }
 
 /// What of a mesh has to be looked at for its MeshServices and legacy services.
@@ -161,10 +176,15 @@ impl Dirty {
         }
         let insights = changes.status.iter().filter(|c| c.key().is_some_and(|k| k.kind == Kind::DataplaneInsight));
         changes.policy.iter().chain(insights).filter_map(derived::concerned).for_each(|key| self.resource(key));
+        let has_cross_mesh = std::cell::LazyCell::new(|| cross_mesh::exists(world));
         for change in changes.policy.iter().chain(&changes.status) {
             let Some(key) = change.key() else { continue };
             // An import brings virtual IPs that the allocators do not know.
             self.all |= key.kind == Kind::Config && &*key.name == ikada_admission::import::MARKER;
+            // The service may take a name back from a gateway of another mesh.
+            if key.kind.descriptor().is_destination() && *has_cross_mesh && renames(change) {
+                self.all_services(&key.mesh);
+            }
             match key.kind {
                 Kind::ZoneIngress | Kind::ExternalService => {
                     ikada_envoy::changed_offers(change).into_iter().for_each(|(mesh, service)| self.services(&mesh.into(), [service.to_owned()]));
@@ -227,6 +247,9 @@ struct Memory {
     legacy: Option<LegacyVips>,
     derived: Derived,
     identities: identities::Memory,
+    problems: HashMap<Arc<str>, Problems>,
+    /// The budget of a stage in an empty mesh.
+    budget: Limits,
 }
 
 impl Memory {
@@ -243,7 +266,14 @@ impl Memory {
                 .map_err(|e| faults.push(format!("dnsServer.CIDR: {e}. Until this is fixed, legacy services get no virtual IPs")))
                 .ok()
         });
-        Memory { vips, legacy, derived: Derived::new(external, multi_zone), identities: identities::Memory::default() }
+        Memory {
+            vips,
+            legacy,
+            derived: Derived::new(external, multi_zone),
+            identities: identities::Memory::default(),
+            problems: HashMap::new(),
+            budget: Limits::MESH,
+        }
     }
 
     fn start_over(&mut self, world: &World) {
@@ -252,34 +282,48 @@ impl Memory {
         self.derived.start_over(world);
     }
 
-    /// Everything that has to be written for one mesh, if only this part of it can have changed.
-    fn plan(&mut self, world: &World, mesh: &str, part: &Work, options: &ServiceOptions) -> mesh_services::Plan {
-        let mut plan = match &part.services {
-            Some(services) => self.plan_services(world, mesh, services, options),
-            None => mesh_services::Plan::default(),
-        };
-        if let Some(touched) = &part.derived {
-            plan.ops.extend(self.derived.plan(world, mesh, touched, &options.zone, &mut plan.notes));
-            plan.effort.merge(std::mem::take(&mut self.derived.effort));
+    fn is_stopped(&self, mesh: &str) -> bool {
+        self.problems.get(mesh).is_some_and(Problems::stop)
+    }
+
+    /// Everything that has to be written for one mesh, if only this part of it can have changed. The plan has all problems of the mesh.
+    fn plan(&mut self, world: &World, mesh: &str, part: &Work, options: &ServiceOptions) -> Plan {
+        // A stage that was stopped has missed changes.
+        let part = if self.is_stopped(mesh) { Work::WHOLE } else { part.clone() };
+        let (mut plan, mut problems) = (Plan::default(), self.problems.remove(mesh).unwrap_or_default());
+        let (limits, resource) = (stages::limits(world, mesh, self.budget), world.mesh(mesh));
+        if let Some(touched) = &part.services {
+            problems.run(Stage::MeshServices, limits, &mut plan, || Some(self.plan_services(world, mesh, touched, options)));
+            let is_legacy = |r: &&Arc<Resource>| r.view::<Mesh>().is_none_or(|m| m.mesh_services.mode != MeshServicesMode::Exclusive);
+            problems.run(Stage::LegacyVips, limits, &mut plan, || match self.legacy.as_mut().zip(resource.filter(is_legacy)) {
+                Some((legacy, resource)) => legacy.plan(world, resource, touched, &options.zone),
+                None => Some(Plan::default()),
+            });
+            problems.run(Stage::ServiceInsight, limits, &mut plan, || Some(Plan { ops: legacy::plan_insight(world, resource?), ..Plan::default() }));
         }
-        plan.effort.exhaustions += self.vips.take_exhaustions() + self.legacy.as_mut().map_or(0, |legacy| std::mem::take(&mut legacy.exhaustions));
+        if let Some(touched) = &part.derived {
+            problems.run(Stage::Statuses, limits, &mut plan, || {
+                let mut notes = Vec::new();
+                let ops = self.derived.plan(world, mesh, touched, &options.zone, &mut notes);
+                Some(Plan { ops, notes, effort: std::mem::take(&mut self.derived.effort), ..Plan::default() })
+            });
+        }
+        plan.effort.exhaustions += self.vips.take_exhaustions();
+        plan.problems = problems.list();
+        self.problems.extend(resource.map(|resource| (resource.key.name.clone(), problems)));
         plan
     }
 
-    fn plan_services(&mut self, world: &World, mesh: &str, part: &Touched, options: &ServiceOptions) -> mesh_services::Plan {
+    fn plan_services(&mut self, world: &World, mesh: &str, part: &Touched, options: &ServiceOptions) -> Plan {
         let cx = mesh_services::Context { zone: &options.zone, now: now(), grace: options.grace, by_workload: options.by_workload };
         let began = Instant::now();
         let mut plan = mesh_services::plan(world, mesh, part, &cx, &mut self.vips);
         plan.effort.add(Component::MeshServiceStatus, began);
-        let Some(resource) = world.mesh(mesh) else { return plan };
-        if let Some(spec) = resource.view::<Mesh>() {
-            identities::plan(world, (resource, spec), cx.zone, (cx.now, Instant::now()), &mut self.identities, &mut plan);
+        if let Some(mesh) = world.mesh(mesh).and_then(|resource| Some((resource, resource.view::<Mesh>()?))) {
+            budget::for_kind(Kind::MeshIdentity, || {
+                identities::plan(world, mesh, cx.zone, (cx.now, Instant::now()), &mut self.identities, &mut plan)
+            });
         }
-        let exclusive = resource.view::<Mesh>().is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
-        if let Some(legacy) = self.legacy.as_mut().filter(|_| !exclusive) {
-            plan.ops.extend(legacy.plan(world, resource, part, &options.zone, &mut plan.notes));
-        }
-        plan.ops.extend(legacy::plan_insight(world, resource));
         plan
     }
 }
@@ -297,6 +341,8 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
     let mut deadlines: HashMap<Arc<str>, Timestamp> = HashMap::new();
     let mut noted: BTreeSet<String> = BTreeSet::new();
     let mut retry = RETRY;
+    // A stopped mesh is not planned again before this time, so that its attempts do not delay the others.
+    let mut backoffs: HashMap<Arc<str>, Timestamp> = HashMap::new();
     loop {
         if stop.is_cancelled() {
             return;
@@ -348,6 +394,9 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
                 Err(_) => break,
             }
         }
+        // Deadlines also pass while changes keep coming.
+        let due = now();
+        deadlines.extract_if(|_, at| *at <= due).for_each(|(mesh, _)| dirty.whole(mesh));
         let world = store.world();
         if std::mem::take(&mut dirty.all) {
             memory.start_over(&world);
@@ -356,9 +405,14 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
         let mut failed = Dirty::default();
         let mut took = Duration::ZERO;
         for (mesh, part) in std::mem::take(&mut dirty.meshes) {
+            if let Some(until) = backoffs.remove(&mesh).filter(|until| *until > now()) {
+                backoffs.insert(mesh.clone(), until);
+                deadlines.insert(mesh, until);
+                continue;
+            }
             let began = Instant::now();
-            let (of, given, world) = (mesh.clone(), options.clone(), world.clone());
-            let planned = tokio::task::spawn_blocking(move || (memory.plan(&world, &of, &part, &given), memory)).await;
+            let (of, given, planned_in) = (mesh.clone(), options.clone(), world.clone());
+            let planned = tokio::task::spawn_blocking(move || (memory.plan(&planned_in, &of, &part, &given), memory)).await;
             let Ok((mut plan, back)) = planned else {
                 tracing::error!(
                     mesh = &*mesh,
@@ -369,8 +423,14 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
                 break;
             };
             memory = back;
-            took += began.elapsed();
+            if memory.is_stopped(&mesh) {
+                backoffs.insert(mesh.clone(), identities::later(now(), (began.elapsed() * SHARE).min(LONGEST_BACKOFF)));
+            } else {
+                took += began.elapsed();
+            }
+            plan.ops.extend(stages::report(&world, "services", &mesh, &plan.problems));
             plan.effort.report(&mesh, &metrics);
+            metrics.derived(&mesh, memory.is_stopped(&mesh));
             let written = write(&*store, plan.ops, &mut plan.notes).await;
             for note in plan.notes {
                 // Once per text: the same conflict is found with every change.
@@ -408,6 +468,9 @@ pub async fn run_services(store: Arc<dyn Replicator>, options: ServiceOptions, m
         }
     }
 }
+
+#[cfg(test)]
+mod isolation_tests;
 
 /// Worlds for the tests of plans.
 #[cfg(test)]

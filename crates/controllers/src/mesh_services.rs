@@ -20,7 +20,11 @@ use ikada_model::{
     mesh::MeshServicesMode,
     mesh_service::{Identity, LabelSelector, Port, Selector, TargetPort},
 };
-use ikada_policy::identity::{Selected, has_identities, names_of, selected_identity};
+use ikada_policy::{
+    budget,
+    derived::Problem,
+    identity::{Selected, has_identities, names_of, selected_identity},
+};
 use ikada_world::{Expect, Op, Put, World};
 use serde_json::{Value, json};
 use std::{
@@ -59,6 +63,8 @@ pub struct Plan {
     pub next: Option<Timestamp>,
     /// Lines for the log, once each.
     pub notes: Vec<String>,
+    /// What could not be derived.
+    pub problems: Vec<Problem>,
     /// The whole mesh was looked at: there is no other time.
     pub whole: bool,
     /// What making the plan took.
@@ -165,16 +171,31 @@ fn members(world: &World, zone: &str, (mesh, of_mesh): (&str, &Mesh), spec: &Mes
     let service = service_of(&spec.selector);
     let of_service = service.into_iter().flat_map(|s| world.dataplanes_of_service(mesh, s)).filter(|r| is_local(r, zone));
     let others = if service.is_some() { &[][..] } else { dataplanes };
+    let selector = &spec.selector;
+    let compared = selector.dataplane_tags.as_ref().or(selector.dataplane_labels.as_ref().map(|l| &l.match_labels)).map_or(0, BTreeMap::len);
+    // Each MeshIdentity is parsed for each Dataplane.
+    let of_identities = world.list_in(Kind::MeshIdentity, mesh).filter(|_| identities).map(|r| 64 + r.status.text().len() / 16).sum();
     for r in of_service.chain(others.iter().copied()) {
         let Some(dp) = r.view::<Dataplane>() else { continue };
+        budget::steps(1 + dp.networking.inbound.len() * (1 + compared / 8));
         let Some(inbounds) = spec.selector.inbounds(r).filter(|all| !all.is_empty()) else { continue };
         m.total += 1;
+        budget::steps(16 + inbounds.len() * spec.ports.len() / 4);
         match inbounds.iter().find_map(|i| i.service()).filter(|_| dp.networking.inbound.len() > MAX_INBOUNDS_NAMED) {
             Some(service) => m.identities.extend([service.to_owned()]),
-            None => m.identities.extend(dp.identities(&r.labels)),
+            None => {
+                budget::steps(dp.networking.inbound.iter().map(|i| budget::weight_of_tags(&i.tags) / 8).sum());
+                m.identities.extend(dp.identities(&r.labels));
+            }
         }
         if identities {
-            m.spiffe_ids.extend(names_of(world, r, zone));
+            budget::for_kind(Kind::MeshIdentity, || {
+                budget::steps(of_identities);
+                for id in names_of(world, r, zone).filter(|id| !m.spiffe_ids.contains(id)).collect::<Vec<_>>() {
+                    budget::bytes(64 + id.len());
+                    m.spiffe_ids.insert(id);
+                }
+            });
         }
         let by_identity = identities && !of_mesh.mtls_enabled();
         if by_identity && let Selected::Identity(identity, terms) = selected_identity(world, of_mesh, r, zone, true) {
@@ -236,7 +257,10 @@ fn is_steady(world: &World, mesh: &str, zone: &str, service: &str) -> bool {
     match world.find(Kind::MeshService, mesh, service).filter(|r| is_local(r, zone)) {
         Some(stored) => stored.label(labels::GRACE_PERIOD).is_none() && instances.next().is_some(),
         None => {
-            let has_port = |dp: &Dataplane| dp.networking.inbound.iter().any(|i| i.port != NO_PORT && i.service() == Some(service));
+            let has_port = |dp: &Dataplane| {
+                budget::for_kind(Kind::Dataplane, || budget::steps(dp.networking.inbound.len()));
+                dp.networking.inbound.iter().any(|i| i.port != NO_PORT && i.service() == Some(service))
+            };
             !is_dns_label(service) || !instances.any(|r| r.view::<Dataplane>().is_some_and(has_port))
         }
     }
@@ -299,8 +323,10 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
             wanted.push(w);
         }
     }
+    let positions: BTreeMap<String, usize> = wanted.iter().enumerate().map(|(position, w)| (w.name.clone(), position)).collect();
     for (service, ports) in &offered {
-        let known = wanted.iter().position(|w| w.name == *service);
+        budget::for_kind(Kind::Dataplane, || budget::bytes(2048));
+        let known = positions.get(service).copied();
         let stored = known
             .and_then(|i| wanted.get(i))
             .map(|w| (w.spec.ports.clone(), w.labels.get(labels::MANAGED_BY).map(String::as_str) == Some(MANAGED_BY)));
@@ -396,10 +422,14 @@ fn write(
     for mut w in wanted {
         let workload = w.spec.selector.dataplane_labels.as_ref().and_then(|l| l.match_labels.get(labels::WORKLOAD)).filter(|name| !name.is_empty());
         let candidates = workload.map_or(dataplanes, |name| by_workload.get(name.as_str()).map_or(&[], Vec::as_slice));
-        let members = members(world, zone, (mesh_resource.name(), mesh), &w.spec, candidates);
+        let members = budget::for_kind(Kind::MeshService, || members(world, zone, (mesh_resource.name(), mesh), &w.spec, candidates));
         // Nobody is accepted for a service without identities. While it has no instances it keeps those it had: the next ones most likely are
         // the same, and clients see them before this is written anew.
         if members.total > 0 {
+            // They are held as text, parsed and typed.
+            budget::for_kind(Kind::MeshService, || {
+                budget::bytes(members.identities.iter().chain(&members.spiffe_ids).map(|id| 256 + 3 * id.len()).sum())
+            });
             let of =
                 |kind: &str, values: &BTreeSet<String>| values.iter().map(|v| Identity { kind: kind.into(), value: v.clone() }).collect::<Vec<_>>();
             w.spec.identities = [of("ServiceTag", &members.identities), of("SpiffeID", &members.spiffe_ids)].concat();

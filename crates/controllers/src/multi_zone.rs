@@ -8,6 +8,7 @@ use ikada_model::{
         status::{Condition, Truth},
     },
 };
+use ikada_policy::budget;
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -17,6 +18,9 @@ use std::{
 /// A status lists no more MeshServices than this; its condition has their number. A list of all would be written anew with each of them, and would not
 /// fit into a command for a selector that finds tens of thousands.
 const LISTED: usize = 1000;
+
+/// The approximate bytes of one selected MeshService, here and in the status.
+const MATCH_BYTES: usize = 512;
 
 /// Found by name.
 type Found = BTreeMap<Arc<str>, MatchedMeshService>;
@@ -39,7 +43,13 @@ fn label_of(selector: &LabelSelector) -> Option<(String, String)> {
     selector.match_labels.iter().next().map(|(k, v)| (k.clone(), v.clone()))
 }
 
+fn selects(selector: &LabelSelector, service: &Resource) -> bool {
+    budget::for_kind(Kind::MeshMultiZoneService, || budget::steps(4 + selector.match_labels.len().min(service.labels.len())));
+    selector.selects(&service.labels)
+}
+
 fn shown(service: &Resource) -> MatchedMeshService {
+    budget::for_kind(Kind::MeshMultiZoneService, || budget::bytes(MATCH_BYTES));
     let Kri { name, namespace, zone, mesh, .. } = Kri::of(service);
     MatchedMeshService { name, namespace, zone, mesh }
 }
@@ -77,7 +87,7 @@ impl Matches {
         }
         if let Some(selector) = selector {
             let found: Found =
-                world.list_in(Kind::MeshService, mesh).filter(|r| selector.selects(&r.labels)).map(|r| (r.key.name.clone(), shown(r))).collect();
+                world.list_in(Kind::MeshService, mesh).filter(|r| selects(&selector, r)).map(|r| (r.key.name.clone(), shown(r))).collect();
             for service in found.keys() {
                 self.selected_by.entry(service.clone()).or_default().insert(name.clone());
             }
@@ -96,7 +106,7 @@ impl Matches {
         let mut concerned = BTreeSet::new();
         for candidate in candidates {
             let Some((selector, found)) = self.selectors.get_mut(&candidate) else { continue };
-            let entry = now.filter(|r| selector.selects(&r.labels)).map(shown);
+            let entry = now.filter(|r| selects(selector, r)).map(shown);
             if entry.is_some() {
                 self.selected_by.entry(name.clone()).or_default().insert(candidate.clone());
             }
@@ -109,6 +119,11 @@ impl Matches {
             }
         }
         concerned
+    }
+
+    /// The approximate bytes that it holds.
+    pub fn weight(&self) -> usize {
+        MATCH_BYTES * self.selectors.values().map(|(_, found)| found.len()).sum::<usize>()
     }
 
     /// `status.meshServices` and the condition that goes with it.

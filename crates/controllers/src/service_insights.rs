@@ -1,11 +1,15 @@
 //! The leader of a global counts the instances of `kuma.io/service` services over all zones, and sync brings the numbers to the zones. Clients in a
 //! PERMISSIVE mesh speak mTLS by them, and zones of Kuma show them. Where neither is the case nothing is counted.
 
-use super::legacy::wants_insight;
+use super::{
+    legacy::{store_insight, wants_insight},
+    write,
+};
 use ikada_metrics::Metrics;
-use ikada_model::{Json, Key, Kind, Labels, Mesh, Resource};
+use ikada_model::{Kind, Mesh, Resource};
 use ikada_traffic::insights::service_insight;
-use ikada_world::{Command, Expect, Op, Put, Replicator, World};
+use ikada_world::{Op, Replicator, World};
+use serde_json::Value;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -16,18 +20,18 @@ use tokio_util::sync::CancellationToken;
 const REST: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 20;
 
-fn plan(world: &World) -> Vec<Op> {
+/// The operations for each mesh that needs any.
+fn plan(world: &World) -> Vec<Vec<Op>> {
     let has_kuma = world.list(Kind::ZoneInsight).any(|zone| zone.spec.value()["sync"]["protocol"] == "kuma");
     let of_mesh = |mesh: &Arc<Resource>| {
-        let key = Key::new(Kind::ServiceInsight, mesh.name(), &format!("all-services-{}", mesh.name()));
         let is_wanted = has_kuma || mesh.view::<Mesh>().is_some_and(wants_insight);
-        let counted = is_wanted.then(|| service_insight(world, mesh)).flatten().map(|spec| Json::from_value(&spec));
-        (counted.as_ref() != world.get(&key).map(|stored| &stored.spec)).then(|| match counted {
-            Some(spec) => Op::Put(Put { owner: Some(mesh.key.clone()), ..Put::new(key, Labels::new(), spec) }),
-            None => Op::Delete { key, expect: Expect::Any },
-        })
+        let counted = is_wanted.then(|| service_insight(world, mesh)).flatten();
+        let Some(Value::Object(services)) = counted.map(|mut spec| spec["services"].take()) else {
+            return store_insight(world, mesh.name(), Default::default());
+        };
+        store_insight(world, mesh.name(), services)
     };
-    world.list(Kind::Mesh).filter_map(of_mesh).collect()
+    world.list(Kind::Mesh).map(of_mesh).filter(|ops| !ops.is_empty()).collect()
 }
 
 /// Acts while this node leads.
@@ -41,8 +45,11 @@ pub async fn run_service_insights(store: Arc<dyn Replicator>, metrics: Arc<Metri
         let ops = tokio::task::spawn_blocking(move || plan(&world)).await.unwrap_or_default();
         rest = REST.max(began.elapsed() * REST_FACTOR);
         let is_changed = !ops.is_empty();
-        for op in ops {
-            if let Err(error) = store.propose(Command { id: store.new_id(), ops: vec![op] }).await {
+        for of_mesh in ops {
+            let mut notes = Vec::new();
+            let written = write(&*store, of_mesh, &mut notes).await;
+            notes.iter().for_each(|note| tracing::warn!("{note}"));
+            if let Err(error) = written {
                 tracing::warn!(%error, "cannot write a ServiceInsight");
                 counted = None;
             }

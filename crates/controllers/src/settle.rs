@@ -15,6 +15,10 @@ pub fn settle(mut world: World, options: &ServiceOptions) -> World {
         memory.start_over(&world);
         let before = world.index();
         for mesh in &meshes {
+            // Another attempt would use up the budget again.
+            if memory.is_stopped(mesh) {
+                continue;
+            }
             let ops = memory.plan(&world, mesh, &Work::WHOLE, options).ops;
             apply(&mut world, ops);
             let ops = world.list_in(Kind::MeshIdentity, mesh).filter_map(|identity| take_into_use(identity)).collect();

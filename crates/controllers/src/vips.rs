@@ -6,6 +6,9 @@ use std::{
     net::Ipv4Addr,
 };
 
+/// So many services that are gone get the same address when they come back.
+const MAX_DEPARTED: usize = 10_000;
+
 /// Hands out addresses of one CIDR upwards from its first one. An address that became free is not handed out again while the
 /// allocator lives, so that a proxy never reaches another service under an address it has cached.
 #[derive(Debug)]
@@ -92,6 +95,12 @@ impl Allocator {
         }
         self.exhaustions += u64::from(!self.is_empty());
         None
+    }
+    /// Forgets the addresses of services that are gone, once there are far more of them than the `present` ones.
+    pub fn forget_departed(&mut self, present: usize, is_present: impl Fn(&Key) -> bool) {
+        if self.given.len() > 2 * present + MAX_DEPARTED {
+            self.given.retain(|service, _| is_present(service));
+        }
     }
     /// How often the CIDR was found used up since the last call.
     pub fn take_exhaustions(&mut self) -> u64 {

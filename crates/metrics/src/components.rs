@@ -46,6 +46,7 @@ pub struct ComponentMetrics {
     insight_counts: Timed<[(&'static str, &'static str); 2]>,
     insight_pauses: Histogram,
     pub(super) exhaustions: Family<super::MeshLabel, Counter>,
+    pub(super) stopped: Family<super::MeshLabel, Counter>,
     missed_changes: Plain,
 }
 
@@ -56,6 +57,7 @@ impl ComponentMetrics {
             insight_counts: Family::new_with_constructor(histogram),
             insight_pauses: Histogram::new(exponential_buckets(250.0, 2.0, 12)),
             exhaustions: Family::default(),
+            stopped: Family::default(),
             missed_changes: Plain::default(),
         };
         for ((name, help), durations) in COMPONENTS.iter().zip(&m.durations) {
@@ -64,6 +66,11 @@ impl ComponentMetrics {
         registry.register("insights_resyncer_event_time_processing", "Milliseconds to update the ServiceInsights", m.insight_counts.clone());
         registry.register("insights_resyncer_processor_idle_time", "Milliseconds between two of those updates", m.insight_pauses.clone());
         registry.register("vip_allocation_exhaustion", "Times that no virtual IP was left for a service", m.exhaustions.clone());
+        registry.register(
+            "ikada_derivations_stopped",
+            "Times that the derived resources of a mesh exceeded a limit and were not updated",
+            m.stopped.clone(),
+        );
         registry.register(
             "events_dropped",
             "Changes that the planner or the service controller missed before it started over",

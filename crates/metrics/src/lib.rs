@@ -350,6 +350,10 @@ impl Metrics {
     pub fn vips_exhausted(&self, mesh: &str, services: u64) {
         self.components.exhaustions.get_or_create(&self.mesh(mesh)).inc_by(services);
     }
+    /// Counts a derivation of a mesh if it was stopped, and creates the series either way.
+    pub fn derived(&self, mesh: &str, is_stopped: bool) {
+        self.components.stopped.get_or_create(&self.mesh(mesh)).inc_by(is_stopped.into());
+    }
     fn mesh(&self, mesh: &str) -> MeshLabel {
         let mut meshes = self.meshes.lock();
         let known = meshes.contains(mesh) || meshes.len() < MOST_LABELS && meshes.insert(mesh.to_owned());

@@ -1,4 +1,4 @@
-//! The budget for generating one proxy: bytes held, steps taken, and the depth of documents.
+//! The budget for generating one proxy, or for deriving the resources of one mesh: bytes held, steps taken, and the depth of documents.
 //!
 //! [`run`] gives the current thread a budget. Code that multiplies its input (a list by a list, a conf by the routes that get it) charges the
 //! budget before it allocates. The charge that exceeds the budget does not return: the stack unwinds to [`run`], which gives [`Exceeded`].
@@ -10,7 +10,7 @@
 #[cfg(panic = "abort")]
 compile_error!("the generation budget needs panic = \"unwind\"");
 
-use ikada_model::Kind;
+use ikada_model::{Kind, Tags};
 use serde_json::Value;
 use std::{
     cell::RefCell,
@@ -40,6 +40,8 @@ impl Limits {
     pub const PROXY: Limits = Limits { bytes: 256 << 20, steps: 1 << 26 };
     /// For one policy on a minimal proxy, when the policy is written.
     pub const POLICY: Limits = Limits { bytes: 128 << 20, steps: 1 << 24 };
+    /// For one controller in one mesh, before the allowance for the size of the mesh.
+    pub const MESH: Limits = Limits { bytes: 128 << 20, steps: 1 << 26 };
 }
 
 /// The limit that was exceeded, with its value.
@@ -245,6 +247,11 @@ pub fn weight(value: &Value) -> usize {
             Value::Object(fields) => 384 + fields.iter().map(|(name, field)| 48 + name.len() + weight(field)).sum::<usize>(),
             _ => 0,
         }
+}
+
+/// The approximate bytes of a copy of tags.
+pub fn weight_of_tags(tags: &Tags) -> usize {
+    tags.iter().map(|(key, value)| 64 + key.len() + value.len()).sum()
 }
 
 #[cfg(test)]

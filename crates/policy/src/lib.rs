@@ -5,6 +5,7 @@
 
 pub mod backend;
 pub mod budget;
+pub mod derived;
 pub mod effect;
 pub mod gateway;
 mod groups;

@@ -89,14 +89,19 @@ impl Planner {
         }
     }
 
-    /// The stored view of legacy virtual addresses, which transparent proxies read.
+    /// A record of the table of legacy virtual addresses, which transparent proxies read.
     pub(crate) fn virtual_addresses(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
-        let Some(mesh) = key.name.strip_prefix("kuma-").and_then(|n| n.strip_suffix("-dns-vips")) else { return };
+        let Some(mesh) = addresses::mesh_of(&key.name) else { return };
         let mode = wake.after.mesh(mesh).and_then(|m| m.view::<Mesh>()).map(|m| m.mesh_services.mode);
         if mode == Some(MeshServicesMode::Exclusive) {
             return;
         }
         let mesh: Arc<str> = mesh.into();
+        let [was_continued, is_continued] = [&change.before, &change.after].map(|side| side.as_deref().is_some_and(addresses::is_continued));
+        if was_continued != is_continued {
+            // The entries of all other records come or go with this mark.
+            return self.mesh(wake, &mesh);
+        }
         let [before, after] = [&change.before, &change.after].map(|side| side.as_ref().map(|config| addresses::entries(config)).unwrap_or_default());
         let changed = before.iter().chain(&after).filter(|(key, _)| before.get(*key) != after.get(*key));
         let mut services = changed.flat_map(|(key, entry)| addresses::services(key, entry)).peekable();

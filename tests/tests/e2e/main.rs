@@ -31,6 +31,7 @@ mod own_metrics;
 mod own_traces;
 mod policies;
 mod probes;
+mod products;
 mod reachable;
 mod rebalance;
 mod recordings;

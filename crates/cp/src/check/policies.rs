@@ -1,8 +1,13 @@
-//! Policies, and parts of resources, that have no effect.
+//! Policies, and parts of resources, that have no effect, and what the controllers could not derive.
 
-use ikada_api_types::check::{Finding, Severity::Warning, Topic};
-use ikada_model::{Kind, Mode, Resource, kinds, labels};
+use ikada_api_types::check::{
+    Finding,
+    Severity::{Critical, Warning},
+    Topic,
+};
+use ikada_model::{Key, Kind, Mode, Resource, kinds, labels};
 use ikada_policy::{
+    derived,
     effect::{Idle, idle},
     no_effect,
 };
@@ -32,7 +37,10 @@ fn is_intended(resource: &Resource, mode: Mode) -> bool {
 }
 
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
-    let (mut all, start) = (Vec::new(), Instant::now());
+    let of_controllers = derived::problems(world).map(|(mesh, problem)| {
+        Topic::Policies.finding(if problem.stops { Critical } else { Warning }, Key::new(Kind::Mesh, "", mesh), problem.message, problem.fix)
+    });
+    let (mut all, start) = (Vec::from_iter(of_controllers), Instant::now());
     let checked =
         Kind::all().filter(|kind| kind.descriptor().policy.is_some() || no_effect::is_checked(*kind) || kinds::spec_of(*kind).inert.is_some());
     for resource in checked.flat_map(|kind| world.list(kind)).filter(|resource| is_intended(resource, mode)) {

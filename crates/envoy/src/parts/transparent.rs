@@ -317,8 +317,11 @@ fn legacy_vips(proxy: &ProxyView<'_>) -> Arc<Vec<addresses::Address>> {
 }
 
 fn read_legacy_vips(mesh_view: &MeshView<'_>) -> Vec<addresses::Address> {
-    let (config, settings) = (mesh_view.world.find(Kind::Config, "", &addresses::config_name(mesh_view.mesh_name)), mesh_view.world.settings());
-    config.map(|config| addresses::addresses(config, &settings.dns_domain, settings.service_vip_port)).unwrap_or_default()
+    let (records, settings) =
+        (addresses::records(mesh_view.mesh_name, |name| mesh_view.world.find(Kind::Config, "", name)), mesh_view.world.settings());
+    let mut entries = addresses::Entries::new();
+    records.into_iter().for_each(|record| entries.extend(addresses::entries(record)));
+    addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port)
 }
 
 /// An IPv4 address as IPv6 clients get it: `::ffff:f100:1`, halves without zero padding.

@@ -13,9 +13,14 @@ use envoy_types::pb::envoy::config::{
     },
     endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
 };
-use ikada_model::{Kind, Tags, kinds::mesh_gateway::MeshGateway, kinds::virtual_outbound::VirtualOutbound, labels::TAG_SERVICE};
+use ikada_model::{
+    Kind, Resource, Tags,
+    kinds::virtual_outbound::VirtualOutbound,
+    labels::{self, TAG_SERVICE},
+};
 use ikada_policy::{
     budget,
+    gateway::cross_mesh::{Entrance, MAX_OFFERED_BYTES, entrances},
     legacy::{best_rank, sources},
 };
 use serde::Deserialize;
@@ -59,10 +64,10 @@ fn collect(part: &Value, out: &mut Selections) {
 }
 
 /// Clients in other meshes know a cross-mesh listener by the tags of its selector, its MeshGateway and itself.
-fn collect_listeners(gateway: &MeshGateway, out: &mut Selections) {
-    for listener in gateway.listeners().iter().filter(|listener| listener.cross_mesh) {
-        let all = gateway.selectors.iter().take(1).flat_map(|selector| &selector.tags).chain(&gateway.tags).chain(&listener.tags);
-        let mut tags: Tags = all.map(|(key, value)| (key.clone(), value.clone())).collect();
+fn collect_listeners(gateway: &Resource, out: &mut Selections) {
+    let mut room = MAX_OFFERED_BYTES;
+    for Entrance { mut tags, .. } in entrances(gateway, "", &mut room) {
+        tags.remove(labels::MESH);
         let service = tags.remove(TAG_SERVICE).unwrap_or_else(|| "*".to_owned());
         tags.retain(|key, value| !key.contains('*') && !value.contains('*'));
         out.entry(service).or_default().insert(tags);
@@ -73,9 +78,9 @@ fn selections(mesh_view: &MeshView<'_>) -> Arc<Selections> {
     let found = mesh_view.remembered(SelectionsKey { mesh: mesh_view.mesh_name.to_owned() }, |mesh_view| {
         let mut all = Selections::new();
         for route in ROUTE_KINDS.into_iter().flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name)) {
-            match route.view::<MeshGateway>() {
-                Some(gateway) => collect_listeners(gateway, &mut all),
-                None => collect(&route.spec.parsed(), &mut all),
+            match route.kind() {
+                Kind::MeshGateway => collect_listeners(route, &mut all),
+                _ => collect(&route.spec.parsed(), &mut all),
             }
         }
         Ok(Arc::new(all))

@@ -12,7 +12,7 @@ use crate::{
 };
 pub use connections::{CONNECTION_KINDS, Candidates};
 use ikada_model::{
-    Dataplane, Tags,
+    Dataplane, Kind, Tags,
     kinds::mesh_gateway::{self, MeshGateway, Protocol},
 };
 pub use legacy_routes::{hosts_of_gateway_routes, selects};
@@ -39,22 +39,38 @@ pub struct Port<'a> {
     pub listeners: Vec<Listener<'a>>,
 }
 
+/// The most bytes of tags that the listeners of one gateway may have together. Each has a copy of the tags of the MeshGateway and the Dataplane.
+const MAX_TAG_BYTES: usize = 16 << 20;
+
 /// The listeners of a MeshGateway on a Dataplane, in the order in which they were written.
+///
+/// Listeners with too many tags exceed any budget, so the gateway's generation fails. A caller without a budget gets none of them.
 pub fn listeners<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> impl Iterator<Item = Listener<'a>> {
+    let shared = weight_of_shared_tags(gateway, dataplane);
+    let fits = gateway.listeners().iter().map(|spec| shared + budget::weight_of_tags(&spec.tags)).sum::<usize>() <= MAX_TAG_BYTES;
+    if !fits {
+        budget::for_kind(Kind::MeshGateway, || budget::bytes(usize::MAX));
+    }
+    gateway.listeners().iter().filter(move |_| fits).map(|spec| listener(gateway, dataplane, spec))
+}
+
+fn weight_of_shared_tags(gateway: &MeshGateway, dataplane: &Dataplane) -> usize {
+    dataplane.networking.gateway.iter().map(|own| &own.tags).chain([&gateway.tags]).map(budget::weight_of_tags).sum()
+}
+
+fn listener<'a>(gateway: &MeshGateway, dataplane: &Dataplane, spec: &'a mesh_gateway::Listener) -> Listener<'a> {
     let networking = &dataplane.networking;
-    gateway.listeners().iter().map(|spec| {
-        let own = networking.gateway.iter().flat_map(|g| &g.tags);
-        let tags: Tags = own.chain(&gateway.tags).chain(&spec.tags).map(|(k, v)| (k.clone(), v.clone())).collect();
-        let hostname = if spec.hostname.is_empty() { hostname::ANY } else { &spec.hostname }.to_owned();
-        Listener { spec, tags, key: ListenerKey { listener: InboundKey { address: networking.address.clone(), port: spec.port }, hostname } }
-    })
+    let own = networking.gateway.iter().flat_map(|g| &g.tags);
+    let tags: Tags = own.chain(&gateway.tags).chain(&spec.tags).map(|(k, v)| (k.clone(), v.clone())).collect();
+    let hostname = if spec.hostname.is_empty() { hostname::ANY } else { &spec.hostname }.to_owned();
+    Listener { spec, tags, key: ListenerKey { listener: InboundKey { address: networking.address.clone(), port: spec.port }, hostname } }
 }
 
 /// The same by port, in ascending order.
 pub fn ports<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> Vec<Port<'a>> {
     let mut ports: BTreeMap<u32, Port<'a>> = BTreeMap::new();
     for listener in listeners(gateway, dataplane) {
-        budget::bytes(size_of::<Listener<'_>>() + listener.tags.iter().map(|(k, v)| 64 + k.len() + v.len()).sum::<usize>());
+        budget::bytes(size_of::<Listener<'_>>() + budget::weight_of_tags(&listener.tags));
         let new = || Port { key: listener.key.listener.clone(), protocol: listener.spec.protocol, listeners: Vec::new() };
         ports.entry(listener.spec.port).or_insert_with(new).listeners.push(listener);
     }

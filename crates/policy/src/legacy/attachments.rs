@@ -56,8 +56,8 @@ impl<'a> OlderPolicies<'a> {
     /// Of a mesh, with `dnsServer.serviceVipPort`.
     pub fn of(world: &'a World, mesh: &'a str, service_port: u32) -> Self {
         let has_addresses = world.mesh(mesh).and_then(|m| m.view::<Mesh>()).is_some_and(|m| m.mesh_services.mode != MeshServicesMode::Exclusive);
-        let config = world.find(Kind::Config, "", &addresses::config_name(mesh)).filter(|_| has_addresses);
-        OlderPolicies { world, mesh, addresses: config.map(|config| addresses::addresses(config, "", service_port)).unwrap_or_default() }
+        let table = if has_addresses { addresses::Table::of(world, mesh) } else { addresses::Table::default() };
+        OlderPolicies { world, mesh, addresses: addresses::addresses(table.entries, "", service_port) }
     }
 
     /// Whether a proxy takes its outbounds from the virtual IPs. It says so in its Dataplane, or in the metadata of its last connection.

@@ -57,6 +57,7 @@ struct Stale<'a> {
     everything: Option<&'a Key>,
     policies: Option<&'a Key>,
     routes: Option<&'a Key>,
+    addresses: Option<&'a Key>,
     /// Versions of policies and MeshServices. The Dataplanes that they select are stale.
     selectors: Vec<&'a Resource>,
     dataplanes: BTreeMap<Arc<str>, &'a Key>,
@@ -82,10 +83,10 @@ impl Graph {
             table: None,
         };
         let of_mesh = DESTINATIONS.into_iter().chain([Kind::ExternalService]).flat_map(|kind| world.list_in(kind, mesh));
-        let all = of_mesh.chain(world.list(Kind::ZoneIngress)).chain(world.find(Kind::Config, "", &addresses::config_name(mesh)));
+        let all = of_mesh.chain(world.list(Kind::ZoneIngress));
         let created: Vec<Change> = all.map(|resource| Change { before: None, after: Some(resource.clone()) }).collect();
         let key = Key::new(Kind::Mesh, "", mesh);
-        let mut stale = Stale { everything: Some(&key), policies: Some(&key), routes: Some(&key), ..Stale::default() };
+        let mut stale = Stale { everything: Some(&key), policies: Some(&key), routes: Some(&key), addresses: Some(&key), ..Stale::default() };
         budget::unmetered(|| {
             created.iter().for_each(|change| graph.note(change, &mut stale));
             graph.refresh(world, stale);
@@ -154,11 +155,7 @@ impl Graph {
         let versions = [change.before.as_deref(), change.after.as_deref()];
         match key.kind {
             Kind::Mesh if key.name == self.mesh => stale.everything = Some(key),
-            Kind::Config if *key.name == addresses::config_name(&self.mesh) => {
-                let before = std::mem::replace(&mut self.addressed, versions[1].map(addressed).unwrap_or_default());
-                let differing = before.keys().chain(self.addressed.keys()).filter(|name| before.get(*name) != self.addressed.get(*name));
-                stale.services.extend(differing.map(|name| (Service::legacy(name), key)));
-            }
+            Kind::Config if addresses::mesh_of(&key.name) == Some(&*self.mesh) => stale.addresses = Some(key),
             Kind::ZoneIngress => self.note_elsewhere(key, versions, stale),
             _ if key.mesh != self.mesh => {}
             Kind::ExternalService => self.note_elsewhere(key, versions, stale),
@@ -230,6 +227,11 @@ impl Graph {
     /// Evaluates what is stale. Returns the services whose audience has changed, each with the earlier audience and the reason.
     fn refresh(&mut self, world: &World, mut stale: Stale<'_>) -> Vec<(Service, Option<Audience>, Key)> {
         let mesh = self.mesh.clone();
+        if let Some(key) = stale.addresses {
+            let before = std::mem::replace(&mut self.addressed, addressed(world, &mesh));
+            let differing = before.keys().chain(self.addressed.keys()).filter(|name| before.get(*name) != self.addressed.get(*name));
+            stale.services.extend(differing.map(|name| (Service::legacy(name), key)));
+        }
         if stale.policies.is_some() {
             self.policies.reload(world, &mesh, self.include_shadow);
         }
@@ -254,9 +256,9 @@ impl Graph {
             }
         }
         self.add_routed(world, &mut stale);
-        let mut changed = Vec::new();
+        let (mut changed, mut known) = (Vec::new(), HashMap::new());
         for (service, reason) in stale.services {
-            let audience = self.audience(world, &service);
+            let audience = self.audience(world, &service, &mut known);
             if self.audiences.get(&service) != audience.as_ref() {
                 let before = self.audiences.remove(&service);
                 self.audiences.extend(audience.map(|audience| (service.clone(), audience)));
@@ -333,8 +335,8 @@ impl Graph {
         all
     }
 
-    /// It is `None` for a service without a virtual address, which no client has.
-    fn audience(&mut self, world: &World, service: &Service) -> Option<Audience> {
+    /// It is `None` for a service without a virtual address, which no client has. `known` caches the guards of backends.
+    fn audience(&mut self, world: &World, service: &Service, known: &mut HashMap<Service, Vec<Option<Guard>>>) -> Option<Audience> {
         let has_address = match service.kind {
             None => self.addressed.contains_key(&service.name),
             Some(kind) => {
@@ -346,7 +348,8 @@ impl Graph {
             return None;
         }
         let backends: Vec<Option<Service>> = self.routes.backends(service).cloned().chain([Some(service.clone())]).collect();
-        Some(Audience::of(backends.iter().flat_map(|backend| backend.as_ref().map_or(vec![None], |backend| self.guards(world, backend)))))
+        let mut guards = |backend| known.entry(backend).or_insert_with_key(|backend| self.guards(world, backend)).clone();
+        Some(Audience::of(backends.into_iter().flat_map(|backend| backend.map_or(vec![None], &mut guards))))
     }
 
     /// The guards of the inbounds of one service, or `None` among them if a call may end anywhere else.
@@ -420,9 +423,9 @@ fn selecting<'a>(world: &World, selectors: &[&'a Resource], dataplane: &Resource
     selectors.iter().copied().find(selects).map(|selector| &selector.key)
 }
 
-fn addressed(config: &Resource) -> BTreeMap<Arc<str>, bool> {
+fn addressed(world: &World, mesh: &str) -> BTreeMap<Arc<str>, bool> {
     let mut all: BTreeMap<Arc<str>, bool> = BTreeMap::new();
-    for (key, entry) in addresses::entries(config) {
+    for (key, entry) in addresses::Table::of(world, mesh).entries {
         let names_mesh = entry.outbounds.iter().any(|port| port.tag_set.contains_key(labels::MESH));
         addresses::services(&key, &entry).for_each(|service| *all.entry(service.into()).or_default() |= names_mesh);
     }

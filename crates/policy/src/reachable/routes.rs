@@ -24,6 +24,20 @@ pub(super) const KINDS: [Kind; 3] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Ki
 /// Where the calls for a service may go. `None` is a place whose permissions are not known, such as another mesh or the target of a redirect.
 pub(super) type Backends = BTreeSet<Option<Service>>;
 
+/// A service whose calls may go to more backends than this is kept for every client. The work for all services is then linear in their number.
+const MAX_BACKENDS: usize = 64;
+
+/// Adds backends. One unknown place stands for all of them if they are too many, or if one is unknown anyway.
+fn add(backends: &mut Backends, more: impl IntoIterator<Item = Option<Service>>) {
+    for backend in more {
+        backends.insert(backend);
+        if backends.len() > MAX_BACKENDS || backends.contains(&None) {
+            *backends = Backends::from([None]);
+            return;
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Routes {
     pub(super) of_service: BTreeMap<Service, Backends>,
@@ -48,10 +62,10 @@ impl Routes {
             let backends = services.backends(&item.conf);
             match item.target_ref.kind {
                 TargetRefKind::MeshService | TargetRefKind::MeshServiceSubset => {
-                    services.targets(&item.target_ref).for_each(|target| routes.of_service.entry(target).or_default().extend(backends.clone()));
+                    services.targets(&item.target_ref).for_each(|target| add(routes.of_service.entry(target).or_default(), backends.clone()));
                 }
                 TargetRefKind::MeshExternalService | TargetRefKind::MeshMultiZoneService => {}
-                _ => routes.of_all.extend(backends),
+                _ => add(&mut routes.of_all, backends),
             }
         }
         routes
@@ -62,11 +76,12 @@ impl Routes {
         let splits = conf.split.iter().chain(conf.http.iter().flat_map(|http| &http.split)).map(|split| &split.destination);
         let all = splits.chain(conf.http.iter().map(|http| &http.destination)).chain([&conf.destination]);
         let leaves_service = |tags: &&Tags| tags.contains_key(labels::MESH) || tags.get(TAG_SERVICE).is_some_and(|service| service != "*");
-        let backends: Backends = all.filter(leaves_service).map(with_tags).collect();
+        let mut backends = Backends::new();
+        add(&mut backends, all.filter(leaves_service).map(with_tags));
         for selector in destinations(policy).filter(|_| !backends.is_empty()) {
             match selector.get(TAG_SERVICE).filter(|service| *service != "*") {
-                Some(service) => self.of_service.entry(Service::legacy(service)).or_default().extend(backends.clone()),
-                None => self.of_all.extend(backends.clone()),
+                Some(service) => add(self.of_service.entry(Service::legacy(service)).or_default(), backends.clone()),
+                None => add(&mut self.of_all, backends.clone()),
             }
         }
     }
@@ -111,10 +126,10 @@ impl<'a> MeshServices<'a> {
         let mut backends = Backends::new();
         for conf in list(&item["rules"]).iter().map(|rule| &rule["default"]) {
             let filters = list(&conf["filters"]);
-            backends.extend(filters.iter().any(|filter| !filter["requestRedirect"].is_null()).then_some(None));
+            add(&mut backends, filters.iter().any(|filter| !filter["requestRedirect"].is_null()).then_some(None));
             let mirrors = filters.iter().map(|filter| &filter["requestMirror"]["backendRef"]).filter(|mirror| !mirror.is_null());
             for reference in list(&conf["backendRefs"]).iter().chain(mirrors) {
-                backends.extend(BackendRef::deserialize(reference).map_or(vec![None], |reference| self.resolve(&reference)));
+                add(&mut backends, BackendRef::deserialize(reference).map_or(vec![None], |reference| self.resolve(&reference)));
             }
         }
         backends
@@ -135,4 +150,23 @@ impl<'a> MeshServices<'a> {
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::{Json, Key};
+    use serde_json::json;
+
+    #[test]
+    fn too_many_backends_count_as_one_unknown_place() {
+        let backends = |splits: usize| {
+            let split: Vec<Value> = (0..splits).map(|n| json!({"weight": 1, "destination": {TAG_SERVICE: format!("s{n}")}})).collect();
+            let spec = json!({"destinations": [{"match": {TAG_SERVICE: "*"}}], "conf": {"split": split}});
+            let world = crate::testing::world(vec![Resource::new(Key::new(Kind::TrafficRoute, "m", "r"), Json::from_value(&spec))]);
+            Routes::new(&world, "m", false).of_all
+        };
+        assert_eq!(backends(MAX_BACKENDS).into_iter().flatten().count(), MAX_BACKENDS);
+        assert_eq!(backends(MAX_BACKENDS + 1), Backends::from([None]));
+    }
 }
