@@ -2,13 +2,15 @@
 
 mod sources;
 
-use crate::{
-    cli::{Apply, Root},
+use crate::base::{
+    args::Root,
+    batch::{self, WriteFlags},
     client::{Client, item},
     effect::{split_warnings, warn_if_idle, warn_of_parts},
     output::{self, warn},
 };
 use anyhow::{anyhow, bail};
+use clap::Args;
 use ikada_api_types::batch::{BatchRequest, Prune};
 use ikada_cli::{MustacheError, Pairs, render, text_field, variables};
 use ikada_model::{
@@ -18,6 +20,41 @@ use ikada_model::{
 use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value};
 use std::cell::LazyCell;
+
+/// `apply`.
+#[derive(Debug, Args)]
+#[command(after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. Subdirectories are not read.
+A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
+With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.
+
+Examples:
+  ikadactl apply -f mesh.yaml
+  ikadactl apply -f policies/ --atomic --wait
+  ikadactl apply -f policies/ --prune repo=platform --dry-run
+  ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
+  cat mesh.yaml | ikadactl apply -f -")]
+pub struct Apply {
+    /// File, directory, http(s) URL, or - for standard input (repeatable)
+    #[arg(short, long, value_name = "FILE|DIR|URL|-", required = true)]
+    pub file: Vec<String>,
+    /// Template variables (repeatable)
+    #[arg(short = 'v', long = "var", value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
+    pub vars: Vec<Pairs>,
+    /// Print the resources instead of sending them. With --atomic, the control plane checks them and says what would change
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Validate all resources together, and write all of them or none. --prune, --wait and --message imply it
+    #[arg(long)]
+    pub atomic: bool,
+    /// Set this label on the resources, and delete those in any mesh that have it and are not among them
+    #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
+    pub prune: Option<Pairs>,
+    #[command(flatten)]
+    pub write: WriteFlags,
+    /// Mesh for resources that do not specify one
+    #[arg(short, long, default_value = "default")]
+    pub mesh: String,
+}
 
 /// A resource ready to be sent.
 pub struct Ready {
@@ -171,7 +208,7 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
         }
         let request = batch_request(ready.into_iter().map(|resource| resource.body).collect(), args.prune.as_ref())?;
         let request = BatchRequest { dry_run: args.dry_run, message: args.write.message.clone().unwrap_or_default(), ..request };
-        return crate::batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await;
+        return batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await;
     }
     if args.dry_run {
         // Otherwise the control plane says so.

@@ -1,7 +1,7 @@
 //! `check`.
 
-use crate::{
-    cli::{Format, Output, Root},
+use crate::base::{
+    args::{Format, Output, Root},
     client::Client,
     config, output,
 };
@@ -31,11 +31,17 @@ pub struct Check {
     output: Output,
 }
 
-fn topic(name: &str) -> Result<Topic, String> {
-    let optional = || Topic::ALL.into_iter().filter(|topic| *topic != Topic::Api);
-    optional()
-        .find(|topic| topic.to_string() == name)
-        .ok_or_else(|| format!("use {}", optional().map(|t| t.to_string()).collect::<Vec<_>>().join(", ")))
+/// The checks that `--ignore` accepts.
+fn optional_topics() -> impl Iterator<Item = Topic> {
+    Topic::ALL.into_iter().filter(|topic| *topic != Topic::Api)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("use {}", optional_topics().map(|topic| topic.to_string()).collect::<Vec<_>>().join(", "))]
+struct UnknownTopic;
+
+fn topic(name: &str) -> Result<Topic, UnknownTopic> {
+    optional_topics().find(|topic| topic.to_string() == name).ok_or(UnknownTopic)
 }
 
 fn unavailable(subject: &str, message: String, fix: &str) -> CheckReport {

@@ -1,10 +1,7 @@
-//! Arguments.
+//! The list of commands. Each command defines its own arguments.
 
-use crate::{ca::Ca, cluster::Cluster, inspect::Inspect, zone::Zone};
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use ikada_cli::{Items, Pairs};
-use ikada_model::Kind;
-use std::{path::PathBuf, time::Duration};
+use crate::base::args::Root;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 /// Manage an Ikada (or Kuma) control plane.
 #[derive(Debug, Parser)]
@@ -29,56 +26,13 @@ const ROOT_EXAMPLES: &str = "Examples:
   ikadactl generate dataplane-token --name web-1 --valid-for 24h > /tmp/web-1.token
   ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token";
 
-/// Flags of every command.
-#[derive(Debug, Args)]
-pub struct Root {
-    /// Address of the control plane's API; overrides the configuration file [default: http://localhost:5681]
-    #[arg(long, global = true, env = "IKADA_API_URL", value_name = "URL", help_heading = "Control plane")]
-    pub address: Option<String>,
-    /// User token
-    #[arg(
-        long,
-        global = true,
-        env = "IKADA_API_TOKEN",
-        hide_env_values = true,
-        conflicts_with = "token_file",
-        value_name = "JWT",
-        help_heading = "Control plane"
-    )]
-    pub token: Option<String>,
-    /// File with the user token
-    #[arg(long, global = true, value_name = "FILE", help_heading = "Control plane")]
-    pub token_file: Option<PathBuf>,
-    /// File with the CA (PEM) that the control plane's certificate is checked with [default: the system's CAs]
-    #[arg(long, global = true, env = "IKADA_API_CA_CERT_FILE", value_name = "FILE", help_heading = "Control plane")]
-    pub ca_cert_file: Option<PathBuf>,
-    /// Do not check the control plane's certificate
-    #[arg(long, global = true, help_heading = "Control plane")]
-    pub skip_verify: bool,
-    /// Timeout of each API call, e.g. 30s or 1m
-    #[arg(long, global = true, value_parser = ikada_cli::duration, default_value = "1m", value_name = "DURATION", help_heading = "Control plane")]
-    pub api_timeout: Duration,
-    /// Read consistency: linearizable (confirmed by a quorum), local (the node is in contact with the leader) or stale (any state)
-    #[arg(long, global = true, value_parser = ["linearizable", "local", "stale"], value_name = "LEVEL", help_heading = "Control plane")]
-    pub read: Option<String>,
-    /// Configuration file [default: ~/.ikadactl/config, or ~/.kumactl/config if only that exists]
-    #[arg(long, global = true, env = "IKADACTL_CONFIG", value_name = "FILE", help_heading = "Control plane")]
-    pub config_file: Option<PathBuf>,
-    /// Name of the configured control plane to use [default: the current one]
-    #[arg(long, global = true, value_name = "NAME", help_heading = "Control plane")]
-    pub context: Option<String>,
-    /// Do not read the configuration file
-    #[arg(long, global = true, help_heading = "Control plane")]
-    pub no_config: bool,
-}
-
 /// Commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create or update resources from files, a directory, a URL or standard input
-    Apply(Apply),
+    Apply(crate::apply::Apply),
     /// Show one resource, or list all of a type
-    Get(Get),
+    Get(crate::get::Get),
     /// Change a resource in an editor
     Edit(crate::edit::Edit),
     /// Describe a type or one of its fields
@@ -88,7 +42,7 @@ pub enum Command {
     /// Check resources in files without a control plane
     Validate(crate::validate::Validate),
     /// Delete a resource
-    Delete(Delete),
+    Delete(crate::delete::Delete),
     /// Show what applying files, or a rollback, would do to resources, proxies and permissions
     Diff(crate::diff::Diff),
     /// Rewrite the legacy policies of a mesh as targetRef policies
@@ -102,11 +56,11 @@ pub enum Command {
     /// Print a token with which a proxy, a node or a zone joins in one command
     Enroll(crate::enroll::Enroll),
     /// Generate tokens and keys
-    Generate(Generate),
+    Generate(crate::generate::Generate),
     /// Show the CA of a mesh, or rotate it without downtime
-    Ca(Ca),
+    Ca(crate::ca::Ca),
     /// Show state that the control plane has observed
-    Inspect(Inspect),
+    Inspect(crate::inspect::Inspect),
     /// Check the cluster, its zones, proxies and policies, and say how to fix each problem
     Check(crate::check::Check),
     /// Measure proxies and replication, and propose changes that save memory and time
@@ -116,9 +70,9 @@ pub enum Command {
     /// Copy a running Kuma into this control plane, with its keys
     Migrate(crate::migrate::Migrate),
     /// Administer a cluster of control planes
-    Cluster(Cluster),
+    Cluster(crate::cluster::Cluster),
     /// Manage a zone's connection to its global
-    Zone(Zone),
+    Zone(crate::zone::Zone),
     /// Log in with the control plane's OIDC provider or with a token, and save the login
     Login(crate::auth::login::Login),
     /// End the saved login
@@ -126,9 +80,9 @@ pub enum Command {
     /// Show who you are and what you may do
     Auth(crate::auth::Auth),
     /// Manage the configured control planes
-    Config(Config),
+    Config(crate::config_command::Config),
     /// Show the version of this program and of the control plane
-    Version(Version),
+    Version(crate::version::Version),
     /// Print a completion script
     #[command(after_help = "Examples:\n  ikadactl completion bash > /etc/bash_completion.d/ikadactl\n  ikadactl completion zsh > ~/.zfunc/_ikadactl")]
     Completion {
@@ -154,301 +108,6 @@ impl Shell {
             Shell::Fish => clap_complete::Shell::Fish,
         }
     }
-}
-
-/// How results are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    Table,
-    Yaml,
-    Json,
-}
-
-/// The flag of commands that print results.
-#[derive(Debug, Clone, Copy, Args)]
-pub struct Output {
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub output: Format,
-}
-
-/// `apply`.
-#[derive(Debug, Args)]
-#[command(after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. Subdirectories are not read.
-A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
-With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.
-
-Examples:
-  ikadactl apply -f mesh.yaml
-  ikadactl apply -f policies/ --atomic --wait
-  ikadactl apply -f policies/ --prune repo=platform --dry-run
-  ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
-  cat mesh.yaml | ikadactl apply -f -")]
-pub struct Apply {
-    /// File, directory, http(s) URL, or - for standard input (repeatable)
-    #[arg(short, long, value_name = "FILE|DIR|URL|-", required = true)]
-    pub file: Vec<String>,
-    /// Template variables (repeatable)
-    #[arg(short = 'v', long = "var", value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
-    pub vars: Vec<Pairs>,
-    /// Print the resources instead of sending them. With --atomic, the control plane checks them and says what would change
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Validate all resources together, and write all of them or none. --prune, --wait and --message imply it
-    #[arg(long)]
-    pub atomic: bool,
-    /// Set this label on the resources, and delete those in any mesh that have it and are not among them
-    #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
-    pub prune: Option<Pairs>,
-    #[command(flatten)]
-    pub write: crate::batch::WriteFlags,
-    /// Mesh for resources that do not specify one
-    #[arg(short, long, default_value = "default")]
-    pub mesh: String,
-}
-
-/// `get`.
-#[derive(Debug, Args)]
-#[command(after_help = format!("{GET_HELP}\n\n{}", types()))]
-pub struct Get {
-    /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
-    #[arg(value_name = "TYPE")]
-    pub kind: String,
-    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone; without it all resources of the type are listed
-    pub name: Option<String>,
-    /// Mesh of the resources
-    #[arg(short, long, default_value = "default")]
-    pub mesh: String,
-    /// Output format: table, yaml, json, name, or jsonpath=TEMPLATE
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    pub output: crate::get::GetFormat,
-    /// List only resources with these labels: a=b, a!=b, "a in (b,c)", "a notin (b,c)", a or !a, joined by commas
-    #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with_all = ["name", "size", "offset"])]
-    pub selector: Option<crate::get::Selector>,
-    /// Keep running, and print each change
-    #[arg(short, long, conflicts_with_all = ["size", "offset"])]
-    pub watch: bool,
-    /// Show one page of this many resources (1 to 1000)
-    #[arg(long, value_name = "N")]
-    pub size: Option<u32>,
-    /// Show one page that starts at this resource
-    #[arg(long, value_name = "N")]
-    pub offset: Option<String>,
-}
-
-const GET_HELP: &str = "Without --size and --offset the command fetches all pages.
-
-Examples:
-  ikadactl get meshes
-  ikadactl get dataplanes -m demo
-  ikadactl get meshservice west/web
-  ikadactl get meshtimeout mesh-timeout-all-default -o yaml
-  ikadactl get meshtimeouts -l 'team=shop,!draft' -o name
-  ikadactl get dataplanes -o 'jsonpath={.items[*].networking.address}'
-  ikadactl get dataplanes --watch
-  ikadactl get dataplanes --size 50 --offset 100 -o json";
-
-/// Every type that an argument may name, some on a line.
-fn types() -> String {
-    let mut out = "Types:".to_owned();
-    let mut width = usize::MAX;
-    for name in Kind::all().map(|k| k.descriptor().plural).filter(|name| !name.is_empty()) {
-        if width > 100 {
-            out.push_str("\n ");
-            width = 0;
-        }
-        out.extend([" ", name]);
-        width += name.len() + 1;
-    }
-    out
-}
-
-/// `delete`.
-#[derive(Debug, Args)]
-#[command(after_help = format!("Examples:\n  ikadactl delete mesh demo\n  ikadactl delete meshtimeout slow -m demo\n\n{}", types()))]
-pub struct Delete {
-    /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
-    #[arg(value_name = "TYPE")]
-    pub kind: String,
-    /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
-    pub name: String,
-    /// Mesh of the resource
-    #[arg(short, long, default_value = "default")]
-    pub mesh: String,
-}
-
-/// `generate`.
-#[derive(Debug, Args)]
-pub struct Generate {
-    #[command(subcommand)]
-    pub what: What,
-}
-
-/// What to generate.
-#[derive(Debug, Subcommand)]
-pub enum What {
-    /// Generate a token for a data plane proxy
-    #[command(after_help = "Examples:
-  ikadactl generate dataplane-token --name web-1 --mesh default --valid-for 24h > web-1.token
-  ikadactl generate dataplane-token --tag kuma.io/service=web,web-admin --valid-for 720h
-  ikadactl generate dataplane-token --name egress-1 --proxy-type egress --valid-for 720h
-  ikadactl generate dataplane-token --name web-1 --valid-for 24h --signing-key-path key.pem --kid 1   # without the control plane")]
-    DataplaneToken {
-        /// Name of the Dataplane; without it the token is valid for any name
-        #[arg(long, default_value = "", hide_default_value = true)]
-        name: String,
-        /// Mesh of the Dataplane
-        #[arg(short, long, default_value = "default")]
-        mesh: String,
-        /// Role of the proxy: dataplane, ingress (allows ZoneIngress listeners) or egress (allows ZoneEgress and ZoneIngress listeners)
-        #[arg(long, default_value = "", hide_default_value = true)]
-        proxy_type: String,
-        /// Allowed values of tags (repeatable): a=x,y allows two values of one tag, a=x,b=y one value of each of two
-        #[arg(long, value_name = "TAG=VALUE[,…]", value_parser = ikada_cli::pairs)]
-        tag: Vec<Pairs>,
-        /// Value of the label kuma.io/workload that the token is bound to
-        #[arg(long, default_value = "", hide_default_value = true)]
-        workload: String,
-        #[command(flatten)]
-        life: Life,
-    },
-    /// Generate a token for a zone's control plane, ingresses or egresses. Run this on the global if there is one
-    #[command(after_help = "Examples:
-  ikadactl generate zone-token --zone east --scope cp --valid-for 8760h > east.token
-  ikadactl generate zone-token --zone east --scope egress --valid-for 720h > zone.token")]
-    ZoneToken {
-        /// Name of the zone
-        #[arg(long)]
-        zone: String,
-        /// What the token is for: cp, ingress, egress
-        #[arg(long, value_name = "SCOPE[,SCOPE]", default_value = "ingress,egress", value_parser = ikada_cli::items)]
-        scope: Vec<Items>,
-        #[command(flatten)]
-        life: Life,
-    },
-    /// Generate a token for a user of the API
-    #[command(after_help = "Example:\n  ikadactl generate user-token --name jane@example.org --group team-a --valid-for 24h")]
-    UserToken {
-        /// Name of the user
-        #[arg(long)]
-        name: String,
-        /// Groups of the user (repeatable)
-        #[arg(long, value_name = "GROUP[,GROUP]", value_parser = ikada_cli::items)]
-        group: Vec<Items>,
-        #[command(flatten)]
-        life: Life,
-    },
-    /// Generate a token signing key, to store as a Secret
-    #[command(
-        after_help = "Example:\n  echo \"type: GlobalSecret\nname: user-token-signing-key-2\ndata: $(ikadactl generate signing-key)\" | ikadactl apply -f -"
-    )]
-    SigningKey {
-        /// Output format
-        #[arg(long, value_enum, default_value_t = KeyFormat::PemBase64)]
-        format: KeyFormat,
-    },
-    /// Generate a key for encryption at rest, as a line for the file in store.encryption.keyFile
-    #[command(after_help = "The first key in the file encrypts new data, and the others only decrypt. To rotate: put a new line first, restart\n\
-        the node, and remove the old line afterwards, unless `ikadactl cluster status` has an alarm that names it.\n\n\
-        Examples:\n  (umask 077; ikadactl generate encryption-key > /etc/ikada/encryption-keys)\n  \
-        ikadactl generate encryption-key --id 2027-01 | cat - /etc/ikada/encryption-keys > new && mv new /etc/ikada/encryption-keys")]
-    EncryptionKey {
-        /// Id of the key: letters, digits, '-', '_', '.' [default: a random one]
-        #[arg(long)]
-        id: Option<String>,
-    },
-}
-
-/// Life of a token, and how it is signed.
-#[derive(Debug, Args)]
-pub struct Life {
-    /// How long the token is valid, e.g. 24h
-    #[arg(long, value_parser = ikada_cli::duration, value_name = "DURATION")]
-    pub valid_for: Duration,
-    /// Sign locally with this key instead of asking the control plane
-    #[arg(long, value_name = "FILE", requires = "kid")]
-    pub signing_key_path: Option<PathBuf>,
-    /// Id (serial number) of the signing key
-    #[arg(long, value_name = "ID", requires = "signing_key_path")]
-    pub kid: Option<String>,
-}
-
-/// Formats of a signing key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum KeyFormat {
-    /// Base64 of the PEM, as a Secret's data
-    PemBase64,
-    /// PEM
-    Pem,
-}
-
-/// `config`.
-#[derive(Debug, Args)]
-pub struct Config {
-    #[command(subcommand)]
-    pub what: ConfigWhat,
-}
-
-/// `config …`.
-#[derive(Debug, Subcommand)]
-pub enum ConfigWhat {
-    /// Print the configuration file
-    View,
-    /// List, add, switch or remove control planes
-    ControlPlanes {
-        #[command(subcommand)]
-        what: ControlPlanes,
-    },
-}
-
-/// `config control-planes …`.
-#[derive(Debug, Subcommand)]
-pub enum ControlPlanes {
-    /// List the configured control planes
-    List,
-    /// Add a control plane and switch to it. The entry stores --address, --ca-cert-file or --skip-verify, and --token or --token-file
-    #[command(after_help = "Example:
-  ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token")]
-    Add {
-        /// Name
-        #[arg(long)]
-        name: String,
-        /// Replace a control plane of the same name
-        #[arg(long)]
-        overwrite: bool,
-        /// Do not check that the address is a control plane
-        #[arg(long)]
-        skip_check: bool,
-        /// Headers sent with every call (repeatable)
-        #[arg(long, value_name = "NAME=VALUE[,NAME=VALUE]", value_parser = ikada_cli::pairs)]
-        headers: Vec<Pairs>,
-        /// Kind of authentication, as in kumactl: tokens
-        #[arg(long, value_name = "TYPE", value_parser = ["tokens"])]
-        auth_type: Option<String>,
-        /// Authentication settings, as in kumactl: token=<JWT>
-        #[arg(long, value_name = "KEY=VALUE", value_parser = ikada_cli::pairs)]
-        auth_conf: Vec<Pairs>,
-    },
-    /// Switch to another control plane
-    Switch {
-        /// Name
-        #[arg(long)]
-        name: String,
-    },
-    /// Remove a control plane from the configuration
-    Remove {
-        /// Name
-        #[arg(long)]
-        name: String,
-    },
-}
-
-/// `version`.
-#[derive(Debug, Args)]
-pub struct Version {
-    /// Show all version details of the control plane
-    #[arg(short = 'a', long)]
-    pub detailed: bool,
 }
 
 #[cfg(test)]

@@ -1,13 +1,75 @@
-//! `config` and `version`.
+//! `config`.
 
-use crate::{
-    cli::{Config, ConfigWhat, ControlPlanes, Root, Version},
+use crate::base::{
+    args::Root,
     client::Client,
     config::{self, ApiServer, Configuration, Header},
     output, table,
 };
 use anyhow::{anyhow, bail};
+use clap::{Args, Subcommand};
 use ikada_cli::Pairs;
+
+/// `config`.
+#[derive(Debug, Args)]
+pub struct Config {
+    #[command(subcommand)]
+    pub what: ConfigWhat,
+}
+
+/// `config …`.
+#[derive(Debug, Subcommand)]
+pub enum ConfigWhat {
+    /// Print the configuration file
+    View,
+    /// List, add, switch or remove control planes
+    ControlPlanes {
+        #[command(subcommand)]
+        what: ControlPlanes,
+    },
+}
+
+/// `config control-planes …`.
+#[derive(Debug, Subcommand)]
+pub enum ControlPlanes {
+    /// List the configured control planes
+    List,
+    /// Add a control plane and switch to it. The entry stores --address, --ca-cert-file or --skip-verify, and --token or --token-file
+    #[command(after_help = "Example:
+  ikadactl config control-planes add --name prod --address https://cp.example.org:5682 --ca-cert-file ca.pem --token-file admin.token")]
+    Add {
+        /// Name
+        #[arg(long)]
+        name: String,
+        /// Replace a control plane of the same name
+        #[arg(long)]
+        overwrite: bool,
+        /// Do not check that the address is a control plane
+        #[arg(long)]
+        skip_check: bool,
+        /// Headers sent with every call (repeatable)
+        #[arg(long, value_name = "NAME=VALUE[,NAME=VALUE]", value_parser = ikada_cli::pairs)]
+        headers: Vec<Pairs>,
+        /// Kind of authentication, as in kumactl: tokens
+        #[arg(long, value_name = "TYPE", value_parser = ["tokens"])]
+        auth_type: Option<String>,
+        /// Authentication settings, as in kumactl: token=<JWT>
+        #[arg(long, value_name = "KEY=VALUE", value_parser = ikada_cli::pairs)]
+        auth_conf: Vec<Pairs>,
+    },
+    /// Switch to another control plane
+    Switch {
+        /// Name
+        #[arg(long)]
+        name: String,
+    },
+    /// Remove a control plane from the configuration
+    Remove {
+        /// Name
+        #[arg(long)]
+        name: String,
+    },
+}
 
 /// `ikadactl config`.
 ///
@@ -88,31 +150,5 @@ async fn check(client: &Client) -> anyhow::Result<()> {
     match index["product"].as_str() {
         Some("Kuma" | "Ikada" | "Kong Mesh") => Ok(()),
         other => bail!("{} does not answer as a control plane of Ikada or Kuma (product {:?}): {hint}", client.address(), other.unwrap_or("")),
-    }
-}
-
-/// `ikadactl version`.
-///
-/// # Errors
-/// Standard output cannot be written; an unreachable control plane is only told.
-pub async fn version(root: &Root, args: &Version) -> anyhow::Result<()> {
-    output::line(&format!("Client: Ikada {}", env!("CARGO_PKG_VERSION")))?;
-    let index = match Client::new(root) {
-        Ok(client) => match client.get("/").await {
-            Ok(answer) => answer.ok().and_then(|a| Ok((a.json()?, a.body))),
-            Err(e) => Err(e),
-        },
-        Err(e) => Err(e),
-    };
-    match index {
-        Ok((_, body)) if args.detailed => output::line(&format!("Server: {}", output::pretty_json(body.trim()))),
-        Ok((index, _)) => {
-            let text = |field: &str| index[field].as_str().unwrap_or("unknown").to_owned();
-            output::line(&format!("Server: {} {}", text("product"), text("version")))
-        }
-        Err(e) => {
-            output::note(format_args!("Unable to connect to control plane: {}\n", output::shown(&format!("{e:#}"))));
-            Ok(())
-        }
     }
 }

@@ -1,15 +1,17 @@
 //! `convert`: rewrites the legacy policies of a mesh as targetRef policies, and shows what that would change.
 
+mod draft;
 mod plan;
 mod routes;
 #[cfg(test)]
 mod tests;
 
-use crate::{
+use crate::base::{
+    args::Root,
     batch::{self, WriteFlags},
-    cli::Root,
     client::Client,
-    diff, inventory, output,
+    inventory, output,
+    preview::{impact_text, preview},
 };
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
@@ -87,8 +89,8 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
     }
     let message = args.write.message.clone().unwrap_or_else(|| "Convert legacy policies".to_owned());
     let request = BatchRequest { resources: plan.created, delete: plan.deleted, message, ..Default::default() };
-    let impact = diff::preview(&client, &PreviewRequest { batch: Some(request.clone()), ..Default::default() }).await?.impact;
-    report(&diff::impact_text(&impact, args.full)?);
+    let impact = preview(&client, &PreviewRequest { batch: Some(request.clone()), ..Default::default() }).await?.impact;
+    report(&impact_text(&impact, args.full)?);
     if !args.apply {
         report("Nothing was written. Add --apply to make this change.");
         return Ok(());

@@ -1,28 +1,25 @@
 //! `diff`: what an `apply` or a `rollback` would change.
 
 use crate::{
-    apply, batch,
-    cli::{Format, Root},
-    client::{self, Client},
-    export::hide_keys,
-    output::{self, warn},
+    apply,
+    base::{
+        args::{Format, Root},
+        client::{self, Client},
+        fields::hide_keys,
+        output::{self, warn},
+        preview::{impact_text, preview},
+    },
 };
 use clap::Args;
 use ikada_api_types::{
     batch::{ItemOutcome, ResourceId, RollbackRequest},
-    explain::{AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, Preview, PreviewRequest, PreviewedResource},
+    explain::{PreviewRequest, PreviewedResource},
 };
 use ikada_cli::Pairs;
 use ikada_model::Key;
-use reqwest::Method;
 use serde_json::Value;
 use similar::TextDiff;
-use std::{collections::BTreeMap, fmt::Write, process::ExitCode};
-
-/// Without `--full`, this many groups of proxies, changes of a group, fields of a change and names of a group are shown.
-const SHOWN: usize = 10;
-/// Without `--full`, a value is cut after this many characters.
-const VALUE_WIDTH: usize = 100;
+use std::process::ExitCode;
 
 /// `diff`.
 #[derive(Debug, Args)]
@@ -109,14 +106,6 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
     Ok(if args.exit_code && !changed.is_empty() { ExitCode::from(2) } else { ExitCode::SUCCESS })
 }
 
-/// Asks the control plane what a change would do.
-///
-/// # Errors
-/// The call fails, or the control plane would reject the change.
-pub async fn preview(client: &Client, request: &PreviewRequest) -> anyhow::Result<Preview> {
-    batch::call(client, Method::POST, "/_preview", Some(&serde_json::to_value(request)?)).await
-}
-
 fn resource_diff(PreviewedResource { item, before, after }: &PreviewedResource) -> anyhow::Result<String> {
     let heading = format!("{} would be {}", item.id, format!("{:?}", item.outcome).to_lowercase());
     if before.is_none() && after.is_none() {
@@ -126,55 +115,4 @@ fn resource_diff(PreviewedResource { item, before, after }: &PreviewedResource) 
     let (before, after) = (yaml(before)?, yaml(after)?);
     let diff = TextDiff::configure().timeout(std::time::Duration::from_secs(2)).diff_lines(&before, &after);
     Ok(format!("{heading}:\n{}\n", diff.unified_diff()))
-}
-
-/// The impact of a change, for people. Proxies with the same changes are shown together.
-///
-/// # Errors
-/// Writing to a string does not fail.
-pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Error> {
-    let (limit, mut out) = (if full { usize::MAX } else { SHOWN }, String::new());
-    writeln!(out, "The configuration of {} of {} proxies would change.", impact.proxies.len(), impact.checked)?;
-    // Failures come first, so that the limit does not hide them.
-    let mut groups: BTreeMap<_, Vec<&AffectedProxy>> = BTreeMap::new();
-    impact.proxies.iter().for_each(|p| groups.entry((p.error.is_none(), p.error.as_deref(), p.changes.as_slice())).or_default().push(p));
-    let has_zones = impact.proxies.iter().any(|proxy| proxy.zone != impact.proxies[0].zone);
-    for ((_, error, changes), proxies) in groups.iter().take(limit) {
-        let name = |p: &&AffectedProxy| if has_zones { format!("{}/{}", p.zone, p.id.name) } else { p.id.name.clone() };
-        let names: Vec<String> = proxies.iter().take(limit).map(name).collect();
-        let others = if proxies.len() > limit { format!(" and {} more", proxies.len() - limit) } else { String::new() };
-        writeln!(out, "\n{}{others}:", names.join(", "))?;
-        error.iter().try_for_each(|error| writeln!(out, "  ! The configuration could not be generated: {error}"))?;
-        changes.iter().take(limit).filter_map(|index| impact.changes.get(*index)).try_for_each(|change| write_change(&mut out, change, limit))?;
-        write_rest(&mut out, "  ", changes.len(), limit, "Envoy resources")?;
-    }
-    write_rest(&mut out, "\n", groups.len(), limit, "groups of proxies")?;
-    writeln!(out, "\n{}", if impact.permissions.is_empty() { "No permission would change." } else { "These permissions would change:" })?;
-    for p in &impact.permissions {
-        let verdicts = format!("{:?} now, then {:?}", p.before, p.after).to_lowercase().replace("depends", "conditional");
-        writeln!(out, "  {} -> {} in mesh {}: {verdicts} (such as {} to {})", p.client, p.service, p.mesh, p.client_proxy, p.inbound)?;
-    }
-    impact.incomplete.iter().try_for_each(|reason| writeln!(out, "\nThis is incomplete. {reason}"))?;
-    Ok(out)
-}
-
-fn write_change(out: &mut String, change: &EnvoyChange, limit: usize) -> std::fmt::Result {
-    let sign = match change.outcome {
-        EnvoyOutcome::Added => '+',
-        EnvoyOutcome::Changed => '~',
-        EnvoyOutcome::Removed => '-',
-    };
-    writeln!(out, "  {sign} {} {}", change.kind, change.name)?;
-    let value = |value: &Option<Value>| {
-        let text = value.as_ref().map_or("(none)".to_owned(), Value::to_string);
-        let cut = text.char_indices().nth(VALUE_WIDTH).filter(|_| limit < usize::MAX);
-        cut.map_or_else(|| text.clone(), |(at, _)| format!("{}...", &text[..at]))
-    };
-    let fields = change.fields.as_deref().unwrap_or_default();
-    fields.iter().take(limit).try_for_each(|f| writeln!(out, "      {}: {} -> {}", f.path, value(&f.before), value(&f.after)))?;
-    write_rest(out, "      ", fields.len(), limit, "fields")
-}
-
-fn write_rest(out: &mut String, indent: &str, total: usize, limit: usize, what: &str) -> std::fmt::Result {
-    if total > limit { writeln!(out, "{indent}... and {} more {what}. Add --full to see them.", total - limit) } else { Ok(()) }
 }

@@ -1,11 +1,11 @@
 //! `edit`: changes a resource in an editor. The write is conditional, so it never overwrites somebody else's change.
 
-use crate::{
-    cli::Root,
+use crate::base::{
+    args::Root,
     client::{Client, kind},
     config::{self, Header},
     effect::{split_warnings, warn_if_idle},
-    export::without_read_only_fields,
+    fields::without_read_only_fields,
     names::locate_existing,
     output,
 };

@@ -1,6 +1,6 @@
 //! `enroll`: prints the token with which a machine joins in one command.
 
-use crate::{cli::Root, client::Client, output};
+use crate::base::{args::Root, client::Client, output};
 use anyhow::Context;
 use clap::{ArgGroup, Args};
 use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};

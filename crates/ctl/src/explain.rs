@@ -1,6 +1,6 @@
 //! `explain`: the description of a type or a field, from its JSON Schema. It needs no control plane.
 
-use crate::{client::kind, output};
+use crate::base::{client::kind, output};
 use anyhow::{Result, anyhow};
 use clap::Args;
 use serde_json::Value;

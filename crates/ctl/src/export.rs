@@ -1,16 +1,17 @@
 //! `export`: the resources that people wrote, as YAML that `apply` takes.
 
-use crate::{
-    cli::Root,
+use crate::base::{
+    args::Root,
     client::Client,
-    get::Selector,
+    fields::{hide_keys, without_read_only_fields},
     inventory::{self, write_order},
     output,
+    selector::Selector,
 };
 use anyhow::{Result, ensure};
 use clap::Args;
 use ikada_admission::import::is_copied;
-use ikada_model::{Kind, hidden, labels};
+use ikada_model::{Kind, labels};
 use serde_json::{Value, json};
 
 /// `export`.
@@ -36,27 +37,6 @@ pub struct Export {
     /// Also export Dataplanes, ZoneIngresses and ZoneEgresses
     #[arg(long)]
     include_proxies: bool,
-}
-
-/// Removes the fields that only the control plane writes.
-pub fn without_read_only_fields(mut resource: Value) -> Value {
-    if let Some(fields) = resource.as_object_mut() {
-        fields.retain(|name, _| !["creationTime", "modificationTime", "kri", "snis", "status"].contains(&name.as_str()));
-    }
-    resource
-}
-
-/// Replaces each key that is written into a resource with its stand-in, which a write to the same control plane accepts. Returns whether the
-/// resource has any.
-pub fn hide_keys(resource: &mut Value) -> bool {
-    let mut has_keys = false;
-    hidden::visit(resource, &mut |_, key, form| {
-        has_keys = true;
-        if hidden::as_stand_in(key).is_none() {
-            *key = hidden::write(&hidden::stand_in(key), form);
-        }
-    });
-    has_keys
 }
 
 fn portable(kind: Kind, resource: Value) -> Value {

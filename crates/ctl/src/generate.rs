@@ -1,11 +1,12 @@
 //! `generate`.
 
-use crate::{
-    cli::{Generate, KeyFormat, Life, Root, What},
-    client::Client,
-    output,
-};
+mod args;
+
+pub use args::Generate;
+
+use crate::base::{args::Root, client::Client, output};
 use anyhow::Context;
+use args::{KeyFormat, Life, What};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use ikada_cli::{Items, Pairs};

@@ -1,8 +1,8 @@
 //! `history` and `rollback`.
 
-use crate::{
+use crate::base::{
+    args::{Format, Root},
     batch::{self, WriteFlags},
-    cli::{Format, Root},
     client::{self, Client, encode},
     output, table,
 };

@@ -5,6 +5,7 @@ mod connections;
 mod dataplane;
 mod dataplanes;
 mod holders;
+mod idle_policies;
 mod insights;
 mod links;
 mod propagation;
@@ -13,12 +14,12 @@ mod zones;
 pub use args::Inspect;
 pub use links::{check, links};
 
-use crate::{
-    cli::{Format, Root},
+use crate::base::{
+    args::{Format, Root},
     client::{Client, collection, encode},
-    get::all_items,
     names::locate_existing,
     output,
+    pages::all_items,
     typed::{decode_items, print_items},
 };
 use args::{Aspect, Inspected, ZonePart, ZoneProxy};
@@ -55,9 +56,9 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
             match part {
                 Aspect::Policies => {
                     let reply = client.get(&format!("{proxy}/policies")).await?.ok()?.decode()?;
-                    dataplane::kinds(&reply).for_each(crate::effect::warn_if_inert);
+                    dataplane::kinds(&reply).for_each(crate::base::effect::warn_if_inert);
                     if dataplane::limits_outbound(&reply) {
-                        crate::effect::warn_of_outbound_limits();
+                        crate::base::effect::warn_of_outbound_limits();
                     }
                     output::write(dataplane::matched(&reply).as_bytes())
                 }
@@ -70,7 +71,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
                 }
             }
         }
-        Inspected::IdlePolicies { mesh, output } => crate::effect::list(client, mesh, output.output).await,
+        Inspected::IdlePolicies { mesh, output } => idle_policies::list(client, mesh, output.output).await,
         Inspected::Meshes(o) => show(client, &collection(Kind::MeshInsight, ""), o.output, insights::meshes).await,
         Inspected::Services { mesh, output } => show(client, &collection(Kind::ServiceInsight, mesh), output.output, insights::services).await,
         Inspected::Zones { check: is_check, output } => {

@@ -5,18 +5,16 @@
 
 mod apply;
 mod auth;
-mod batch;
+mod base;
 mod ca;
 mod check;
 mod cli;
-mod client;
 mod cluster;
-mod config;
 mod config_command;
 mod convert;
+mod delete;
 mod diff;
 mod edit;
-mod effect;
 mod enroll;
 mod explain;
 mod export;
@@ -24,18 +22,15 @@ mod generate;
 mod get;
 mod history;
 mod inspect;
-mod inventory;
 mod migrate;
-mod names;
-mod output;
 mod support_bundle;
-mod table;
 mod tune;
-mod typed;
 mod validate;
+mod version;
 mod why;
 mod zone;
 
+use base::output;
 use clap::CommandFactory;
 use cli::{Cli, Command};
 use std::process::ExitCode;
@@ -81,7 +76,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Explain(args) => explain::run(&args),
         Command::Export(args) => export::run(root, &args).await,
         Command::Validate(args) => validate::run(&args).await,
-        Command::Delete(args) => get::delete(root, &args).await,
+        Command::Delete(args) => delete::run(root, &args).await,
         Command::Enroll(args) => enroll::run(root, &args).await,
         Command::Generate(args) => generate::run(root, &args).await,
         Command::Inspect(args) => return inspect::run(root, &args).await,
@@ -89,7 +84,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Logout(args) => auth::login::logout(root, &args).await,
         Command::Auth(args) => return auth::run(root, &args).await,
         Command::Config(args) => config_command::run(root, &args).await,
-        Command::Version(args) => config_command::version(root, &args).await,
+        Command::Version(args) => version::run(root, &args).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell.generator(), &mut Cli::command(), "ikadactl", &mut script);

@@ -2,7 +2,7 @@
 
 use crate::{
     apply::{Ready, gather},
-    output,
+    base::output,
 };
 use anyhow::{Result, ensure};
 use clap::Args;

@@ -1,7 +1,7 @@
 //! `why`: what happens when a client calls a service.
 
-use crate::{
-    cli::{Format, Root},
+use crate::base::{
+    args::{Format, Root},
     client::{Client, encode},
     output,
 };

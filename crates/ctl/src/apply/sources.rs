@@ -1,6 +1,6 @@
 //! Where resources come from: files, directories, URLs, standard input.
 
-use crate::output::warn;
+use crate::base::output::warn;
 use anyhow::{Context, anyhow, bail};
 use ikada_cli::{ServerTrust, http_client, read_bounded};
 use ikada_model::yaml::{Document, documents};

@@ -4,8 +4,8 @@
 //! and gets the other half from the browser.
 
 use super::{describe, request};
-use crate::{
-    cli::Root,
+use crate::base::{
+    args::Root,
     client::{Client, encode},
     config::{self, ApiServer, Configuration},
     output,

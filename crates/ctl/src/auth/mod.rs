@@ -2,8 +2,8 @@
 
 pub mod login;
 
-use crate::{
-    cli::Root,
+use crate::base::{
+    args::Root,
     client::{self, Client, encode},
     output, table,
 };

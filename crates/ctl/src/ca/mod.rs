@@ -4,8 +4,8 @@ mod args;
 
 pub use args::Ca;
 
-use crate::{
-    cli::{Format, Root},
+use crate::base::{
+    args::{Format, Root},
     client::{Client, encode},
     output::{self, shown},
     table,

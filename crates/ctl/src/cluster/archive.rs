@@ -1,7 +1,7 @@
 //! Copies of everything: saved from a running cluster, and made into a data directory without one.
 
 use super::args::Node;
-use crate::client::Client;
+use crate::base::client::Client;
 use anyhow::{Context, anyhow, bail};
 use ikada_raft::{Keys, Options, Start};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ impl Progress {
         self.bytes += bytes;
         if self.terminal && self.shown.is_none_or(|at| at.elapsed() >= PROGRESS) {
             self.shown = Some(Instant::now());
-            crate::output::note(format_args!("\r{}: {}", self.what, self.text()));
+            crate::base::output::note(format_args!("\r{}: {}", self.what, self.text()));
         }
     }
     fn text(&self) -> String {
@@ -48,7 +48,7 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         if self.shown.is_some() {
-            crate::output::note(format_args!("\r{}: {}\n", self.what, self.text()));
+            crate::base::output::note(format_args!("\r{}: {}\n", self.what, self.text()));
         }
     }
 }
@@ -149,7 +149,7 @@ fn keys(file: Option<&Path>) -> anyhow::Result<Option<Keys>> {
     let credential = Keys::credential(std::env::var_os("CREDENTIALS_DIRECTORY").as_deref());
     let Some(file) = file.map(Path::to_owned).or(credential) else { return Ok(None) };
     let (keys, warning) = Keys::read(&file)?;
-    warning.iter().for_each(|warning| crate::output::note(format_args!("Warning: {warning}\n")));
+    warning.iter().for_each(|warning| crate::base::output::note(format_args!("Warning: {warning}\n")));
     Ok(Some(keys))
 }
 

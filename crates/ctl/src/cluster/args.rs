@@ -1,6 +1,6 @@
 //! Arguments of `cluster …`.
 
-use crate::cli::Output;
+use crate::base::args::Output;
 use clap::{Args, Subcommand};
 use std::{path::PathBuf, time::Duration};
 

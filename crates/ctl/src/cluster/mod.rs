@@ -8,8 +8,8 @@ pub mod show;
 
 pub use args::Cluster;
 
-use crate::{
-    cli::{Format, Root},
+use crate::base::{
+    args::{Format, Root},
     client::{Answer, Client, encode},
     typed::{self, decode},
 };
@@ -154,7 +154,7 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
             let made = refusable(client.post("/cluster/join-tokens", &body).await?)?.json()?;
             if output.output == Format::Table {
                 // The token alone goes to standard output, so that it can be kept: `> token`.
-                crate::output::note(format_args!("{}", show::how_to_join(&decode(&made)?)));
+                crate::base::output::note(format_args!("{}", show::how_to_join(&decode(&made)?)));
             }
             typed::print(output.output, &made, |made: &NewToken| format!("{}\n", made.token))
         }

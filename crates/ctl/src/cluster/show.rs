@@ -1,6 +1,6 @@
 //! The results of `cluster` as tables. What is not known is shown as `-`.
 
-use crate::table::{self, until};
+use crate::base::table::{self, until};
 use ikada_api_types::cluster_status::{ClusterStatus, Measured, MemberInfo, NewToken, TokenInfo, TuneReport, TunedSetting};
 use serde_json::Value;
 use std::{fmt::Write, path::Path};
@@ -159,7 +159,7 @@ pub fn recovered(r: &Value, dir: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::json;
 
     fn member(id: u64, role: &str) -> Value {

@@ -2,10 +2,13 @@
 //!
 //! A kind is converted as a whole or not at all. Otherwise the successor of a weak policy would override a stronger policy that stays.
 
-use super::routes;
+use super::{
+    draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec},
+    routes,
+};
 use ikada_api_types::batch::ResourceId;
 use ikada_model::{
-    Kind, Mesh, Resource, Tags, View,
+    Kind, Mesh, Resource, Tags,
     kinds::{
         circuit_breaker::CircuitBreaker,
         fault_injection::FaultInjection,
@@ -19,13 +22,9 @@ use ikada_model::{
     },
     labels::TAG_SERVICE,
 };
-use ikada_policy::legacy::{Rank, destinations, rank, sources};
+use ikada_policy::legacy::{destinations, rank, sources};
 use serde_json::{Value, json};
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{cmp::Reverse, collections::BTreeSet, fmt};
 
 /// Each legacy kind with its successor. TrafficRoute is last, because it must stay if a kind that depends on it stays.
 pub const SUCCESSORS: [(Kind, Kind); 11] = [
@@ -45,17 +44,6 @@ pub const SUCCESSORS: [(Kind, Kind); 11] = [
 /// The kinds that sidecars apply only while the mesh has a TrafficRoute.
 const NEED_ROUTES: [Kind; 5] = [Kind::Timeout, Kind::Retry, Kind::HealthCheck, Kind::CircuitBreaker, Kind::TrafficLog];
 
-/// A new policy without a name.
-pub struct Draft {
-    pub kind: Kind,
-    /// How close the match of the legacy policy is, for the selectors that this draft covers.
-    pub rank: Rank,
-    pub spec: Value,
-}
-
-/// The drafts that replace one legacy policy, or why there are none.
-pub type Drafts = Result<Vec<Draft>, String>;
-
 /// What a conversion does.
 #[derive(Default)]
 pub struct Plan {
@@ -67,22 +55,6 @@ pub struct Plan {
     pub kept: Vec<String>,
     /// Where the new policies behave differently.
     pub notes: BTreeSet<String>,
-}
-
-/// The mesh with its legacy policies, their successors and the resources that decide whether they can be converted.
-pub struct Input<'a> {
-    mesh: &'a Mesh,
-    all: &'a [Resource],
-}
-
-impl<'a> Input<'a> {
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> + use<'a> {
-        self.all.iter().filter(move |resource| resource.kind() == kind)
-    }
-
-    fn has(&self, kind: Kind) -> bool {
-        self.of_kind(kind).next().is_some()
-    }
 }
 
 impl Plan {
@@ -175,21 +147,17 @@ impl fmt::Display for Plan {
     }
 }
 
-/// The typed spec of a policy.
-pub fn spec<V: View>(policy: &Resource) -> Result<&V, String> {
-    policy.view::<V>().ok_or_else(|| "it cannot be read".to_owned())
-}
-
 fn drafts_of(input: &Input<'_>, policy: &Resource, kind: Kind, notes: &mut BTreeSet<String>) -> Drafts {
-    const NO_BACKEND: &str = "the Mesh does not have the backend that it names";
     if let Some((key, _)) = sources(policy).chain(destinations(policy)).flatten().find(|(key, value)| *value == "*" && *key != TAG_SERVICE) {
-        return Err(format!("a targetRef cannot match every value of the tag {key:?}"));
+        return Err(Unconvertible::WildcardTag(key.clone()));
     }
     match policy.kind() {
         Kind::TrafficPermission => Ok(permission(policy)),
         Kind::FaultInjection => fault(policy),
         Kind::RateLimit => rate_limit(policy),
-        Kind::TrafficTrace => Ok(of_proxies(policy, kind, &json!(spec::<TrafficTrace>(policy)?.conf.successor(input.mesh).ok_or(NO_BACKEND)?))),
+        Kind::TrafficTrace => {
+            Ok(of_proxies(policy, kind, &json!(spec::<TrafficTrace>(policy)?.conf.successor(input.mesh).ok_or(Unconvertible::UnknownBackend)?)))
+        }
         Kind::ProxyTemplate => template(policy),
         Kind::Timeout => {
             let conf = &spec::<Timeout>(policy)?.conf;
@@ -202,7 +170,7 @@ fn drafts_of(input: &Input<'_>, policy: &Resource, kind: Kind, notes: &mut BTree
             let given = &spec::<HealthCheck>(policy)?.conf;
             let mut payloads = given.tcp.iter().flat_map(|tcp| tcp.send.iter().chain(&tcp.receive));
             if payloads.any(|payload| String::from_utf8(Tcp::bytes(payload)).is_err()) {
-                return Err("a MeshHealthCheck sends and expects only text, and this check has other bytes".to_owned());
+                return Err(Unconvertible::BinaryHealthCheck);
             }
             let mut conf = given.successor();
             // Otherwise it would inherit `disabled` from a weaker policy that checks only TCP.
@@ -211,29 +179,14 @@ fn drafts_of(input: &Input<'_>, policy: &Resource, kind: Kind, notes: &mut BTree
         }
         Kind::CircuitBreaker => Ok(of_clients(policy, kind, &json!(spec::<CircuitBreaker>(policy)?.conf.successor()))),
         Kind::TrafficLog => {
-            let backend = spec::<TrafficLog>(policy)?.conf.successor(input.mesh).ok_or(NO_BACKEND)?;
+            let backend = spec::<TrafficLog>(policy)?.conf.successor(input.mesh).ok_or(Unconvertible::UnknownBackend)?;
             Ok(of_clients(policy, kind, &json!({"backends": [backend]})))
         }
         _ => routes::convert(input, policy, notes),
     }
 }
 
-fn is_any_service(key: &str, value: &str) -> bool {
-    key == TAG_SERVICE && value == "*"
-}
-
-/// Whether a selector matches every service.
-pub fn is_everything(selector: &Tags) -> bool {
-    selector.iter().all(|(key, value)| is_any_service(key, value))
-}
-
-/// The reference to the proxies that a selector matches. All but the widest have the same kind, so that their names decide which one wins.
-pub fn proxies(selector: &Tags) -> Value {
-    let tags: BTreeMap<_, _> = selector.iter().filter(|(key, value)| !is_any_service(key, value)).collect();
-    if tags.is_empty() { json!({"kind": "Mesh"}) } else { json!({"kind": "MeshSubset", "tags": tags}) }
-}
-
-/// The same without gateways, which a policy with `from` may have to leave out.
+/// The reference to the proxies that a selector matches, without gateways, which a policy with `from` may have to leave out.
 fn sidecars(selector: &Tags) -> Value {
     let mut reference = proxies(selector);
     reference["proxyTypes"] = json!(["Sidecar"]);
@@ -243,25 +196,6 @@ fn sidecars(selector: &Tags) -> Value {
 /// The items of `from` for the sources of a policy.
 fn callers(policy: &Resource, conf: &Value) -> Vec<Value> {
     sources(policy).map(|source| json!({"targetRef": proxies(source), "default": conf})).collect()
-}
-
-/// One draft for each source of a policy that clients apply, with the named destinations apart from `*`, because they rank higher.
-pub fn of_clients(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
-    let mut by_rank: BTreeMap<Rank, Vec<Value>> = BTreeMap::new();
-    for destination in destinations(policy) {
-        let to = match destination.get(TAG_SERVICE).filter(|service| *service != "*") {
-            Some(service) => json!({"kind": "MeshService", "name": service}),
-            None => json!({"kind": "Mesh"}),
-        };
-        by_rank.entry(rank(destination)).or_default().push(json!({"targetRef": to, "default": conf}));
-    }
-    let mut drafts = Vec::new();
-    for source in sources(policy) {
-        for (closeness, to) in &by_rank {
-            drafts.push(Draft { kind, rank: rank(source) + *closeness, spec: json!({"targetRef": proxies(source), "to": to}) });
-        }
-    }
-    drafts
 }
 
 fn of_proxies(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
@@ -290,7 +224,7 @@ fn fault(policy: &Resource) -> Drafts {
 
 fn rate_limit(policy: &Resource) -> Drafts {
     if !sources(policy).any(is_everything) {
-        return Err("a MeshRateLimit cannot select clients by their tags".to_owned());
+        return Err(Unconvertible::RateLimitByClient);
     }
     let conf = spec::<RateLimit>(policy)?.conf.successor();
     let from = json!([{"targetRef": {"kind": "Mesh"}, "default": conf}]);
@@ -301,7 +235,7 @@ fn rate_limit(policy: &Resource) -> Drafts {
 fn template(policy: &Resource) -> Drafts {
     let conf = &spec::<ProxyTemplate>(policy)?.conf;
     if conf.imports.is_empty() || !conf.resources.is_empty() {
-        return Err("a MeshProxyPatch only modifies the generated configuration. Add `imports`, and turn `resources` into modifications".to_owned());
+        return Err(Unconvertible::RawResources);
     }
     if conf.modifications.is_empty() {
         return Ok(Vec::new());

@@ -1,6 +1,6 @@
 //! Converts a TrafficRoute to MeshHTTPRoutes, MeshTCPRoutes and a MeshLoadBalancingStrategy.
 
-use super::plan::{Draft, Drafts, Input, is_everything, of_clients, proxies, spec};
+use super::draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec};
 use ikada_model::{
     Dataplane, Kind, Resource, Tags,
     kinds::{
@@ -31,11 +31,11 @@ pub fn convert(input: &Input<'_>, policy: &Resource, notes: &mut BTreeSet<String
                     other.key != policy.key && lowest.is_some() && lowest <= highest
                 };
                 if input.of_kind(Kind::TrafficRoute).any(may_lose) {
-                    return Err("it may exempt some clients from another TrafficRoute, and a route to \"*\" has no successor".to_owned());
+                    return Err(Unconvertible::RouteExemptsClients);
                 }
                 continue;
             }
-            return Err("a MeshHTTPRoute or MeshTCPRoute must name the service that it routes, and this route is for \"*\"".to_owned());
+            return Err(Unconvertible::RouteToAnyService);
         }
         let service = destination.get(TAG_SERVICE).map_or("", String::as_str);
         let (kind, rules) = if is_for_http(input, conf, destination)? {
@@ -66,14 +66,14 @@ fn use_http(input: &Input<'_>, services: &BTreeSet<String>) -> Option<bool> {
 }
 
 /// A TrafficRoute takes its protocol from the services that it leads to. A MeshHTTPRoute also needs HTTP on the service that is called.
-fn is_for_http(input: &Input<'_>, conf: &Conf, outbound: &Tags) -> Result<bool, String> {
+fn is_for_http(input: &Input<'_>, conf: &Conf, outbound: &Tags) -> Result<bool, Unconvertible> {
     let shares = conf.shares().chain(conf.http.iter().flat_map(Http::shares));
     let reached: BTreeSet<String> = shares.filter_map(|(to, _)| resolve(to, outbound).remove(TAG_SERVICE)).collect();
-    let is_http = use_http(input, &reached).ok_or("no Dataplane here has a service that it leads to, so their protocol is unknown")?;
+    let is_http = use_http(input, &reached).ok_or(Unconvertible::UnknownProtocol)?;
     let called: BTreeSet<String> = outbound.get(TAG_SERVICE).cloned().into_iter().collect();
     let is_called_by_http = use_http(input, &called) == Some(true);
     if is_http && !is_called_by_http && !conf.http.is_empty() {
-        return Err("it has rules for HTTP, and a MeshHTTPRoute applies only to a service with HTTP inbounds".to_owned());
+        return Err(Unconvertible::HttpRulesForTcp);
     }
     Ok(is_http && is_called_by_http)
 }
@@ -91,7 +91,7 @@ fn backends<'a>(shares: impl Iterator<Item = (&'a Tags, u32)>, outbound: &Tags) 
     shares.map(backend).collect()
 }
 
-fn http_rules(conf: &Conf, outbound: &Tags) -> Result<Vec<Value>, String> {
+fn http_rules(conf: &Conf, outbound: &Tags) -> Result<Vec<Value>, Unconvertible> {
     let mut rules = Vec::new();
     for http in &conf.http {
         let (mut default, filters) = (json!({"backendRefs": backends(http.shares(), outbound)}), filters(http)?);
@@ -114,7 +114,7 @@ fn text_match(matcher: &StringMatcher, prefix: &str) -> Value {
     forms.into_iter().find_map(|(form, value)| Some(json!({"type": form, "value": value.as_ref()?}))).unwrap_or_else(|| json!({}))
 }
 
-fn condition(matching: &Match) -> Result<Value, String> {
+fn condition(matching: &Match) -> Result<Value, Unconvertible> {
     let mut all = json!({});
     if let Some(path) = &matching.path {
         all["path"] = text_match(path, "PathPrefix");
@@ -123,7 +123,7 @@ fn condition(matching: &Match) -> Result<Value, String> {
         }
     }
     if let Some(method) = &matching.method {
-        all["method"] = method.exact.as_deref().ok_or("a MeshHTTPRoute matches a method only exactly")?.into();
+        all["method"] = method.exact.as_deref().ok_or(Unconvertible::InexactMethod)?.into();
     }
     if !matching.headers.is_empty() {
         let header = |(name, matcher): (&String, &StringMatcher)| {
@@ -147,10 +147,10 @@ fn header_changes(headers: &Headers) -> Option<Value> {
     (!changes.is_empty()).then_some(Value::Object(changes))
 }
 
-fn filters(http: &Http) -> Result<Vec<Value>, String> {
+fn filters(http: &Http) -> Result<Vec<Value>, Unconvertible> {
     let (path, host) = (http.modify.path.as_ref(), http.modify.host.as_ref());
     if path.is_some_and(|path| path.regex.is_some()) || host.is_some_and(|host| host.from_path.is_some()) {
-        return Err("a MeshHTTPRoute cannot rewrite a path or a host with a regular expression".to_owned());
+        return Err(Unconvertible::RegexRewrite);
     }
     let mut rewrite = serde_json::Map::new();
     if let Some(prefix) = path.and_then(|path| path.rewrite_prefix.as_ref()) {

@@ -31,8 +31,29 @@ enum Part {
 #[derive(Clone, Debug)]
 pub struct Template(Vec<Part>);
 
+/// Why a template cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub enum TemplateError {
+    #[error("a {0} is missing")]
+    Missing(char),
+    #[error("{0:?} must be @.FIELD==VALUE or @.FIELD!=VALUE")]
+    Filter(String),
+    #[error("[{0}] must hold *, a number, a name in quotes or a filter")]
+    Subscript(String),
+    #[error("{0:?} must start with one dot or a bracket, as in {{.items[*].name}}")]
+    Step(String),
+    #[error("the template has no path in braces, as in {{.items[*].name}}")]
+    NoPath,
+    #[error("{{end}} has no {{range}}")]
+    EndWithoutRange,
+    #[error("{{range}} has no {{end}}")]
+    RangeWithoutEnd,
+    #[error("more than {} ranges are nested", MAX_DEPTH)]
+    TooDeep,
+}
+
 /// Splits at the first `end` outside of quotes.
-fn until(text: &str, end: char) -> Result<(&str, &str), String> {
+fn until(text: &str, end: char) -> Result<(&str, &str), TemplateError> {
     let (mut quote, mut is_escaped) = (None, false);
     for (at, c) in text.char_indices() {
         match c {
@@ -44,7 +65,7 @@ fn until(text: &str, end: char) -> Result<(&str, &str), String> {
             _ => {}
         }
     }
-    Err(format!("a {end} is missing"))
+    Err(TemplateError::Missing(end))
 }
 
 /// A JSON value, or a string in single quotes.
@@ -61,20 +82,20 @@ fn filter(text: &str) -> Option<Step> {
     Some(Step::Filter { path: path(left.trim()).ok()?, value: literal(right)?, is_equal })
 }
 
-fn path(text: &str) -> Result<Vec<Step>, String> {
+fn path(text: &str) -> Result<Vec<Step>, TemplateError> {
     let (mut steps, mut rest) = (Vec::new(), text.strip_prefix(['$', '@']).unwrap_or(text));
     while !rest.is_empty() {
         if let Some(inside) = rest.strip_prefix("[?(") {
             let (condition, after) = until(inside, ')')?;
-            steps.push(filter(condition).ok_or_else(|| format!("{condition:?} must be @.FIELD==VALUE or @.FIELD!=VALUE"))?);
-            rest = after.strip_prefix(']').ok_or("a ] is missing")?;
+            steps.push(filter(condition).ok_or_else(|| TemplateError::Filter(condition.to_owned()))?);
+            rest = after.strip_prefix(']').ok_or(TemplateError::Missing(']'))?;
         } else if let Some(inside) = rest.strip_prefix('[') {
             let (subscript, after) = until(inside, ']')?;
             steps.push(match (subscript, literal(subscript), subscript.parse()) {
                 ("*", ..) => Step::All,
                 (_, Some(Value::String(name)), _) => Step::Field(name.replace("\\.", ".")),
                 (.., Ok(index)) => Step::Index(index),
-                _ => return Err(format!("[{subscript}] must hold *, a number, a name in quotes or a filter")),
+                _ => return Err(TemplateError::Subscript(subscript.to_owned())),
             });
             rest = after;
         } else if let Some(after) = rest.strip_prefix('.').filter(|after| !after.starts_with('.')) {
@@ -87,18 +108,18 @@ fn path(text: &str) -> Result<Vec<Step>, String> {
             }
             rest = after;
         } else {
-            return Err(format!("{rest:?} must start with one dot or a bracket, as in {{.items[*].name}}"));
+            return Err(TemplateError::Step(rest.to_owned()));
         }
     }
     Ok(steps)
 }
 
 impl FromStr for Template {
-    type Err = String;
+    type Err = TemplateError;
 
-    fn from_str(mut text: &str) -> Result<Self, String> {
+    fn from_str(mut text: &str) -> Result<Self, TemplateError> {
         if !text.contains('{') {
-            return Err("the template has no path in braces, as in {.items[*].name}".to_owned());
+            return Err(TemplateError::NoPath);
         }
         let (mut parts, mut outer) = (Vec::new(), Vec::<(Vec<Step>, Vec<Part>)>::new());
         while let Some((before, rest)) = text.split_once('{') {
@@ -107,13 +128,13 @@ impl FromStr for Template {
             let action = action.trim();
             text = after;
             if action == "end" {
-                let (steps, enclosing) = outer.pop().ok_or("{end} has no {range}")?;
+                let (steps, enclosing) = outer.pop().ok_or(TemplateError::EndWithoutRange)?;
                 let body = std::mem::replace(&mut parts, enclosing);
                 parts.push(Part::Range(steps, body));
             } else if let Some(over) = action.strip_prefix("range ") {
                 outer.push((path(over.trim())?, std::mem::take(&mut parts)));
                 if outer.len() > MAX_DEPTH {
-                    return Err(format!("more than {MAX_DEPTH} ranges are nested"));
+                    return Err(TemplateError::TooDeep);
                 }
             } else if let Some(Value::String(string)) = literal(action) {
                 parts.push(Part::Text(string));
@@ -122,7 +143,7 @@ impl FromStr for Template {
             }
         }
         parts.push(Part::Text(text.to_owned()));
-        if outer.is_empty() { Ok(Template(parts)) } else { Err("{range} has no {end}".to_owned()) }
+        if outer.is_empty() { Ok(Template(parts)) } else { Err(TemplateError::RangeWithoutEnd) }
     }
 }
 

@@ -1,8 +1,10 @@
 //! `get --watch`: the current resources, and then every change.
 
-use super::{GetFormat, resources_table};
-use crate::{
-    cli::Get,
+use super::{
+    args::{Get, GetFormat},
+    columns::resources_table,
+};
+use crate::base::{
     client::{Client, encode},
     output,
 };

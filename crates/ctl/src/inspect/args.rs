@@ -1,6 +1,6 @@
 //! Arguments of `inspect`.
 
-use crate::cli::{Format, Output};
+use crate::base::args::{Format, Output};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand, ValueEnum};
 use ikada_cli::Pairs;
 use ikada_model::Kind;

@@ -1,6 +1,6 @@
 //! The columns about the connections of a proxy or a zone.
 
-use crate::table::age;
+use crate::base::table::age;
 use ikada_api_types::overview::{Insight, Responses, Subscription};
 use time::OffsetDateTime;
 

@@ -64,7 +64,7 @@ pub fn matched(reply: &DataplanePolicies) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::json;
 
     #[test]

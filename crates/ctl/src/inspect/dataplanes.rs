@@ -1,7 +1,7 @@
 //! The table of `inspect dataplanes`.
 
 use super::connections;
-use crate::table::{self, age};
+use crate::base::table::{self, age};
 use ikada_api_types::overview::Overview;
 use ikada_model::{
     dataplane::{Networking, State},
@@ -106,7 +106,7 @@ fn row(overview: &Overview, now: OffsetDateTime) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::{Value, json};
 
     #[test]

@@ -1,11 +1,11 @@
 //! `inspect KIND NAME`: the proxies that a policy or gateway holds for, as kumactl writes them.
 
 use super::args::{Holder, Holders};
-use crate::{
+use crate::base::{
     client::Client,
     effect::{warn_if_idle, warn_if_inert},
-    get::all_items,
     names::locate,
+    pages::all_items,
     table,
     typed::{self, decode_items, print_items},
 };
@@ -119,7 +119,7 @@ pub async fn run(client: &Client, Holders { kind, holder }: &Holders) -> anyhow:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
 
     #[test]
     fn proxies_of_the_newer_form_read_like_those_of_the_older() {

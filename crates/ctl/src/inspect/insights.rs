@@ -1,6 +1,6 @@
 //! The tables of `inspect meshes` and `inspect services`.
 
-use crate::table;
+use crate::base::table;
 use ikada_api_types::{insights::ServiceInsight, overview::Named};
 use ikada_model::{Kind, kinds::mesh_insight::MeshInsight};
 
@@ -46,7 +46,7 @@ pub fn services(items: &[ServiceInsight]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::json;
 
     #[test]

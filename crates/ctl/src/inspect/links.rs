@@ -1,7 +1,7 @@
 //! What an Ikada control plane knows about the links of zones beyond kumactl's columns.
 
 use super::connections;
-use crate::table;
+use crate::base::table;
 use ikada_api_types::{
     insights::{HeldChanges, ZoneSync},
     overview::Overview,
@@ -112,7 +112,7 @@ pub fn links(zones: &[Overview]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::{Value, json};
 
     #[test]

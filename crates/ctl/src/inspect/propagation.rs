@@ -1,6 +1,6 @@
 //! `inspect propagation`: how recent changes have reached the proxies.
 
-use crate::{cli::Format, client::Client, table, typed};
+use crate::base::{args::Format, client::Client, table, typed};
 use anyhow::bail;
 use ikada_api_types::propagation::{ChangeReport, Figures, PropagationReport};
 use reqwest::StatusCode;
@@ -117,7 +117,7 @@ fn detail(change: &ChangeReport) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
 
     fn report() -> PropagationReport {
         let stage = |p50, p99, max| json!({"p50Ms": p50, "p99Ms": p99, "maxMs": max});

@@ -1,7 +1,7 @@
 //! The tables of `inspect zones`, `zoneingresses` and `zoneegresses`.
 
 use super::connections::{self, HEADER};
-use crate::table;
+use crate::base::table;
 use ikada_api_types::overview::{Overview, Subscription};
 use serde_json::Value;
 use time::OffsetDateTime;
@@ -40,7 +40,7 @@ pub fn proxies(items: &[Overview], now: OffsetDateTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::json;
     use time::format_description::well_known::Rfc3339;
 

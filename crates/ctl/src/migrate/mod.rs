@@ -4,8 +4,8 @@ mod differences;
 mod plan;
 mod side;
 
-use crate::{
-    cli::{Format, Output, Root},
+use crate::base::{
+    args::{Format, Output, Root},
     client::Client,
     config::ApiServer,
     output, table,
@@ -223,7 +223,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
             bail!("the target cannot import: is {} an Ikada of this version?", to.address());
         }
         let failed = || format!("the migration stopped after {done} of {} writes; run the command again to continue", requests.len());
-        answer.and_then(crate::client::Answer::ok).with_context(failed)?;
+        answer.and_then(crate::base::client::Answer::ok).with_context(failed)?;
         if requests.len() > 10 && (done + 1).is_multiple_of(10) {
             output::note(format_args!("{} of {} writes done\n", done + 1, requests.len()));
         }

@@ -1,7 +1,7 @@
 //! What a migration writes and deletes, and in which order.
 
 use super::side::Side;
-use crate::inventory::write_order;
+use crate::base::inventory::write_order;
 use ikada_admission::import::{self, vip};
 use ikada_api_types::import::{ImportRequest, ImportedName};
 use ikada_model::{Key, Kind, Labels, Resource, labels};

@@ -1,6 +1,6 @@
 //! Everything that a migration reads from one control plane.
 
-use crate::{
+use crate::base::{
     client::{Client, encode, item},
     inventory,
 };

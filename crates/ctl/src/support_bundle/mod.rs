@@ -3,11 +3,13 @@
 mod scrub;
 
 use crate::{
+    base::{
+        args::Root,
+        client::Client,
+        config::{self, ApiServer, Header},
+        inventory, output,
+    },
     check,
-    cli::Root,
-    client::Client,
-    config::{self, ApiServer, Header},
-    inventory, output,
 };
 use anyhow::{Context, Result, ensure};
 use clap::Args;

@@ -6,9 +6,12 @@ mod settings;
 mod survey;
 
 use crate::{
-    cli::{Format, Root},
-    client::Client,
-    cluster, inventory, output, typed,
+    base::{
+        args::{Format, Root},
+        client::Client,
+        inventory, output, typed,
+    },
+    cluster,
 };
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
@@ -166,7 +169,7 @@ impl Report {
 fn bounded_table(header: &[&str], mut rows: Vec<Vec<String>>, limit: usize) -> String {
     let more = rows.len().saturating_sub(limit);
     rows.truncate(limit);
-    crate::table::render(header, &rows) + &if more == 0 { String::new() } else { format!("and {more} more, which -o json lists\n") }
+    crate::base::table::render(header, &rows) + &if more == 0 { String::new() } else { format!("and {more} more, which -o json lists\n") }
 }
 
 /// A time in its largest whole unit.

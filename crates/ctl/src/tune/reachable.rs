@@ -6,9 +6,9 @@ use super::{
     span,
     survey::{Progress, Workload},
 };
-use crate::{
+use crate::base::{
     client::{Client, encode, item},
-    export::without_read_only_fields,
+    fields::without_read_only_fields,
     output,
 };
 use anyhow::{Result, ensure};
@@ -73,7 +73,8 @@ impl Entry {
     fn new(workload: &Workload, min_observed: Duration, is_partial: bool) -> Entry {
         let proxies = || workload.proxies.iter().filter(|proxy| proxy.is_transparent);
         let uptimes = || proxies().filter_map(|proxy| Some(proxy.reading.as_ref().ok()?.uptime_seconds));
-        let not_asked = proxies().filter_map(|proxy| Some(NotAsked { dataplane: proxy.name.clone(), reason: proxy.reading.clone().err()? }));
+        let not_asked =
+            proxies().filter_map(|proxy| Some(NotAsked { dataplane: proxy.name.clone(), reason: proxy.reading.as_ref().err()?.to_string() }));
         let mut entry = Entry {
             mesh: workload.mesh.clone(),
             zone: workload.zone.clone(),

@@ -1,6 +1,6 @@
 //! The settings of the control plane that the report is about.
 
-use crate::client::Client;
+use crate::base::client::Client;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use std::time::Duration;

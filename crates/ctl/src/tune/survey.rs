@@ -1,6 +1,6 @@
 //! Lists the proxies by workload, and reads the statistics of their Envoys.
 
-use crate::{
+use crate::base::{
     client::{Client, collection, item},
     output,
 };
@@ -45,9 +45,20 @@ pub struct Proxy {
     /// The CPUs that it may use. Only `ikada-dp` reports them.
     pub cpus: Option<u64>,
     /// What its Envoy has counted, or why that is not known.
-    pub reading: Result<Reading, String>,
+    pub reading: Result<Reading, NoReading>,
     is_online: bool,
     has_connected: bool,
+}
+
+/// Why the statistics of an Envoy are not known.
+#[derive(Debug, thiserror::Error)]
+pub enum NoReading {
+    #[error("it is not connected")]
+    Offline,
+    #[error("the time ran out (--time-limit)")]
+    TimeLimit,
+    #[error("{0:#}")]
+    Failed(anyhow::Error),
 }
 
 #[derive(Clone, Copy)]
@@ -129,7 +140,7 @@ async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String
 }
 
 fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
-    let overview: Overview = crate::typed::decode(value)?;
+    let overview: Overview = crate::base::typed::decode(value)?;
     let (dataplane, metadata) = (&overview.dataplane, &value["dataplaneInsight"]["metadata"]);
     let label = |name: &str| value["labels"][name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     let services = Some(Vec::from_iter(dataplane.services()).join(",")).filter(|services| !services.is_empty());
@@ -143,7 +154,7 @@ fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
         is_gateway: dataplane.is_gateway() || !dataplane.networking.listeners.is_empty(),
         has_own_file: metadata["dataplane.resource"].as_str().is_some_and(|text| !text.is_empty()),
         cpus: metadata["dynamicMetadata"]["ikada.cpus"].as_str().and_then(|text| text.parse().ok()).filter(|cpus| *cpus > 0),
-        reading: Err("it is not connected".to_owned()),
+        reading: Err(NoReading::Offline),
         is_online: overview.insight.is_online(),
         has_connected: metadata.is_object(),
     };
@@ -155,7 +166,7 @@ pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Durati
     let mut questions = Vec::new();
     for (at, workload) in workloads.iter_mut().enumerate() {
         for (position, proxy) in workload.proxies.iter_mut().enumerate().filter(|(_, proxy)| proxy.is_online) {
-            proxy.reading = Err("the time ran out (--time-limit)".to_owned());
+            proxy.reading = Err(NoReading::TimeLimit);
             questions.push((at, position, format!("{}/stats?traffic=true", item(Kind::Dataplane, &workload.mesh, &proxy.name))));
         }
     }
@@ -165,7 +176,7 @@ pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Durati
     let mut answers = std::pin::pin!(answers);
     while let Some((at, position, stats)) = answers.next().await {
         let workload = &mut workloads[at];
-        workload.proxies[position].reading = stats.map_err(|error| format!("{error:#}")).map(|stats| {
+        workload.proxies[position].reading = stats.map_err(NoReading::Failed).map(|stats| {
             let calls = stats.clusters.values().fold(0, |sum: u64, cluster| sum.saturating_add(cluster.counters.calls()));
             let reading = Reading { uptime_seconds: stats.uptime_seconds, workers: stats.concurrency, calls };
             workload.clusters.extend(stats.clusters.into_keys());

@@ -22,7 +22,7 @@ impl Consent {
 }
 
 fn is_agreed(question: &str) -> Result<bool> {
-    crate::output::note(format_args!("{question} [y/N] "));
+    crate::base::output::note(format_args!("{question} [y/N] "));
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))

@@ -110,7 +110,7 @@ pub fn changes(all: &[Difference<'_>]) -> Vec<RestoreChange> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
 
     fn item(kind: &str, mesh: &str, name: &str, spec: Value) -> Value {
         let mut item = json!({"type": kind, "mesh": mesh, "name": name, "nameInZones": name, "version": 7, "labels": {}, "spec": spec});

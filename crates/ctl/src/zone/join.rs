@@ -7,13 +7,15 @@ use super::{
     probe,
 };
 use crate::{
-    cli::Root,
-    client::{Client, collection, item},
-    config::{self, ApiServer},
-    get::all_items,
+    base::{
+        args::Root,
+        client::{Client, collection, item},
+        config::{self, ApiServer},
+        output,
+        pages::all_items,
+        typed::{decode, decode_items},
+    },
     inspect::links,
-    output,
-    typed::{decode, decode_items},
 };
 use anyhow::{Context, Result, bail, ensure};
 use ikada_api_types::{

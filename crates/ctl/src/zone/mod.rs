@@ -12,10 +12,12 @@ mod recover;
 pub use args::Zone;
 
 use crate::{
-    cli::{Format, Root},
-    client::Client,
+    base::{
+        args::{Format, Root},
+        client::Client,
+        output, typed,
+    },
     inspect::{check, links},
-    output, typed,
 };
 use anyhow::Result;
 use args::{Consent, What};

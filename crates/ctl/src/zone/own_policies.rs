@@ -1,10 +1,10 @@
 //! The zone's own policies outrank the global's after a join. `zone join` lists them, and can move them to the global.
 
 use super::plan::Item;
-use crate::{
+use crate::base::{
     client::{Client, collection, encode, item},
-    get::all_items,
     output,
+    pages::all_items,
 };
 use anyhow::{Context, Result, ensure};
 use ikada_model::{Kind, labels};

@@ -1,6 +1,6 @@
 //! `zone join` has the zone test its connection to the global before anything changes.
 
-use crate::client::Client;
+use crate::base::client::Client;
 use anyhow::{Result, bail};
 use ikada_api_types::zone::{GlobalAccess, ProbeRequest, ProbeResult, ProbeResults};
 use reqwest::StatusCode;
@@ -47,7 +47,7 @@ fn judge(results: &[ProbeResult], global_id: &str) -> Result<Tested> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::example;
+    use crate::base::typed::example;
     use serde_json::json;
 
     #[test]

@@ -5,11 +5,13 @@ use super::{
     diff, join,
 };
 use crate::{
-    cli::Root,
-    client::{Client, item},
+    base::{
+        args::Root,
+        client::{Client, item},
+        output,
+        typed::decode,
+    },
     inspect::links,
-    output,
-    typed::decode,
 };
 use anyhow::{Context, Result, ensure};
 use ikada_api_types::{

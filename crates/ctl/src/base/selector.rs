@@ -16,10 +16,15 @@ struct Requirement {
 #[derive(Clone, Debug, Default)]
 pub struct Selector(Vec<Requirement>);
 
-impl FromStr for Requirement {
-    type Err = String;
+/// A part of a selector that has none of the known forms.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} must be LABEL=VALUE, LABEL!=VALUE, \"LABEL in (A,B)\", \"LABEL notin (A,B)\", LABEL or !LABEL")]
+pub struct InvalidRequirement(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Requirement {
+    type Err = InvalidRequirement;
+
+    fn from_str(text: &str) -> Result<Self, InvalidRequirement> {
         let text = text.trim();
         let (label, rest) = text.split_at(text.find(['=', '!', ' ', '(']).unwrap_or(text.len()));
         let rest = rest.trim_start();
@@ -37,16 +42,16 @@ impl FromStr for Requirement {
         };
         let values: Option<Vec<String>> = values.map(|values| values.split(',').map(|value| value.trim().to_owned()).collect());
         if !qualified_name_errors(label).is_empty() || values.iter().flatten().any(|value| value.contains(['=', '!', '(', ')', ' '])) {
-            return Err(format!("{text:?} must be LABEL=VALUE, LABEL!=VALUE, \"LABEL in (A,B)\", \"LABEL notin (A,B)\", LABEL or !LABEL"));
+            return Err(InvalidRequirement(text.to_owned()));
         }
         Ok(Requirement { label: label.to_owned(), values, is_negated })
     }
 }
 
 impl FromStr for Selector {
-    type Err = String;
+    type Err = InvalidRequirement;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidRequirement> {
         let mut is_in_set = false;
         let is_separator = |c: char| {
             is_in_set = c == '(' || is_in_set && c != ')';

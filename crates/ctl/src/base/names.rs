@@ -1,8 +1,8 @@
 //! Finds a synced resource by the name that it has in its zone. Elsewhere its name ends with a hash.
 
-use crate::{
+use crate::base::{
     client::{Client, collection, encode, item},
-    get::all_items,
+    pages::all_items,
 };
 use anyhow::{Result, bail};
 use ikada_model::{Kind, labels};

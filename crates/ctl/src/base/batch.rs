@@ -1,6 +1,6 @@
 //! Sends an atomic write, prints what it did, and waits for the proxies. `apply --atomic` and `rollback` share it.
 
-use crate::{
+use crate::base::{
     client::{Client, encode},
     output::{self, warn},
 };

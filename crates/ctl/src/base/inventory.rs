@@ -1,8 +1,8 @@
 //! Reads all resources of a kind from Ikada or Kuma.
 
-use crate::{
+use crate::base::{
     client::{Client, collection, encode},
-    get::all_items,
+    pages::all_items,
 };
 use anyhow::{Context, Result, bail};
 use ikada_model::Kind;

@@ -1,6 +1,6 @@
 //! The configuration file: kumactl's structure in a file of our own.
 
-use crate::cli::Root;
+use crate::base::args::Root;
 use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::{
@@ -151,14 +151,19 @@ pub fn load(path: &Path) -> anyhow::Result<Configuration> {
     parse(&text).map_err(|e| anyhow!("configuration file {} is damaged: {e}", path.display()))
 }
 
+/// The YAML parser's message, on one line.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("{0}")]
+struct SyntaxError(String);
+
 /// Reads the text of a file; nothing in it is as no file. Read by its types, so that a header `7` or a name `no` needs no quotes.
-fn parse(text: &str) -> Result<Configuration, String> {
+fn parse(text: &str) -> Result<Configuration, SyntaxError> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     if ikada_model::yaml::documents(&text).is_empty() {
         return Ok(Configuration::initial());
     }
     let options = serde_saphyr::options! { with_snippet: false };
-    serde_saphyr::from_str_with_options(&text, options).map_err(|e| e.to_string().replace('\n', " "))
+    serde_saphyr::from_str_with_options(&text, options).map_err(|e| SyntaxError(e.to_string().replace('\n', " ")))
 }
 
 /// Writes the file (mode 0600, it may hold tokens) beside the old one and replaces it.
@@ -171,7 +176,7 @@ pub fn save(path: &Path, config: &Configuration) -> anyhow::Result<()> {
     if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir).with_context(failed)?;
     }
-    let text = crate::output::yaml(&serde_json::to_value(config)?)?;
+    let text = crate::base::output::yaml(&serde_json::to_value(config)?)?;
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}", std::process::id()));
     let temporary = PathBuf::from(name);
@@ -279,7 +284,7 @@ currentContext: 'no'
         for nothing in ["", "\n# nothing yet\n", "---\n"] {
             assert_eq!(parse(nothing), Ok(Configuration::initial()));
         }
-        let wrong = |from: &str, to: &str| parse(&CLEAN.replace(from, to)).unwrap_err();
+        let wrong = |from: &str, to: &str| parse(&CLEAN.replace(from, to)).unwrap_err().to_string();
         assert!(wrong("skipVerify: true", "skipVerify: maybe").contains("line 10"), "{}", wrong("skipVerify: true", "skipVerify: maybe"));
         assert!(wrong("  coordinates", "\tcoordinates").contains("line 6"));
         assert!(wrong("currentContext", "contexts").contains("contexts"));

@@ -1,19 +1,11 @@
-//! Policies that do nothing.
+//! Warnings about policies that have no effect.
 
-use crate::{
-    cli::Format,
-    client::{Client, collection, item},
-    get::all_items,
-    output::warn,
-    table,
-    typed::{decode_items, print_items},
-};
-use ikada_api_types::inspection::{Effect, ResourceMeta};
+use crate::base::{client::Client, output::warn};
+use ikada_api_types::inspection::Effect;
 use ikada_model::Kind;
-use serde::{Deserialize, Serialize};
-use serde_json::value::to_raw_value;
 
-async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
+/// Asks the control plane for the effect of the resource at a path.
+pub async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
     client.get(&format!("{path}/_effect")).await?.ok()?.decode()
 }
 
@@ -55,33 +47,4 @@ pub fn warn_if_inert(kind: Kind) {
 /// Warns of a RateLimit that is shown on an outbound, as Kuma shows it.
 pub fn warn_of_outbound_limits() {
     warn("RateLimit in Ikada: acts on the inbounds of the destination, not on outbounds");
-}
-
-/// A row of `inspect idle-policies`.
-#[derive(Serialize, Deserialize)]
-struct IdlePolicy {
-    mesh: String,
-    message: String,
-    name: String,
-    reason: String,
-    r#type: String,
-}
-
-/// `ikadactl inspect idle-policies`.
-///
-/// # Errors
-/// A call fails.
-pub async fn list(client: &Client, mesh: &str, format: Format) -> anyhow::Result<()> {
-    let mut idle = Vec::new();
-    for kind in Kind::all().filter(|k| k.is_target_ref_policy()) {
-        for ResourceMeta { mesh, name, r#type, .. } in decode_items(&all_items(client, &collection(kind, mesh)).await?.1)? {
-            if let Effect { idle: true, reason: Some(reason), message: Some(message), .. } = effect(client, &item(kind, &mesh, &name)).await? {
-                idle.push(to_raw_value(&IdlePolicy { mesh, message, name, reason, r#type })?);
-            }
-        }
-    }
-    print_items(idle.len() as u64, idle, format, |items: &[IdlePolicy]| {
-        let rows: Vec<_> = items.iter().map(|policy| vec![policy.r#type.clone(), policy.name.clone(), policy.message.clone()]).collect();
-        table::render(&["TYPE", "NAME", "WHY"], &rows)
-    })
 }

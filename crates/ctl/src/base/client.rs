@@ -1,7 +1,7 @@
 //! Calls to the control plane.
 
-use crate::{
-    cli::Root,
+use crate::base::{
+    args::Root,
     config::{self, ApiServer},
 };
 use anyhow::{Context, anyhow, bail};

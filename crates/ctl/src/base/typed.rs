@@ -2,11 +2,11 @@
 //!
 //! JSON and YAML output shows an answer as it came, so that it has the fields of a newer control plane too.
 
-use crate::{
-    cli::Format,
+use crate::base::{
+    args::Format,
     client::{Answer, Client},
-    get::print_list,
     output,
+    pages::print_list,
 };
 use anyhow::{Context, Result};
 use reqwest::Method;

@@ -1,0 +1,16 @@
+//! What the commands share: the connection to a control plane, the configuration file, common arguments and output. Nothing here imports a command.
+
+pub mod args;
+pub mod batch;
+pub mod client;
+pub mod config;
+pub mod effect;
+pub mod fields;
+pub mod inventory;
+pub mod names;
+pub mod output;
+pub mod pages;
+pub mod preview;
+pub mod selector;
+pub mod table;
+pub mod typed;

@@ -1,0 +1,101 @@
+//! Drafts of successor policies, and the parts from which the conversion of each kind builds them.
+
+use ikada_model::{Kind, Mesh, Resource, Tags, View, labels::TAG_SERVICE};
+use ikada_policy::legacy::{Rank, destinations, rank, sources};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// A new policy without a name.
+pub struct Draft {
+    pub kind: Kind,
+    /// How close the match of the legacy policy is, for the selectors that this draft covers.
+    pub rank: Rank,
+    pub spec: Value,
+}
+
+/// The drafts that replace one legacy policy, or why there are none.
+pub type Drafts = Result<Vec<Draft>, Unconvertible>;
+
+/// Why a legacy policy has no successor.
+#[derive(Debug, thiserror::Error)]
+pub enum Unconvertible {
+    #[error("a targetRef cannot match every value of the tag {0:?}")]
+    WildcardTag(String),
+    #[error("it cannot be read")]
+    Unreadable,
+    #[error("the Mesh does not have the backend that it names")]
+    UnknownBackend,
+    #[error("a MeshHealthCheck sends and expects only text, and this check has other bytes")]
+    BinaryHealthCheck,
+    #[error("a MeshRateLimit cannot select clients by their tags")]
+    RateLimitByClient,
+    #[error("a MeshProxyPatch only modifies the generated configuration. Add `imports`, and turn `resources` into modifications")]
+    RawResources,
+    #[error("it may exempt some clients from another TrafficRoute, and a route to \"*\" has no successor")]
+    RouteExemptsClients,
+    #[error("a MeshHTTPRoute or MeshTCPRoute must name the service that it routes, and this route is for \"*\"")]
+    RouteToAnyService,
+    #[error("no Dataplane here has a service that it leads to, so their protocol is unknown")]
+    UnknownProtocol,
+    #[error("it has rules for HTTP, and a MeshHTTPRoute applies only to a service with HTTP inbounds")]
+    HttpRulesForTcp,
+    #[error("a MeshHTTPRoute matches a method only exactly")]
+    InexactMethod,
+    #[error("a MeshHTTPRoute cannot rewrite a path or a host with a regular expression")]
+    RegexRewrite,
+}
+
+/// The mesh with its legacy policies, their successors and the resources that decide whether they can be converted.
+pub struct Input<'a> {
+    pub mesh: &'a Mesh,
+    pub all: &'a [Resource],
+}
+
+impl<'a> Input<'a> {
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &'a Resource> + use<'a> {
+        self.all.iter().filter(move |resource| resource.kind() == kind)
+    }
+
+    pub fn has(&self, kind: Kind) -> bool {
+        self.of_kind(kind).next().is_some()
+    }
+}
+
+/// The typed spec of a policy.
+pub fn spec<V: View>(policy: &Resource) -> Result<&V, Unconvertible> {
+    policy.view::<V>().ok_or(Unconvertible::Unreadable)
+}
+
+fn is_any_service(key: &str, value: &str) -> bool {
+    key == TAG_SERVICE && value == "*"
+}
+
+/// Whether a selector matches every service.
+pub fn is_everything(selector: &Tags) -> bool {
+    selector.iter().all(|(key, value)| is_any_service(key, value))
+}
+
+/// The reference to the proxies that a selector matches. All but the widest have the same kind, so that their names decide which one wins.
+pub fn proxies(selector: &Tags) -> Value {
+    let tags: BTreeMap<_, _> = selector.iter().filter(|(key, value)| !is_any_service(key, value)).collect();
+    if tags.is_empty() { json!({"kind": "Mesh"}) } else { json!({"kind": "MeshSubset", "tags": tags}) }
+}
+
+/// One draft for each source of a policy that clients apply, with the named destinations apart from `*`, because they rank higher.
+pub fn of_clients(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
+    let mut by_rank: BTreeMap<Rank, Vec<Value>> = BTreeMap::new();
+    for destination in destinations(policy) {
+        let to = match destination.get(TAG_SERVICE).filter(|service| *service != "*") {
+            Some(service) => json!({"kind": "MeshService", "name": service}),
+            None => json!({"kind": "Mesh"}),
+        };
+        by_rank.entry(rank(destination)).or_default().push(json!({"targetRef": to, "default": conf}));
+    }
+    let mut drafts = Vec::new();
+    for source in sources(policy) {
+        for (closeness, to) in &by_rank {
+            drafts.push(Draft { kind, rank: rank(source) + *closeness, spec: json!({"targetRef": proxies(source), "to": to}) });
+        }
+    }
+    drafts
+}

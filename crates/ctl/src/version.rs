@@ -1,0 +1,38 @@
+//! `version`.
+
+use crate::base::{args::Root, client::Client, output};
+use clap::Args;
+
+/// `version`.
+#[derive(Debug, Args)]
+pub struct Version {
+    /// Show all version details of the control plane
+    #[arg(short = 'a', long)]
+    pub detailed: bool,
+}
+
+/// `ikadactl version`.
+///
+/// # Errors
+/// Standard output cannot be written; an unreachable control plane is only told.
+pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
+    output::line(&format!("Client: Ikada {}", env!("CARGO_PKG_VERSION")))?;
+    let index = match Client::new(root) {
+        Ok(client) => match client.get("/").await {
+            Ok(answer) => answer.ok().and_then(|a| Ok((a.json()?, a.body))),
+            Err(e) => Err(e),
+        },
+        Err(e) => Err(e),
+    };
+    match index {
+        Ok((_, body)) if args.detailed => output::line(&format!("Server: {}", output::pretty_json(body.trim()))),
+        Ok((index, _)) => {
+            let text = |field: &str| index[field].as_str().unwrap_or("unknown").to_owned();
+            output::line(&format!("Server: {} {}", text("product"), text("version")))
+        }
+        Err(e) => {
+            output::note(format_args!("Unable to connect to control plane: {}\n", output::shown(&format!("{e:#}"))));
+            Ok(())
+        }
+    }
+}
