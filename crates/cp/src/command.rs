@@ -1,6 +1,6 @@
 //! The command line of `ikada-cp`.
 
-use crate::{debug, logging, node, setup};
+use crate::{logging, node};
 use clap::{
     CommandFactory, FromArgMatches, Parser, Subcommand,
     builder::{OsStringValueParser, TypedValueParser},
@@ -25,11 +25,11 @@ enum Command {
     #[command(after_help = RUN_EXAMPLES)]
     Run(Box<RunArgs>),
     /// Set up the first node of a cluster on this machine, and print the command for the others.
-    Init(setup::args::Init),
+    Init(ikada_installer::Init),
     /// Set up another node of a cluster on this machine.
-    Join(setup::args::Join),
+    Join(ikada_installer::Join),
     /// Remove this machine's node from its cluster, and delete its data.
-    Leave(setup::args::Leave),
+    Leave(ikada_installer::Leave),
     /// Print a completion script for a shell.
     #[command(after_help = "Example:\n  ikada-cp completion bash > /etc/bash_completion.d/ikada-cp")]
     Completion {
@@ -132,9 +132,9 @@ pub fn main() -> ExitCode {
 fn execute(cli: Cli) -> anyhow::Result<()> {
     let output = match cli.command {
         Command::Run(args) => return run(&args, &cli.log),
-        Command::Init(args) => return set_up(setup::init(&args)),
-        Command::Join(args) => return set_up(setup::join(&args)),
-        Command::Leave(args) => return set_up(setup::leave(&args)),
+        Command::Init(args) => return set_up(ikada_installer::init(&args)),
+        Command::Join(args) => return set_up(ikada_installer::join(&args)),
+        Command::Leave(args) => return set_up(ikada_installer::leave(&args)),
         Command::Completion { shell } => {
             // The generator panics when a write fails.
             let mut script = Vec::new();
@@ -160,7 +160,7 @@ fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
     tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
     logging::init(log)?;
     // Before keys are read; the configuration may allow them again.
-    debug::dumps::allow(false);
+    ikada_profiler::allow_core_dumps(false);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = runtime.block_on(node::run(args));
     // Files that are still being written are waited for, but not for ever.

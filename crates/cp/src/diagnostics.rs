@@ -2,14 +2,15 @@
 
 use crate::{
     cluster::{Agreement, Readiness},
-    debug::Debug,
     listen::{Peer, Reply, reply},
 };
 use http::{HeaderMap, Request, StatusCode, header};
+use http_body_util::{BodyExt, Full};
 use ikada_config::{Config, DebugEndpoints};
 use ikada_kds::KdsMetrics;
 use ikada_metrics::{Component, Metrics};
 use ikada_model::{Kind, forwarding};
+use ikada_profiler::Profiler;
 use ikada_proxies::Proxies;
 use ikada_raft::{RaftMetrics, RaftStore};
 use ikada_world::Replicator;
@@ -38,7 +39,7 @@ pub struct Diagnostics {
     /// A reader empties and refills some families, so a scrape and the OTLP export take turns.
     reading_metrics: Mutex<()>,
     /// `/debug/pprof`.
-    pub debug: Debug,
+    pub debug: Profiler,
     /// Whether the node serves.
     pub readiness: watch::Sender<Readiness>,
     /// The node begins to stop, so it is not ready whatever the store says.
@@ -79,7 +80,7 @@ impl Diagnostics {
             raft_metrics,
             kds_metrics,
             reading_metrics: Mutex::default(),
-            debug: Debug::new(debug),
+            debug: Profiler::new(debug),
             readiness: watch::channel(Readiness::waiting("starting")).0,
             stopping: AtomicBool::new(false),
             store: OnceLock::new(),
@@ -172,7 +173,10 @@ impl Diagnostics {
                 Some(rest) => {
                     let peer = source(&request);
                     let known = || self.proxies.get().map(|p| p.lines()).unwrap_or_default();
-                    self.debug.answer(rest, request.uri().query().unwrap_or(""), peer, known).await
+                    self.debug
+                        .answer(rest, request.uri().query().unwrap_or(""), peer, known)
+                        .await
+                        .map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync())
                 }
                 None => reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
             },

@@ -7,13 +7,10 @@
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
-mod backup;
 mod bundle;
-mod check;
 mod check_in;
 mod cluster;
 mod command;
-mod debug;
 mod diagnostics;
 mod dp_server;
 mod envoy_admin;
@@ -22,13 +19,12 @@ mod inspector;
 pub mod listen;
 mod logging;
 mod node;
-mod setup;
 mod socket;
 mod telemetry;
 mod ticks;
 mod tls;
 
-/// The tests of heap profiles need the allocator that `main.rs` gives the program.
+/// The allocator's tests need it installed, as `main.rs` installs it for the program.
 #[cfg(all(test, feature = "jemalloc"))]
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

@@ -33,8 +33,15 @@ fn filter(level: &str, more: Option<&str>) -> anyhow::Result<EnvFilter> {
     EnvFilter::try_new(with_parts_of_cp(&filter)).with_context(|| format!("--log-filter {:?}", more.unwrap_or("")))
 }
 
-/// Crates that the target `ikada_cp` covers, and that a directive can also name as its modules.
-const PARTS_OF_CP: [&str; 4] = ["config", "controllers", "metrics", "proxies"];
+/// Crates that the target `ikada_cp` covers. A directive can also name each as a module of `ikada_cp`, which is the first of the pair.
+const PARTS_OF_CP: &[(&str, &str)] = &[
+    ("backup", "ikada_backup"),
+    ("config", "ikada_config"),
+    ("controllers", "ikada_controllers"),
+    ("debug", "ikada_profiler"),
+    ("metrics", "ikada_metrics"),
+    ("proxies", "ikada_proxies"),
+];
 
 /// Repeats each directive for `ikada_cp`, or for one of [`PARTS_OF_CP`] below it, with the name of that crate.
 fn with_parts_of_cp(filter: &str) -> String {
@@ -42,9 +49,9 @@ fn with_parts_of_cp(filter: &str) -> String {
     for directive in filter.split(',') {
         directives.push(directive.to_owned());
         let Some(rest) = directive.trim().strip_prefix("ikada_cp") else { continue };
-        for part in PARTS_OF_CP {
+        for (part, target) in PARTS_OF_CP {
             let rest = rest.strip_prefix("::").map_or(Some(rest), |module| module.strip_prefix(part));
-            directives.extend(rest.map(|rest| format!("ikada_{part}{rest}")));
+            directives.extend(rest.map(|rest| format!("{target}{rest}")));
         }
     }
     directives.join(",")
@@ -78,6 +85,7 @@ mod tests {
     #[test]
     fn directives_for_ikada_cp_cover_the_crates_that_are_parts_of_it() {
         assert_eq!(with_parts_of_cp("ikada_cp::proxies::health=debug"), "ikada_cp::proxies::health=debug,ikada_proxies::health=debug");
+        assert_eq!(with_parts_of_cp("ikada_cp::debug=off"), "ikada_cp::debug=off,ikada_profiler=off");
         assert_eq!(with_parts_of_cp("warn,ikada_cp::node=off"), "warn,ikada_cp::node=off");
         assert!(with_parts_of_cp("ikada_cp=trace").contains(",ikada_controllers=trace"));
     }

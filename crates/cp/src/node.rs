@@ -14,7 +14,6 @@ mod zones;
 use crate::{
     RunArgs, bundle,
     cluster::{self, Admin, Agreement, Readiness},
-    debug,
     diagnostics::Diagnostics,
     dp_server::DpServer,
     inspector::Inspector,
@@ -96,7 +95,7 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
         tracing::warn!("{warning}");
     }
     if config.core_dumps {
-        debug::dumps::allow(true);
+        ikada_profiler::allow_core_dumps(true);
     }
     let mut listeners = Listeners::bind(&config)?;
     let hostname = hostname();
@@ -299,7 +298,7 @@ impl Node {
         state.audit.clone_from(&self.audit);
         let serving = CancellationToken::new();
         let checks = self.run_checks_and_backups(diagnostics, &proxies, serving.clone());
-        checks.servers.lock().extend(api_tls.clone().map(|identity| ("the API", identity)));
+        api_tls.iter().for_each(|identity| checks.watch_certificate("the API", identity.clone()));
         state.rollouts = Some(envoys.rollouts());
         state.checker = Some(checks.clone());
         let state = Arc::new(ArcSwap::from_pointee(state));
@@ -332,7 +331,7 @@ impl Node {
         let open = Arc::new(AtomicBool::new(false));
         if let (Some(l), Some(dp)) = (listeners.dp, &c.dp) {
             let identity = outside.certificates.of(dp.tls.as_ref())?;
-            checks.servers.lock().push(("the DP server", identity.clone()));
+            checks.watch_certificate("the DP server", identity.clone());
             let xds = ikada_xds::Options {
                 identifier: instance_id.clone(),
                 nack_backoff: dp.nack_backoff,
@@ -374,7 +373,7 @@ impl Node {
         }
         let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
         let mads_tls = self.serve_mads(listeners.mads, outside, diagnostics, open.clone())?;
-        checks.servers.lock().extend(mads_tls.map(|identity| ("the MADS server", identity)));
+        mads_tls.into_iter().for_each(|identity| checks.watch_certificate("the MADS server", identity));
         let caught_up = cluster::waiting("waiting for the cluster", self.caught_up(diagnostics));
         if self.starting(caught_up, signals).await?.is_none() {
             return Ok(());
@@ -392,7 +391,7 @@ impl Node {
         open.store(true, Ordering::Relaxed);
         serving.cancel();
         if let Some(kds) = c.multizone.server.as_ref().filter(|kds| kds.tls_rules.is_some()) {
-            checks.servers.lock().push(("the KDS server", outside.certificates.of(kds.tls.as_ref())?));
+            checks.watch_certificate("the KDS server", outside.certificates.of(kds.tls.as_ref())?);
         }
         diagnostics.serving(proxies.clone());
         self.run_proxy_tasks(tasks, &proxies);

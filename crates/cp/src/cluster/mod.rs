@@ -7,6 +7,7 @@ mod identity;
 mod instances;
 mod readiness;
 mod rebalance;
+mod reporter;
 mod rollout;
 
 pub use admin::Admin;
@@ -16,6 +17,7 @@ pub use identity::{Identity, Step};
 pub use instances::Instances;
 pub use readiness::{Readiness, reason, watch};
 pub use rebalance::Rebalancer;
+pub use reporter::Reporter;
 pub use rollout::Rollouts;
 
 use crate::listen;

@@ -1,12 +1,12 @@
 //! Starts the audit log, and creates the default role and binding.
 
 use super::Node;
-use crate::debug::Tasks;
 use anyhow::Result;
 use ikada_access::{audit::Audit, rbac::Rbac};
 use ikada_api::auth::AnonymousAccess;
 use ikada_config::Config;
 use ikada_model::Kind;
+use ikada_profiler::Tasks;
 use ikada_raft::RaftStore;
 use ikada_world::{Command, ProposeError, Replicator};
 use std::{sync::Arc, time::Duration};

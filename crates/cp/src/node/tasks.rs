@@ -3,15 +3,14 @@
 
 use super::Node;
 use crate::{
-    backup::Backups,
-    check::Checks,
-    cluster::{Instances, Rebalancer},
-    debug::Tasks,
+    cluster::{Instances, Rebalancer, Reporter},
     diagnostics::Diagnostics,
     listen::ConnectionLimiter,
 };
+use ikada_backup::Backups;
 use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
 use ikada_model::{Kind, Mode};
+use ikada_profiler::Tasks;
 use ikada_proxies::Proxies;
 use ikada_world::Replicator;
 use std::{sync::Arc, time::Duration};
@@ -52,16 +51,13 @@ impl Node {
     }
 
     /// Every node writes its own backups and answers checks, also while it waits for its cluster. `serving` is cancelled when that wait ends.
-    pub(super) fn run_checks_and_backups(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, serving: CancellationToken) -> Arc<Checks> {
+    pub(super) fn run_checks_and_backups(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, serving: CancellationToken) -> Arc<Reporter> {
         let (keys, metrics) = (self.config.encryption.clone(), diagnostics.metrics.backups.clone());
         let backups = self.config.backup.clone().map(|settings| Backups::new(settings, self.store.clone(), keys, metrics));
         if let Some(backups) = &backups {
             self.tracker.spawn(diagnostics.debug.tasks.named("backups", backups.clone().run(serving, self.stop.clone())));
         }
-        let (cluster, agreement, proxies) = (self.cluster.clone(), self.agreement.clone(), proxies.clone());
-        let checks = Arc::new(Checks { cluster, agreement, proxies, backups, servers: Default::default(), running: Default::default() });
-        self.cluster.answer_with(Arc::<Checks>::downgrade(&checks));
-        checks
+        Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), backups)
     }
 
     /// Earlier versions stored most legacy policies without an effect, so they may have been forgotten. Each mesh that has some gets one line.

@@ -1,10 +1,10 @@
-//! What of this process's memory and command line others may see.
+//! Keeps secrets out of core dumps and of the command line that `/debug/pprof/cmdline` shows.
 
 /// Arguments whose value is a secret.
 const SECRETS: [&str; 1] = ["--join-token"];
 
 /// Forbids or allows core dumps, and with them debuggers of other users than root: the memory of a control plane holds keys and tokens.
-pub fn allow(allowed: bool) {
+pub fn allow_core_dumps(allowed: bool) {
     if let Err(error) = nix::sys::prctl::set_dumpable(allowed) {
         tracing::warn!(%error, "core dumps cannot be {}", if allowed { "allowed" } else { "forbidden" });
     }
@@ -43,9 +43,9 @@ mod tests {
 
     #[test]
     fn core_dumps_are_as_configured() {
-        allow(false);
+        allow_core_dumps(false);
         assert!(!get_dumpable().unwrap());
-        allow(true);
+        allow_core_dumps(true);
         assert!(get_dumpable().unwrap());
     }
 }

@@ -1,9 +1,12 @@
-//! Where memory is: samples of allocations that live, by jemalloc.
+//! Heap profiles, from the live allocations that jemalloc has sampled.
 //!
-//! The allocator is built and started with profiling, not active: that costs a counter per allocation. Active, it takes a stack every
-//! [`SAMPLE`] bytes on average.
+//! The allocator starts with profiling enabled but inactive, which costs a counter per allocation. While it is active, it records a stack every
+//! 512 KiB on average.
 
-use super::profile::{Builder, Frame, Symbol};
+use crate::{
+    error::ProfileError,
+    profile::{Builder, Frame, Symbol},
+};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::{
     collections::HashMap,
@@ -36,6 +39,30 @@ const MAX_DUMP: u64 = 256 << 20;
 /// Why no samples can be taken.
 pub const MISSING: &str = "the allocator was started without profiling (_RJEM_MALLOC_CONF)";
 
+/// Why there is no heap profile.
+#[derive(Debug, thiserror::Error)]
+pub enum HeapError {
+    #[error("cannot switch sampling of memory: {0}")]
+    Switch(tikv_jemalloc_ctl::Error),
+    #[error("cannot reset samples of memory: {0}")]
+    Reset(tikv_jemalloc_ctl::Error),
+    #[error("cannot dump samples of memory: {0}")]
+    Dump(String),
+    #[error("the allocator's dump has an unknown format")]
+    Format,
+    #[error("the allocator's dump has a bad stack: {0:.100}")]
+    Stack(String),
+    #[error("the allocator's dump has bad counts: {0:.100}")]
+    Counts(String),
+    #[error(transparent)]
+    Profile(#[from] ProfileError),
+}
+
+/// jemalloc's error type does not implement `Error`, so only the text of a cause is kept.
+fn dump_failed(cause: impl std::fmt::Display) -> HeapError {
+    HeapError::Dump(cause.to_string())
+}
+
 /// Whether samples can be taken at all.
 pub fn available() -> bool {
     profiling::prof::read().unwrap_or(false)
@@ -46,14 +73,14 @@ fn interval() -> u64 {
     profiling::lg_prof_sample::read().map_or(1 << 19, |lg| 1 << lg.min(40))
 }
 
-/// Begins or ends to take samples.
+/// Starts or stops sampling.
 ///
 /// # Errors
 /// The allocator refuses.
 #[expect(unsafe_code, reason = "the allocator's controls are untyped")]
-pub fn set_active(active: bool) -> Result<(), String> {
+pub fn set_active(active: bool) -> Result<(), HeapError> {
     // SAFETY: the type of this control is bool.
-    unsafe { raw::write(b"prof.active\0", active) }.map_err(|e| format!("cannot switch sampling of memory: {e}"))
+    unsafe { raw::write(b"prof.active\0", active) }.map_err(HeapError::Switch)
 }
 
 /// Forgets what was sampled.
@@ -61,21 +88,21 @@ pub fn set_active(active: bool) -> Result<(), String> {
 /// # Errors
 /// The allocator refuses.
 #[expect(unsafe_code, reason = "the allocator's controls are untyped")]
-pub fn reset() -> Result<(), String> {
+pub fn reset() -> Result<(), HeapError> {
     let lg = interval().trailing_zeros() as usize;
     // SAFETY: the type of this control is size_t, the logarithm of the interval.
-    unsafe { raw::write(b"prof.reset\0", lg) }.map_err(|e| format!("cannot reset samples of memory: {e}"))
+    unsafe { raw::write(b"prof.reset\0", lg) }.map_err(HeapError::Reset)
 }
 
 /// Samples while it exists.
 pub struct Sampling;
 
 impl Sampling {
-    /// From nothing.
+    /// Discards earlier samples and starts sampling.
     ///
     /// # Errors
     /// The allocator refuses.
-    pub fn begin() -> Result<Self, String> {
+    pub fn begin() -> Result<Self, HeapError> {
         reset()?;
         set_active(true)?;
         Ok(Sampling)
@@ -88,25 +115,24 @@ impl Drop for Sampling {
     }
 }
 
-/// The file: what was sampled and lives. Takes a while: addresses get their names.
+/// Encodes the sampled allocations that are still live. This is slow, because it resolves symbols.
 ///
 /// # Errors
 /// There is no dump, or it cannot be read.
-pub fn profile(took: Duration) -> Result<Vec<u8>, String> {
+pub fn profile(took: Duration) -> Result<Vec<u8>, HeapError> {
     to_profile(&dump()?, took)
 }
 
-/// The allocator's own text.
+/// Reads the allocator's dump.
 #[expect(unsafe_code, reason = "the allocator's controls are untyped")]
-fn dump() -> Result<String, String> {
-    let bad = |e: &dyn std::fmt::Display| format!("cannot dump samples of memory: {e}");
-    let memory = memfd_create(c"ikada-heap", MFdFlags::MFD_CLOEXEC).map_err(|e| bad(&e))?;
-    let path = CString::new(format!("/proc/self/fd/{}", memory.as_raw_fd())).map_err(|e| bad(&e))?;
+fn dump() -> Result<String, HeapError> {
+    let memory = memfd_create(c"ikada-heap", MFdFlags::MFD_CLOEXEC).map_err(dump_failed)?;
+    let path = CString::new(format!("/proc/self/fd/{}", memory.as_raw_fd())).map_err(dump_failed)?;
     // SAFETY: the type of this control is `const char *`, and the text lives until the call returns.
-    unsafe { raw::write(b"prof.dump\0", path.as_ptr()) }.map_err(|e| bad(&e))?;
+    unsafe { raw::write(b"prof.dump\0", path.as_ptr()) }.map_err(dump_failed)?;
     let mut text = String::new();
-    // Opened anew by the allocator: this description is still at its beginning.
-    File::from(memory).take(MAX_DUMP).read_to_string(&mut text).map_err(|e| bad(&e))?;
+    // The allocator opened the file again, so this descriptor is still at offset 0.
+    File::from(memory).take(MAX_DUMP).read_to_string(&mut text).map_err(dump_failed)?;
     Ok(text)
 }
 
@@ -130,10 +156,10 @@ fn scaled((objects, bytes): (f64, f64), interval: f64) -> (i64, i64) {
 type Stack = (Vec<u64>, (i64, i64));
 
 /// Stacks of a dump, format `heap_v2`.
-fn parse(text: &str) -> Result<Vec<Stack>, String> {
+fn parse(text: &str) -> Result<Vec<Stack>, HeapError> {
     let mut lines = text.lines();
     let interval = lines.next().and_then(|l| l.strip_prefix("heap_v2/")?.trim().parse::<f64>().ok());
-    let interval = interval.filter(|i| *i >= 1.0).ok_or("the allocator's dump has an unknown format")?;
+    let interval = interval.filter(|i| *i >= 1.0).ok_or(HeapError::Format)?;
     let mut stacks = Vec::new();
     let mut stack: Option<Vec<u64>> = None;
     for line in lines {
@@ -142,17 +168,11 @@ fn parse(text: &str) -> Result<Vec<Stack>, String> {
         }
         if let Some(addresses) = line.strip_prefix('@') {
             let address = |a: &str| a.strip_prefix("0x").and_then(|hex| u64::from_str_radix(hex, 16).ok());
-            stack = Some(
-                addresses
-                    .split_whitespace()
-                    .map(address)
-                    .collect::<Option<_>>()
-                    .ok_or_else(|| format!("the allocator's dump has a bad stack: {line:.100}"))?,
-            );
+            stack = Some(addresses.split_whitespace().map(address).collect::<Option<_>>().ok_or_else(|| HeapError::Stack(line.to_owned()))?);
         } else if let Some(of_all) = line.trim_start().strip_prefix("t*: ")
             && let Some(stack) = stack.take()
         {
-            let counts = counts(of_all).ok_or_else(|| format!("the allocator's dump has bad counts: {line:.100}"))?;
+            let counts = counts(of_all).ok_or_else(|| HeapError::Counts(line.to_owned()))?;
             stacks.push((stack, scaled(counts, interval)));
         }
     }
@@ -172,25 +192,25 @@ fn frame(address: u64) -> Frame {
     frame
 }
 
-/// The allocator itself.
+/// Whether a frame belongs to the allocator.
 fn is_allocator(frame: &Frame) -> bool {
     frame.iter().any(|s| s.name.starts_with("_rjem_"))
 }
 
-fn to_profile(dump: &str, took: Duration) -> Result<Vec<u8>, String> {
+fn to_profile(dump: &str, took: Duration) -> Result<Vec<u8>, HeapError> {
     let stacks = parse(dump)?;
     let mut profile = Builder::new(&[("inuse_objects", "count"), ("inuse_space", "bytes")]);
     profile.period(("space", "bytes"), i64::try_from(interval()).unwrap_or(0), SystemTime::now(), took);
     let mut known: HashMap<u64, Frame> = HashMap::new();
     for (addresses, (objects, bytes)) in stacks {
         let mut frames: Vec<Frame> = addresses.iter().map(|a| known.entry(*a).or_insert_with(|| frame(*a)).clone()).collect();
-        // Who asks for memory is of interest, not how it is found.
+        // The allocator's own frames are left out.
         if let Some(last) = frames.iter().rposition(is_allocator) {
             frames.drain(..=last);
         }
         profile.sample(&frames, vec![objects, bytes], &[]);
     }
-    profile.finish().map_err(|e| format!("cannot write the profile: {e}"))
+    Ok(profile.finish().map_err(ProfileError::Write)?)
 }
 
 #[cfg(test)]

@@ -2,6 +2,9 @@
 //!
 //! While the process runs, the schedule follows the monotonic clock. The wall clock only decides whether a backup is due at the start.
 
+// `println!` and `eprintln!` panic when the write fails.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
 mod folder;
 
 pub use folder::disk_space;
@@ -48,11 +51,11 @@ fn time_until_due(newest: Timestamp, now: Timestamp, interval: Duration) -> Dura
 }
 
 /// Runs file operations off the runtime. The thread is detached, so that a hung network mount cannot keep the process from exiting.
-async fn detached<T: Send + 'static>(work: impl FnOnce() -> Result<T, BackupError> + Send + 'static) -> Result<T, String> {
+async fn detached<T: Send + 'static>(work: impl FnOnce() -> Result<T, BackupError> + Send + 'static) -> Result<T, BackupError> {
     let (done, result) = tokio::sync::oneshot::channel();
     let thread = std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(done.send(work())));
-    thread.map_err(|e| format!("cannot start a thread: {e}"))?;
-    result.await.map_err(|_| "the backup thread panicked".to_owned())?.map_err(|e| e.to_string())
+    thread.map_err(BackupError::Thread)?;
+    result.await.map_err(|_| BackupError::Panicked)?
 }
 
 impl Backups {
@@ -82,13 +85,13 @@ impl Backups {
             timeout(CATCH_UP, serving.cancelled()).await.ok();
             loop {
                 sleep(pause).await;
-                let result = self.take().await;
-                pause = if result.is_ok() { self.settings.interval } else { self.settings.interval.min(RETRY) };
-                if let Err(error) = &result {
+                let error = self.take().await.err().map(|error| error.to_string());
+                pause = if error.is_none() { self.settings.interval } else { self.settings.interval.min(RETRY) };
+                if let Some(error) = &error {
                     self.metrics.failures.inc();
                     tracing::error!(error, "the scheduled backup failed");
                 }
-                self.status.lock().error = result.err();
+                self.status.lock().error = error;
             }
         };
         stop.run_until_cancelled(schedule).await;
@@ -106,7 +109,7 @@ impl Backups {
             }
             Ok(None) => Duration::ZERO,
             Err(error) => {
-                tracing::warn!(error, "the newest backup cannot be verified, so a new one is written");
+                tracing::warn!(error = error.to_string(), "the newest backup cannot be verified, so a new one is written");
                 Duration::ZERO
             }
         }
@@ -118,7 +121,7 @@ impl Backups {
         *self.status.lock() = BackupStatus { newest: Some(file.path), due: Instant::now() + next, error: None };
     }
 
-    async fn take(&self) -> Result<(), String> {
+    async fn take(&self) -> Result<(), BackupError> {
         let (archive, has_quorum) = match self.store.archive().await {
             Ok(archive) => (archive, true),
             Err(_) => (self.store.local_archive(), false),

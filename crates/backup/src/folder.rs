@@ -28,6 +28,10 @@ pub enum BackupError {
     NoSpace { path: PathBuf, free: u64, needed: u64 },
     #[error("this node has not caught up with its cluster, and has nothing newer than its last backup")]
     Behind,
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+    #[error("the backup thread panicked")]
+    Panicked,
     #[error(transparent)]
     Archive(#[from] ArchiveError),
 }

@@ -1,6 +1,6 @@
 //! The connections between a global and its zones, as the ZoneInsights record them.
 
-use super::span;
+use crate::validity::span;
 use ikada_api_types::check::{
     Finding,
     Severity::{Critical, Warning},

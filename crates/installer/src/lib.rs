@@ -1,11 +1,15 @@
-//! `ikada-cp init`, `join` and `leave`. Each can be run again, also after it was interrupted.
+//! Installs and removes the node of a machine: `ikada-cp init`, `join` and `leave`. Each can be run again, also after it was interrupted.
 
-pub mod args;
+// `println!` and `eprintln!` panic when the write fails.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod args;
 mod file;
 mod local_api;
 
+pub use args::{Init, Join, Leave};
+
 use anyhow::{Context, Result, bail, ensure};
-use args::{Init, Join, Leave};
 use file::{ConfigFile, JOIN_ADDRESSES};
 use http::Method;
 use ikada_config::{Config, Flags};
@@ -19,9 +23,9 @@ use std::{
 };
 
 const UNIT: &str = "ikada-cp.service";
-const UNIT_FILE: &str = include_str!("../../../../deploy/systemd/ikada-cp.service");
-const USERS: &str = include_str!("../../../../deploy/sysusers.d/ikada-cp.conf");
-const DIRECTORIES: &str = include_str!("../../../../deploy/tmpfiles.d/ikada-cp.conf");
+const UNIT_FILE: &str = include_str!("../../../deploy/systemd/ikada-cp.service");
+const USERS: &str = include_str!("../../../deploy/sysusers.d/ikada-cp.conf");
+const DIRECTORIES: &str = include_str!("../../../deploy/tmpfiles.d/ikada-cp.conf");
 const ENVIRONMENT: &str = "/etc/ikada/cp.env";
 const DATA: &str = "/var/lib/ikada-cp";
 /// Holds the fingerprint of the zone token that was last stored in the cluster.
@@ -179,6 +183,7 @@ impl Node {
     }
 }
 
+/// Sets up the first node of a cluster, and prints the command for the others.
 pub async fn init(args: &Init) -> Result<()> {
     let zone = match args.token.as_deref().map(Invitation::from_argument).transpose()? {
         Some(Invitation::Zone(zone)) => Some(zone),
@@ -224,6 +229,7 @@ pub async fn init(args: &Init) -> Result<()> {
     Ok(())
 }
 
+/// Sets up another node of a cluster.
 pub async fn join(args: &Join) -> Result<()> {
     let invitation = match Invitation::from_argument(&args.token)? {
         Invitation::Node(invitation) => invitation,
@@ -258,6 +264,7 @@ pub async fn join(args: &Join) -> Result<()> {
     Ok(())
 }
 
+/// Removes this machine's node from its cluster, and deletes its data.
 pub async fn leave(args: &Leave) -> Result<()> {
     let node = Node::open(&args.machine)?;
     let machine = &node.machine;

@@ -1,9 +1,12 @@
-//! The long-lived tasks of the process: what there is in place of goroutines.
+//! Lists the long-lived tasks of the process, as Go lists its goroutines.
 //!
 //! The runtime does not tell what its tasks do (that needs `tokio_unstable`), so those that live long are named here. Connections and streams, of which
 //! there may be very many, are looked up where they are known when somebody asks.
 
-use super::profile::{Builder, Symbol};
+use crate::{
+    error::ProfileError,
+    profile::{Builder, Symbol},
+};
 use ikada_metrics::Line;
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
@@ -73,7 +76,7 @@ impl<F: Future> Future for Named<F> {
 }
 
 impl Tasks {
-    /// Makes the task of a future known, until it ends.
+    /// Lists a future under a name until it ends.
     pub fn named<F: Future>(&self, name: &'static str, inner: F) -> Named<F> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
         let zero = || AtomicU64::new(0);
@@ -109,14 +112,14 @@ impl Task {
     }
 }
 
-/// What the runtime says of itself.
+/// The runtime's own counters.
 fn runtime() -> String {
     let Ok(handle) = tokio::runtime::Handle::try_current() else { return String::new() };
     let m = handle.metrics();
     format!("runtime: {} workers, {} tasks, {} of them in the common queue\n", m.num_workers(), m.num_alive_tasks(), m.global_queue_depth())
 }
 
-/// Text: with `each`, a paragraph for each, else how many of a kind there are.
+/// Counts the lines by kind. With `each`, it prints a paragraph for each line instead.
 pub fn text(lines: &[Line], each: bool) -> String {
     let mut out = format!("{} tasks, streams and connections are known\n{}\n", lines.len(), runtime());
     if each {
@@ -137,18 +140,18 @@ pub fn text(lines: &[Line], each: bool) -> String {
     out
 }
 
-/// The same for pprof: a stack of names each.
+/// Encodes the lines for pprof, each as a stack of names.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn profile(lines: &[Line]) -> Result<Vec<u8>, String> {
+pub fn profile(lines: &[Line]) -> Result<Vec<u8>, ProfileError> {
     let mut profile = Builder::new(&[("goroutine", "count")]);
     profile.period(("goroutine", "count"), 1, std::time::SystemTime::now(), Duration::ZERO);
     for line in lines {
         let stack: Vec<_> = line.path.iter().rev().map(|name| vec![Symbol { name: name.clone(), ..Symbol::default() }]).collect();
         profile.sample(&stack, vec![1], &[("state", &line.state)]);
     }
-    profile.finish().map_err(|e| format!("cannot write the profile: {e}"))
+    profile.finish().map_err(ProfileError::Write)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Connected proxies, as their insights record them. On a global these are the proxies of all zones.
 
-use super::Validity;
+use crate::validity::Validity;
 use ikada_api_types::check::{
     Finding,
     Severity::{Critical, Warning},

@@ -1,25 +1,54 @@
 //! Findings that come from comparing the members.
 
-use super::node::NodeReport;
-use ikada_api_types::check::{
-    Finding,
-    Severity::{Critical, Warning},
-    Topic,
+use crate::node::NodeReport;
+use ikada_api_types::{
+    check::{
+        Finding,
+        Severity::{Critical, Warning},
+        Topic,
+    },
+    cluster_status::{ClusterStatus, MemberInfo},
 };
-use ikada_cluster::{ClusterStatus, MemberInfo, RelayedAnswer};
 use ikada_model::Timestamp;
-use ikada_raft::MAX_PROMOTION_LAG;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Differences between clocks, in milliseconds, that are a warning and critical. Certificates are backdated by five minutes.
 const CLOCK_OFFSETS: (i64, i64) = (2_000, 60_000);
+
+/// What the node that was asked knows about its cluster.
+pub struct ClusterFacts {
+    /// The members and their health.
+    pub status: ClusterStatus,
+    /// The number of entries by which a member may be behind the leader.
+    pub max_lag: u64,
+    /// This node's own report.
+    pub own: NodeReport,
+    /// The reports of the other members that answered, by their ids.
+    pub others: BTreeMap<u64, MemberReport>,
+}
+
+/// The report of another member.
+pub struct MemberReport {
+    pub report: NodeReport,
+    /// This node's clock when it sent the question.
+    pub asked: Timestamp,
+    /// This node's clock when the answer arrived.
+    pub answered: Timestamp,
+}
+
+/// The findings about the quorum and about each member.
+pub fn of_cluster(facts: ClusterFacts, now: Timestamp) -> Vec<Finding> {
+    let mut all = members(&facts.status, facts.max_lag, now);
+    all.extend(reports(&facts.status, facts.own, facts.others));
+    all
+}
 
 fn label(member: &MemberInfo) -> String {
     format!("node {} ({})", member.id, if member.name.is_empty() { &member.address } else { &member.name })
 }
 
 /// Quorum, alarms and versions.
-pub(super) fn members(status: &ClusterStatus) -> Vec<Finding> {
+fn members(status: &ClusterStatus, max_lag: u64, now: Timestamp) -> Vec<Finding> {
     let (mut all, health) = (Vec::new(), &status.health);
     if !health.writable {
         let fix = if health.reachable_voters > health.voters / 2 {
@@ -39,14 +68,14 @@ pub(super) fn members(status: &ClusterStatus) -> Vec<Finding> {
             let message = format!("it does not answer at {}: {}", member.address, member.error.as_deref().unwrap_or("no reason is known"));
             let fix = format!("Start ikada-cp on it. If it is gone for good, join another node and run `ikadactl cluster remove {}`.", member.id);
             all.push(Topic::Quorum.finding(Warning, label(member), message, fix));
-        } else if let Some(lag) = member.lag.filter(|lag| *lag > MAX_PROMOTION_LAG) {
+        } else if let Some(lag) = member.lag.filter(|lag| *lag > max_lag) {
             let fix = "Wait if it has just started. Otherwise check its disk and its connection to the leader.";
             all.push(Topic::Quorum.finding(Warning, label(member), format!("it is {lag} entries behind the leader"), fix));
         }
         let fix = "See \"Disk failures\" in docs/operate/backup.md.";
         all.extend(member.alarms.iter().map(|alarm| Topic::Disks.finding(Critical, label(member), alarm, fix)));
         let expires = member.certificate_expires.as_deref().and_then(|time| Timestamp::parse(time).ok());
-        if expires.is_some_and(|expires| expires <= ikada_model::now()) {
+        if expires.is_some_and(|expires| expires <= now) {
             let fix = "Check its clock and its disk: a node renews this certificate by itself.";
             all.push(Topic::Certificates.finding(Critical, label(member), "its certificate for other nodes has expired", fix));
         }
@@ -65,7 +94,7 @@ pub(super) fn clock_offset(theirs: Timestamp, asked: Timestamp, answered: Timest
 }
 
 /// The members' own findings, and their clocks.
-pub(super) fn reports(status: &ClusterStatus, own: NodeReport, answers: &BTreeMap<u64, RelayedAnswer>) -> Vec<Finding> {
+fn reports(status: &ClusterStatus, own: NodeReport, mut others: BTreeMap<u64, MemberReport>) -> Vec<Finding> {
     let (mut all, mut has_backups, mut is_complete) = (Vec::new(), own.has_backups, true);
     let named = |findings: Vec<Finding>, node: String| {
         findings.into_iter().map(move |finding| if finding.subject.is_empty() { Finding { subject: node.clone(), ..finding } } else { finding })
@@ -73,8 +102,7 @@ pub(super) fn reports(status: &ClusterStatus, own: NodeReport, answers: &BTreeMa
     let this_node = status.members.iter().find(|member| member.id == status.node).map_or_else(|| format!("node {}", status.node), label);
     all.extend(named(own.findings, this_node.clone()));
     for member in status.members.iter().filter(|member| member.id != status.node) {
-        let read = |answer: &RelayedAnswer| Some((serde_json::from_slice::<NodeReport>(&answer.content).ok()?, answer.asked, answer.answered));
-        let Some((report, asked, answered)) = answers.get(&member.id).and_then(read) else {
+        let Some(MemberReport { report, asked, answered }) = others.remove(&member.id) else {
             is_complete = false;
             if member.reachable {
                 let message = "it sent no report, so its disk, clock, ports and backups were not checked";

@@ -1,6 +1,9 @@
-//! Where the processor's time goes: samples of all threads by `SIGPROF`, unwound by frame pointers.
+//! CPU profiles. `SIGPROF` samples all threads, and their stacks are unwound by frame pointers.
 
-use super::profile::{Builder, Symbol};
+use crate::{
+    error::ProfileError,
+    profile::{Builder, Symbol},
+};
 use std::{
     collections::HashMap,
     time::{Duration, Instant, SystemTime},
@@ -17,28 +20,28 @@ pub struct Running {
 }
 
 impl Running {
-    /// Begins. One at a time: the signal and its timer are the process's.
+    /// Starts a profile. Only one can run, because the signal and its timer belong to the process.
     ///
     /// # Errors
     /// The timer or the signal handler cannot be set, or one is running.
-    pub fn begin() -> Result<Self, String> {
-        let guard = pprof::ProfilerGuardBuilder::default().frequency(HERTZ).build().map_err(|e| format!("cannot begin a profile: {e}"))?;
+    pub fn begin() -> Result<Self, ProfileError> {
+        let guard = pprof::ProfilerGuardBuilder::default().frequency(HERTZ).build().map_err(ProfileError::Begin)?;
         Ok(Running { guard, began: SystemTime::now(), clock: Instant::now() })
     }
 
-    /// Ends, and gives the file. Takes a while: addresses get their names.
+    /// Ends the profile and encodes it. This is slow, because it resolves symbols.
     ///
     /// # Errors
     /// What was collected cannot be read.
-    pub fn finish(self) -> Result<Vec<u8>, String> {
+    pub fn finish(self) -> Result<Vec<u8>, ProfileError> {
         let took = self.clock.elapsed();
         let report = self.guard.report().build();
         drop(self.guard);
-        let report = report.map_err(|e| format!("cannot read the profile: {e}"))?;
+        let report = report.map_err(ProfileError::Read)?;
         let nanos = 1_000_000_000 / i64::from(HERTZ);
         let mut profile = Builder::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
         profile.period(("cpu", "nanoseconds"), nanos, self.began, took);
-        // The threads of one kind together.
+        // Threads of the same name are counted together.
         let mut stacks: HashMap<_, i64> = HashMap::new();
         for (frames, count) in &report.data {
             let thread = frames.thread_name_or_id();
@@ -53,11 +56,11 @@ impl Running {
         for ((thread, stack), count) in stacks {
             profile.sample(&stack, vec![count, count.saturating_mul(nanos)], &[("thread", &thread)]);
         }
-        profile.finish().map_err(|e| format!("cannot write the profile: {e}"))
+        profile.finish().map_err(ProfileError::Write)
     }
 }
 
 /// Bounds of `seconds`.
 pub const SECONDS: std::ops::RangeInclusive<u64> = 1..=300;
-/// How long unless told otherwise, as in Go.
+/// The duration without `seconds`, as in Go.
 pub const DEFAULT: Duration = Duration::from_secs(30);

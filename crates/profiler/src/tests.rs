@@ -2,19 +2,22 @@
 
 use super::*;
 use flate2::read::GzDecoder;
-use http_body_util::BodyExt;
 use ikada_config::Network;
 use prost::Message;
 use std::io::Read;
 
-fn debug(peers: &[&str], heap: bool) -> Debug {
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+fn profiler(peers: &[&str], heap: bool) -> Profiler {
     let peers = peers.iter().map(|p| Network::parse(p).unwrap()).collect();
-    Debug::new(Some(DebugEndpoints { heap, peers }))
+    Profiler::new(Some(DebugEndpoints { heap, peers }))
 }
 
-async fn get(debug: &Debug, path: &str, query: &str) -> (StatusCode, Vec<u8>) {
-    let answer = debug.answer(path, query, Some([127, 0, 0, 1].into()), Vec::new).await;
-    (answer.status(), answer.into_body().collect().await.unwrap().to_bytes().to_vec())
+async fn get(profiler: &Profiler, path: &str, query: &str) -> (StatusCode, Vec<u8>) {
+    let answer = profiler.answer(path, query, Some([127, 0, 0, 1].into()), Vec::new).await;
+    (answer.status(), answer.into_body().to_vec())
 }
 
 fn read(bytes: &[u8]) -> profile::Profile {
@@ -27,22 +30,22 @@ fn read(bytes: &[u8]) -> profile::Profile {
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test]
-async fn who_may_ask() {
-    let status = async |d: &Debug, peer: &str| d.answer("/", "", Some(peer.parse().unwrap()), Vec::new).await.status();
-    assert_eq!(status(&Debug::new(None), "127.0.0.1").await, StatusCode::NOT_FOUND);
-    let own = debug(&[], false);
+async fn only_local_and_listed_peers_are_allowed() {
+    let status = async |d: &Profiler, peer: &str| d.answer("/", "", Some(peer.parse().unwrap()), Vec::new).await.status();
+    assert_eq!(status(&Profiler::new(None), "127.0.0.1").await, StatusCode::NOT_FOUND);
+    let own = profiler(&[], false);
     assert_eq!((status(&own, "127.0.0.1").await, status(&own, "::1").await), (StatusCode::OK, StatusCode::OK));
     assert_eq!(status(&own, "10.0.0.1").await, StatusCode::FORBIDDEN);
     assert_eq!(own.answer("/", "", None, Vec::new).await.status(), StatusCode::FORBIDDEN);
-    let wide = debug(&["10.0.0.0/8"], false);
+    let wide = profiler(&["10.0.0.0/8"], false);
     assert_eq!((status(&wide, "10.0.0.1").await, status(&wide, "127.0.0.1").await), (StatusCode::OK, StatusCode::OK));
     assert_eq!(status(&wide, "11.0.0.1").await, StatusCode::FORBIDDEN);
 }
 
 #[tokio::test]
-async fn what_is_refused() {
+async fn invalid_and_concurrent_requests_are_rejected() {
     let _alone = ALONE.lock().await;
-    let d = debug(&[], false);
+    let d = profiler(&[], false);
     for query in ["seconds=0", "seconds=301", "seconds=x", "seconds=1.5", "seconds=-1"] {
         assert_eq!(get(&d, "/profile", query).await.0, StatusCode::BAD_REQUEST, "{query}");
     }
@@ -53,12 +56,12 @@ async fn what_is_refused() {
     assert_eq!(status, expected, "{}", String::from_utf8_lossy(&text));
     // One at a time; a client that goes away makes room.
     let mut first = Box::pin(get(&d, "/profile", "seconds=300"));
-    while d.turn.available_permits() > 0 {
+    while d.recording.available_permits() > 0 {
         assert!(tokio::time::timeout(Duration::from_millis(10), &mut first).await.is_err());
     }
     assert_eq!(get(&d, "/profile", "seconds=1").await.0, StatusCode::CONFLICT);
     drop(first);
-    assert_eq!(d.turn.available_permits(), 1);
+    assert_eq!(d.recording.available_permits(), 1);
 }
 
 #[test]
@@ -88,7 +91,7 @@ async fn time_that_is_used_is_sampled() {
         let stop = stop.clone();
         move || burn_the_processor(&stop)
     });
-    let (status, bytes) = get(&debug(&[], false), "/profile", "seconds=2").await;
+    let (status, bytes) = get(&profiler(&[], false), "/profile", "seconds=2").await;
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     burning.join().unwrap();
     assert_eq!(status, StatusCode::OK, "{}", String::from_utf8_lossy(&bytes));
@@ -104,7 +107,7 @@ async fn time_that_is_used_is_sampled() {
 #[tokio::test]
 async fn memory_is_found_where_it_is() {
     let _alone = ALONE.lock().await;
-    let d = debug(&[], false);
+    let d = profiler(&[], false);
     let kept = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         std::hint::black_box(vec![1u8; 64 << 20])

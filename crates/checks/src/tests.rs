@@ -1,9 +1,9 @@
 use super::*;
-use crate::backup::BackupStatus;
-use ikada_model::{Json, Key, Kind, Labels, Mode};
+use crate::validity::DAY;
+use ikada_model::{Json, Key, Kind, Labels, Mode, now};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 const ZONE: Mode = Mode::Zone { federated: false };
 
@@ -49,13 +49,34 @@ fn a_disk_is_reported_before_it_is_full() {
 
 #[test]
 fn a_failed_backup_becomes_critical_when_the_newest_is_old() {
-    let settings = ikada_config::Backup { directory: "/b".into(), interval: Duration::from_secs(3600), keep: 1 };
     let severity = |error: Option<&str>, overdue| {
-        let status = BackupStatus { newest: None, due: tokio::time::Instant::now(), error: error.map(str::to_owned) };
-        node::backup(&settings, &status, Duration::from_secs(overdue)).map(|finding| finding.severity)
+        let (interval, overdue) = (Duration::from_secs(3600), Duration::from_secs(overdue));
+        node::backup(&BackupFacts { directory: "/b".into(), interval, newest: None, error: error.map(str::to_owned), overdue })
+            .map(|finding| finding.severity)
     };
     assert_eq!([severity(None, 5), severity(Some("full"), 5)], [None, Some(Severity::Warning)]);
     assert_eq!([severity(None, 4000), severity(Some("full"), 4000)], [Some(Severity::Critical); 2]);
+}
+
+#[test]
+fn a_node_reports_slow_syncs_and_lists_the_token_that_expires_first_at_the_top() {
+    let ends_in = |days: i64| Validity { from: (days - 365) * DAY, until: days * DAY };
+    let proxy = |name: &str, days| (Key::new(Kind::Dataplane, "m", name), ends_in(days));
+    let facts = |syncs| NodeFacts {
+        syncs,
+        median_sync: Duration::from_millis(80),
+        certificates: vec![("the API", ends_in(300)), ("the DP server", ends_in(20))],
+        proxy_tokens: vec![proxy("soon", 20), proxy("late", 300), proxy("expired", -3)],
+        ..NodeFacts::default()
+    };
+    let expected = [
+        (Topic::Disks, Severity::Warning, "80 ms"),
+        (Topic::Certificates, Severity::Warning, "the DP server"),
+        (Topic::Tokens, Severity::Critical, "expired 3 days ago"),
+        (Topic::Tokens, Severity::Warning, "expires in 20 days"),
+    ];
+    assert_findings(&facts(100).report(Timestamp(0)).findings, &expected);
+    assert_findings(&facts(99).report(Timestamp(0)).findings, &expected[1..]);
 }
 
 #[test]

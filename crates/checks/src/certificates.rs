@@ -1,6 +1,6 @@
 //! The CAs, client certificates and tokens in the replicated state.
 
-use super::Validity;
+use crate::validity::Validity;
 use ikada_admission::certificates::{SERVICES, of_service};
 use ikada_api_types::check::{Finding, Severity::Critical, Topic};
 use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};

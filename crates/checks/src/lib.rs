@@ -1,0 +1,46 @@
+//! Computes the findings of `GET /_check` from plain values. It does no I/O, and needs no quorum.
+//!
+//! Each member turns what only it can see into a [`NodeReport`]. The node that was asked compares those reports in [`of_cluster`], reads the rest from
+//! its own copy of the replicated state in [`of_state`], and groups the findings with [`report`].
+
+mod certificates;
+mod cluster;
+mod node;
+mod policies;
+mod proxies;
+#[cfg(test)]
+mod tests;
+mod validity;
+mod zones;
+
+pub use cluster::{ClusterFacts, MemberReport, of_cluster};
+pub use node::{BackupFacts, NodeFacts, NodeReport, OpenPort};
+pub use validity::Validity;
+
+use ikada_api_types::check::{CheckReport, Finding, Severity, Topic};
+use ikada_model::{Mode, Timestamp};
+use ikada_world::World;
+
+/// One finding for each line that describes a setting on which the members differ.
+pub fn of_settings(differences: Vec<String>) -> Vec<Finding> {
+    let fix = "Give the setting the same value on all nodes, and restart those that you changed.";
+    differences.into_iter().map(|line| Topic::Settings.finding(Severity::Warning, "cluster", line, fix)).collect()
+}
+
+/// The findings about certificates, zones, proxies and policies. It reads every policy and every insight, so call it off the async runtime.
+pub fn of_state(world: &World, mode: Mode, zone: &str, now: Timestamp) -> Vec<Finding> {
+    let all = [
+        certificates::findings(world, mode, now),
+        zones::findings(world, mode, zone, now),
+        proxies::findings(world, now),
+        policies::findings(world, mode),
+    ];
+    all.concat()
+}
+
+/// Groups findings by their topic. `is_stale` says that the node has no recent contact with a leader.
+pub fn report(findings: &[Finding], is_stale: bool, now: Timestamp) -> CheckReport {
+    let mut report = CheckReport::new(now.to_string(), is_stale);
+    Topic::ALL.into_iter().for_each(|topic| report.add(topic, findings));
+    report
+}

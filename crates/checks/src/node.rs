@@ -1,0 +1,127 @@
+//! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups, and the tokens of its proxies.
+
+use crate::validity::{Validity, span};
+use ikada_api_types::check::{
+    CheckReport, Finding,
+    Severity::{self, Critical, Warning},
+    Topic,
+};
+use ikada_model::{Key, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The median time of a log sync above which the disk is slow.
+const SLOW_SYNC: Duration = Duration::from_millis(50);
+
+/// What a node has measured about itself.
+#[derive(Default)]
+pub struct NodeFacts {
+    pub data_dir: PathBuf,
+    /// The free and the total bytes of the data directory's disk.
+    pub disk_space: Option<(u64, u64)>,
+    /// How many syncs of the log were timed.
+    pub syncs: u64,
+    /// The median time of those syncs.
+    pub median_sync: Duration,
+    /// `None` if the node writes no scheduled backups.
+    pub backups: Option<BackupFacts>,
+    pub open_ports: Vec<OpenPort>,
+    /// The certificate that each server presents, by the name of the server.
+    pub certificates: Vec<(&'static str, Validity)>,
+    /// The token with which the zone connects to its global.
+    pub zone_token: Option<String>,
+    /// The tokens of the connected proxies.
+    pub proxy_tokens: Vec<(Key, Validity)>,
+}
+
+/// The state of a node's scheduled backups.
+pub struct BackupFacts {
+    pub directory: PathBuf,
+    pub interval: Duration,
+    /// The newest verified backup.
+    pub newest: Option<PathBuf>,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+    /// The time since the next backup was due.
+    pub overdue: Duration,
+}
+
+/// A port that trusts callers without a credential.
+pub struct OpenPort {
+    /// The port, and what anybody can do on it.
+    pub exposure: String,
+    /// The setting that closes it.
+    pub fix: &'static str,
+}
+
+/// A member's answer. A finding with an empty subject is about the member itself.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeReport {
+    pub time: Timestamp,
+    pub has_backups: bool,
+    pub findings: Vec<Finding>,
+}
+
+pub(super) fn disk(path: &Path, (free, total): (u64, u64)) -> Option<Finding> {
+    let severity = if free < (total / 50).min(256 << 20) { Critical } else { Warning };
+    let message = format!("the disk of {} has {} of {} MiB free", path.display(), free >> 20, total >> 20);
+    let fix = "Free space or enlarge the disk. A node with a full disk accepts no writes.";
+    (free < (total / 10).min(2 << 30)).then(|| Topic::Disks.finding(severity, "", message, fix))
+}
+
+pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
+    let newest = backups.newest.as_ref().map_or_else(|| "there is no backup yet".to_owned(), |path| format!("the newest is {}", path.display()));
+    let is_old = backups.overdue > backups.interval.max(Duration::from_secs(60));
+    let message = match &backups.error {
+        Some(error) => format!("the last backup failed: {error}; {newest}"),
+        None if is_old => format!("a backup is {} overdue; {newest}", span(backups.overdue.as_secs().try_into().unwrap_or(i64::MAX))),
+        None => return None,
+    };
+    let fix = format!("Check that {} is mounted, has room, and can be written by ikada-cp. The node retries by itself.", backups.directory.display());
+    Some(Topic::Backups.finding(if is_old { Critical } else { Warning }, "", message, fix))
+}
+
+impl NodeFacts {
+    /// The node's findings about itself.
+    pub fn report(self, now: Timestamp) -> NodeReport {
+        let mut findings = Vec::from_iter(self.disk_space.and_then(|space| disk(&self.data_dir, space)));
+        if self.syncs >= 100 && self.median_sync > SLOW_SYNC {
+            let message = format!("half of the log's syncs take more than {} ms", self.median_sync.as_millis());
+            findings.push(Topic::Disks.finding(Warning, "", message, "Move the data directory to a faster disk, or run `ikadactl cluster tune`."));
+        }
+        findings.extend(self.backups.as_ref().and_then(backup));
+        for port in self.open_ports {
+            findings.push(Topic::Ports.finding(Warning, "", port.exposure, format!("In the configuration, {}, and restart the node.", port.fix)));
+        }
+        findings.extend(self.certificates.into_iter().filter_map(|(server, validity)| certificate(server, validity, now)));
+        findings.extend(self.zone_token.and_then(|token| zone_token(&token, now)));
+        findings.extend(proxy_tokens(self.proxy_tokens, now));
+        NodeReport { time: now, has_backups: self.backups.is_some(), findings }
+    }
+}
+
+fn certificate(server: &str, validity: Validity, now: Timestamp) -> Option<Finding> {
+    let (severity, what) = validity.problem(now)?;
+    let fix = "Replace the file in tlsCertFile and restart the node. If the node issues its own certificate, check its clock and its log.";
+    Some(Topic::Certificates.finding(severity, "", format!("the certificate of {server} {what}"), fix))
+}
+
+fn zone_token(token: &str, now: Timestamp) -> Option<Finding> {
+    let (severity, what) = Validity::of_token(token)?.problem(now)?;
+    let fix = "Run `ikadactl generate zone-token --scope cp` on the global, and give this zone the new token.";
+    Some(Topic::Tokens.finding(severity, "", format!("the zone's token for the global {what}"), fix))
+}
+
+fn proxy_tokens(mut tokens: Vec<(Key, Validity)>, now: Timestamp) -> Vec<Finding> {
+    tokens.sort_by_key(|(_, validity)| validity.until);
+    let problems = tokens.into_iter().filter_map(|(proxy, validity)| Some((proxy, validity.problem(now)?)));
+    let fix = "Generate a new token, and restart the proxy with it. A proxy cannot reconnect with an expired token.";
+    let finding = |(proxy, (severity, what)): (Key, (Severity, String))| {
+        Topic::Tokens.finding(severity, proxy, format!("the token it connected with {what}"), fix)
+    };
+    problems.take(50 * CheckReport::LISTED).map(finding).collect()
+}

@@ -1,0 +1,157 @@
+//! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members. `ikada-checks` computes the findings.
+
+use super::agreement::Agreement;
+use crate::tls::Identity;
+use async_trait::async_trait;
+use ikada_api_types::{
+    check::{CheckReport, Severity, Topic},
+    storage::{NodeBackups, NodeStorage},
+};
+use ikada_backup::{Backups, disk_space};
+use ikada_checks::{BackupFacts, ClusterFacts, MemberReport, NodeFacts, NodeReport, OpenPort, Validity};
+use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
+use ikada_model::now;
+use ikada_proxies::Proxies;
+use ikada_raft::MAX_PROMOTION_LAG;
+use ikada_world::Replicator;
+use ikada_zone_state::zones::{self, Membership};
+use parking_lot::Mutex;
+use std::{sync::Arc, time::Duration};
+
+/// What a node asks the others. Neither is valid protobuf, so the other users of the relay ignore them.
+const CHECK: &[u8] = b"\0check";
+/// Older versions do not answer this question.
+const STORAGE: &[u8] = b"\0storage";
+/// How long a member may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reports on this node to the other members, and on the whole cluster to the API.
+pub struct Reporter {
+    cluster: Arc<ClusterNode>,
+    agreement: Arc<Agreement>,
+    proxies: Arc<Proxies>,
+    backups: Option<Arc<Backups>>,
+    /// The certificates that this node's servers present, by the name of the server.
+    servers: Mutex<Vec<(&'static str, Identity)>>,
+    /// One check runs at a time, because it reads every policy and every insight.
+    running: tokio::sync::Mutex<()>,
+}
+
+impl Reporter {
+    /// Starts to answer the other members.
+    pub fn start(cluster: Arc<ClusterNode>, agreement: Arc<Agreement>, proxies: Arc<Proxies>, backups: Option<Arc<Backups>>) -> Arc<Reporter> {
+        let reporter = Arc::new(Reporter { cluster, agreement, proxies, backups, servers: Mutex::default(), running: tokio::sync::Mutex::default() });
+        reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
+        reporter
+    }
+
+    /// Includes the certificate of a server in the checks.
+    pub fn watch_certificate(&self, server: &'static str, identity: Identity) {
+        self.servers.lock().push((server, identity));
+    }
+
+    fn own_report(&self) -> NodeReport {
+        let (config, fsync) = (self.agreement.current(), self.cluster.store().timings().fsync);
+        let backups = self.backups.as_ref().map(|backups| {
+            let (settings, status) = (&backups.settings, backups.status());
+            let (directory, overdue) = (settings.directory.clone(), status.due.elapsed());
+            BackupFacts { directory, interval: settings.interval, newest: status.newest, error: status.error, overdue }
+        });
+        let validity = |identity: &Identity| Some(Validity::of_certificate(identity.current()?.info.as_ref()?));
+        let certificates = self.servers.lock().iter().filter_map(|(server, identity)| Some((*server, validity(identity)?))).collect();
+        let facts = NodeFacts {
+            data_dir: config.data_dir.clone(),
+            disk_space: disk_space(&config.data_dir).ok(),
+            syncs: fsync.count,
+            median_sync: fsync.p50,
+            backups,
+            open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
+            certificates,
+            zone_token: self.zone_token(),
+            proxy_tokens: self.proxies.token_validities().into_iter().map(|(proxy, (from, until))| (proxy, Validity { from, until })).collect(),
+        };
+        facts.report(now())
+    }
+
+    /// The token with which this node would connect to the global.
+    fn zone_token(&self) -> Option<String> {
+        let store = self.cluster.store();
+        let world = store.world();
+        let own = self.agreement.members(&world).into_iter().find(|member| member.id == store.node_id());
+        let configured = own.and_then(|member| member.record).map(|record| record.global_access.token).filter(|token| !token.is_empty());
+        match zones::membership(&world) {
+            Some(Membership::Left) => None,
+            Some(Membership::Joined(access)) => configured.or(Some(access.token)),
+            _ => configured,
+        }
+    }
+
+    fn own_storage(&self) -> NodeStorage {
+        let (config, store) = (self.agreement.current(), self.cluster.store());
+        let (space, fsync) = (disk_space(&config.data_dir).ok(), store.timings().fsync);
+        let ms = |time: Duration| (fsync.count > 0).then_some(time.as_secs_f64() * 1000.0);
+        let backups = self.backups.as_ref().map(|backups| {
+            let newest = backups.newest();
+            NodeBackups {
+                directory: backups.settings.directory.display().to_string(),
+                interval_seconds: backups.settings.interval.as_secs(),
+                newest_time: newest.map(|(time, _)| time.to_string()),
+                newest_bytes: newest.map(|(_, bytes)| bytes),
+                error: backups.status().error,
+            }
+        });
+        NodeStorage {
+            id: store.node_id(),
+            data_dir: config.data_dir.display().to_string(),
+            free_bytes: space.map(|(free, _)| free),
+            size_bytes: space.map(|(_, size)| size),
+            fsync_p50_ms: ms(fsync.p50),
+            fsync_p99_ms: ms(fsync.p99),
+            backups,
+        }
+    }
+}
+
+fn member_report(answer: &RelayedAnswer) -> Option<MemberReport> {
+    Some(MemberReport { report: serde_json::from_slice(&answer.content).ok()?, asked: answer.asked, answered: answer.answered })
+}
+
+#[async_trait]
+impl Relay for Reporter {
+    async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
+        match question {
+            CHECK => serde_json::to_vec(&self.own_report()).ok(),
+            STORAGE => serde_json::to_vec(&self.own_storage()).ok(),
+            _ => None,
+        }
+    }
+}
+
+#[async_trait]
+impl ikada_api::Checker for Reporter {
+    async fn check(&self) -> CheckReport {
+        let _running = self.running.lock().await;
+        let (status, answers) = tokio::join!(self.cluster.status(), self.cluster.ask_each(CHECK, ANSWER_TIMEOUT));
+        let mut findings = Vec::new();
+        if let Ok(status) = status {
+            let others = answers.iter().filter_map(|(id, answer)| Some((*id, member_report(answer)?))).collect();
+            findings = ikada_checks::of_cluster(ClusterFacts { status, max_lag: MAX_PROMOTION_LAG, own: self.own_report(), others }, now());
+        }
+        findings.extend(ikada_checks::of_settings(self.agreement.differences()));
+
+        let store = self.cluster.store();
+        let (world, config, is_stale) = (store.world(), self.agreement.current(), !store.contact().is_recent());
+        let of_state = tokio::task::spawn_blocking(move || ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, now()));
+        let panicked = |e| Topic::Policies.finding(Severity::Critical, "cluster", format!("the check failed: {e}"), "Report this with the log.");
+        findings.extend(of_state.await.unwrap_or_else(|e| vec![panicked(e)]));
+        ikada_checks::report(&findings, is_stale, now())
+    }
+
+    async fn storage(&self) -> Vec<NodeStorage> {
+        let answers = self.cluster.ask_each(STORAGE, ANSWER_TIMEOUT).await;
+        let mut all: Vec<NodeStorage> = answers.values().filter_map(|answer| serde_json::from_slice(&answer.content).ok()).collect();
+        all.push(self.own_storage());
+        all.sort_by_key(|node| node.id);
+        all
+    }
+}
