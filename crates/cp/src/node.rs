@@ -1,7 +1,9 @@
 //! One node of the control plane: starts everything, waits for its end, stops everything.
 
 mod access;
+mod api;
 mod defaults;
+mod dp;
 mod gui;
 mod identity;
 mod mads;
@@ -13,39 +15,32 @@ mod zones;
 
 use crate::{
     RunArgs, bundle,
-    cluster::{self, Admin, Agreement, Readiness},
+    cluster::{self, Agreement, Readiness, Reporter},
     diagnostics::Diagnostics,
-    dp_server::DpServer,
-    inspector::Inspector,
-    listen::{self, ConnectionLimiter, Peer, Reply, reply},
-    socket,
-    telemetry::{ApiRequest, DpRequest, Telemetry},
+    envoy_admin::EnvoyAdmin,
+    listen,
+    telemetry::Telemetry,
 };
 use anyhow::{Context, Result, anyhow};
-use arc_swap::ArcSwap;
-use axum::extract::ConnectInfo;
-use http::{Request, StatusCode};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use ikada_api::{ApiOptions, ApiState, Index, OverTls};
 use ikada_cluster::ClusterNode;
 use ikada_config::{Config, ProxyAuth};
-use ikada_controllers::{ServiceOptions, settle};
 use ikada_model::Mode;
+use ikada_profiler::Tasks;
 use ikada_proxies::{Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
-use outside::{Certificates, Listeners, Outside, StopSignals, shown};
+use outside::{Certificates, Listeners, Outside, StopSignals};
 use std::{
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
+use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// How long open API requests may take to end at shutdown.
@@ -184,6 +179,25 @@ struct Node {
     telemetry: Arc<Telemetry>,
 }
 
+/// What the listeners and the background tasks of a node share.
+struct Services<'a> {
+    outside: &'a Outside,
+    diagnostics: &'a Diagnostics,
+    /// The flag `--api-only`.
+    api_only: bool,
+    proxies: Arc<Proxies>,
+    envoys: Arc<EnvoyAdmin>,
+    reporter: Arc<Reporter>,
+    /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up would give them an older state.
+    is_open: Arc<AtomicBool>,
+}
+
+impl Services<'_> {
+    fn tasks(&self) -> &Tasks {
+        &self.diagnostics.debug.tasks
+    }
+}
+
 impl Node {
     /// Why the node has to end by itself, if it ever has.
     async fn ended(&self) -> anyhow::Error {
@@ -232,198 +246,130 @@ impl Node {
         }
     }
 
+    /// Takes the node through the stages of its life. Their order decides what operators and proxies can reach while it starts.
     async fn serve(
         &self,
         args: &RunArgs,
         listeners: Listeners,
         outside: &Outside,
-        diagnostics: &Arc<Diagnostics>,
+        diagnostics: &Diagnostics,
         signals: &mut StopSignals,
     ) -> Result<()> {
-        let c = &self.config;
-        let instance_id = self.agreement.instance().to_owned();
-        let tasks = &diagnostics.debug.tasks;
-        let proxies = Proxies::new(self.store.clone(), self.proxies_options(&instance_id), diagnostics.metrics.clone());
+        let proxies = Proxies::new(self.store.clone(), self.proxies_options(self.agreement.instance()), diagnostics.metrics.clone());
         proxies.trace_with(self.telemetry.tracer.clone());
         if !args.api_only {
-            self.agreement.refresh();
-            self.tracker.spawn(tasks.named("settings of the cluster", self.agreement.clone().run(self.stop.clone())));
-            let proxies = proxies.clone();
-            self.agreement.follow(move |config| {
-                proxies.require(config);
-                proxies.derive_reachable_services(config.auto_reachable_services);
-            });
-            diagnostics.agreed(self.agreement.clone());
+            self.follow_cluster_settings(diagnostics, &proxies);
         }
-        // Proxies have their own share: clients of the API cannot take it from them, nor they from an operator.
-        let budget = outside.connections;
-        let (limiter, limit_setting) = (ConnectionLimiter::new(budget / 4, c.api.connections_per_address), "apiServer.connectionsPerAddress");
-        let timeouts = Some(listen::Timeouts { idle: c.api.idle_timeout, write: c.api.write_timeout });
-        let options =
-            |name, tls, head, grace| listen::Options { name, tls, is_grpc: false, head, timeouts, limiter: limiter.clone(), limit_setting, grace };
-        if let Some(issuer) = outside.certificates.issuer(c, self.store.clone(), &self.hostname)? {
-            self.tracker.spawn(tasks.named("serving certificate", issuer.run(self.store.ready(), self.stop.clone())));
+        self.run_certificate_issuer(outside, &diagnostics.debug.tasks)?;
+        if let Some(path) = &args.load
+            && self.starting(self.load_bundle(path, diagnostics), signals).await?.is_none()
+        {
+            return Ok(());
         }
 
-        if let Some(path) = &args.load {
-            let load = async {
-                self.caught_up(diagnostics).await?;
-                let n = bundle::load(&*self.store, path).await?;
-                tracing::info!(resources = n, file = %path.display(), "bundle loaded");
-                Ok(())
-            };
-            if self.starting(load, signals).await?.is_none() {
-                return Ok(());
-            }
-        }
-        // Before the node is ready: an operator has to see why it is not.
-        // Half of the API's connections may wait for changes, so that there is always room for who does not.
-        let api_tls = listeners.https.as_ref().map(|_| outside.certificates.of(c.api.tls.as_ref())).transpose()?;
-        let shown_names = api_tls.iter().flat_map(crate::tls::Identity::names).chain(c.api.public_names());
-        let names: Vec<String> = shown_names.chain(outside::known_as(c, &self.hostname)).collect();
-        let (node, complete_dataplanes, waiters) = (self.clone(), !args.api_only, (budget / 8).min(4096));
-        let api = move || ApiOptions { names: names.clone(), complete_dataplanes, waiters, ..node.api_options(node.agreement.instance()) };
-        let state = ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), api()).until(self.stop.clone()).with_load(proxies.load());
-        let envoys = self.envoy_admin(&proxies);
-        let mut state = state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone(), self.agreement.clone())));
-        state.prober = Some(Arc::new(self.clone()));
-        let services = self.service_options();
-        state.settle = Arc::new(move |world, zone| settle(world, &ServiceOptions { zone: zone.to_owned(), ..services.clone() }));
-        state.enroller = Some(Arc::new(cluster::Enrollments {
-            cluster: self.cluster.clone(),
-            agreement: self.agreement.clone(),
-            proxies: proxies.clone(),
-            identity: outside.certificates.for_clients(c)?,
-        }));
-        state.audit.clone_from(&self.audit);
-        let serving = CancellationToken::new();
-        let checks = self.run_checks_and_backups(diagnostics, &proxies, serving.clone());
-        api_tls.iter().for_each(|identity| checks.watch_certificate("the API", identity.clone()));
-        state.rollouts = Some(envoys.rollouts());
-        state.checker = Some(checks.clone());
-        let state = Arc::new(ArcSwap::from_pointee(state));
-        if !args.api_only {
-            let state = state.clone();
-            self.agreement.follow(move |_| {
-                let mut next = ApiState::clone(&state.load());
-                next.options = Arc::new(api());
-                state.store(Arc::new(next));
-            });
-        }
-        let telemetry = self.telemetry.clone();
-        let handler = move |request: Request<Incoming>| api_request(state.load_full(), telemetry.clone(), request);
-        if let Some(l) = listeners.http {
-            self.tracker.spawn(tasks.named(
-                "listener api",
-                listen::serve(l, options("api", None, c.api.read_header_timeout, API_GRACE), handler.clone(), self.stop.clone()),
-            ));
-        }
-        if let Some(l) = listeners.socket {
-            let served = socket::serve(l, API_GRACE, handler.clone(), self.stop.clone());
-            self.tracker.spawn(tasks.named("listener api-socket", served));
-        }
-        if let Some((l, identity)) = listeners.https.zip(api_tls) {
-            let options = options("api-tls", Some(identity.server(&c.api.tls_rules)?), c.api.read_header_timeout, API_GRACE);
-            let served = listen::serve(l, options, handler, self.stop.clone());
-            self.tracker.spawn(tasks.named("listener api-tls", shown(Some(identity), self.stop.clone(), served)));
-        }
-        // Proxies are turned away until the node has caught up: what one that has been away remembers would take them back to the past.
-        let open = Arc::new(AtomicBool::new(false));
-        if let (Some(l), Some(dp)) = (listeners.dp, &c.dp) {
-            let identity = outside.certificates.of(dp.tls.as_ref())?;
-            checks.watch_certificate("the DP server", identity.clone());
-            let xds = ikada_xds::Options {
-                identifier: instance_id.clone(),
-                nack_backoff: dp.nack_backoff,
-                delta_counts: diagnostics.metrics.grpc.delta_xds.clone(),
-                full_counts: diagnostics.metrics.grpc.full_xds.clone(),
-                load: self.load.clone(),
-                ..ikada_xds::Options::default()
-            };
-            let server = Arc::new(DpServer::new(
-                self.store.clone(),
-                proxies.clone(),
-                c.bootstrap.clone(),
-                c.zone.clone(),
-                xds,
-                identity.clone(),
-                self.agreement.clone(),
-            ));
-            let (open, metrics) = (open.clone(), diagnostics.metrics.clone());
-            let handler = move |request: Request<Incoming>| {
-                let server = open.load(Ordering::Relaxed).then(|| server.clone());
-                let measured = DpRequest::begin(&metrics, &request);
-                async move {
-                    let response = match server {
-                        Some(server) => server.handle(request).await,
-                        None => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET),
-                    };
-                    if let Some(measured) = measured {
-                        measured.finish(&response);
-                    }
-                    response
-                }
-            };
-            let mut o = options("dp-server", Some(identity.server(&dp.tls_rules)?), dp.read_header_timeout, dp.graceful_shutdown_timeout);
-            o.timeouts = None;
-            (o.limiter, o.limit_setting) = (ConnectionLimiter::new(budget / 4 * 3, dp.connections_per_address), "dpServer.connectionsPerAddress");
-            self.run_rebalancing(diagnostics, &proxies, o.limiter.clone(), dp.rebalance_interval);
-            let served = listen::serve(l, o, handler, self.stop.clone());
-            self.tracker.spawn(tasks.named("listener dp-server", shown(Some(identity), self.stop.clone(), served)));
-        }
-        let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
-        let mads_tls = self.serve_mads(listeners.mads, outside, diagnostics, open.clone())?;
-        mads_tls.into_iter().for_each(|identity| checks.watch_certificate("the MADS server", identity));
-        let caught_up = cluster::waiting("waiting for the cluster", self.caught_up(diagnostics));
-        if self.starting(caught_up, signals).await?.is_none() {
-            return Ok(());
-        }
-        let defaults = async {
-            self.run_announcement(tasks);
-            cluster::waiting("waiting for the settings of the other members", self.agree_on_identity(diagnostics)).await;
-            self.defaults().await;
-            self.access_defaults(tasks).await;
-            Ok(())
+        // The ports answer before the node is ready, because an operator has to see why it is not.
+        let prepared = CancellationToken::new();
+        let services = Services {
+            outside,
+            diagnostics,
+            api_only: args.api_only,
+            envoys: self.envoy_admin(&proxies),
+            reporter: self.run_checks_and_backups(diagnostics, &proxies, prepared.clone()),
+            proxies,
+            is_open: Arc::default(),
         };
-        if !args.api_only && self.starting(defaults, signals).await?.is_none() {
+        let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
+        self.serve_api(listeners.api, &services)?;
+        self.serve_proxies(listeners.dp, &services)?;
+        self.serve_mads(listeners.mads, &services)?;
+        if self.starting(self.prepare_store(&services), signals).await?.is_none() {
             return Ok(());
         }
-        open.store(true, Ordering::Relaxed);
-        serving.cancel();
-        if let Some(kds) = c.multizone.server.as_ref().filter(|kds| kds.tls_rules.is_some()) {
-            checks.watch_certificate("the KDS server", outside.certificates.of(kds.tls.as_ref())?);
-        }
-        diagnostics.serving(proxies.clone());
-        self.run_proxy_tasks(tasks, &proxies);
-        // Ends after the streams did, to write how they ended.
+        services.is_open.store(true, Ordering::Relaxed);
+        prepared.cancel();
+
+        self.run_background_tasks(listeners.kds, &services)?;
+        // This task ends after the streams, to record how they ended.
         let insights_stop = CancellationToken::new();
-        let insights = tokio::spawn(tasks.named("insights", proxies.clone().run_insights(insights_stop.clone())));
-        if !args.api_only {
-            self.run_sync(listeners.kds, outside, diagnostics, envoys)?;
-            self.run_leader_tasks(tasks, &proxies);
-        }
-        let grace = c.raft.settings.derived().worst_failover;
-        self.tracker.spawn(tasks.named("readiness", cluster::watch(self.store.clone(), diagnostics.readiness.clone(), grace, self.stop.clone())));
-        diagnostics.readiness.send_replace(Readiness::default());
-        self.announce(mads);
-        sd_notify::notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status("serving")]).ok();
+        let insights = tokio::spawn(diagnostics.debug.tasks.named("insights", services.proxies.clone().run_insights(insights_stop.clone())));
+        self.become_ready(diagnostics, mads);
 
         let end = tokio::select! {
             name = signals.wait() => { tracing::info!(signal = name, "stopping: waiting for open requests to finish"); Ok(()) }
             why = self.ended() => Err(why),
         };
-        sd_notify::notify(&[sd_notify::NotifyState::Stopping]).ok();
-        diagnostics.stopping();
-        if end.is_ok() {
-            cluster::hand_over(&self.cluster).await;
-        }
-        proxies.begin_stop();
-        self.stop.cancel();
-        self.tracker.close();
-        self.tracker.wait().await;
+        self.drain(&services, end.is_ok()).await;
         insights_stop.cancel();
         insights.await.ok();
         end
+    }
+
+    /// Applies the settings of the other members to this node, now and whenever they change.
+    fn follow_cluster_settings(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>) {
+        self.agreement.refresh();
+        self.tracker.spawn(diagnostics.debug.tasks.named("settings of the cluster", self.agreement.clone().run(self.stop.clone())));
+        let proxies = proxies.clone();
+        self.agreement.follow(move |config| {
+            proxies.require(config);
+            proxies.derive_reachable_services(config.auto_reachable_services);
+        });
+        diagnostics.agreed(self.agreement.clone());
+    }
+
+    async fn load_bundle(&self, path: &Path, diagnostics: &Diagnostics) -> Result<()> {
+        self.caught_up(diagnostics).await?;
+        let n = bundle::load(&*self.store, path).await?;
+        tracing::info!(resources = n, file = %path.display(), "bundle loaded");
+        Ok(())
+    }
+
+    /// Waits until the store has caught up and the members agree on their identity, then creates the default resources.
+    async fn prepare_store(&self, services: &Services<'_>) -> Result<()> {
+        cluster::waiting("waiting for the cluster", self.caught_up(services.diagnostics)).await?;
+        if !services.api_only {
+            self.run_announcement(services.tasks());
+            cluster::waiting("waiting for the settings of the other members", self.agree_on_identity(services.diagnostics)).await;
+            self.defaults().await;
+            self.access_defaults(services.tasks()).await;
+        }
+        Ok(())
+    }
+
+    /// Starts what needs a store that has caught up: the configuration of proxies, the sync of zones, and the controllers.
+    fn run_background_tasks(&self, kds: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
+        if let Some(server) = self.config.multizone.server.as_ref().filter(|server| server.tls_rules.is_some()) {
+            services.reporter.watch_certificate("the KDS server", services.outside.certificates.of(server.tls.as_ref())?);
+        }
+        services.diagnostics.serving(services.proxies.clone());
+        self.run_proxy_tasks(services.tasks(), &services.proxies);
+        if !services.api_only {
+            self.run_sync(kds, services.outside, services.diagnostics, services.envoys.clone())?;
+            self.run_leader_tasks(services.tasks(), &services.proxies);
+        }
+        Ok(())
+    }
+
+    /// Tells probes, the log and systemd that the node serves.
+    fn become_ready(&self, diagnostics: &Diagnostics, mads: Option<SocketAddr>) {
+        let grace = self.config.raft.settings.derived().worst_failover;
+        let readiness = cluster::watch(self.store.clone(), diagnostics.readiness.clone(), grace, self.stop.clone());
+        self.tracker.spawn(diagnostics.debug.tasks.named("readiness", readiness));
+        diagnostics.readiness.send_replace(Readiness::default());
+        self.announce(mads);
+        sd_notify::notify(&[sd_notify::NotifyState::Ready, sd_notify::NotifyState::Status("serving")]).ok();
+    }
+
+    /// Stops the listeners and tasks, and waits for open requests. After a requested stop, a leader first transfers its leadership.
+    async fn drain(&self, services: &Services<'_>, is_requested: bool) {
+        sd_notify::notify(&[sd_notify::NotifyState::Stopping]).ok();
+        services.diagnostics.stopping();
+        if is_requested {
+            cluster::hand_over(&self.cluster).await;
+        }
+        services.proxies.begin_stop();
+        self.stop.cancel();
+        self.tracker.close();
+        self.tracker.wait().await;
     }
 
     fn announce(&self, mads: Option<SocketAddr>) {
@@ -478,62 +424,8 @@ impl Node {
             load: self.load.clone(),
         }
     }
-
-    fn api_options(&self, instance_id: &str) -> ApiOptions {
-        let c = self.agreement.current();
-        ApiOptions {
-            mode: c.mode,
-            zone: c.zone.clone(),
-            read_only: c.api.read_only,
-            base_path: c.api.base_path.clone(),
-            root_url: c.api.root_url.clone(),
-            allowed_origins: c.api.allowed_origins.clone(),
-            read_timeout: c.api.read_timeout,
-            localhost_is_admin: c.api.localhost_is_admin,
-            anonymous_access: c.api.anonymous_access,
-            user_token_issuer: c.api.user_token_issuer,
-            user_token_secrets: c.api.token_keys.secrets,
-            user_token_public_keys: c.api.token_keys.fixed.iter().map(|k| (k.kid.clone(), k.pem.clone())).collect(),
-            dataplane_token_issuer: c.dp.as_ref().map_or(c.multizone.dp_token_issuer, |d| d.dp_token_issuer),
-            zone_token_issuer: c.dp.as_ref().map_or(c.multizone.zone_token_issuer, |d| d.zone_token_issuer),
-            disable_origin_label_validation: c.disable_origin_label_validation,
-            unsafe_delete: c.unsafe_delete,
-            access: Arc::new(c.access.clone()),
-            create_mesh_routing_resources: c.create_mesh_routing_resources,
-            rbac: access::rbac(&c),
-            oidc: c.access_control.oidc.clone(),
-            service_names: (c.dns_domain.clone(), c.service_vip_port),
-            gui: c.api.gui.clone(),
-            index: Index {
-                hostname: self.hostname.clone(),
-                instance_id: instance_id.to_owned(),
-                version: KUMA_VERSION.into(),
-                ..ApiOptions::default().index
-            },
-            config: Arc::new(c.effective()),
-            ..ApiOptions::default()
-        }
-    }
 }
 
-fn absolute(path: &std::path::Path) -> PathBuf {
+fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
-}
-
-async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, mut request: Request<Incoming>) -> Reply {
-    let observed = ApiRequest::begin(telemetry, &mut request);
-    if let Some(reply) = gui::reply(&state.options, &request) {
-        observed.finish(&reply);
-        return reply;
-    }
-    let mut request = request.map(axum::body::Body::new);
-    if let Some(peer) = request.extensions().get::<Peer>().copied() {
-        request.extensions_mut().insert(ConnectInfo(peer.address));
-        if peer.tls {
-            request.extensions_mut().insert(OverTls);
-        }
-    }
-    let response: Reply = ikada_api::handle(state, request).await.map(|b| b.map_err(Into::into).boxed_unsync());
-    observed.finish(&response);
-    response
 }

@@ -1,14 +1,7 @@
 //! The listener on which Prometheus discovers proxies.
 
-use super::{
-    API_GRACE, NOT_YET, Node,
-    outside::{Outside, shown},
-};
-use crate::{
-    diagnostics::Diagnostics,
-    listen::{self, ConnectionLimiter, Peer, Timeouts, reply},
-    tls::Identity,
-};
+use super::{API_GRACE, NOT_YET, Node, Services, outside::shown};
+use crate::listen::{self, ConnectionLimiter, Peer, Timeouts, reply};
 use anyhow::Result;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -16,10 +9,7 @@ use hyper::body::Incoming;
 use ikada_config::Config;
 use ikada_mads::{HTTP_SD_PATH, MADS_PATH, Options, Server};
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::net::TcpListener;
@@ -47,15 +37,10 @@ fn is_allowed(agreed: &Config, peer: Option<&Peer>) -> bool {
 }
 
 impl Node {
-    /// Answers 503 until `open` is set, because Prometheus would drop the targets that a node still lacks. Returns the server's certificate.
-    pub(super) fn serve_mads(
-        &self,
-        listener: Option<TcpListener>,
-        outside: &Outside,
-        diagnostics: &Diagnostics,
-        open: Arc<AtomicBool>,
-    ) -> Result<Option<Identity>> {
-        let Some((listener, mads)) = listener.zip(self.config.mads.as_ref()) else { return Ok(None) };
+    /// Answers 503 until the node is open, because Prometheus would drop the targets that a node still lacks.
+    pub(super) fn serve_mads(&self, listener: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
+        let Some((listener, mads)) = listener.zip(self.config.mads.as_ref()) else { return Ok(()) };
+        let (outside, is_open) = (services.outside, services.is_open.clone());
         let identity = mads.tls_rules.as_ref().map(|_| outside.certificates.of(mads.tls.as_ref())).transpose()?;
         let tls = identity.as_ref().zip(mads.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;
         // The port has no authentication, so its clients get a share of their own and cannot take connections from proxies or the API.
@@ -73,9 +58,9 @@ impl Node {
         };
         let limits = Options { refresh_interval: mads.refresh_interval, default_fetch_timeout: mads.default_fetch_timeout, waiters: connections / 2 };
         let server = Arc::new(Server::new(self.store.clone(), limits, self.load.clone(), self.stop.clone()));
-        let (metrics, agreement) = (diagnostics.metrics.clone(), self.agreement.clone());
+        let (metrics, agreement) = (services.diagnostics.metrics.clone(), self.agreement.clone());
         let handler = move |request: Request<Incoming>| {
-            let server = open.load(Ordering::Relaxed).then(|| server.clone());
+            let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let path = [MADS_PATH, HTTP_SD_PATH].into_iter().find(|path| *path == request.uri().path());
             let (measured, method) = (path.map(|path| metrics.mads_server.begin(path)), request.method().clone());
             let allowed = is_allowed(&agreement.current(), request.extensions().get::<Peer>());
@@ -92,8 +77,11 @@ impl Node {
             }
         };
         let served = listen::serve(listener, options, handler, self.stop.clone());
-        self.tracker.spawn(diagnostics.debug.tasks.named("listener mads", shown(identity.clone(), self.stop.clone(), served)));
-        Ok(identity)
+        if let Some(identity) = &identity {
+            services.reporter.watch_certificate("the MADS server", identity.clone());
+        }
+        self.tracker.spawn(services.tasks().named("listener mads", shown(identity, self.stop.clone(), served)));
+        Ok(())
     }
 }
 

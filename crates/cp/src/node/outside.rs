@@ -22,10 +22,14 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 const USUAL_KDS_PORT: u16 = 5685;
 
-pub(super) struct Listeners {
+pub(super) struct ApiListeners {
     pub http: Option<TcpListener>,
     pub https: Option<TcpListener>,
     pub socket: Option<Socket>,
+}
+
+pub(super) struct Listeners {
+    pub api: ApiListeners,
     pub dp: Option<TcpListener>,
     pub kds: Option<TcpListener>,
     pub diagnostics: Option<TcpListener>,
@@ -49,9 +53,11 @@ impl Listeners {
     pub fn bind(c: &Config) -> Result<Listeners> {
         let one = |address: Option<SocketAddr>, what, setting| address.map(|a| listen::bind(a, what, setting)).transpose();
         Ok(Listeners {
-            http: one(c.api.http, "REST API", "KUMA_API_SERVER_HTTP_PORT")?,
-            https: one(c.api.https, "REST API over TLS", "KUMA_API_SERVER_HTTPS_PORT")?,
-            socket: c.api.socket.as_deref().map(socket::bind).transpose()?,
+            api: ApiListeners {
+                http: one(c.api.http, "REST API", "KUMA_API_SERVER_HTTP_PORT")?,
+                https: one(c.api.https, "REST API over TLS", "KUMA_API_SERVER_HTTPS_PORT")?,
+                socket: c.api.socket.as_deref().map(socket::bind).transpose()?,
+            },
             dp: one(c.dp.as_ref().map(|d| d.address), "DP server", "KUMA_DP_SERVER_PORT")?,
             kds: bind_kds(c.multizone.server.as_ref().map(|s| s.address), USUAL_KDS_PORT)?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,

@@ -1,12 +1,13 @@
 //! What a node does besides answering, by the part that it plays. A new task goes into the list of those who run it, and gets a name, by which
 //! `/debug/pprof/goroutine` shows it.
 
-use super::Node;
+use super::{Node, outside::Outside};
 use crate::{
     cluster::{Instances, Rebalancer, Reporter},
     diagnostics::Diagnostics,
     listen::ConnectionLimiter,
 };
+use anyhow::Result;
 use ikada_backup::Backups;
 use ikada_controllers::{ServiceOptions, certificates, run_ingresses, run_services, service_insights::run_service_insights, zone_trusts};
 use ikada_model::{Kind, Mode};
@@ -17,6 +18,14 @@ use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 impl Node {
+    /// Every node issues and renews the certificate of its servers, unless the operator gave each of them one.
+    pub(super) fn run_certificate_issuer(&self, outside: &Outside, tasks: &Tasks) -> Result<()> {
+        if let Some(issuer) = outside.certificates.issuer(&self.config, self.store.clone(), &self.hostname)? {
+            self.tracker.spawn(tasks.named("serving certificate", issuer.run(self.store.ready(), self.stop.clone())));
+        }
+        Ok(())
+    }
+
     /// Every node looks after the proxies that are connected to it.
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         self.name_older_policies();
@@ -129,7 +138,7 @@ impl Node {
         self.tracker.spawn(tasks.named("clean-up", proxies.clone().run_cleanup(self.stop.clone())));
         let instances = Instances(self.store.clone());
         self.tracker.spawn(
-            tasks.named("finalizer", proxies.clone().run_finalizer(move |world, patience| instances.living(world, patience), self.stop.clone())),
+            tasks.named("finalizer", proxies.clone().run_finalizer(move |world, timeout| instances.living(world, timeout), self.stop.clone())),
         );
         let ingresses = run_ingresses(self.store.clone(), c.zone.clone(), c.zone_proxies.clone(), self.stop.clone());
         self.tracker.spawn(tasks.named("services of ingresses", ingresses));

@@ -1,0 +1,69 @@
+//! The listener to which proxies connect.
+
+use super::{NOT_YET, Node, Services, outside::shown};
+use crate::{
+    dp_server::DpServer,
+    listen::{self, ConnectionLimiter, reply},
+    telemetry::DpRequest,
+};
+use anyhow::Result;
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use std::sync::{Arc, atomic::Ordering};
+use tokio::net::TcpListener;
+
+impl Node {
+    /// Starts the DP server, and the rebalancing of its proxies. It answers 503 until the node is open.
+    pub(super) fn serve_proxies(&self, listener: Option<TcpListener>, services: &Services<'_>) -> Result<()> {
+        let (c, metrics) = (&self.config, services.diagnostics.metrics.clone());
+        let Some((listener, dp)) = listener.zip(c.dp.as_ref()) else { return Ok(()) };
+        let identity = services.outside.certificates.of(dp.tls.as_ref())?;
+        services.reporter.watch_certificate("the DP server", identity.clone());
+        let xds = ikada_xds::Options {
+            identifier: self.agreement.instance().to_owned(),
+            nack_backoff: dp.nack_backoff,
+            delta_counts: metrics.grpc.delta_xds.clone(),
+            full_counts: metrics.grpc.full_xds.clone(),
+            load: self.load.clone(),
+            ..ikada_xds::Options::default()
+        };
+        let server = Arc::new(DpServer::new(
+            self.store.clone(),
+            services.proxies.clone(),
+            c.bootstrap.clone(),
+            c.zone.clone(),
+            xds,
+            identity.clone(),
+            self.agreement.clone(),
+        ));
+        let is_open = services.is_open.clone();
+        let handler = move |request: Request<Incoming>| {
+            let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
+            let measured = DpRequest::begin(&metrics, &request);
+            async move {
+                let response = match server {
+                    Some(server) => server.handle(request).await,
+                    None => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET),
+                };
+                if let Some(measured) = measured {
+                    measured.finish(&response);
+                }
+                response
+            }
+        };
+        let options = listen::Options {
+            name: "dp-server",
+            tls: Some(identity.server(&dp.tls_rules)?),
+            is_grpc: false,
+            head: dp.read_header_timeout,
+            timeouts: None,
+            limiter: ConnectionLimiter::new(services.outside.connections / 4 * 3, dp.connections_per_address),
+            limit_setting: "dpServer.connectionsPerAddress",
+            grace: dp.graceful_shutdown_timeout,
+        };
+        self.run_rebalancing(services.diagnostics, &services.proxies, options.limiter.clone(), dp.rebalance_interval);
+        let served = listen::serve(listener, options, handler, self.stop.clone());
+        self.tracker.spawn(services.tasks().named("listener dp-server", shown(Some(identity), self.stop.clone(), served)));
+        Ok(())
+    }
+}
