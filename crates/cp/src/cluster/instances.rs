@@ -74,15 +74,15 @@ pub struct Instances(pub Arc<RaftStore>);
 
 impl Instances {
     /// Ids of the processes that serve proxies, as far as this node can tell: the current one of every member that answered the leader within
-    /// `patience`. On a node that does not lead everybody lives.
-    pub fn living(&self, world: &World, patience: Duration) -> BTreeSet<String> {
-        living(world, &self.0.status(), patience)
+    /// `timeout`. On a node that does not lead everybody lives.
+    pub fn living(&self, world: &World, timeout: Duration) -> BTreeSet<String> {
+        living(world, &self.0.status(), timeout)
     }
 }
 
-fn living(world: &World, status: &RaftStatus, patience: Duration) -> BTreeSet<String> {
+fn living(world: &World, status: &RaftStatus, timeout: Duration) -> BTreeSet<String> {
     let answers =
-        |m: &&ikada_raft::MemberStatus| m.member.id == status.node || m.progress.is_none_or(|p| p.last_ack.is_some_and(|ago| ago <= patience));
+        |m: &&ikada_raft::MemberStatus| m.member.id == status.node || m.progress.is_none_or(|p| p.last_ack.is_some_and(|ago| ago <= timeout));
     status.members.iter().filter(answers).filter_map(|m| instance(world, m.member.id)).collect()
 }
 

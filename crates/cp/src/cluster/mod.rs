@@ -62,15 +62,15 @@ pub async fn start(c: &Config, hostname: &str) -> Result<Arc<ClusterNode>> {
     // Before anything is made. The store binds it again.
     drop(listen::bind(c.raft.listen, "peers of the cluster", "IKADA_RAFT_LISTEN")?);
     let options = options(c, hostname)?;
-    let patience = match options.join.as_ref().filter(|_| is_new(c)) {
+    let activity = match options.join.as_ref().filter(|_| is_new(c)) {
         Some(join) => {
-            let patience = format!("joining the cluster at {}", join.addresses.join(", "));
-            tracing::info!(advertise = options.advertise, "{patience}");
-            patience
+            let activity = format!("joining the cluster at {}", join.addresses.join(", "));
+            tracing::info!(advertise = options.advertise, "{activity}");
+            activity
         }
         None => "starting the store".to_owned(),
     };
-    let node = waiting(&patience, ikada_cluster::start(options)).await?;
+    let node = waiting(&activity, ikada_cluster::start(options)).await?;
     tracing::info!(profile = c.raft.profile, "replication: {}", node.settings().derived());
     let store = node.store();
     tracing::info!(cluster = %store.cluster_id(), node = store.node_id(), peers = %c.raft.listen, advertise = c.raft.advertise, "member of the cluster");

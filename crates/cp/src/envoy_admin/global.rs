@@ -14,9 +14,9 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
 /// How long a zone may take; it gives up after 10 s itself.
-const PATIENCE: Duration = Duration::from_secs(12);
+const ZONE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The same by way of another node.
-const FORWARDED_PATIENCE: Duration = Duration::from_secs(15);
+const FORWARDED_TIMEOUT: Duration = Duration::from_secs(15);
 /// Requests on one stream that wait for their answers.
 const OPEN_REQUESTS: usize = 32;
 
@@ -92,7 +92,7 @@ impl RemoteEnvoys {
         if let Some(response) = self.ask_here(asked).await {
             return Some(response.result());
         }
-        let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_PATIENCE).await?;
+        let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_TIMEOUT).await?;
         let response = AdminResponse::decode(answer.as_slice()).map_err(|e| format!("the answer of another node cannot be read: {e}"));
         Some(response.and_then(AdminResponse::result))
     }
@@ -105,10 +105,10 @@ impl RemoteEnvoys {
             calls.send((asked.request.clone(), caller)).await.ok();
             answer.await
         };
-        let why = match tokio::time::timeout(PATIENCE, answer).await {
+        let why = match tokio::time::timeout(ZONE_TIMEOUT, answer).await {
             Ok(Ok(response)) => return Some(response),
             Ok(Err(_)) => format!("the stream of zone {} ended; its answer may be larger than multizone.global.kds.maxMsgSize", asked.zone),
-            Err(_) => format!("zone {} did not answer within {PATIENCE:?}", asked.zone),
+            Err(_) => format!("zone {} did not answer within {ZONE_TIMEOUT:?}", asked.zone),
         };
         Some(AdminResponse::of(asked.request.id.clone(), Err(why)))
     }

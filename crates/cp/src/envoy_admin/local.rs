@@ -25,7 +25,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long an Envoy may take, and how long a call may wait for its turn before.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest page that is read, in bytes.
 const MAX_PAGE: usize = 64 << 20;
 /// Calls at a time.
@@ -129,11 +129,11 @@ impl LocalEnvoys {
 
     async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
         let (host, port) = self.address(proxy)?;
-        let turn = tokio::time::timeout(PATIENCE, self.calls.clone().acquire_owned())
+        let turn = tokio::time::timeout(ENVOY_TIMEOUT, self.calls.clone().acquire_owned())
             .await
             .context("too many Envoy admin requests are in progress; try again")??;
-        let page = tokio::time::timeout(PATIENCE, self.fetch(proxy, (&host, port), target(question))).await;
-        let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {PATIENCE:?}")));
+        let page = tokio::time::timeout(ENVOY_TIMEOUT, self.fetch(proxy, (&host, port), target(question))).await;
+        let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {ENVOY_TIMEOUT:?}")));
         let page = page.with_context(|| format!("cannot ask the Envoy of {:?} at {host}, port {port}", proxy.name()))?;
         if question.page != EnvoyPage::ConfigDump {
             return Ok(page.into());

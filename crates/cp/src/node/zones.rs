@@ -30,7 +30,7 @@ use tokio::{net::TcpListener, sync::watch};
 const HEAD: Duration = Duration::from_secs(10);
 const GRACE: Duration = Duration::from_secs(2);
 /// The zones of a node that the leader has not heard for so long count as offline.
-const NODE_PATIENCE: Duration = Duration::from_secs(5);
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn zone_tokens(server: &KdsServer) -> ZoneTokens {
     let public_keys = server.token_keys.fixed.iter().map(|key| (key.kid.clone(), key.pem.clone())).collect();
@@ -132,7 +132,7 @@ impl Node {
         let tasks = &diagnostics.debug.tasks;
         let tokens = self.watched(zone_tokens(server), |c| c.multizone.server.as_ref().map(zone_tokens));
         let (global, instances) = (Global::new(options, tokens, self.stop.clone()), Instances(self.store.clone()));
-        self.tracker.spawn(tasks.named("sync of zones", global.clone().run(move |world| instances.living(world, NODE_PATIENCE))));
+        self.tracker.spawn(tasks.named("sync of zones", global.clone().run(move |world| instances.living(world, NODE_TIMEOUT))));
 
         let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;
         let tls = identity.as_ref().zip(server.tls_rules.as_ref()).map(|(identity, rules)| identity.server(rules)).transpose()?;

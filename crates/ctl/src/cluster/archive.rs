@@ -107,11 +107,11 @@ fn check(file: &Path, shown: &Path) -> anyhow::Result<ikada_raft::Contents> {
     ikada_raft::inspect(&mut Told(BufReader::new(input), Progress::new("checked", size))).map_err(|e| anyhow!("{}: {e}", shown.display()))
 }
 
-/// `snapshot save`. `patience`: longest pause of the transfer.
+/// `snapshot save`. `idle_timeout` is the longest pause of the transfer.
 ///
 /// # Errors
 /// The cluster cannot make it, it does not arrive whole, or the file cannot be written; then nothing is left behind.
-pub async fn save(client: &Client, patience: Duration, file: &Path, overwrite: bool) -> anyhow::Result<Value> {
+pub async fn save(client: &Client, idle_timeout: Duration, file: &Path, overwrite: bool) -> anyhow::Result<Value> {
     if !overwrite && file.exists() {
         bail!("{} exists: choose another name, or --overwrite", file.display());
     }
@@ -120,8 +120,8 @@ pub async fn save(client: &Client, patience: Duration, file: &Path, overwrite: b
     let mut response = client.stream("/cluster/snapshot").await?;
     let mut progress = Progress::new("received", response.content_length());
     loop {
-        let part = tokio::time::timeout(patience, response.chunk()).await;
-        let part = part.map_err(|_| anyhow!("the control plane sent nothing for {} s (--api-timeout)", patience.as_secs()))?;
+        let part = tokio::time::timeout(idle_timeout, response.chunk()).await;
+        let part = part.map_err(|_| anyhow!("the control plane sent nothing for {} s (--api-timeout)", idle_timeout.as_secs()))?;
         let Some(part) = part.map_err(|e| anyhow!("the backup download did not complete: {}", client.reason(e)))? else { break };
         out.write_all(&part).with_context(|| format!("cannot write {}", beside.path.display()))?;
         progress.add(part.len() as u64);

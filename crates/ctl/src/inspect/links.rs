@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn trouble_is_named_and_a_zone_cannot_forge_lines() {
+    fn sync_problems_are_named_and_a_zone_cannot_forge_lines() {
         let sync =
             json!({"behind": 3, "behindSince": "T2", "refusedByPeer": ["Secret a\nb"], "held": {"count": 2, "reason": "new", "examples": ["web"]}});
         assert_eq!(

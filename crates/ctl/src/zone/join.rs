@@ -119,9 +119,9 @@ async fn compare(own: &[Item], without_keys: &[Item], global: &Client) -> Result
 /// What else a zone that is no member yet has to agree to.
 async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Result<Vec<String>> {
     let mut risks = Vec::new();
-    let namesake = global.get(&format!("{}/_overview", item(Kind::Zone, "", name))).await?;
-    if !namesake.is_absent() {
-        let state = if namesake.ok()?.decode::<Overview>()?.insight.is_online() { "connected" } else { "away" };
+    let existing = global.get(&format!("{}/_overview", item(Kind::Zone, "", name))).await?;
+    if !existing.is_absent() {
+        let state = if existing.ok()?.decode::<Overview>()?.insight.is_online() { "connected" } else { "away" };
         risks.push(format!("the global knows a zone {name:?} already ({state}); unless this one takes its place, restart all its nodes with another multizone.zone.name"));
     }
     for kind in [Kind::ZoneIngress, Kind::ZoneEgress] {
@@ -173,14 +173,14 @@ async fn token(args: &Join, name: &str, global: &Client) -> Result<String> {
     Ok(global.post("/tokens/zone", &wanted).await?.ok().context("the global makes no token: give --zone-token-file")?.body)
 }
 
-async fn first_sync(zone: &Client, global_id: &str, patience: Duration) -> Result<()> {
+async fn first_sync(zone: &Client, global_id: &str, timeout: Duration) -> Result<()> {
     let start = Instant::now();
     loop {
         let status = status(zone).await?;
         if status.link.global_cluster_id.as_deref() == Some(global_id) {
             return Ok(());
         }
-        if start.elapsed() > patience {
+        if start.elapsed() > timeout {
             bail!(
                 "the zone has not synced with the global yet, and goes on trying; until then its meshes cannot be written. Fix the cause and join again, \
                  or undo it with `ikadactl zone leave`\n{}",
