@@ -1,6 +1,6 @@
 //! Sends one signal to one collector, and logs what is delayed or lost.
 
-use crate::{input, logging::Complaint};
+use crate::{input, logging::ThrottledWarning};
 use bytes::Bytes;
 use ikada_otlp_client::{Client, Deadline, Destination, Failure, Options, Signal};
 use std::{fmt::Display, path::PathBuf};
@@ -13,9 +13,9 @@ pub struct Exporter {
     client: Client,
     /// The collector's address in the log.
     address: String,
-    delayed: Complaint,
-    dropped: Complaint,
-    partly_rejected: Complaint,
+    delayed: ThrottledWarning,
+    dropped: ThrottledWarning,
+    partly_rejected: ThrottledWarning,
 }
 
 /// Appends the collector's own text, if there is one.
@@ -26,7 +26,7 @@ fn with_detail(summary: impl Display, detail: &str) -> String {
 impl Exporter {
     pub fn new(signal: Signal, to: Destination) -> Exporter {
         let address = to.socket.as_ref().map_or_else(|| to.url.authority().to_owned(), |socket| socket.display().to_string());
-        let [delayed, dropped, partly_rejected] = <[Complaint; 3]>::default();
+        let [delayed, dropped, partly_rejected] = <[ThrottledWarning; 3]>::default();
         Exporter { client: Client::new(signal, to, OPTIONS), address, delayed, dropped, partly_rejected }
     }
 
@@ -45,17 +45,17 @@ impl Exporter {
         let (signal, address) = (self.signal().name(), &self.address);
         let on_failure = |Failure { error, is_retryable, .. }: &Failure| {
             if *is_retryable {
-                self.delayed.make(format_args!("{signal} cannot be sent to the collector at {address} now: {}", with_detail(error, error.detail())));
+                self.delayed.log(format_args!("{signal} cannot be sent to the collector at {address} now: {}", with_detail(error, error.detail())));
             }
         };
         match self.client.send(message, Deadline { retry_until, abort_at: None }, on_failure).await {
             Ok(None) => {}
             Ok(Some(partial)) => {
                 let report = with_detail(format_args!("{} items were rejected", partial.rejected), &partial.detail);
-                self.partly_rejected.make(format_args!("the collector at {address} reports a partial success for {signal}: {report}"));
+                self.partly_rejected.log(format_args!("the collector at {address} reports a partial success for {signal}: {report}"));
             }
             Err(error) => {
-                self.dropped.make(format_args!("{signal} for the collector at {address} are dropped: {}", with_detail(&error, error.detail())));
+                self.dropped.log(format_args!("{signal} for the collector at {address} are dropped: {}", with_detail(&error, error.detail())));
             }
         }
     }
