@@ -13,12 +13,12 @@ mod storm;
 use super::{connect::session, *};
 use ikada_fake_store::FakeStore;
 use ikada_model::{Json, Key, Kind, Labels, Resource};
-use ikada_world::{Change, ChangeSet, Command, Expect, Op, Put, World};
+use ikada_world::{Change, Command, Expect, Op, Put};
 use ikada_xds::{CloseReason, Session, Source, StreamOpen, type_url};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    sync::atomic::{AtomicUsize, Ordering},
     time::SystemTime,
 };
 use tokio_util::sync::CancellationToken;

@@ -1,7 +1,7 @@
 //! The administration of the Raft cluster.
 
 use crate::{
-    base::{auth::Action, endpoint::Endpoint, permission::Permission},
+    base::{auth::Action, cluster_admin::TITLE, endpoint::Endpoint, permission::Permission},
     handlers::control_plane::cluster,
 };
 
@@ -23,5 +23,5 @@ pub(super) fn rows() -> Vec<Endpoint> {
         Endpoint::delete("/cluster/tune", ADMIN, cluster::untune).doc("untuneCluster", "Removes the Raft settings that were applied."),
         Endpoint::post("/cluster/adopt-ca", ADMIN, cluster::adopt_ca).doc("adoptClusterCa", "Makes every node serve certificates of one CA."),
     ];
-    rows.into_iter().map(|row| row.title(cluster::TITLE)).collect()
+    rows.into_iter().map(|row| row.title(TITLE)).collect()
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     base::{auth::Action, endpoint::Endpoint, permission::Permission},
-    handlers::zone::membership,
+    handlers::zone::{errors::TITLE, membership},
 };
 
 const ADMIN: Permission = Permission::Do(Action::Cluster);
@@ -22,5 +22,5 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .body_limit(usize::MAX)
             .doc("restoreGlobal", "Writes a zone's copies to its global, in one command."),
     ];
-    rows.into_iter().map(|row| row.title(membership::TITLE)).collect()
+    rows.into_iter().map(|row| row.title(TITLE)).collect()
 }

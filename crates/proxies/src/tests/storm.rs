@@ -1,6 +1,7 @@
 //! Many proxies at once.
 
 use super::*;
+use ikada_world::ProposeError;
 
 const MANY: usize = 300;
 

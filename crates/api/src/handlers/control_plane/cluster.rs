@@ -2,12 +2,12 @@
 
 use crate::base::{
     call::Call,
-    cluster_admin::{ClusterAdmin, ClusterError, TITLE},
+    cluster_admin::{ClusterAdmin, TITLE},
     error::{ApiError, Parameter},
     reply::{Content, Created, Describe, Json, Prepared, Schemas, Unparsed},
 };
 use axum::{body::Body, response::Response};
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, header};
 use ikada_api_types::{
     cluster::{ForceRequest, JoinTokenRequest, Leader, ServerCa, TransferRequest, TuneRequest},
     cluster_status::{ClusterStatus, MemberInfo, NewToken, TokenInfo, TuneReport},

@@ -8,7 +8,6 @@ use crate::base::{
     error::ApiError,
     reply::Json,
 };
-use http::Method;
 use ikada_access::rbac::Scope;
 use ikada_api_types::auth::{AccessAnswer, AccessQuestion, Permissions, Principal, TypePermissions, Verdict};
 use ikada_model::{Key, Kind, Resource, access::is_read_only, decode, kinds::access::Access};
@@ -54,7 +53,7 @@ impl Asker<'_> {
     }
 
     fn may_send_writes(&self) -> bool {
-        self.call.state.options.anonymous_access.check(&self.caller.user, &Method::PUT).is_ok()
+        self.call.state.options.anonymous_access.check(&self.caller.user, true).is_ok()
     }
 
     fn is_writable(&self, kind: Kind) -> bool {

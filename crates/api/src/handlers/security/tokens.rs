@@ -7,11 +7,10 @@ use crate::base::{
     credential::signing_keys,
     error::{ApiError, Parameter, title},
     reply::{Content, Describe, Json, Prepared, Schemas, Unparsed},
-    state::ApiState,
 };
 use http::StatusCode;
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
-use ikada_model::{Kind, ProxyKind, go, now};
+use ikada_model::{ProxyKind, go, now};
 use ikada_pki::token::{Claims, DataplaneClaims, KeyScope, SigningKey, TokenError, UserClaims, ZoneClaims, issue};
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use ikada_admission::{Author, Refusal, Wish};
 use ikada_api_types::common::WriteResult;
-use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Resource, Violation, Violations, access, decode, ident, kinds, labels, now};
+use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Resource, Violation, Violations, decode, ident, kinds, labels, now};
 use ikada_policy::no_effect;
 use ikada_world::{Applied, CommandId, Expect, Op, OpResult, ProposeError, Reason, World};
 use sha2::{Digest, Sha256};
