@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn env_is_not_said_to_be_without_effect() {
         let spec = json!({"env": {"mode": "Required"}});
-        assert_eq!(KIND.unknown(&json!({"spec": spec})), Vec::<String>::new());
+        assert_eq!(KIND.unknown(&json!({"spec": spec})).into_texts(), Vec::<String>::new());
         assert_eq!(KIND.only_stored(&spec).next(), None);
     }
 
