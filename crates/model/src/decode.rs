@@ -79,11 +79,16 @@ pub fn stored(kind: Kind, body: &Value) -> Result<Decoded, DecodeError> {
     read(kind, body.clone(), kinds::spec_of(kind).unknown(body))
 }
 
+/// The parts of other kinds that must have no unknown fields either, by the start of their paths.
+const SECURITY_SECTIONS: [(Kind, &str); 3] =
+    [(Kind::Mesh, "constraint"), (Kind::MeshExternalService, "spec.tls"), (Kind::ExternalService, "networking.tls")];
+
 fn consume(kind: Kind, body: Value) -> Result<Decoded, DecodeError> {
     let known = kinds::spec_of(kind);
     let unknown = known.unknown(&body);
     // A misspelled field would drop a limit, and the policy would allow more than its author wrote.
-    let misspelled = if kind.is_security_policy() { unknown.violations() } else { Vec::new() };
+    let mut misspelled = unknown.violations();
+    misspelled.retain(|found| kind.is_security_policy() || SECURITY_SECTIONS.iter().any(|(of, at)| *of == kind && found.field.starts_with(at)));
     let result = read(kind, body, unknown);
     // Where Kuma rejects the body too, the answer is Kuma's.
     if !misspelled.is_empty() && (result.is_ok() || kind.is_access_control()) {

@@ -138,6 +138,7 @@ fn rules_for_new_writes_leave_stored_resources_readable() {
         (Kind::MeshTrafficPermission, json!({"spec": denial(&json!({})), "targetRef": mesh()}), "targetRef: unknown field"),
         (Kind::MeshTrafficPermission, json!({"spec": denial(&json!({"path": {"type": "Exact", "value": "/a;b"}}))}), "no ';' parameter"),
         (Kind::TrafficPermission, json!({"sources": all, "destinations": all, "action": "DENY"}), "action: unknown field"),
+        (Kind::Mesh, json!({"constraints": {"dataplaneProxy": {"requirement": [{"tags": {"team": "*"}}]}}}), "\"requirements\" is known"),
         (Kind::MeshTLS, json!({"spec": {"rules": [{"default": {"mod": "Strict"}}]}}), "default.mod: unknown field"),
         (Kind::MeshPassthrough, json!({"spec": {"default": {"passthroughmode": "None"}}}), "\"passthroughMode\" is known"),
         (Kind::Dataplane, json!({"networking": {"address": "10.0.0.1", "inbound": inbound}, "probes": {"port": 9000}}), "probes.port: must differ"),
