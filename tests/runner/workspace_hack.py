@@ -97,7 +97,9 @@ def check() -> None:
     optional = {dependency["name"] for package in packages.values() for dependency in package["dependencies"] if dependency["optional"]}
     if built := sorted(optional & behind_features(packages) & {line.split()[0] for line in demo}):
         sys.exit(f"The demo builds the optional {', '.join(built)}. Only a default feature of {', '.join(PROGRAMS)} may turn that on.")
-    if different := sorted(line for line in demo - builds("normal,build,dev", "--workspace") if line.split()[0] not in PROGRAMS):
+    # The demo leaves out the features of these members on purpose.
+    reduced = {*PROGRAMS, *(name for name, package in packages.items() if package["features"].get("default"))}
+    if different := sorted(line for line in demo - builds("normal,build,dev", "--workspace") if line.split()[0] not in reduced):
         sys.exit(
             "The demo builds these crates with fewer features than the tests. Add the missing ones in tests/Cargo.toml:\n" + "\n".join(different)
         )
