@@ -1,6 +1,9 @@
 //! The global's end of the admin streams. A node that does not have the stream of a zone asks the others.
 
-use super::wire::{AdminRequest, AdminResponse, Forwarded, operation};
+use super::{
+    error::AdminError,
+    wire::{AdminRequest, AdminResponse, Forwarded, operation},
+};
 use async_trait::async_trait;
 use ikada_api::{EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
@@ -42,7 +45,7 @@ async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
                     place.send(request.encode_to_vec().into());
                     waiting.insert(request.id, caller);
                 } else {
-                    caller.send(AdminResponse::of(request.id, Err("too many requests wait for this zone, try again".to_owned()))).ok();
+                    caller.send(AdminResponse::of(request.id, Err(AdminError::TooManyRequests))).ok();
                 }
             }
             message = rx.message() => {
@@ -88,12 +91,12 @@ impl RemoteEnvoys {
     }
 
     /// Asks over the zone's stream, whichever node has it. `None` if no node has it.
-    pub(super) async fn call(&self, asked: &Forwarded) -> Option<Result<Vec<u8>, String>> {
+    pub(super) async fn call(&self, asked: &Forwarded) -> Option<Result<Vec<u8>, AdminError>> {
         if let Some(response) = self.ask_here(asked).await {
             return Some(response.result());
         }
         let answer = self.cluster.ask_others(&asked.encode_to_vec(), FORWARDED_TIMEOUT).await?;
-        let response = AdminResponse::decode(answer.as_slice()).map_err(|e| format!("the answer of another node cannot be read: {e}"));
+        let response = AdminResponse::decode(answer.as_slice()).map_err(AdminError::UnreadableRelay);
         Some(response.and_then(AdminResponse::result))
     }
 
@@ -107,8 +110,8 @@ impl RemoteEnvoys {
         };
         let why = match tokio::time::timeout(ZONE_TIMEOUT, answer).await {
             Ok(Ok(response)) => return Some(response),
-            Ok(Err(_)) => format!("the stream of zone {} ended; its answer may be larger than multizone.global.kds.maxMsgSize", asked.zone),
-            Err(_) => format!("zone {} did not answer within {ZONE_TIMEOUT:?}", asked.zone),
+            Ok(Err(_)) => AdminError::StreamEnded(asked.zone.clone()),
+            Err(_) => AdminError::Timeout { zone: asked.zone.clone(), timeout: ZONE_TIMEOUT },
         };
         Some(AdminResponse::of(asked.request.id.clone(), Err(why)))
     }
@@ -129,7 +132,7 @@ impl Envoys for RemoteEnvoys {
         let (kind, name, mesh) = (proxy.kind().to_string(), name_in_zone(proxy, subscription), proxy.mesh().to_owned());
         let request = AdminRequest { kind, name, mesh, ..AdminRequest::of(question) };
         let asked = Forwarded { zone: proxy.zone().to_owned(), operation: operation(question.page).to_owned(), request };
-        self.call(&asked).await.unwrap_or_else(|| Err(unreachable(&asked.operation, subscription)))
+        self.call(&asked).await.ok_or_else(|| unreachable(&asked.operation, subscription))?.map_err(|error| error.to_string())
     }
 }
 

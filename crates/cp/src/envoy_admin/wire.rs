@@ -1,5 +1,6 @@
 //! The messages of the three admin streams of `GlobalKDSService`. They have the same fields on the wire, so one pair serves all.
 
+use super::error::AdminError;
 use ikada_api::{EnvoyPage, EnvoyQuestion};
 
 /// The name of a page in errors, and between nodes.
@@ -71,15 +72,15 @@ pub struct AdminResponse {
 }
 
 impl AdminResponse {
-    pub fn of(id: String, result: Result<Vec<u8>, String>) -> AdminResponse {
+    pub fn of(id: String, result: Result<Vec<u8>, AdminError>) -> AdminResponse {
         match result {
             Ok(page) => AdminResponse { id, page, error: String::new() },
-            Err(error) => AdminResponse { id, error, page: Vec::new() },
+            Err(error) => AdminResponse { id, error: error.to_string(), page: Vec::new() },
         }
     }
 
-    pub fn result(self) -> Result<Vec<u8>, String> {
-        if self.error.is_empty() { Ok(self.page) } else { Err(self.error.chars().take(2000).collect()) }
+    pub fn result(self) -> Result<Vec<u8>, AdminError> {
+        if self.error.is_empty() { Ok(self.page) } else { Err(AdminError::Remote(self.error.chars().take(2000).collect())) }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The zone's end of the admin streams. Whatever happens to them does not disturb the sync.
 
 use super::{
+    error::AdminError,
     local::LocalEnvoys,
     wire::{AdminRequest, AdminResponse},
 };
@@ -31,12 +32,12 @@ impl LocalEnvoys {
         }
     }
 
-    async fn asked(&self, page: EnvoyPage, request: &AdminRequest) -> Result<Vec<u8>, String> {
+    async fn asked(&self, page: EnvoyPage, request: &AdminRequest) -> Result<Vec<u8>, AdminError> {
         let kind = Kind::by_name(&request.kind).filter(|kind| matches!(kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress));
         let proxy = kind.and_then(|kind| self.store.world().find(kind, &request.mesh, &request.name).cloned());
         let own = proxy.filter(|proxy| proxy.label(ORIGIN) != Some("global"));
-        let own = own.ok_or_else(|| format!("resource not found: type={:?} name={:?} mesh={:?}", request.kind, request.name, request.mesh))?;
-        self.ask(&own, request.question(page)).await
+        let own = own.ok_or_else(|| AdminError::NoProxy { kind: request.kind.clone(), name: request.name.clone(), mesh: request.mesh.clone() })?;
+        self.ask(&own, request.question(page)).await.map_err(AdminError::Remote)
     }
 }
 
@@ -46,8 +47,7 @@ fn fitting(response: AdminResponse, max_message: usize) -> AdminResponse {
     if size <= max_message {
         return response;
     }
-    let why = format!("Envoy's answer has {size} bytes, more than multizone.zone.kds.maxMsgSize ({max_message}): ask the zone's control plane");
-    AdminResponse::of(response.id, Err(why))
+    AdminResponse::of(response.id, Err(AdminError::TooLarge { size, limit: max_message }))
 }
 
 #[cfg(test)]
@@ -59,6 +59,6 @@ mod tests {
         let sent = |bytes| fitting(AdminResponse::of("7".to_owned(), Ok(vec![0; bytes])), 1000);
         assert_eq!(sent(900).result().unwrap().len(), 900);
         assert_eq!(sent(1000).id, "7");
-        assert!(sent(1000).result().unwrap_err().contains("maxMsgSize"));
+        assert!(sent(1000).result().unwrap_err().to_string().contains("maxMsgSize"));
     }
 }

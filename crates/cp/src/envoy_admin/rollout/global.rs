@@ -3,6 +3,7 @@
 use super::{Answer, OPERATION, Question};
 use crate::envoy_admin::{
     RemoteEnvoys,
+    error::AdminError,
     wire::{AdminRequest, Forwarded},
 };
 use async_trait::async_trait;
@@ -91,21 +92,38 @@ fn unsynced(insight: &Value) -> Option<String> {
     example("refusedByPeer", "it has refused a resource").or_else(|| example("notSent", "a resource is not sent to it"))
 }
 
-async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, turns: &Turns, zone: &str, request: AdminRequest) -> Result<A, String> {
-    let _turn = turns.take(zone, ANSWER).await.ok_or("it is still answering earlier questions")?;
-    let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), ..request };
-    let asked = Forwarded { zone: zone.to_owned(), operation: OPERATION.to_owned(), request };
-    let answer = timeout(ANSWER, zones.call(&asked)).await.map_err(|_| format!("it did not answer within {ANSWER:?}"))?;
-    let answer = answer.ok_or("it is reconnecting, or its version does not report rollouts")??;
-    if answer.len() > MAX_ANSWER {
-        return Err(format!("its answer has more than {MAX_ANSWER} bytes"));
-    }
-    serde_json::from_slice(&answer).map_err(|_| "its answer cannot be read".to_owned())
+/// Why a zone did not report.
+#[derive(Debug, thiserror::Error)]
+enum ZoneError {
+    #[error("it is still answering earlier questions")]
+    Busy,
+    #[error("it did not answer within {:?}", ANSWER)]
+    Timeout,
+    #[error("it is reconnecting, or its version does not report rollouts")]
+    NoStream,
+    #[error("its answer has more than {} bytes", MAX_ANSWER)]
+    TooLarge,
+    #[error("its answer cannot be read")]
+    Unreadable,
+    #[error(transparent)]
+    Admin(#[from] AdminError),
 }
 
-fn add(rollout: &mut Rollout, name: &str, warning: Option<String>, answer: Result<Answer, String>) {
+async fn ask<A: DeserializeOwned>(zones: &RemoteEnvoys, turns: &Turns, zone: &str, request: AdminRequest) -> Result<A, ZoneError> {
+    let _turn = turns.take(zone, ANSWER).await.ok_or(ZoneError::Busy)?;
+    let request = AdminRequest { id: uuid::Uuid::new_v4().to_string(), ..request };
+    let asked = Forwarded { zone: zone.to_owned(), operation: OPERATION.to_owned(), request };
+    let answer = timeout(ANSWER, zones.call(&asked)).await.map_err(|_| ZoneError::Timeout)?;
+    let answer = answer.ok_or(ZoneError::NoStream)??;
+    if answer.len() > MAX_ANSWER {
+        return Err(ZoneError::TooLarge);
+    }
+    serde_json::from_slice(&answer).map_err(|_| ZoneError::Unreadable)
+}
+
+fn add(rollout: &mut Rollout, name: &str, warning: Option<String>, answer: Result<Answer, ZoneError>) {
     let zone = match answer {
-        Err(why) => without_proxies(name, ZoneRolloutState::Unreachable, &why),
+        Err(why) => without_proxies(name, ZoneRolloutState::Unreachable, &why.to_string()),
         Ok(Answer::Syncing) => without_proxies(name, ZoneRolloutState::Syncing, "it has not stored the change yet"),
         Ok(Answer::Frozen) => without_proxies(name, ZoneRolloutState::Held, "it is frozen until you run `ikadactl zone confirm`"),
         Ok(Answer::Applied(mut own)) => {
@@ -153,7 +171,7 @@ impl RolloutSource for GlobalRollouts {
             return Err("it is offline".to_owned());
         }
         let propagation = u32::try_from(last.unwrap_or(PROPAGATED_CHANGES)).unwrap_or(u32::MAX).max(1);
-        ask(&self.zones, &self.turns, zone, AdminRequest { propagation, ..AdminRequest::default() }).await
+        ask(&self.zones, &self.turns, zone, AdminRequest { propagation, ..AdminRequest::default() }).await.map_err(|error| error.to_string())
     }
 }
 
@@ -190,7 +208,7 @@ mod tests {
             add(&mut rollout, "west", None, answer);
             rollout.is_complete()
         };
-        let answers = [Ok(Answer::Applied(Rollout::default())), Ok(Answer::Syncing), Ok(Answer::Frozen), Err("it is offline".to_owned())];
+        let answers = [Ok(Answer::Applied(Rollout::default())), Ok(Answer::Syncing), Ok(Answer::Frozen), Err(ZoneError::Timeout)];
         assert_eq!(answers.map(is_complete), [true, false, false, false]);
     }
 }

@@ -3,7 +3,10 @@
 use super::{Answer, Question};
 use crate::{
     cluster::Rollouts,
-    envoy_admin::wire::{AdminRequest, AdminResponse},
+    envoy_admin::{
+        error::AdminError,
+        wire::{AdminRequest, AdminResponse},
+    },
 };
 use ikada_api::RolloutSource;
 use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
@@ -101,7 +104,7 @@ impl ZoneRollouts {
                 Ok(question) => serde_json::to_vec(&self.answer(question).await),
                 Err(error) => Err(error),
             };
-            let response = AdminResponse::of(request.id, answer.map_err(|e| format!("the zone cannot read the question: {e}")));
+            let response = AdminResponse::of(request.id, answer.map_err(AdminError::UnreadableQuestion));
             if pipe.tx.send(response.encode_to_vec().into()).await.is_err() {
                 return;
             }
