@@ -1,10 +1,10 @@
 //! Warnings about certificates that make requests fail. Kuma takes all of these writes, so none is refused.
 
-use crate::hidden;
+use crate::{Context, hidden, warnings::applied};
 use ikada_ca::{Issuer, mesh_ca::enabled_backend};
 use ikada_envoy::{CredentialsFlaw, credentials_flaw};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp};
-use ikada_world::{Command, EntryMeta, Op, Put, World};
+use ikada_world::{Op, Put, World};
 
 /// Kinds that have certificates for an egress.
 pub const SERVICES: [Kind; 2] = [Kind::MeshExternalService, Kind::ExternalService];
@@ -12,7 +12,7 @@ pub const SERVICES: [Kind; 2] = [Kind::MeshExternalService, Kind::ExternalServic
 const MOST: usize = 5;
 
 /// About a resource of one of [`SERVICES`].
-pub fn of_service(world: &World, service: &Resource) -> Option<String> {
+pub(crate) fn of_service(world: &World, service: &Resource) -> Option<String> {
     credentials_flaw(world, service).map(|flaw| not_called(service, &flaw))
 }
 
@@ -25,14 +25,14 @@ fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option
     if hidden::may_stand_in(spec.text()) {
         hidden::restore(&mut value, world.get(key).map(|r| r.spec.parsed())).ok()?;
     }
-    let ops = vec![Op::Put(Put::new(key.clone(), Labels::new(), Json::from_value(&value)))];
-    Some(world.apply(EntryMeta { index: world.index() + 1, time: now }, &Command { id: uuid::Uuid::new_v4().into_bytes(), ops }).0)
+    Some(applied(world, Op::Put(Put::new(key.clone(), Labels::new(), Json::from_value(&value))), now))
 }
 
-/// For whoever writes this spec. `world`: before the write.
-pub fn of_write(world: &World, mode: Mode, key: &Key, spec: &Json, now: Timestamp) -> Vec<String> {
+/// The warnings for the writer of this spec. `after` is the world with the whole batch, if the write is part of one.
+pub(crate) fn of_write(cx: Context<'_>, after: Option<&World>, key: &Key, spec: &Json) -> Vec<String> {
+    let (world, mode, now) = (cx.world, cx.settings.mode, cx.now);
     let is_concerned = matches!(key.kind, Kind::Mesh | Kind::Secret | Kind::MeshGateway) || SERVICES.contains(&key.kind);
-    let Some(after) = is_concerned.then(|| with_written(world, key, spec, now)).flatten() else { return Vec::new() };
+    let Some(after) = is_concerned.then(|| after.cloned().or_else(|| with_written(world, key, spec, now))).flatten() else { return Vec::new() };
     let of_ca = |mesh: &str| Issuer::of(&after, mesh).map(|ca| ca.warnings(Issuer::of(world, mesh).as_ref(), now)).unwrap_or_default();
     // A global has no egress, and not the Secrets of its zones.
     let is_left_to_zones = |flaw: &CredentialsFlaw| mode == Mode::Global && flaw.lacks_secret;
@@ -45,7 +45,7 @@ pub fn of_write(world: &World, mode: Mode, key: &Key, spec: &Json, now: Timestam
         Kind::MeshGateway => after.get(key).and_then(of_gateway).into_iter().collect(),
         Kind::Mesh => of_ca(&key.name),
         Kind::Secret => {
-            let is_of_ca = enabled_backend(world, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
+            let is_of_ca = enabled_backend(&after, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
             let mut all = if is_of_ca { of_ca(&key.mesh) } else { Vec::new() };
             let reference = format!("\"secret\":{:?}", key.name);
             let users = SERVICES.into_iter().flat_map(|kind| after.list_in(kind, &key.mesh)).filter(|r| r.spec.text().contains(&reference));
@@ -77,7 +77,7 @@ mod tests {
 
     fn write(world: &mut World, kind: Kind, name: &str, spec: &Value) -> String {
         let (key, spec) = (Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name), Json::from_value(spec));
-        let said = of_write(world, Mode::Zone { federated: false }, &key, &spec, NOW).join("; ");
+        let said = of_write(Context { world, now: NOW, ..Context::offline() }, None, &key, &spec).join("; ");
         *world = with_written(world, &key, &spec, NOW).unwrap();
         said
     }
@@ -119,7 +119,8 @@ mod tests {
         write(world, Kind::Mesh, "m", &json!({}));
         let said = |ca: Value| {
             let spec = Json::from_value(&json!({"tls": {"enabled": true, "verification": {"caCert": ca}}}));
-            of_write(world, Mode::Global, &Key::new(Kind::MeshExternalService, "m", "db"), &spec, NOW).len()
+            let settings = &crate::Settings { mode: Mode::Global, ..Default::default() };
+            of_write(Context { settings, world, now: NOW, ..Context::offline() }, None, &Key::new(Kind::MeshExternalService, "m", "db"), &spec).len()
         };
         assert_eq!([said(json!({"secret": "of-a-zone"})), said(json!({"inlineString": "no certificate"}))], [0, 1]);
     }

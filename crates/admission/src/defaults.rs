@@ -1,6 +1,6 @@
 //! Resources that have to exist.
 
-use crate::{Refusal, Settings, create, mesh::create_mesh, mesh::default_policies};
+use crate::{AdmissionError, Settings, create, mesh::create_mesh, mesh::default_policies};
 use ikada_ca::{ENVOY_ADMIN_CA, generate};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp, access::ADMIN, labels};
 use ikada_pki::token::{KeyScope, SigningKey, UserClaims, generate_signing_key, issue};
@@ -45,7 +45,7 @@ pub struct Ensure {
 ///
 /// # Errors
 /// Keys cannot be made.
-pub async fn ensure_defaults(o: &DefaultsOptions, world: &World, now: Timestamp) -> Result<Vec<Ensure>, Refusal> {
+pub async fn ensure_defaults(o: &DefaultsOptions, world: &World, now: Timestamp) -> Result<Vec<Ensure>, AdmissionError> {
     let mut all = Vec::new();
     let mut add = |what: &str, ops: Vec<Op>| {
         if !ops.is_empty() {
@@ -163,7 +163,7 @@ fn hostname_generators(zone: bool, world: &World) -> Vec<Op> {
 
 /// The signing key of user tokens and, signed with it, the first administrator's token; in one command, so that the token is never signed
 /// with a key that lost a race.
-async fn admin_token(o: &DefaultsOptions, world: &World, now: Timestamp) -> Result<Vec<Op>, Refusal> {
+async fn admin_token(o: &DefaultsOptions, world: &World, now: Timestamp) -> Result<Vec<Op>, AdmissionError> {
     let mut ops = Vec::new();
     let mut keys = secrets::all(world, "");
     if !has_key(world, &KeyScope::User) && !o.skip_tenant_resources {

@@ -1,49 +1,72 @@
-//! Rules of deletion.
+//! Admits a deletion, by the rows of [`crate::table::DELETION`].
 
-use crate::Settings;
+use crate::{AdmissionError, Context, Origin, Warning, table, warnings::of_frozen_zones};
 use ikada_ca::rotation::Rotation;
-use ikada_model::{Kind, Mesh, Resource, Violation};
+use ikada_model::{Kind, Mesh, Resource, Violations, labels};
 use ikada_world::{Expect, Op, World};
 use ikada_zone_state::zone_online;
 
-/// Operations that delete a resource; what it owns goes with it.
+/// A deletion that is allowed.
+pub struct Deletion {
+    /// The deletion of the resource, and then of what cannot stay without it. The store itself deletes what the resource owns.
+    pub ops: Vec<Op>,
+    /// What the caller should know.
+    pub warnings: Vec<Warning>,
+}
+
+/// Decides whether a stored resource may be deleted.
 ///
 /// # Errors
-/// A mesh with dataplanes, a zone that is connected, a secret in use (all not checked with `store.unsafeDelete`).
-pub fn delete(settings: &Settings, world: &World, r: &Resource) -> Result<Vec<Op>, Vec<Violation>> {
-    let refusal = if settings.unsafe_delete {
-        None
-    } else {
-        match r.kind() {
-            Kind::Mesh if world.list_in(Kind::Dataplane, r.name()).next().is_some() => {
-                Some(Violation::new("mesh", "unable to delete mesh, there are still some dataplanes attached"))
-            }
-            Kind::Zone if zone_online(world, r.name()) => {
-                Some(Violation::new("zone", "unable to delete Zone, Zone CP is still connected, please shut it down first"))
-            }
-            Kind::Secret if is_of_rotation(world, r) => {
-                Some(Violation::new("name", "the secret is part of a rotation of the mesh's CA: end that with `ikadactl ca finish` or `abort`"))
-            }
-            Kind::Secret => secret_user(world, r).map(|backend| {
-                let (s, m) = (r.name(), r.mesh());
-                let reason = format!(
-                    "The secret {s:?} that you are trying to remove is currently in use in Mesh {m:?} in mTLS backend {backend:?}. \
-                     Please remove the reference from the {backend:?} backend before removing the secret."
-                );
-                Violation::new("name", reason)
-            }),
-            _ => None,
+/// It belongs to another control plane, or it is in use.
+pub fn admit_deletion(cx: Context<'_>, origin: Origin, r: &Resource) -> Result<Deletion, AdmissionError> {
+    for (_, rule) in table::DELETION.iter().filter(|(exempt, _)| !origin.is_in(*exempt)) {
+        let mut violations = Violations::new();
+        rule(&cx, r, &mut violations);
+        if !violations.is_empty() {
+            return Err(AdmissionError::Invalid(violations.into_vec()));
         }
-    };
-    match refusal {
-        Some(p) => Err(vec![p]),
-        None => {
-            let mut ops = vec![Op::Delete { key: r.key.clone(), expect: Expect::Version(r.version) }];
-            if r.kind() == Kind::Mesh {
-                ops.extend(strays(world, r.name()));
-            }
-            Ok(ops)
-        }
+    }
+    let mut ops = vec![Op::Delete { key: r.key.clone(), expect: Expect::Version(r.version) }];
+    if r.kind() == Kind::Mesh {
+        ops.extend(strays(cx.world, r.name()));
+    }
+    Ok(Deletion { ops, warnings: of_frozen_zones(cx, r.kind()) })
+}
+
+pub(crate) fn origin_label(cx: &Context<'_>, r: &Resource, out: &mut Violations) {
+    labels::validate_delete(&cx.settings.label_rules(), r.kind(), &r.labels, out);
+}
+
+/// Whether the resource is of this kind, and `store.unsafeDelete` has not turned its protection off.
+fn is_protected(cx: &Context<'_>, r: &Resource, kind: Kind) -> bool {
+    r.kind() == kind && !cx.settings.unsafe_delete
+}
+
+pub(crate) fn mesh_has_no_dataplanes(cx: &Context<'_>, r: &Resource, out: &mut Violations) {
+    if is_protected(cx, r, Kind::Mesh) && cx.world.list_in(Kind::Dataplane, r.name()).next().is_some() {
+        out.add("mesh", "unable to delete mesh, there are still some dataplanes attached");
+    }
+}
+
+pub(crate) fn zone_is_offline(cx: &Context<'_>, r: &Resource, out: &mut Violations) {
+    if is_protected(cx, r, Kind::Zone) && zone_online(cx.world, r.name()) {
+        out.add("zone", "unable to delete Zone, Zone CP is still connected, please shut it down first");
+    }
+}
+
+pub(crate) fn secret_is_unused(cx: &Context<'_>, r: &Resource, out: &mut Violations) {
+    if !is_protected(cx, r, Kind::Secret) {
+        return;
+    }
+    if is_of_rotation(cx.world, r) {
+        out.add("name", "the secret is part of a rotation of the mesh's CA: end that with `ikadactl ca finish` or `abort`");
+    } else if let Some(backend) = secret_user(cx.world, r) {
+        let (s, m) = (r.name(), r.mesh());
+        let reason = format!(
+            "The secret {s:?} that you are trying to remove is currently in use in Mesh {m:?} in mTLS backend {backend:?}. \
+             Please remove the reference from the {backend:?} backend before removing the secret."
+        );
+        out.add("name", reason);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! These checks load Envoy's message types and may generate a whole proxy, so only few run at a time.
 
-use crate::native;
+use crate::{AdmissionError, native};
 use ikada_envoy::trial;
 use ikada_model::{Json, Kind, Violation};
 use serde_json::Value;
@@ -27,17 +27,21 @@ fn violations(kind: Kind, spec: &Value) -> Vec<Violation> {
     trial::check(kind, spec).err().map(|limit| Violation::new("spec", too_large(limit))).into_iter().collect()
 }
 
-/// What [`check`] finds, on this thread.
-pub(crate) fn check_blocking(kind: Kind, spec: &Json) -> Vec<Violation> {
+fn verdict(found: Vec<Violation>) -> Result<(), AdmissionError> {
+    if found.is_empty() { Ok(()) } else { Err(AdmissionError::Invalid(found)) }
+}
+
+/// Runs [`check`] on this thread.
+pub(crate) fn check_blocking(kind: Kind, spec: &Json) -> Result<(), AdmissionError> {
     if !is_needed(kind, spec) {
-        return Vec::new();
+        return Ok(());
     }
     let _turn = SYNCS.lock().unwrap_or_else(PoisonError::into_inner);
-    violations(kind, spec.value())
+    verdict(violations(kind, spec.value()))
 }
 
 /// Checks a canonical spec, away from the threads that serve requests.
-pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), Vec<Violation>> {
+pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), AdmissionError> {
     if !is_needed(kind, spec) {
         return Ok(());
     }
@@ -48,6 +52,5 @@ pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), Vec<Violation>>
         violations(kind, spec.value())
     };
     let failed = |e: tokio::task::JoinError| vec![Violation::new("", format!("the resource could not be checked: {e}"))];
-    let found = tokio::task::spawn_blocking(work).await.map_err(failed)?;
-    if found.is_empty() { Ok(()) } else { Err(found) }
+    verdict(tokio::task::spawn_blocking(work).await.unwrap_or_else(failed))
 }

@@ -23,7 +23,7 @@ fn concerns(destination: &str, service: &str) -> bool {
 ///
 /// # Errors
 /// It is a RateLimit for more than the service of an ExternalService, or an ExternalService that has such a one.
-pub fn check(world: &World, kind: Kind, mesh: &str, spec: &Value) -> Result<(), Violation> {
+pub(crate) fn check(world: &World, kind: Kind, mesh: &str, spec: &Value) -> Result<(), Violation> {
     match kind {
         Kind::RateLimit => {
             let narrower: Vec<&str> = narrower(spec).collect();

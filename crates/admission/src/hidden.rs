@@ -32,7 +32,7 @@ type Keys = BTreeMap<(String, String), String>;
 ///
 /// # Errors
 /// A stand-in of a key that is not stored here, or in a place where the key would be shown.
-pub fn restore(spec: &mut Value, stored: Option<Value>) -> Result<(), Vec<Violation>> {
+pub(crate) fn restore(spec: &mut Value, stored: Option<Value>) -> Result<(), Vec<Violation>> {
     let mut keys = Keys::new();
     if let Some(mut stored) = stored {
         hidden::visit(&mut stored, &mut |path, key, _| {
@@ -92,6 +92,16 @@ fn replace(value: &mut Value, path: &mut String, keys: &Keys, restored: &mut BTr
 pub fn may_stand_in(text: &str) -> bool {
     static ENCODED: LazyLock<String> = LazyLock::new(|| hidden::write(MARK, Form::Base64));
     text.contains(MARK) || text.contains(&*ENCODED)
+}
+
+/// Whether any text in a spec is a stand-in.
+pub(crate) fn has_stand_in(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.starts_with(MARK) || hidden::read(text).is_some_and(|text| text.starts_with(MARK)),
+        Value::Array(items) => items.iter().any(has_stand_in),
+        Value::Object(fields) => fields.values().any(has_stand_in),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

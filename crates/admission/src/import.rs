@@ -1,12 +1,10 @@
 //! Resources that are copied from another control plane.
 //!
-//! They are held to the rules of synced resources, and keep their labels, times and virtual IPs. Nothing is generated for them: a mesh gets no
+//! They keep their labels, times and virtual IPs. Nothing is generated for them: a mesh gets no
 //! new CA, signing key or default policies, because it brings its own.
 
-use crate::{limits::Limits, lines, synced};
-use ikada_model::{
-    DataplaneInsight, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, hidden, kinds::external_service::ExternalService, labels, rest,
-};
+use crate::{AdmissionError, Context, Origin, WriteRequest, admit_blocking, synced};
+use ikada_model::{DataplaneInsight, Json, Key, Kind, Labels, Mode, Resource, Timestamp, kinds::external_service::ExternalService, labels, rest};
 use ikada_policy::legacy::addresses;
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::CLUSTER_ID;
@@ -22,15 +20,12 @@ pub const MARKER: &str = "ikada-import";
 /// Why something cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
-    /// The document is no resource, or breaks a rule.
-    #[error("{0}")]
-    Invalid(String),
+    /// The document is no resource, or the resource breaks a rule.
+    #[error(transparent)]
+    Rejected(#[from] AdmissionError),
     /// The control plane computes this kind itself.
     #[error("a {0} cannot be imported")]
     Kind(Kind),
-    /// The other control plane did not show a key to the caller.
-    #[error("it has a key that its control plane hides from this user")]
-    HiddenKey,
     /// A resource needs its mesh.
     #[error("mesh {0:?} does not exist")]
     NoMesh(String),
@@ -60,32 +55,19 @@ pub fn is_copied(kind: Kind) -> bool {
 ///
 /// # Errors
 /// This control plane cannot store it.
-pub fn read(document: &Value) -> Result<Resource, ImportError> {
-    let mut resource = rest::from_value_verbatim(document).map_err(ImportError::Invalid)?;
+pub fn read(cx: Context<'_>, document: &Value) -> Result<Resource, ImportError> {
+    let mut resource = rest::from_value_verbatim(document).map_err(AdmissionError::Malformed)?;
     let kind = resource.kind();
     if kind == Kind::DataplaneInsight {
-        resource.spec = Json::from_value(&synced::canonical(kind, &resource.spec.parsed()).map_err(ImportError::Invalid)?);
+        resource.spec = Json::from_value(&synced::canonical(kind, &resource.spec.parsed()).map_err(AdmissionError::Malformed)?);
         return Ok(resource);
     }
     if !is_copied(kind) {
         return Err(ImportError::Kind(kind));
     }
-    if crate::hidden::may_stand_in(resource.spec.text()) && has_stand_in(resource.spec.value()) {
-        return Err(ImportError::HiddenKey);
-    }
-    resource.spec = Json::from_value(&synced::check(&resource.key, &resource.labels, resource.spec.parsed()).map_err(ImportError::Invalid)?);
-    let mut violations = Violations::new();
-    Limits::SYNCED.check_size(&resource.key, &resource.labels, &resource.spec, &mut violations);
-    if violations.is_empty() { Ok(resource) } else { Err(ImportError::Invalid(lines(&violations.into_vec()))) }
-}
-
-fn has_stand_in(value: &Value) -> bool {
-    match value {
-        Value::String(text) => text.starts_with(hidden::MARK) || hidden::read(text).is_some_and(|text| text.starts_with(hidden::MARK)),
-        Value::Array(items) => items.iter().any(has_stand_in),
-        Value::Object(fields) => fields.values().any(has_stand_in),
-        _ => false,
-    }
+    let spec = resource.spec.parsed();
+    resource.spec = admit_blocking(cx, WriteRequest::copied(Origin::Import, &resource.key, &resource.labels, &spec))?.put.spec;
+    Ok(resource)
 }
 
 /// The virtual IP in the status of a service.

@@ -1,13 +1,14 @@
-//! Validates writes, and decides what else is written with them, such as the CA and default policies of a new mesh.
-//! It takes a `World` and a write request, and returns operations or a rejection. The REST API and proxy registration both use it.
+//! Decides whether a resource may be written, what is written with it, and what its writer is told.
 //!
-//! Operations carry preconditions, so that a command built from an older world is rejected as a whole and can be built again.
+//! Every path of a write and every preview calls [`admit`] or [`admit_deletion`] with its [`Origin`]. The rules are the rows of `table.rs`, and no
+//! other crate calls one of them by itself. Operations carry preconditions, so that a command built from an older `World` is rejected as a whole and
+//! can be built again.
 
-pub mod certificates;
+mod certificates;
 mod dataplane;
 mod defaults;
 mod delete;
-pub mod display_name;
+mod display_name;
 mod envoy;
 mod external_services;
 pub mod hidden;
@@ -15,24 +16,32 @@ pub mod import;
 pub mod limits;
 mod mesh;
 mod native;
-pub mod own_fields;
-mod put;
-mod registration;
+mod origin;
+mod own_fields;
+mod pipeline;
 pub mod restore;
 pub mod revocations;
+mod rules;
 pub mod synced;
+mod table;
+#[cfg(test)]
+mod tests;
+mod warnings;
 
+pub use certificates::SERVICES;
 pub use defaults::{DefaultsOptions, Ensure, ensure_defaults};
-pub use delete::delete;
+pub use delete::{Deletion, admit_deletion};
 pub use mesh::{create_mesh, default_policies};
-pub use native::PatchRemarks;
-pub use put::{Author, Wish, computed_labels, put};
+pub use origin::Origin;
+pub use pipeline::{Admitted, Candidate, Context, WriteRequest, admit, admit_blocking, warnings};
+pub use warnings::{Warning, WarningKind, stored_warnings};
 
 use ikada_ca::CaError;
-use ikada_model::{Json, Key, Kind, Labels, Mode, Violation, labels};
+use ikada_model::{Json, Key, Labels, Mode, Violation, labels};
 use ikada_world::{Expect, Op, Put};
+use serde_json::Value;
 
-/// What counts besides the world.
+/// The settings of a control plane that the rules depend on.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Mode of the control plane.
@@ -64,11 +73,15 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Labels of a resource that the control plane makes itself.
-    fn labels(&self, kind: Kind, mesh: &str, spec: &Json) -> Labels {
-        let mut all = Labels::new();
-        labels::compute(self.mode, &self.zone, kind, mesh, spec.value(), &mut all);
+    /// The given labels with those that the control plane adds.
+    fn computed_labels(&self, key: &Key, given: &Labels, spec: &Value) -> Labels {
+        let mut all = given.clone();
+        labels::compute(self.mode, &self.zone, key.kind, &key.mesh, spec, &mut all);
         all
+    }
+
+    fn label_rules(&self) -> labels::Rules<'_> {
+        labels::Rules { mode: self.mode, zone: &self.zone, disable_origin_validation: self.disable_origin_validation }
     }
 }
 
@@ -76,41 +89,60 @@ fn lines(violations: &[Violation]) -> String {
     violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ")
 }
 
-/// Why something is not written.
+/// Why a resource is not written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum AdmissionError {
+    /// The spec of a copy cannot be read as one of its kind.
+    #[error("{0}")]
+    Malformed(String),
+    /// Its type, name or labels break these rules.
+    #[error("{}", lines(.0))]
+    Metadata(Vec<Violation>),
     /// It breaks these rules.
     #[error("{}", lines(.0))]
     Invalid(Vec<Violation>),
-    /// It changes labels that stay as they are.
+    /// It changes labels that are immutable.
     #[error("{}", lines(.0))]
     Immutable(Vec<Violation>),
-    /// The workload that a Dataplane names cannot be one.
+    /// The workload label of a Dataplane is not valid.
     #[error("{0}")]
     Workload(String),
-    /// The mesh does not take the Dataplane.
+    /// The constraints of the mesh exclude the Dataplane.
     #[error("{0}")]
     Membership(String),
-    /// Keys or certificates cannot be made.
+    /// The control plane that a copy comes from did not show one of its keys.
+    #[error("it has a key that its control plane hides from this user")]
+    HiddenKey,
+    /// Keys or certificates cannot be generated.
     #[error("{0}")]
     Failed(String),
-    /// Others have keys made at the moment.
-    #[error("too many keys are being generated; try again")]
+    /// Other requests are generating keys.
+    #[error("{}", CaError::Busy)]
     Busy,
 }
 
-impl From<ikada_pki::Error> for Refusal {
-    fn from(e: ikada_pki::Error) -> Self {
-        Refusal::Failed(e.to_string())
+impl AdmissionError {
+    /// The rules that the resource breaks. An error of the whole resource has no field.
+    pub fn into_violations(self) -> Vec<Violation> {
+        match self {
+            AdmissionError::Metadata(all) | AdmissionError::Invalid(all) | AdmissionError::Immutable(all) => all,
+            other => vec![Violation::new("", other.to_string())],
+        }
     }
 }
 
-impl From<CaError> for Refusal {
+impl From<ikada_pki::Error> for AdmissionError {
+    fn from(e: ikada_pki::Error) -> Self {
+        AdmissionError::Failed(e.to_string())
+    }
+}
+
+impl From<CaError> for AdmissionError {
     fn from(e: CaError) -> Self {
         match e {
-            CaError::Invalid(violations) => Refusal::Invalid(violations),
-            CaError::Failed(why) => Refusal::Failed(why),
-            CaError::Busy => Refusal::Busy,
+            CaError::Invalid(violations) => AdmissionError::Invalid(violations),
+            CaError::Failed(why) => AdmissionError::Failed(why),
+            CaError::Busy => AdmissionError::Busy,
         }
     }
 }

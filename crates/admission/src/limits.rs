@@ -1,6 +1,7 @@
 //! The limits of one resource. Whatever a client may write fits through KDS: its limits are those of KDS, less room for what sync adds (labels
 //! that tell the origin, a longer name, a status).
 
+use crate::{Origin, table};
 use ikada_model::{Json, Key, Labels, Violations};
 
 /// The most bytes of a resource that another control plane sends, by [`size`]. It is below the limit of one command of the store.
@@ -17,9 +18,13 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// For what another control plane sends.
-    pub(crate) const SYNCED: Limits = Limits { bytes: MAX_SYNCED_BYTES, label_bytes: MAX_SYNCED_LABEL_BYTES };
+    const SYNCED: Limits = Limits { bytes: MAX_SYNCED_BYTES, label_bytes: MAX_SYNCED_LABEL_BYTES };
     /// For what a client or a proxy writes.
-    pub(crate) const WRITTEN: Limits = Limits { bytes: MAX_SYNCED_BYTES - 20 * 1024, label_bytes: MAX_SYNCED_LABEL_BYTES - 2 * 1024 };
+    const WRITTEN: Limits = Limits { bytes: MAX_SYNCED_BYTES - 20 * 1024, label_bytes: MAX_SYNCED_LABEL_BYTES - 2 * 1024 };
+
+    pub(crate) fn of(origin: Origin) -> Limits {
+        if origin.is_in(table::COPY) { Limits::SYNCED } else { Limits::WRITTEN }
+    }
 
     /// Checks the size of the labels, and tells whether they fit.
     pub(crate) fn check_labels(self, labels: &Labels, out: &mut Violations) -> bool {

@@ -1,12 +1,12 @@
 //! Meshes.
 
-use crate::{Refusal, Settings, create};
+use crate::{AdmissionError, Context, Settings, create};
 use ikada_ca::{
     generate,
     mesh_ca::{builtin_pair, source_text},
 };
 use ikada_model::{
-    Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
+    Json, Key, Kind, Labels, Mesh, Timestamp, Violation,
     mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret},
 };
 use ikada_pki::token::{KeyScope, generate_signing_key};
@@ -16,18 +16,27 @@ use serde_json::{Value, json};
 /// CAs that one write may have made.
 const MOST_CAS: usize = 16;
 
-/// Operations that create a mesh with everything that belongs to it: CA secrets of builtin backends, the signing key of dataplane tokens and
-/// default policies, all owned by the mesh. `put` is the mesh itself (defaulted, validated, labelled, with its precondition) and comes first.
+/// The operations that create a mesh which the control plane itself has made up. `put` is the mesh, and comes first.
 ///
 /// # Errors
-/// The CA of a backend cannot be used or made.
-pub async fn create_mesh(settings: &Settings, world: &World, put: Put, now: Timestamp) -> Result<Vec<Op>, Refusal> {
-    let name = put.key.name.to_string();
-    let mesh = view(&put.spec);
-    check_backends(world, &name, &mesh)?;
-    let owner = put.key.clone();
-    let mut ops = vec![Op::Put(put)];
-    ops.extend(ca_secrets(world, &name, &mesh, now).await?);
+/// A key cannot be generated.
+pub async fn create_mesh(settings: &Settings, world: &World, put: Put, now: Timestamp) -> Result<Vec<Op>, AdmissionError> {
+    let rest = companions(Context { settings, world, now, ..Context::offline() }, &put.key, &put.spec).await?;
+    Ok(std::iter::once(Op::Put(put)).chain(rest).collect())
+}
+
+/// What is written with a mesh, and owned by it: the CAs of new builtin backends. A new mesh also gets the signing key of dataplane tokens and
+/// the default policies.
+pub(crate) async fn companions(cx: Context<'_>, owner: &Key, spec: &Json) -> Result<Vec<Op>, AdmissionError> {
+    let Context { settings, world, now, .. } = cx;
+    let (name, mesh) = (owner.name.to_string(), view(spec.value()));
+    let mut ops = ca_secrets(world, &name, &mesh, now).await?;
+    if world.get(owner).is_some() {
+        // A rotation ends with mTLS: its CAs must not be accepted again with a backend of the same name.
+        let rotation = world.find(Kind::Secret, &name, &ca_rotation_secret(&name)).filter(|_| !mesh.mtls_enabled());
+        ops.extend(rotation.map(|r| Op::Delete { key: r.key.clone(), expect: ikada_world::Expect::Version(r.version) }));
+        return Ok(ops);
+    }
     let key_name = KeyScope::Dataplane { mesh: name.clone() }.default_secret_name();
     let key = Key::new(Kind::Secret, &name, &key_name);
     if world.get(&key).is_none() {
@@ -40,45 +49,34 @@ pub async fn create_mesh(settings: &Settings, world: &World, put: Put, now: Time
         if skip.iter().any(|s| s == "*" || s == kind.name()) || world.get(&key).is_some() {
             continue;
         }
-        let spec = Json::from_value(&spec);
-        let labels = settings.labels(kind, &name, &spec);
-        ops.push(create(key, labels, spec, Some(owner.clone())));
+        let labels = settings.computed_labels(&key, &Labels::new(), &spec);
+        ops.push(create(key, labels, Json::from_value(&spec), Some(owner.clone())));
     }
     Ok(ops)
 }
 
-/// Operations that update a mesh: the mesh and the CA secrets of new builtin backends.
-///
-/// # Errors
-/// Another CA while mTLS is on; the CA of a backend cannot be used or made.
-pub async fn update_mesh(world: &World, before: &Resource, put: Put, now: Timestamp) -> Result<Vec<Op>, Refusal> {
-    let name = put.key.name.to_string();
-    let (old, new) = (view(&before.spec), view(&put.spec));
-    if let (Some(a), Some(b)) = (old.enabled_backend(), new.enabled_backend())
-        && a.name != b.name
-    {
-        let reason = "Changing CA when mTLS is enabled is forbidden. Disable mTLS first and then change the CA";
-        return Err(Refusal::Invalid(vec![Violation::new("mtls.enabledBackend", reason)]));
+/// Rejects another CA while mTLS is on.
+pub(crate) fn check_enabled_backend(old: &Value, new: &Value) -> Result<(), Violation> {
+    let (old, new) = (view(old), view(new));
+    if old.enabled_backend().zip(new.enabled_backend()).is_some_and(|(a, b)| a.name != b.name) {
+        return Err(Violation::new(
+            "mtls.enabledBackend",
+            "Changing CA when mTLS is enabled is forbidden. Disable mTLS first and then change the CA",
+        ));
     }
-    check_backends(world, &name, &new)?;
-    let mut ops = vec![Op::Put(put)];
-    ops.extend(ca_secrets(world, &name, &new, now).await?);
-    // A rotation ends with mTLS: its CAs must not be accepted again with a backend of the same name.
-    let rotation = world.find(Kind::Secret, &name, &ca_rotation_secret(&name)).filter(|_| !new.mtls_enabled());
-    ops.extend(rotation.map(|r| Op::Delete { key: r.key.clone(), expect: ikada_world::Expect::Version(r.version) }));
-    Ok(ops)
+    Ok(())
 }
 
-fn view(spec: &Json) -> Mesh {
-    serde_json::from_value(spec.value().clone()).unwrap_or_default()
+fn view(spec: &Value) -> Mesh {
+    serde_json::from_value(spec.clone()).unwrap_or_default()
 }
 
 fn backends(mesh: &Mesh) -> &[CaBackend] {
     mesh.mtls.as_ref().map_or(&[], |m| m.backends.as_slice())
 }
 
-/// Puts of the CA secrets of builtin backends that are missing. The CA is made anew when either half is.
-async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> Result<Vec<Op>, Refusal> {
+/// Puts of the CA secrets of builtin backends that are missing. The CA is generated again if either half is missing.
+async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> Result<Vec<Op>, AdmissionError> {
     let mut ops = Vec::new();
     for (i, backend) in backends(mesh).iter().enumerate().filter(|(_, b)| b.kind == "builtin") {
         let cert = Key::new(Kind::Secret, name, &builtin_ca_cert_secret(name, &backend.name));
@@ -89,7 +87,7 @@ async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> R
         }
         if ops.len() / 2 == MOST_CAS {
             let reason = format!("at most {MOST_CAS} CAs are generated at a time: add the rest with another write");
-            return Err(Refusal::Invalid(vec![Violation::new(format!("mtls.backends[{i}]"), reason)]));
+            return Err(AdmissionError::Invalid(vec![Violation::new(format!("mtls.backends[{i}]"), reason)]));
         }
         let pair = builtin_pair(name, i, backend, now).await?;
         let owner = Key::new(Kind::Mesh, "", name);
@@ -102,10 +100,11 @@ async fn ca_secrets(world: &World, name: &str, mesh: &Mesh, now: Timestamp) -> R
     Ok(ops)
 }
 
-/// The CA of `provided` backends must be a usable pair.
-fn check_backends(world: &World, name: &str, mesh: &Mesh) -> Result<(), Refusal> {
+/// Checks that the CA of each `provided` backend is a usable pair. Without a world, a source that names a Secret passes.
+pub(crate) fn check_backends(world: Option<&World>, name: &str, spec: &Value) -> Vec<Violation> {
+    let mesh = &view(spec);
     if mesh.mtls.as_ref().is_some_and(|m| m.skip_validation) {
-        return Ok(());
+        return Vec::new();
     }
     let mut found = Vec::new();
     for (i, backend) in backends(mesh).iter().enumerate().filter(|(_, b)| b.kind == "provided") {
@@ -115,7 +114,8 @@ fn check_backends(world: &World, name: &str, mesh: &Mesh) -> Result<(), Refusal>
         for field in ["cert", "key"] {
             match conf.and_then(|c| c.get(field)) {
                 None => found.push(Violation::new(at(field), "has to be defined")),
-                Some(source) => match source_text(world, name, source) {
+                Some(source) if world.is_none() && source.get("secret").is_some() => {}
+                Some(source) => match source_text(world.unwrap_or(Context::offline().world), name, source) {
                     Ok(text) => texts.push(text),
                     Err((suffix, reason)) => found.push(Violation::new(format!("{}{suffix}", at(field)), reason)),
                 },
@@ -129,7 +129,7 @@ fn check_backends(world: &World, name: &str, mesh: &Mesh) -> Result<(), Refusal>
             found.extend(violations.into_iter().map(|v| Violation::new(at(&v.field), v.message)));
         }
     }
-    if found.is_empty() { Ok(()) } else { Err(Refusal::Invalid(found)) }
+    found
 }
 
 /// Kind, name and canonical spec of the policies that a new mesh gets.
@@ -194,7 +194,9 @@ pub fn default_policies(mesh: &str, routing: bool) -> Vec<(Kind, String, Value)>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Origin, WriteRequest, admit, admit_deletion};
     use ikada_ca::rotation::{Rotation, SecuredMesh};
+    use ikada_model::Resource;
     use ikada_world::{Command, EntryMeta, Expect};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);
@@ -237,7 +239,7 @@ mod tests {
         for (field, cert) in [("RSAbits", json!({"RSAbits": 16384})), ("expiration", json!({"expiration": "99999999h"}))] {
             let spec = json!({"mtls": {"backends": [{"name": "ca", "type": "builtin", "conf": {"caCert": cert}}]}});
             let e = create_mesh(&settings(), &World::empty(), mesh_put(spec, Expect::Absent), NOW).await.unwrap_err();
-            assert!(matches!(&e, Refusal::Invalid(p) if p[0].field == format!("mtls.backends[0].conf.caCert.{field}")), "{e:?}");
+            assert!(matches!(&e, AdmissionError::Invalid(p) if p[0].field == format!("mtls.backends[0].conf.caCert.{field}")), "{e:?}");
         }
     }
 
@@ -247,7 +249,7 @@ mod tests {
         let mesh = |n: usize| json!({"mtls": {"backends": (0..n).map(ca).collect::<Vec<_>>()}});
         assert!(create_mesh(&settings(), &World::empty(), mesh_put(mesh(MOST_CAS), Expect::Absent), NOW).await.is_ok());
         let e = create_mesh(&settings(), &World::empty(), mesh_put(mesh(MOST_CAS + 1), Expect::Absent), NOW).await.unwrap_err();
-        assert!(matches!(&e, Refusal::Invalid(p) if p[0].field == "mtls.backends[16]"), "{e:?}");
+        assert!(matches!(&e, AdmissionError::Invalid(p) if p[0].field == "mtls.backends[16]"), "{e:?}");
         let big = json!({"mtls": {"backends": [{"name": "ca", "type": "builtin", "conf": {"caCert": {"RSAbits": 8192}}}]}});
         let e = create_mesh(&settings(), &World::empty(), mesh_put(big, Expect::Absent), NOW).await.unwrap_err();
         assert!(e.to_string().contains("choose 2048 to 4096"), "{e}");
@@ -262,35 +264,42 @@ mod tests {
         assert!(world.find(Kind::Secret, "m", "dataplane-token-signing-key-m-1").is_some());
     }
 
+    async fn write(world: &World, spec: Value) -> Result<World, AdmissionError> {
+        let (key, labels, spec) = (Key::new(Kind::Mesh, "", "m"), Labels::new(), Json::from(spec));
+        let admitted = admit(Context { world, now: NOW, ..Context::offline() }, WriteRequest::new(Origin::Rest, &key, &labels, &spec)).await?;
+        Ok(apply(world, admitted.into_ops()))
+    }
+
+    fn builtin(name: &str) -> Value {
+        json!({"mtls": {"enabledBackend": name, "backends": [{"name": name, "type": "builtin"}]}})
+    }
+
     #[tokio::test]
     async fn the_ca_cannot_change_under_mtls() {
-        let spec = |b: &str| json!({"mtls": {"enabledBackend": b, "backends": [{"name": b, "type": "builtin"}]}});
-        let before = Resource::new(Key::new(Kind::Mesh, "", "m"), Json::from_value(&spec("a")));
-        let e = update_mesh(&World::empty(), &before, mesh_put(spec("b"), Expect::Any), NOW).await.unwrap_err();
-        assert!(matches!(e, Refusal::Invalid(p) if p[0].field == "mtls.enabledBackend"));
-        let off = Resource::new(Key::new(Kind::Mesh, "", "m"), Json::default());
-        assert_eq!(update_mesh(&World::empty(), &off, mesh_put(spec("b"), Expect::Any), NOW).await.unwrap().len(), 3);
+        let on = write(&World::empty(), builtin("a")).await.unwrap();
+        assert_eq!(write(&on, builtin("b")).await.err().unwrap().into_violations()[0].field, "mtls.enabledBackend");
+        let off = write(&on, json!({})).await.unwrap();
+        assert_eq!(write(&off, builtin("b")).await.unwrap().len(), off.len() + 2);
     }
 
     #[tokio::test]
     async fn a_rotation_protects_its_secrets_and_ends_with_mtls() {
-        let spec = json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
-        let world = apply(&World::empty(), create_mesh(&settings(), &World::empty(), mesh_put(spec, Expect::Absent), NOW).await.unwrap());
-        let (mesh, start) = (world.mesh("m").unwrap(), serde_json::from_value(json!({"step": "start"})).unwrap());
-        let rotating = apply(&world, SecuredMesh::of(&world, settings().mode, mesh).unwrap().step(&start, NOW).await.unwrap());
+        let world = write(&World::empty(), builtin("ca")).await.unwrap();
+        let mesh = SecuredMesh::of(&world, settings().mode, world.mesh("m").unwrap()).unwrap();
+        let start = serde_json::from_value(json!({"step": "start"})).unwrap();
+        let world = &apply(&world, mesh.step(&start, NOW, |_, _| Vec::new()).await.unwrap());
         for name in ["m.ca-rotation", "m.ca-builtin-key-ca-2"] {
-            assert!(crate::delete(&settings(), &rotating, rotating.find(Kind::Secret, "m", name).unwrap()).is_err(), "{name}");
+            let secret = world.find(Kind::Secret, "m", name).unwrap();
+            assert!(admit_deletion(Context { world, ..Context::offline() }, Origin::Rest, secret).is_err(), "{name}");
         }
-        let off = apply(&rotating, update_mesh(&rotating, mesh, mesh_put(json!({}), Expect::Any), NOW).await.unwrap());
-        assert!(Rotation::of(&off, "m", "ca").is_none());
+        assert!(Rotation::of(&write(world, json!({})).await.unwrap(), "m", "ca").is_none());
     }
 
-    #[tokio::test]
-    async fn provided_backends_are_checked() {
+    #[test]
+    fn provided_backends_are_checked() {
         let spec = json!({"mtls": {"backends": [{"name": "a", "type": "provided", "conf": {"cert": {"secret": "nope"}}}]}});
-        let e = create_mesh(&settings(), &World::empty(), mesh_put(spec, Expect::Absent), NOW).await.unwrap_err();
-        let Refusal::Invalid(p) = e else { panic!("{e}") };
-        let fields: Vec<_> = p.iter().map(|p| p.field.as_str()).collect();
-        assert_eq!(fields, ["mtls.backends[0].conf.cert", "mtls.backends[0].conf.key"]);
+        let fields = |world: Option<&World>| check_backends(world, "m", &spec).into_iter().map(|violation| violation.field).collect::<Vec<_>>();
+        assert_eq!(fields(Some(&World::empty())), ["mtls.backends[0].conf.cert", "mtls.backends[0].conf.key"]);
+        assert_eq!(fields(None), ["mtls.backends[0].conf.key"]);
     }
 }

@@ -100,7 +100,7 @@ pub(crate) fn check(kind: Kind, spec: &Value) -> Vec<Violation> {
 
 /// What the writer of a MeshProxyPatch should know about the Envoy resources in it.
 #[derive(Debug, Default)]
-pub struct PatchRemarks {
+pub(crate) struct PatchRemarks {
     /// Fields in a `value` that are ignored. They go with the other unknown fields of the body.
     pub warnings: Vec<String>,
     /// Remarks on what Kuma's contract accepts without a warning.

@@ -37,7 +37,7 @@ fn used(kind: Kind, spec: &Value) -> impl Iterator<Item = &'static own_fields::O
 }
 
 /// One warning if some zone lacks the kind, and one for each field that some zone lacks.
-pub fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
+pub(crate) fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
     // Most writes are of Kuma's kinds, and need not look at the zones.
     static KUMA: LazyLock<Capabilities> = LazyLock::new(|| Capabilities::of_format(1));
     let kind = Capability::Kind(key.kind);
@@ -51,7 +51,7 @@ pub fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
 }
 
 /// Why a spec cannot be written yet. The first reason is the one that the leader gives when the write is proposed.
-pub fn refusal(world: &World, key: &Key, spec: &Json, members: &MemberCapabilities) -> Option<String> {
+pub(crate) fn refusal(world: &World, key: &Key, spec: &Json, members: &MemberCapabilities) -> Option<String> {
     if let Err(unreadable) = members.check_spec(world, key, spec) {
         return Some(unreadable.to_string());
     }

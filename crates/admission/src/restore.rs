@@ -3,9 +3,9 @@
 //! Both sides list these resources in one form, so that they can be compared. The global then stores the zone's versions as they are: it made
 //! their defaults, labels and keys itself when they were first written, and must not make new ones.
 
-use crate::{Settings, hidden, lines, synced};
+use crate::{AdmissionError, Context, Origin, WriteRequest, admit_blocking, admit_deletion, hidden, synced};
 use ikada_api_types::zone::{RestoreChange, SyncedResource};
-use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, kri, labels};
+use ikada_model::{Key, Kind, Labels, Resource, kind::kds, kri, labels};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{
     holds::Authority,
@@ -96,24 +96,24 @@ pub enum RestoreError {
     NotSynced(Key),
     /// It deletes a mesh that has proxies.
     #[error("{0} cannot be deleted: {1}")]
-    InUse(Key, String),
+    InUse(Key, AdmissionError),
     /// Its spec or labels are invalid.
     #[error("{0}: {1}")]
-    Invalid(Key, String),
+    Invalid(Key, AdmissionError),
 }
 
-/// The operations of a change. May take long, as [`synced::check`].
-pub fn operations(settings: &Settings, world: &World, change: RestoreChange, skip_prefixes: &[String]) -> Result<Vec<Op>, RestoreError> {
+/// The operations of a change. It may block for a while.
+pub fn operations(cx: Context<'_>, change: RestoreChange, skip_prefixes: &[String]) -> Result<Vec<Op>, RestoreError> {
     let kind = Kind::by_name(&change.kind).ok_or_else(|| RestoreError::UnknownKind(change.kind.clone()))?;
     let key = Key::new(kind, if kind.is_mesh_scoped() { &change.mesh } else { "" }, &change.name);
-    let (stored, mut all) = (world.get(&key), change.labels);
+    let (stored, mut all) = (cx.world.get(&key), change.labels);
     if !is_restorable(&key, &all) || stored.is_some_and(|r| !is_restorable(&key, &r.labels)) {
         return Err(RestoreError::NotSynced(key));
     }
     let expect = change.version.map_or(Expect::Absent, Expect::Version);
     let Some(spec) = change.spec else {
-        let rest = stored.filter(|_| kind == Kind::Mesh).map_or(Ok(Vec::new()), |mesh| crate::delete(settings, world, mesh));
-        let rest = rest.map_err(|violations| RestoreError::InUse(key.clone(), lines(&violations)))?;
+        let rest = stored.map_or(Ok(Vec::new()), |stored| admit_deletion(cx, Origin::Restore, stored).map(|deletion| deletion.ops));
+        let rest = rest.map_err(|e| RestoreError::InUse(key.clone(), e))?;
         return Ok([Op::Delete { key, expect }].into_iter().chain(rest.into_iter().skip(1)).collect());
     };
     // Sync adds these two labels. No later write could remove them, so the files that the resource came from could not be applied again.
@@ -121,7 +121,7 @@ pub fn operations(settings: &Settings, world: &World, change: RestoreChange, ski
     let is_kept = |label: &str| label == labels::ORIGIN || label == labels::DISPLAY_NAME || is_skipped(label, skip_prefixes);
     let kept = stored.iter().flat_map(|r| r.labels.iter()).filter(|(label, _)| is_kept(label));
     all.extend(kept.map(|(label, value)| (label.clone(), value.clone())));
-    let spec = synced::check(&key, &all, spec).map_err(|why| RestoreError::Invalid(key.clone(), why))?;
-    let owner = (kind.is_mesh_scoped() && stored.is_none()).then(|| Key::new(Kind::Mesh, "", &key.mesh));
-    Ok(vec![Op::Put(Put { owner, expect, ..Put::new(key, all, Json::from_value(&spec)) })])
+    let admitted = admit_blocking(cx, WriteRequest::copied(Origin::Restore, &key, &all, &spec));
+    let put = admitted.map_err(|e| RestoreError::Invalid(key.clone(), e))?.put;
+    Ok(vec![Op::Put(Put { owner: put.owner.filter(|_| stored.is_none()), expect, ..put })])
 }

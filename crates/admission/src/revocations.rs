@@ -73,8 +73,8 @@ pub fn merged(own: &Resource, other: &Json) -> Option<Json> {
     (crate::limits::size(&own.key, &own.labels, &spec, None) <= crate::limits::MAX_SYNCED_BYTES).then_some(spec)
 }
 
-/// The warnings for the writer of a list that passed [`check`].
-pub fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
+/// The warnings for the writer of a list that passed [`check`]. Without a world, every mesh may exist.
+pub(crate) fn warnings(world: Option<&World>, key: &Key, spec: &Value) -> Vec<String> {
     let Ok(Some(scope)) = scope_of(key) else {
         let is_misnamed = matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("token") && key.name.contains("revo");
         let lists = format!("user-token-revocations, zone-token-revocations and {DATAPLANE_LIST}-<mesh>");
@@ -82,7 +82,7 @@ pub fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
     };
     let mut warnings = Vec::new();
     if let KeyScope::Dataplane { mesh } = &scope
-        && world.mesh(mesh).is_none()
+        && world.is_some_and(|world| world.mesh(mesh).is_none())
     {
         warnings.push(format!("{} revokes nothing, because there is no mesh {mesh:?}", key.name));
     }

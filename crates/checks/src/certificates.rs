@@ -1,7 +1,7 @@
 //! The CAs, client certificates and tokens in the replicated state.
 
 use crate::validity::Validity;
-use ikada_admission::certificates::{SERVICES, of_service};
+use ikada_admission::{SERVICES, WarningKind, stored_warnings};
 use ikada_api_types::check::{Finding, Severity::Critical, Topic};
 use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
 use ikada_model::{Key, Kind, Mesh, Mode, Timestamp, kinds::mesh_identity::MeshIdentity, pem};
@@ -48,7 +48,8 @@ pub(super) fn findings(world: &World, mode: Mode, now: Timestamp) -> Vec<Finding
     // A global has no egress, and lacks the Secrets of its zones.
     for service in SERVICES.into_iter().filter(|_| mode != Mode::Global).flat_map(|kind| world.list(kind)) {
         let fix = "Store the certificate and key that its `tls` section names.";
-        all.extend(of_service(world, service).map(|why| Topic::Certificates.finding(Critical, &service.key, why, fix)));
+        let flaws = stored_warnings(world, mode, service).into_iter().filter(|warning| warning.kind == WarningKind::Certificate);
+        all.extend(flaws.map(|flaw| Topic::Certificates.finding(Critical, &service.key, flaw.message, fix)));
     }
     all
 }

@@ -1,29 +1,27 @@
 //! Policies, and parts of resources, that have no effect, and what the controllers could not derive.
 
+use ikada_admission::{WarningKind, stored_warnings};
 use ikada_api_types::check::{
     Finding,
     Severity::{Critical, Warning},
     Topic,
 };
 use ikada_model::{Key, Kind, Mode, Resource, kinds, labels};
-use ikada_policy::{
-    derived,
-    effect::{Idle, idle},
-    no_effect,
-};
+use ikada_policy::{derived, effect::Idle, no_effect};
 use ikada_world::World;
 use std::time::{Duration, Instant};
 
 /// Each policy is matched against all proxies, so the search stops after this time and says so.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
-fn why_idle(world: &World, policy: &Resource) -> Option<(String, &'static str)> {
-    Some(match idle(world, policy)? {
+fn why_idle(kind: &WarningKind) -> Option<(String, &'static str)> {
+    let WarningKind::Idle(idle) = kind else { return None };
+    Some(match idle {
         Idle::SelectsNobody => ("its targetRef selects no proxy".to_owned(), "Compare its targetRef with `ikadactl get dataplanes`, or delete it."),
         Idle::NoDestination => ("its `to` items name no known service, port or route".to_owned(), "Correct its `to` items, or delete it."),
         Idle::NoMtls => ("its mesh has neither mtls nor a MeshIdentity".to_owned(), "Enable mTLS. Until then the policy protects nothing."),
         Idle::Overridden(by) => {
-            (format!("it is overridden by {}", by.into_iter().take(5).collect::<Vec<_>>().join(", ")), "Delete it, or narrow its targetRef.")
+            (format!("it is overridden by {}", by.iter().take(5).cloned().collect::<Vec<_>>().join(", ")), "Delete it, or narrow its targetRef.")
         }
     })
 }
@@ -50,12 +48,14 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
             break;
         }
         let mut add = |message: String, fix: &str| all.push(Topic::Policies.finding(Warning, &resource.key, message, fix));
+        let warnings = stored_warnings(world, mode, resource);
         if let Some(why) = kinds::spec_of(resource.kind()).inert {
             add(why.to_owned(), "Delete it, or replace it with a supported kind.");
-        } else if let Some((why, fix)) = resource.kind().is_target_ref_policy().then(|| why_idle(world, resource)).flatten() {
+        } else if let Some((why, fix)) = warnings.iter().find_map(|warning| why_idle(&warning.kind)) {
             add(format!("it has no effect: {why}"), fix);
         } else {
-            no_effect::warnings(world, mode, resource).into_iter().for_each(|warning| add(warning, "Correct that part, or remove it."));
+            let parts = warnings.into_iter().filter(|warning| warning.kind == WarningKind::NoEffect);
+            parts.for_each(|warning| add(warning.message, "Correct that part, or remove it."));
         }
     }
     all

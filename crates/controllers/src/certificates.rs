@@ -1,6 +1,6 @@
 //! Names in the log the certificates that make requests fail, however that came about: by a write, a deletion, the sync, or time.
 
-use ikada_admission::certificates::{SERVICES, of_service};
+use ikada_admission::{SERVICES, WarningKind, stored_warnings};
 use ikada_ca::Issuer;
 use ikada_model::now;
 use ikada_model::{Kind, Mode, Timestamp};
@@ -46,7 +46,8 @@ impl Watch {
         }
         let issuers: BTreeMap<_, _> = world.list(Kind::Mesh).filter_map(|m| Some((m.name().to_owned(), Issuer::of(world, m.name())?))).collect();
         let of_cas = issuers.iter().flat_map(|(mesh, issuer)| issuer.warnings(self.issuers.get(mesh), now));
-        let all: BTreeSet<String> = of_cas.chain(services().filter_map(|r| of_service(world, r))).collect();
+        let of_services = services().flat_map(|r| stored_warnings(world, mode, r)).filter(|warning| warning.kind == WarningKind::Certificate);
+        let all: BTreeSet<String> = of_cas.chain(of_services.map(|warning| warning.message)).collect();
         let news = all.difference(&self.said).cloned().collect();
         (self.period, self.versions, self.issuers, self.said) = (period, versions, issuers, all);
         news

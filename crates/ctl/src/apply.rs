@@ -11,10 +11,11 @@ use crate::base::{
 };
 use anyhow::{anyhow, bail};
 use clap::Args;
+use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::batch::{BatchRequest, Prune};
 use ikada_cli::{MustacheError, Pairs, render, text_field, variables};
 use ikada_model::{
-    DecodeError, Key, Kind, Violations, blame, decode, go, ident,
+    DecodeError, Key, Kind, blame, decode, go,
     yaml::{AliasBudget, Document},
 };
 use reqwest::{Method, StatusCode};
@@ -103,7 +104,7 @@ fn unknown_type(fields: &Map<String, Value>, name: &str) -> String {
     format!("{UNPARSED}invalid resource type {}{hint}", go::quote(name))
 }
 
-/// Checks a resource as the control plane will. What is wrong is one line each.
+/// Checks a resource as kumactl does before it sends one. Each mistake is one line.
 fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let one = |line: String| vec![line];
     let Some(fields) = body.as_object_mut() else { return Err(one(invalid("a resource must be an object"))) };
@@ -121,22 +122,15 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
         mesh = if given.is_empty() { default_mesh } else { given }.to_owned();
         fields.insert("mesh".to_owned(), Value::String(mesh.clone()));
     }
-    let mut warnings = Vec::new();
-    match decode::decode(kind, &body) {
+    let warnings = match decode::decode(kind, &body) {
         Ok(decoded) => {
-            let mut violations = Violations::new();
-            ident::validate(kind, &mesh, &name, &mut violations);
-            let spec = decode::default_spec(kind, decoded.spec.value());
-            violations.extend(decode::validate(kind, &mesh, &name, &decoded.labels, &spec));
-            if !violations.is_empty() {
-                return Err(violations.into_vec().iter().map(ToString::to_string).collect());
-            }
-            warnings.extend(decoded.unheeded);
-            warnings.extend(decode::warnings(kind, &mesh, &name, &decoded.labels, &spec));
+            let admitted = admit_blocking(Context::offline(), WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded));
+            let admitted = admitted.map_err(|e| e.into_violations().iter().map(ToString::to_string).collect::<Vec<_>>())?;
+            admitted.warnings.into_iter().map(|warning| warning.message).collect()
         }
         Err(DecodeError::Malformed(reason)) => return Err(one(format!("{UNPARSED}{}", blame::with_field(kind, &body, &reason)))),
         Err(DecodeError::Invalid(violations)) => return Err(violations.iter().map(ToString::to_string).collect()),
-    }
+    };
     Ok(Ready { kind, mesh, name, body, warnings })
 }
 

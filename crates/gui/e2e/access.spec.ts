@@ -97,7 +97,7 @@ test.describe("a closed API with roles", () => {
     await logIn(page, revoked);
     await expect(page.getByRole("banner")).toContainText("Live");
     await rewrite(page, (text) => text.replace("numRetries: 2", "numRetries: 7"));
-    await expect(page.getByText("The control plane accepts this text")).toBeVisible();
+    await expect(page.getByRole("list", { name: "Problems" })).toContainText("selects no proxy");
     const { jti } = JSON.parse(Buffer.from(revoked.split(".")[1] ?? "", "base64url").toString());
     await admin(port, "PUT", "/global-secrets/user-token-revocations", { type: "GlobalSecret", name: "user-token-revocations", data: btoa(jti) });
     await expect(page.getByText("Your session has ended")).toBeVisible();

@@ -1,4 +1,4 @@
-//! From what the other side sends to commands, whatever the protocol: judged, attributed, bounded, and as few writes as there are differences.
+//! From what the other side sends to commands, whatever the protocol: admitted, attributed, bounded, and as few writes as there are differences.
 //!
 //! A stream first writes its session into the record of the peer, and each of its commands requires that record. So what an earlier stream, on
 //! whichever node, still proposes has no effect.
@@ -13,7 +13,7 @@ use crate::{
     rules::{Direction, attribute, has_flags, hashed_name, may_cross},
     unsynced::{Obstacle, Unsynced},
 };
-use ikada_admission::{revocations, synced};
+use ikada_admission::{Context, Origin, WriteRequest, admit_blocking, revocations};
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{
@@ -175,28 +175,32 @@ impl Intake {
     pub fn put(&mut self, key: Key, sent: Result<Sent, String>) -> Result<(), LinkError> {
         self.forget(&key);
         self.queue.remove(&(Stage::Deletions, key.clone()));
-        match sent.and_then(|sent| self.judge(&key, sent)) {
+        match sent.and_then(|sent| self.admit(&key, sent)) {
             Ok(item) => return self.enqueue((stage(key.kind), key), Some(item)),
             Err(why) => self.refuse(&key, &format!("{key}: {why}")),
         }
         Ok(())
     }
 
-    fn judge(&mut self, key: &Key, Sent { mut labels, spec, status }: Sent) -> Result<Item, String> {
+    fn admit(&mut self, key: &Key, Sent { mut labels, spec, status }: Sent) -> Result<Item, String> {
         if !may_cross(key) {
             return Err("each control plane has its own".to_owned());
         }
         labels.insert(labels::ORIGIN.to_owned(), self.end.direction.origin().to_owned());
-        let mut spec = synced::check(key, &labels, spec)?;
+        let admitted = admit_blocking(Context::offline(), WriteRequest::copied(Origin::Sync, key, &labels, &spec));
+        let mut spec = admitted.map_err(|e| e.to_string())?.put.spec;
         if let Some(zone) = self.sender() {
             let named_other = labels.insert(labels::ZONE.to_owned(), zone.to_owned()).is_some_and(|named| named != zone);
-            if attribute(key.kind, &mut spec, zone) || named_other {
+            // Only the specs of proxies name a zone, so the others need not be parsed again.
+            let mut parsed = key.kind.descriptor().is_proxy().then(|| spec.parsed());
+            if parsed.as_mut().is_some_and(|parsed| attribute(key.kind, parsed, zone)) || named_other {
                 self.events.push(Event::Reattributed(key.kind));
             }
+            spec = parsed.as_ref().map_or(spec, Json::from_value);
         }
         let status =
             self.end.direction.carries_status(key.kind).then(|| if status.is_object() { Json::from_value(&status) } else { Json::default() });
-        let item = Item { key: key.clone(), labels, spec: Json::from_value(&spec), status };
+        let item = Item { key: key.clone(), labels, spec, status };
         match item.size() {
             size if size > MAX_COMMAND => Err(format!("has {size} bytes, the limit is {MAX_COMMAND}")),
             _ => Ok(item),

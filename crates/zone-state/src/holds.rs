@@ -99,22 +99,11 @@ impl<'a> Authority<'a> {
     }
 }
 
-/// Names of zones that a warning lists.
-const NAMED: usize = 10;
-
-/// The warning for a write on a global that some zones will not get.
-pub fn write_warning(world: &World, kind: Kind) -> Option<String> {
-    if !kind.descriptor().has(kds::CONSUMED_BY_ZONE) {
-        return None;
-    }
+/// The zones that take no changes from this global, by their insights.
+pub fn frozen_zones(world: &World) -> impl Iterator<Item = &str> {
     let is_frozen = |insight: &Resource| {
         let sync = &insight.spec.value()["sync"];
         sync["heldByPeer"]["frozen"] == true || sync["withheld"].is_string()
     };
-    let frozen: Vec<&str> = world.list(Kind::ZoneInsight).filter(|insight| is_frozen(insight)).map(|insight| insight.name()).collect();
-    let more = if frozen.len() > NAMED { format!(" and {} more", frozen.len() - NAMED) } else { String::new() };
-    let names = frozen.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
-    (!frozen.is_empty()).then(|| {
-        format!("frozen zones will not get this change: {names}{more}. The global has lost data; `ikadactl inspect zones` shows how to go on")
-    })
+    world.list(Kind::ZoneInsight).filter(move |insight| is_frozen(insight)).map(|insight| insight.name())
 }

@@ -1,6 +1,7 @@
 //! Real processes, real Envoys.
 
 mod access;
+mod admission;
 mod cluster;
 mod cluster_settings;
 mod daily_work;

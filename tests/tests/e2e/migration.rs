@@ -160,7 +160,7 @@ async fn a_global_and_then_its_zone_are_replaced() {
 }
 
 /// Answers GET requests with these bodies. Lists come in pages of at most 100, with `next` links as Kuma writes them.
-async fn replay(bodies: BTreeMap<String, Value>) -> String {
+pub async fn replay(bodies: BTreeMap<String, Value>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {

@@ -146,8 +146,8 @@ fn a_policy_that_alone_exceeds_the_budget_is_rejected_at_write_and_at_sync() {
         body(json!({"type": "MeshHTTPRoute", "spec": {"targetRef": {"kind": "Dataplane", "name": "elsewhere"}, "to": to}})),
     ] {
         let key = ikada_model::Key::new(kind(&policy), "default", "example");
-        let synced = ikada_admission::synced::check(&key, &Default::default(), policy["spec"].clone());
-        for why in [write(&world, &policy).map(drop).unwrap_err(), synced.map(drop).unwrap_err()] {
+        let synced = mesh::sync(&key, &Default::default(), &policy["spec"]);
+        for why in [write(&world, &policy).map(drop).unwrap_err(), synced.unwrap_err()] {
             assert!(why.contains("generating the configuration of one proxy from this policy needs more than"), "{why}");
         }
     }

@@ -1,7 +1,7 @@
 //! Whatever a client may write fits through KDS.
 
 use crate::mesh::{self, body, write};
-use ikada_admission::{limits, synced};
+use ikada_admission::limits;
 use ikada_model::{Key, ident, labels};
 use serde_json::{Map, Value, json};
 
@@ -18,7 +18,7 @@ fn largest_is_synced(step: usize, mut too_large: usize, resource: impl Fn(usize)
     put.labels.extend([labels::DISPLAY_NAME, labels::ZONE].map(|name| (name.to_owned(), long.clone())));
     put.labels.insert(labels::ORIGIN.to_owned(), "global".to_owned());
     let key = Key::new(put.key.kind, "default", &long);
-    synced::check(&key, &put.labels, put.spec.parsed()).unwrap();
+    mesh::sync(&key, &put.labels, put.spec.value()).unwrap();
     assert!(limits::size(&key, &put.labels, &put.spec, None) <= limits::MAX_SYNCED_BYTES);
 }
 

@@ -1,8 +1,8 @@
 //! The examples, and a mesh in which they all have an effect.
 
-use ikada_admission::{Author, Wish};
+use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_envoy::{Budget, GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared};
-use ikada_model::{Json, Key, Kind, Timestamp, decode, rest, yaml};
+use ikada_model::{Json, Key, Kind, Labels, Timestamp, decode, rest, yaml};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
 
@@ -74,12 +74,13 @@ fn apply(world: &World, op: Op) -> World {
 pub fn write(world: &World, body: &Value) -> Result<Put, String> {
     let decoded = decode::decode(kind(body), body).map_err(|e| e.to_string())?;
     let key = Key::new(kind(body), "default", &decoded.name);
-    let wish = Wish { key: &key, labels: &decoded.labels, spec: &decoded.spec, author: Author::Client };
-    let (settings, runtime) = (ikada_admission::Settings::default(), tokio::runtime::Builder::new_current_thread().build().unwrap());
-    match runtime.block_on(ikada_admission::put(&settings, world, wish, None, Timestamp::ZERO)).map_err(|e| e.to_string())?.remove(0) {
-        Op::Put(put) => Ok(put),
-        other => panic!("{other:?}"),
-    }
+    let admitted = admit_blocking(Context { world, ..Context::offline() }, WriteRequest::new(Origin::Batch, &key, &decoded.labels, &decoded.spec));
+    admitted.map(|admitted| admitted.put).map_err(|e| e.to_string())
+}
+
+/// Why a resource is rejected when a KDS peer sends it.
+pub fn sync(key: &Key, labels: &Labels, spec: &Value) -> Result<(), String> {
+    admit_blocking(Context::offline(), WriteRequest::copied(Origin::Sync, key, labels, spec)).map(drop).map_err(|e| e.to_string())
 }
 
 /// A mesh with mTLS and the transparent proxy `proxy`. That has `size` HTTP inbounds and one for TCP, and reaches `size` HTTP ports of the

@@ -4,9 +4,9 @@ use crate::{
     envoy::Batch,
     mesh::{self, body, generate, with, write},
 };
-use ikada_admission::PatchRemarks;
+use ikada_admission::{Context, Origin, WarningKind, WriteRequest};
 use ikada_envoy::{Budget, Memo, json::to_value, type_urls};
-use ikada_model::Kind;
+use ikada_model::{Json, Key, Kind, Labels};
 use serde_json::{Value, json};
 
 fn policy(modifications: Value) -> Value {
@@ -42,7 +42,9 @@ fn durations_of_go_and_unknown_fields_are_accepted() {
     let cluster = patched(type_urls::CLUSTER, "web", modifications.clone());
     assert_eq!((&cluster["connectTimeout"], &cluster["cleanupInterval"]), (&json!("120s"), &json!("0.250s")));
     assert!(cluster["typedExtensionProtocolOptions"].to_string().contains(r#""idleTimeout":"5400s""#), "{cluster}");
-    let warnings = PatchRemarks::of(Kind::MeshProxyPatch, &policy(modifications)["spec"]).warnings;
+    let (key, spec) = (Key::new(Kind::MeshProxyPatch, "default", "example"), Json::from_value(&policy(modifications)["spec"]));
+    let all = ikada_admission::warnings(Context::offline(), WriteRequest::new(Origin::File, &key, &Labels::new(), &spec), None);
+    let warnings: Vec<String> = all.into_iter().filter(|w| w.kind == WarningKind::IgnoredField).map(|w| w.message).collect();
     assert!(warnings.len() == 2 && warnings[0].contains("Cluster.noSuchField") && warnings[1].contains("colour"), "{warnings:?}");
 }
 

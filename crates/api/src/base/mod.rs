@@ -2,6 +2,7 @@
 //!
 //! It imports no other module of this crate.
 
+pub mod admission;
 pub mod audit;
 pub mod auth;
 pub mod backends;

@@ -12,7 +12,7 @@ pub use record::{Authority, Rotation};
 use crate::{CaError, mesh_ca};
 use ikada_api_types::ca::{CaStatus, ProvidedCa, RotationProgress, RotationRequest, RotationSkip as Skip, RotationStep as Step};
 use ikada_model::{
-    Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violation, decode, ident, kinds::mesh_identity::MeshIdentity, mesh::CaBackend,
+    Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violation, ident, kinds::mesh_identity::MeshIdentity, mesh::CaBackend,
     pem::certificates,
 };
 use ikada_pki::PemPair;
@@ -33,6 +33,9 @@ pub enum Obstacle {
 fn invalid(field: &str, why: impl Into<String>) -> Obstacle {
     CaError::Invalid(vec![Violation::new(field, why.into())]).into()
 }
+
+/// Returns the rules that a stored Mesh would break with another spec.
+pub type MeshCheck = fn(&Resource, &Json) -> Vec<Violation>;
 
 /// A mesh with mTLS.
 pub struct SecuredMesh<'w> {
@@ -86,9 +89,13 @@ impl<'w> SecuredMesh<'w> {
     ///
     /// # Errors
     /// It cannot be taken, or not yet.
-    pub async fn step(&self, request: &RotationRequest, now: Timestamp) -> Result<Vec<Op>, Obstacle> {
+    pub async fn step(&self, request: &RotationRequest, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
         let Some(rotation) = Rotation::of(self.world, self.name(), &self.issuer.name) else {
-            return if request.step == Step::Start { self.start(request, now).await } else { Err(invalid("step", "no rotation is under way")) };
+            return if request.step == Step::Start {
+                self.start(request, now, check).await
+            } else {
+                Err(invalid("step", "no rotation is under way"))
+            };
         };
         let (old, new) = (&rotation.old.name, &rotation.new.name);
         match (request.step, *new == self.issuer.name) {
@@ -96,9 +103,9 @@ impl<'w> SecuredMesh<'w> {
             (Step::Finish, false) => Err(invalid("step", format!("{old} still issues the certificates: switch first"))),
             (Step::Abort, true) => Err(invalid("step", format!("{new} issues the certificates: switch back first"))),
             (Step::Switch, true) | (Step::SwitchBack, false) => Ok(Vec::new()),
-            (Step::Switch, false) => self.check_progress(&rotation, request.skip).and_then(|()| self.switch(&rotation, now)),
+            (Step::Switch, false) => self.check_progress(&rotation, request.skip).and_then(|()| self.switch(&rotation, now, check)),
             // Nobody has stopped accepting the old one.
-            (Step::SwitchBack, true) => self.switch(&rotation, now),
+            (Step::SwitchBack, true) => self.switch(&rotation, now, check),
             // Nobody ever had a certificate of the new one.
             (Step::Abort, false) if !rotation.has_issued => Ok(self.end(&rotation)),
             (Step::Finish, true) | (Step::Abort, false) => self.check_progress(&rotation, request.skip).map(|()| self.end(&rotation)),
@@ -154,7 +161,7 @@ impl<'w> SecuredMesh<'w> {
         Ok(backend)
     }
 
-    async fn start(&self, request: &RotationRequest, now: Timestamp) -> Result<Vec<Op>, Obstacle> {
+    async fn start(&self, request: &RotationRequest, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
         let current = mesh_ca::load(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?;
         let backend = self.new_backend(request)?;
         let pair = match &request.provided {
@@ -171,7 +178,7 @@ impl<'w> SecuredMesh<'w> {
             certificates: certificates(&pair.cert_pem),
         };
         let rotation = Rotation { old: authority(self.issuer, &current), new: authority(&backend, &pair), step: String::new(), has_issued: false };
-        self.spec_with(&rotation.new)?;
+        self.spec_with(&rotation.new, check)?;
         let secret = |(key, pem): (Key, &String)| {
             let put = Put::new(key, Labels::new(), secrets::spec(pem.as_bytes()));
             Op::Put(Put { owner: Some(self.resource.key.clone()), expect: Expect::Absent, ..put })
@@ -189,7 +196,7 @@ impl<'w> SecuredMesh<'w> {
     }
 
     /// The spec of the Mesh with this CA in the place of the one that issues. Mode and life of certificates stay.
-    fn spec_with(&self, authority: &Authority) -> Result<Json, Obstacle> {
+    fn spec_with(&self, authority: &Authority, check: MeshCheck) -> Result<Json, Obstacle> {
         let mut spec = self.resource.spec.parsed();
         let entries = spec.pointer_mut("/mtls/backends").and_then(Value::as_array_mut).into_iter().flatten();
         for entry in entries.filter(|b| b["name"] == *self.issuer.name).filter_map(Value::as_object_mut) {
@@ -200,19 +207,20 @@ impl<'w> SecuredMesh<'w> {
             };
         }
         spec["mtls"]["enabledBackend"] = json!(authority.name);
-        let flaws: Vec<Violation> = decode::validate(Kind::Mesh, "", self.name(), &self.resource.labels, &spec).into_iter().collect();
-        if flaws.is_empty() { Ok(Json::from_value(&spec)) } else { Err(CaError::Invalid(flaws).into()) }
+        let spec = Json::from(spec);
+        let flaws = check(self.resource, &spec);
+        if flaws.is_empty() { Ok(spec) } else { Err(CaError::Invalid(flaws).into()) }
     }
 
     /// The other CA issues.
-    fn switch(&self, rotation: &Rotation, now: Timestamp) -> Result<Vec<Op>, Obstacle> {
+    fn switch(&self, rotation: &Rotation, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
         let next = rotation.idle(&self.issuer.name);
         let pair = mesh_ca::load(self.world, self.name(), &next.backend()).map_err(|why| invalid("step", why))?;
         if pair.cert_pem != next.certificates {
             return Err(invalid("step", format!("the Secrets of {} hold another CA than the one that proxies were told of", next.name)));
         }
         check_usable(&pair, self.name(), now).map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
-        let mesh = Put::new(self.resource.key.clone(), self.resource.labels.clone(), self.spec_with(next)?);
+        let mesh = Put::new(self.resource.key.clone(), self.resource.labels.clone(), self.spec_with(next, check)?);
         let mut ops: Vec<Op> = self.secret_keys(&next.backend()).into_iter().map(|key| self.unchanged(key)).collect();
         ops.push(Op::Put(Put { expect: Expect::Version(self.resource.version), ..mesh }));
         ops.push(self.record(Rotation { has_issued: true, ..rotation.clone() }));

@@ -32,7 +32,7 @@ impl Global {
         SecuredMesh::of(&self.0, Mode::Global, self.0.mesh("m").unwrap()).unwrap()
     }
     async fn ask(&mut self, request: Value) -> Result<(), String> {
-        let ops = self.mesh().step(&serde_json::from_value(request).unwrap(), NOW).await.map_err(|e| e.to_string())?;
+        let ops = self.mesh().step(&serde_json::from_value(request).unwrap(), NOW, |_, _| Vec::new()).await.map_err(|e| e.to_string())?;
         self.apply(ops);
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! What would behave differently on Ikada, found in the source's resources and settings.
 
 use super::{plan::Plan, side::Side};
-use ikada_admission::{PatchRemarks, import::Import};
+use ikada_admission::{Context, Origin, WriteRequest, import::Import};
 use ikada_ca::mesh_ca;
-use ikada_model::{Kind, Mesh, Mode, Resource, Violations, decode, envoy_rules, kinds};
+use ikada_model::{Kind, Mesh, Mode, Resource, decode};
 use ikada_world::{Command, EntryMeta, World};
 use serde::Serialize;
 use serde_json::Value;
@@ -151,15 +151,14 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
 }
 
 fn of_resource(world: &World, resource: &Resource, document: &Value) -> Vec<String> {
-    let (kind, spec) = (resource.kind(), resource.spec.value());
-    let mut all = Vec::from_iter(kinds::spec_of(kind).inert.map(str::to_owned));
-    all.extend(decode::stored(kind, document).map(|decoded| decoded.unheeded).unwrap_or_default());
-    let mut rejected = Violations::new();
-    envoy_rules::check(kind, spec, &mut rejected);
-    all.extend(rejected.into_vec().iter().map(|violation| format!("Ikada leaves out a value that Envoy rejects, and applies the rest: {violation}")));
-    all.extend(PatchRemarks::of(kind, spec).warnings);
-    all.extend(deliberate(world, resource).into_iter().map(str::to_owned));
-    all
+    // The resource has lost the fields that Ikada does not know, and its document has them.
+    let decoded = decode::stored(resource.kind(), document);
+    let request = match &decoded {
+        Ok(body) => WriteRequest::decoded(Origin::Import, &resource.key, body),
+        Err(_) => WriteRequest::new(Origin::Import, &resource.key, &resource.labels, &resource.spec),
+    };
+    let warnings = ikada_admission::warnings(Context { world, ..Context::offline() }, request, None).into_iter().map(|warning| warning.message);
+    warnings.chain(deliberate(world, resource).into_iter().map(str::to_owned)).collect()
 }
 
 /// The state that the target would have.

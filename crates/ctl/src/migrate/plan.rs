@@ -2,7 +2,10 @@
 
 use super::side::Side;
 use crate::base::inventory::write_order;
-use ikada_admission::import::{self, vip};
+use ikada_admission::{
+    Context,
+    import::{self, vip},
+};
 use ikada_api_types::import::{ImportRequest, ImportedName};
 use ikada_model::{Key, Kind, Labels, Resource, labels};
 use serde_json::Value;
@@ -60,7 +63,7 @@ impl Plan {
         documents.sort_by_key(|(key, _)| write_order(key.kind));
         for (key, document) in documents {
             let is_orphan = key.kind.is_mesh_scoped() && plan.invalid.iter().any(|(mesh, _)| mesh.kind == Kind::Mesh && mesh.name == key.mesh);
-            match import::read(document) {
+            match import::read(Context::offline(), document) {
                 _ if is_orphan => {}
                 read if key.kind == Kind::DataplaneInsight => {
                     plan.insights.extend((read.is_ok() && !target.documents.contains_key(key)).then(|| key.clone()));
@@ -69,7 +72,7 @@ impl Plan {
                 Ok(resource) => {
                     let is_same = |stored: &Value| {
                         let (labels, spec, vip) = essence(&resource);
-                        import::read(stored)
+                        import::read(Context::offline(), stored)
                             .map(|stored| essence(&stored))
                             .is_ok_and(|s| s.0 == labels && s.1 == spec && (vip.is_none() || s.2 == vip))
                     };

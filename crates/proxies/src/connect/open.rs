@@ -11,14 +11,14 @@ use crate::{
     stopping,
 };
 use async_trait::async_trait;
-use ikada_admission::{Author, Wish};
+use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{
     Json, ProxyKind, Resource,
     decode::{self, DecodeError},
     now,
 };
-use ikada_world::{Op, ProposeError, Put, Reason, World};
+use ikada_world::{ProposeError, Put, Reason, World};
 use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -161,11 +161,10 @@ impl Proxies {
         });
         let spec = with_states.as_ref().unwrap_or(&brought.spec);
         let key = id.key();
-        let wish = Wish { key: &key, labels: &brought.labels, spec, author: Author::Proxy };
         let settings = ikada_admission::Settings { mode: self.options.mode, zone: self.options.zone.clone(), ..Default::default() };
-        let ops = ikada_admission::put(&settings, world, wish, stored.map(|r| &**r), now()).await.map_err(|e| invalid(e.to_string()))?;
-        let put = ops.into_iter().find_map(|op| if let Op::Put(put) = op { Some(put) } else { None });
-        Ok(put.filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
+        let cx = Context { settings: &settings, members: &self.store.member_capabilities(), world, now: now() };
+        let put = admit(cx, WriteRequest::new(Origin::Proxy, &key, &brought.labels, spec)).await.map_err(|e| invalid(e.to_string()))?.put;
+        Ok(Some(put).filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
     }
 
     /// Stores the resource that a proxy has sent.

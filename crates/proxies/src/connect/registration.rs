@@ -38,9 +38,9 @@ fn command(store: &dyn Replicator, puts: &[Put]) -> Command {
 pub fn log_no_effect(world: &World, mode: Mode, key: &Key) {
     /// The most warnings that the line quotes.
     const SHOWN: usize = 3;
-    let warnings = world.get(key).map(|dataplane| ikada_policy::no_effect::warnings(world, mode, dataplane)).unwrap_or_default();
+    let warnings = world.get(key).map(|dataplane| ikada_admission::stored_warnings(world, mode, dataplane)).unwrap_or_default();
     if !warnings.is_empty() {
-        let first = warnings.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join("; ");
+        let first = warnings.iter().take(SHOWN).map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
         tracing::warn!(mesh = &*key.mesh, name = &*key.name, count = warnings.len(), first, "parts of a registered Dataplane have no effect now");
     }
 }

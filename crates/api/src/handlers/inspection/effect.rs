@@ -12,18 +12,14 @@ use crate::{
     },
     handlers::inspection::inspect::find,
 };
+use ikada_admission::{Warning, WarningKind, stored_warnings};
 use ikada_api_types::inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta};
 use ikada_model::{Kind, Labels, Resource};
-use ikada_policy::{
-    effect::{Idle, idle},
-    no_effect,
-};
+use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// Stronger policies that a message names.
-const NAMED: usize = 5;
 /// How long a list checks further policies. Each check may go through all proxies of the mesh.
 const LIST_TIME: Duration = Duration::from_secs(3);
 
@@ -75,20 +71,22 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
 }
 
 fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
-    Effect { warnings: no_effect::warnings(world, call.state.options.mode, resource), ..verdict(world, resource) }
+    let mut effect = Effect::default();
+    for Warning { kind, message } in stored_warnings(world, call.state.options.mode, resource) {
+        match kind {
+            WarningKind::NoEffect => effect.warnings.push(message),
+            WarningKind::Idle(idle) => effect = Effect { idle: true, reason: Some(reason(&idle).to_owned()), message: Some(message), ..effect },
+            _ => {}
+        }
+    }
+    effect
 }
 
-fn verdict(world: &World, resource: &Resource) -> Effect {
-    let (reason, message) = match idle(world, resource) {
-        None => return Effect::default(),
-        Some(Idle::SelectsNobody) => ("SelectsNobody", "its targetRef selects no proxy that this control plane knows".to_owned()),
-        Some(Idle::NoDestination) => ("NoDestination", "its `to` items name no service, port or route that this control plane knows".to_owned()),
-        Some(Idle::NoMtls) => ("NoMTLS", "its mesh has neither mtls nor a MeshIdentity".to_owned()),
-        Some(Idle::Overridden(by)) => {
-            let more = (by.len() > NAMED).then(|| format!("{} more", by.len() - NAMED));
-            let names = by.into_iter().take(NAMED).chain(more).collect::<Vec<_>>().join(", ");
-            ("Overridden", format!("each of its fields is overridden by {names} (the narrower target wins, then the name that sorts first)"))
-        }
-    };
-    Effect { idle: true, reason: Some(reason.to_owned()), message: Some(message), warnings: Vec::new() }
+fn reason(idle: &Idle) -> &'static str {
+    match idle {
+        Idle::SelectsNobody => "SelectsNobody",
+        Idle::NoDestination => "NoDestination",
+        Idle::NoMtls => "NoMTLS",
+        Idle::Overridden(_) => "Overridden",
+    }
 }

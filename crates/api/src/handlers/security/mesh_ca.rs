@@ -10,12 +10,13 @@ use crate::base::{
     state::ApiState,
 };
 use http::StatusCode;
+use ikada_admission::{AdmissionError, Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::ca::{CaStatus, RotationRequest};
 use ikada_ca::{
     CaError,
     rotation::{Obstacle, Rotation, SecuredMesh},
 };
-use ikada_model::{Kind, now};
+use ikada_model::{Kind, Resource, Violation, now};
 use ikada_world::World;
 
 const ROTATE: &str = "Could not rotate the CA";
@@ -29,6 +30,11 @@ fn error(title: &str, obstacle: Obstacle) -> ApiError {
         Obstacle::Refused(e @ CaError::Busy) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
         Obstacle::Refused(e) => ApiError::internal(title, e),
     }
+}
+
+fn check_mesh(mesh: &Resource, spec: &ikada_model::Json) -> Vec<Violation> {
+    let admitted = admit_blocking(Context::offline(), WriteRequest::new(Origin::Stored, &mesh.key, &mesh.labels, spec));
+    admitted.err().map(AdmissionError::into_violations).unwrap_or_default()
 }
 
 fn secured<'w>(state: &ApiState, world: &'w World, mesh: &str, title: &str) -> Result<SecuredMesh<'w>, ApiError> {
@@ -61,7 +67,7 @@ pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<J
     check_writable(state, Kind::Mesh)?;
     let request = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
     let world = state.replicator.linearizable().await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
-    let ops = secured(state, &world, call.target.mesh(), ROTATE)?.step(&request, now()).await.map_err(|e| error(ROTATE, e))?;
+    let ops = secured(state, &world, call.target.mesh(), ROTATE)?.step(&request, now(), check_mesh).await.map_err(|e| error(ROTATE, e))?;
     if !ops.is_empty() {
         call.caller.require_writes(&world, &ops)?;
         call.caller.commit(state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(ROTATE, &e))?;

@@ -1,12 +1,16 @@
 //! `POST /_import`: one atomic part of `ikadactl migrate`.
 
 use crate::base::{
+    admission::Admission,
     call::Call,
     error::{ApiError, Parameter},
     reply::Json,
 };
 use http::StatusCode;
-use ikada_admission::import::{self, Import};
+use ikada_admission::{
+    Context,
+    import::{self, Import},
+};
 use ikada_api_types::import::{ImportRequest, Imported};
 use ikada_model::{Key, Kind, access, now};
 use ikada_world::Op;
@@ -30,7 +34,7 @@ fn addresses(field: &str, by_mesh: BTreeMap<String, BTreeMap<String, String>>) -
     Ok(all)
 }
 
-fn validate(request: ImportRequest) -> Result<Import, ApiError> {
+fn validate(cx: Context<'_>, request: ImportRequest) -> Result<Import, ApiError> {
     if request.resources.len().max(request.delete.len()) > MAX_ITEMS {
         return Err(invalid("resources", format!("a request can write {MAX_ITEMS} resources, and delete as many")));
     }
@@ -39,7 +43,7 @@ fn validate(request: ImportRequest) -> Result<Import, ApiError> {
     }
     let mut all = Import { cluster_id: request.cluster_id, ..Import::default() };
     for (i, document) in request.resources.iter().enumerate() {
-        all.resources.push(import::read(document).map_err(|e| invalid(format!("resources[{i}]"), e))?);
+        all.resources.push(import::read(cx, document).map_err(|e| invalid(format!("resources[{i}]"), e))?);
     }
     for (i, name) in request.delete.iter().enumerate() {
         let kind = Kind::by_name(&name.kind).filter(|kind| import::is_copied(*kind));
@@ -59,7 +63,9 @@ pub(crate) async fn answer(call: Call, Json(request): Json<ImportRequest>) -> Re
     if call.state.options.read_only {
         return Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed", access::read_only_message(mode)));
     }
-    let import = tokio::task::spawn_blocking(move || validate(request)).await.map_err(|e| ApiError::internal(TITLE, e))??;
+    let (admission, world) = (Admission::of(&call.state), call.state.replicator.world());
+    let read = move || validate(admission.context(&world), request);
+    let import = tokio::task::spawn_blocking(read).await.map_err(|e| ApiError::internal(TITLE, e))??;
     let world = call.state.replicator.linearizable().await.map_err(|e| ApiError::from_store(TITLE, &e))?;
     let ops = import.ops(mode, &world, now()).map_err(|e| invalid("resources", e))?;
     // The other operations write the control plane's own records.

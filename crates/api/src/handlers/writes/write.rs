@@ -2,11 +2,12 @@
 
 use crate::{
     base::{
+        admission::{Admission, parameters, put_title, rejected, warning_texts},
         auth::{Action, User},
         body,
         call::Call,
         caller::Caller,
-        error::{ApiError, Parameter, title},
+        error::{ApiError, title},
         headers::{IDEMPOTENCY_KEY, REVISION, WARNING, etag, warning_value},
         reply::{Prepared, Unparsed},
         require::require_mesh,
@@ -17,13 +18,11 @@ use crate::{
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use ikada_admission::{Author, Refusal, Wish};
+use ikada_admission::{Candidate, Deletion, Origin, Warning, WriteRequest, admit_deletion};
 use ikada_api_types::common::WriteResult;
-use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Resource, Violation, Violations, decode, ident, kinds, labels, now};
-use ikada_policy::no_effect;
+use ikada_model::{DecodeError, Decoded, Key, Kind, Resource, decode};
 use ikada_world::{Applied, CommandId, Expect, Op, OpResult, ProposeError, Reason, World};
 use sha2::{Digest, Sha256};
-use std::borrow::Cow;
 use tracing::{Instrument, field};
 
 /// How often a write is built anew after somebody else changed the resource in between. PUT is last-writer-wins on the wire.
@@ -148,10 +147,6 @@ fn is_unmet(e: &ProposeError) -> bool {
     matches!(e, ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists | Reason::NotFound))
 }
 
-fn parameters(violations: impl IntoIterator<Item = Violation>) -> Vec<Parameter> {
-    violations.into_iter().map(|v| Parameter::new(v.field, v.message)).collect()
-}
-
 async fn fresh(state: &ApiState, title: &str) -> Result<std::sync::Arc<World>, ApiError> {
     state.replicator.linearizable().await.map_err(|e| ApiError::from_store(title, &e))
 }
@@ -167,139 +162,25 @@ pub fn decode_error(error: DecodeError) -> ApiError {
     }
 }
 
-/// Validates the body's metadata: it must match the path, and its labels and identifiers must be well-formed.
-pub fn check_meta(state: &ApiState, key: &Key, d: &Decoded) -> Result<(), ApiError> {
-    let mut out = Violations::new();
-    let kind = key.kind;
-    let mesh = d.mesh.as_deref().unwrap_or("");
-    if *d.name != *key.name {
-        out.add("name", "name from the URL has to be the same as in body");
-    }
-    if state.options.mode.is_federated() && state.options.zone.len() + 1 + d.name.len() >= ident::MAX_LEN {
-        out.add("name", "the length of the name must be shorter");
-    }
-    if d.type_name != kind.name() {
-        out.add("type", "type from the URL has to be the same as in body");
-    }
-    if kind.is_mesh_scoped() && *mesh != *key.mesh {
-        out.add("mesh", "mesh from the URL has to be the same as in body");
-    }
-    labels::validate(&state.options.admission().label_rules(), kind, &key.mesh, &d.labels, &mut out);
-    ident::validate(kind, mesh, &d.name, &mut out);
-    let members = state.replicator.member_capabilities();
-    if let Some(refusal) = ikada_admission::own_fields::refusal(&state.replicator.world(), key, &d.spec, &members) {
-        out.add("spec", refusal);
-    }
-    if out.is_empty() { Ok(()) } else { Err(ApiError::invalid(title::PROCESS, parameters(out))) }
-}
-
-fn frozen_zones(state: &ApiState, world: &World, key: &Key) -> Option<String> {
-    (state.options.mode == ikada_model::Mode::Global).then(|| ikada_zone_state::holds::write_warning(world, key.kind)).flatten()
-}
-
-/// Warnings of a body, and of what it does together with what is stored.
-fn warnings(state: &ApiState, world: &World, key: &Key, d: &Decoded) -> Vec<String> {
-    let labels = ikada_admission::computed_labels(&state.options.admission(), key, &d.labels, d.spec.value());
-    let spec = decode::default_spec(key.kind, d.spec.value());
-    let mut all = decode::warnings(key.kind, &key.mesh, &key.name, &labels, &spec);
-    all.extend(d.unheeded.iter().cloned());
-    all.extend(ikada_admission::revocations::warnings(world, key, &spec));
-    all.extend(frozen_zones(state, world, key));
-    all.extend(ikada_admission::own_fields::warnings(world, key, &spec));
-    if key.kind == Kind::MeshTrafficPermission {
-        let policy = Resource::new(key.clone(), Json::from_value(&spec)).with_labels(labels);
-        all.extend(ikada_policy::permission::with_other_form(world, &policy));
-    }
-    all
-}
-
-/// The resource with the labels and defaults that the control plane adds.
-pub fn as_stored(state: &ApiState, key: &Key, d: &Decoded) -> Resource {
-    let labels = ikada_admission::computed_labels(&state.options.admission(), key, &d.labels, d.spec.value());
-    let spec = match decode::default_spec(key.kind, d.spec.value()) {
-        Cow::Borrowed(_) => d.spec.clone(),
-        Cow::Owned(spec) => Json::from_value(&spec),
-    };
-    Resource::new(key.clone(), spec).with_labels(labels)
-}
-
-/// Operations of a PUT against one world, the resource itself first.
-pub async fn build(state: &ApiState, world: &World, key: &Key, d: &Decoded, current: Option<&Resource>) -> Result<Vec<Op>, ApiError> {
-    let title = if current.is_some() { title::UPDATE } else { title::CREATE };
-    let wish = Wish { key, labels: &d.labels, spec: &d.spec, author: Author::Client };
-    ikada_admission::put(&state.options.admission(), world, wish, current, now()).await.map_err(|refusal| match refusal {
-        Refusal::Invalid(v) => ApiError::invalid(title, parameters(v)),
-        Refusal::Immutable(v) => ApiError::invalid(title::IMMUTABLE, parameters(v)),
-        Refusal::Workload(detail) => ApiError::bad_request(detail),
-        // Kuma answers 500 here.
-        Refusal::Membership(detail) => ApiError::new(StatusCode::BAD_REQUEST, title, detail),
-        Refusal::Failed(e) => ApiError::internal(title, e),
-        e @ Refusal::Busy => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, e.to_string()),
-    })
-}
-
-/// Operations of a DELETE against one world.
-pub fn build_deletion(state: &ApiState, world: &World, current: &Resource) -> Result<Vec<Op>, ApiError> {
-    let (settings, mut out) = (state.options.admission(), Violations::new());
-    labels::validate_delete(&settings.label_rules(), current.kind(), &current.labels, &mut out);
-    if !out.is_empty() {
-        return Err(ApiError::invalid(title::DELETE, parameters(out)));
-    }
-    ikada_admission::delete(&settings, world, current).map_err(|v| ApiError::invalid(title::DELETE, parameters(v)))
-}
-
 pub fn is_race(e: &ProposeError) -> bool {
     matches!(e, ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists))
 }
 
-fn written(status: StatusCode, applied: &Applied, warnings: &[String]) -> Response {
-    let mut r = if warnings.is_empty() { body::nothing(status) } else { body::json(status, &WriteResult { warnings: warnings.to_vec() }) };
-    r.headers_mut().insert(REVISION, HeaderValue::from(applied.index));
-    r
+fn written(status: StatusCode, applied: &Applied, kind: Kind, warnings: Vec<Warning>) -> Response {
+    let [warnings, in_header] = warning_texts(kind, warnings);
+    let mut response = if warnings.is_empty() { body::nothing(status) } else { body::json(status, &WriteResult { warnings }) };
+    response.headers_mut().insert(REVISION, HeaderValue::from(applied.index));
+    if let Some(value) = warning_value(&in_header) {
+        response.headers_mut().insert(WARNING, value);
+    }
+    response
 }
 
-/// What is said to whoever writes a resource.
-pub struct Remarks {
-    /// In the body, as Kuma has them.
-    warnings: Vec<String>,
-    /// In a header, as Kuma's answers do not have them: programs may compare those.
-    cautions: Vec<String>,
-}
-
-impl Remarks {
-    /// `world`: before the write.
-    pub fn of(state: &ApiState, world: &World, new: &Resource, d: &Decoded) -> Self {
-        let key = &new.key;
-        let kind = kinds::spec_of(key.kind);
-        let mut cautions = Vec::from_iter(kind.inert.map(|what| format!("{}: {what}", key.kind)));
-        cautions.extend(ikada_policy::legacy::cautions(world, key, &d.spec));
-        cautions.extend(ikada_admission::certificates::of_write(world, state.options.mode, key, &d.spec, now()));
-        cautions.extend(ikada_admission::display_name::collision(&state.options.admission(), world, key, &d.labels));
-        cautions.extend((kind.unused)(d.spec.value()));
-        cautions.extend(ikada_model::envoy_rules::warnings(key.kind, d.spec.value()));
-        let patches = ikada_admission::PatchRemarks::of(key.kind, d.spec.value());
-        cautions.extend(patches.cautions);
-        // These come last and have a prefix, so that a client can tell that a later write may resolve them.
-        if no_effect::is_checked(key.kind) {
-            let current = no_effect::warnings(world, state.options.mode, new);
-            cautions.extend(current.iter().map(|warning| format!("currently {warning}")));
-        }
-        Remarks { warnings: [warnings(state, world, key, d), patches.warnings].concat(), cautions }
-    }
-
-    pub fn into_list(self) -> Vec<String> {
-        [self.warnings, self.cautions].concat()
-    }
-
-    fn answer(&self, applied: &Applied) -> Response {
-        let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
-        let mut response = written(status, applied, &self.warnings);
-        response.headers_mut().insert(header::ETAG, etag(applied.index));
-        if let Some(what) = warning_value(&self.cautions) {
-            response.headers_mut().insert(WARNING, what);
-        }
-        response
-    }
+fn stored(applied: &Applied, kind: Kind, warnings: Vec<Warning>) -> Response {
+    let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
+    let mut response = written(status, applied, kind, warnings);
+    response.headers_mut().insert(header::ETAG, etag(applied.index));
+    response
 }
 
 /// `PUT …/{name}`
@@ -337,44 +218,36 @@ async fn change(call: Call, body: Option<Bytes>) -> Result<Prepared<Written>, Ap
 async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondition) -> Result<Response, ApiError> {
     let (state, caller) = (&*call.state, &call.caller);
     let _turn = state.turns.of(key).await;
-    let mut world = fresh(state, title::FIND).await?;
+    let (admission, mut world) = (Admission::of(state), fresh(state, title::FIND).await?);
     // Also when what it needed, or what it made, is gone by now.
     if let Some(applied) = ids.check(&world)? {
         // The first request was allowed with this body, and nothing is written now.
         caller.require(Action::put(key))?;
         let decoded = decode_body(key.kind, bytes)?;
-        return Ok(Remarks::of(state, &world, &as_stored(state, key, &decoded), &decoded).answer(&applied));
+        let warnings = ikada_admission::warnings(admission.context(&world), WriteRequest::decoded(Origin::Rest, key, &decoded), None);
+        return Ok(stored(&applied, key.kind, warnings));
     }
     require_mesh(&world, key.kind, &key.mesh)?;
     let decoded = decode_body(key.kind, bytes)?;
-    check_meta(state, key, &decoded)?;
-    let new = as_stored(state, key, &decoded);
     for attempt in 0.. {
         let current = world.get(key).cloned();
-        caller.require(Action::Write { key, stored: current.as_deref(), new: Some(&new) })?;
-        let title = if current.is_some() { title::UPDATE } else { title::CREATE };
+        let title = put_title(current.as_deref());
+        let request = WriteRequest::decoded(Origin::Rest, key, &decoded);
+        let candidate = Candidate::new(admission.context(&world), request).map_err(|e| rejected(title, e))?;
+        caller.require(Action::Write { key, stored: current.as_deref(), new: Some(candidate.resource()) })?;
         // A repeated request is asked of the store in any case: the first may have made the precondition untrue.
         if !wanted.holds(current.as_deref()) && !ids.asks_store(caller) {
             return Err(precondition_failed(title));
         }
-        let mut ops = build(state, &world, key, &decoded, current.as_deref()).await?;
+        let mut admitted = candidate.admit().await.map_err(|e| rejected(title, e))?;
         let strict = wanted.expect(current.as_deref());
-        if let Some(expect) = strict {
-            for op in &mut ops {
-                if let Op::Put(p) = op
-                    && p.key == *key
-                {
-                    p.expect = expect;
-                }
-            }
-        }
+        admitted.put.expect = strict.unwrap_or(admitted.put.expect);
+        let (warnings, ops) = (std::mem::take(&mut admitted.warnings), admitted.into_ops());
         caller.check_lock_out(&world, &ops)?;
-        // Before the commit: they read what validation has just read, which is out of the processor's caches after it.
-        let remarks = Remarks::of(state, &world, &new, &decoded);
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
         match caller.commit(ids.id(state, attempt), ops).await {
-            Ok(applied) => return Ok(remarks.answer(&applied)),
+            Ok(applied) => return Ok(stored(&applied, key.kind, warnings)),
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
             Err(e) => return Err(ApiError::from_store(title, &e)),
@@ -390,7 +263,7 @@ async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Resu
         let world = fresh(state, title::DELETE).await?;
         if let Some(applied) = ids.check(&world)? {
             caller.require(Action::delete(key))?;
-            return Ok(written(StatusCode::OK, &applied, &[]));
+            return Ok(written(StatusCode::OK, &applied, key.kind, Vec::new()));
         }
         // A zone's own resources outlive a mesh that the global deletes.
         if world.get(key).is_none() {
@@ -401,10 +274,10 @@ async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Resu
         if !wanted.holds(current.as_deref()) && !ids.asks_store(caller) {
             return Err(if current.is_none() { ApiError::not_found(title::DELETE) } else { precondition_failed(title::DELETE) });
         }
-        let mut ops = match current.as_deref() {
-            Some(r) => build_deletion(state, &world, r)?,
+        let Deletion { mut ops, warnings } = match current.as_deref() {
+            Some(r) => admit_deletion(Admission::of(state).context(&world), Origin::Rest, r).map_err(|e| rejected(title::DELETE, e))?,
             // A repeated request gets the answer of the first; a new one is rejected as not found.
-            None if ids.asks_store(caller) => vec![Op::Delete { key: key.clone(), expect: Expect::Exists }],
+            None if ids.asks_store(caller) => Deletion { ops: vec![Op::Delete { key: key.clone(), expect: Expect::Exists }], warnings: Vec::new() },
             None => return Err(ApiError::not_found(title::DELETE)),
         };
         let strict = wanted.expect(current.as_deref());
@@ -419,7 +292,7 @@ async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Resu
         }
         caller.check_lock_out(&world, &ops)?;
         match caller.commit(ids.id(state, attempt), ops).await {
-            Ok(applied) => return Ok(written(StatusCode::OK, &applied, frozen_zones(state, &world, key).as_slice())),
+            Ok(applied) => return Ok(written(StatusCode::OK, &applied, key.kind, warnings)),
             Err(e) if strict.is_some() && is_race(&e) => return Err(precondition_failed(title::DELETE)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => {}
             Err(e) => return Err(ApiError::from_store(title::DELETE, &e)),

@@ -1,7 +1,7 @@
 //! An operator's decision after a loss of data: `/zone/confirm`, `/zone/synced` and `/zone/restore`. Not in Kuma.
 
 use crate::{
-    base::{error::ApiError, state::ApiState},
+    base::{admission::Admission, error::ApiError, state::ApiState},
     handlers::zone::errors::{TITLE, conflict, invalid},
 };
 use ikada_admission::restore;
@@ -68,9 +68,11 @@ pub async fn restore(state: &ApiState, world: Arc<World>, request: RestoreReques
     if request.global_cluster_id != global_id(&world) {
         return Err(conflict("the zone has its copies from another global than this one"));
     }
-    let (settings, skipped) = (state.options.admission(), skip_prefixes(state));
-    let build =
-        move || request.changes.into_iter().map(|change| restore::operations(&settings, &world, change, &skipped)).collect::<Result<Vec<_>, _>>();
+    let (admission, skipped) = (Admission::of(state), skip_prefixes(state));
+    let build = move || {
+        let cx = admission.context(&world);
+        request.changes.into_iter().map(|change| restore::operations(cx, change, &skipped)).collect::<Result<Vec<_>, _>>()
+    };
     let ops = tokio::task::spawn_blocking(build).await.map_err(|e| ApiError::internal(TITLE, e))?.map_err(|e| invalid(e.to_string()))?;
     Ok(ops.into_iter().flatten().collect())
 }

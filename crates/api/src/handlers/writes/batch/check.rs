@@ -4,23 +4,31 @@ use super::{
     Plan, TITLE,
     plan::{Mistakes, naming},
 };
-use crate::{
-    base::{auth::Action, call::Call, error::ApiError},
-    handlers::writes::write::{Remarks, as_stored, build, build_deletion, check_meta},
+use crate::base::{
+    admission::{Admission, put_title, rejected, warning_texts},
+    auth::Action,
+    call::Call,
+    error::{ApiError, title},
 };
 use http::StatusCode;
+use ikada_admission::{Origin, Settings, Warning, WriteRequest, admit, admit_deletion};
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId};
 use ikada_model::{Decoded, Key, Kind, Resource, now};
 use ikada_world::{
     Command, EntryMeta, Expect, Op, ProposeError, Put, World,
     versions::{is_same_spec, is_versioned_kind},
 };
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 /// The most meshes that one batch creates. Each needs new keys.
 const MAX_NEW_MESHES: usize = 32;
 /// The size limit of a batch. It is below that of a Raft entry, so that a dry run fails when the write would.
 const MAX_BYTES: usize = 1_900_000;
+/// How long a batch looks for policies without effect, each of which may be matched against all proxies. The rest get the warnings of a PUT.
+const IDLE_SEARCH_TIME: Duration = Duration::from_secs(1);
 
 /// A batch that passed all checks and is not proposed yet.
 pub struct Checked {
@@ -35,6 +43,7 @@ pub struct Checked {
 /// The operations so far, and the world that they lead to.
 struct Draft<'a> {
     call: &'a Call,
+    admission: &'a Admission,
     base: &'a World,
     world: World,
     ops: Vec<Op>,
@@ -72,11 +81,9 @@ impl Draft<'_> {
     }
 
     async fn put(&mut self, key: &Key, decoded: &Decoded, plan: &Plan) -> Result<ItemOutcome, ApiError> {
-        let state = &*self.call.state;
-        check_meta(state, key, decoded)?;
         let world = if key.kind == Kind::Mesh { self.with_secrets(&key.name, plan)? } else { self.world.clone() };
-        let current = world.get(key).cloned();
-        let mut ops = build(state, &world, key, decoded, current.as_deref()).await?;
+        let admitted = admit(self.admission.context(&world), WriteRequest::decoded(Origin::Batch, key, decoded)).await;
+        let mut ops = admitted.map_err(|e| rejected(put_title(world.get(key).map(|r| &**r)), e))?.into_ops();
         if key.kind.is_mesh_scoped() && world.mesh(&key.mesh).is_none() {
             // A mesh of the batch that is missing here has mistakes of its own.
             if plan.puts.contains_key(&Key::new(Kind::Mesh, "", &key.mesh)) {
@@ -99,11 +106,15 @@ impl Draft<'_> {
         Ok(outcome)
     }
 
-    fn delete(&mut self, key: &Key) -> Result<ItemOutcome, ApiError> {
-        if let Some(current) = self.world.get(key).cloned() {
-            self.add(build_deletion(&self.call.state, &self.world, &current)?)?;
+    fn delete(&mut self, key: &Key) -> Result<(ItemOutcome, Vec<Warning>), ApiError> {
+        let mut warnings = Vec::new();
+        if let Some(current) = self.world.get(key) {
+            let deletion = admit_deletion(self.admission.context(&self.world), Origin::Batch, current);
+            let deletion = deletion.map_err(|e| rejected(title::DELETE, e))?;
+            self.add(deletion.ops)?;
+            warnings = deletion.warnings;
         }
-        Ok(if self.base.get(key).is_some() { ItemOutcome::Deleted } else { ItemOutcome::Unchanged })
+        Ok((if self.base.get(key).is_some() { ItemOutcome::Deleted } else { ItemOutcome::Unchanged }, warnings))
     }
 }
 
@@ -124,10 +135,10 @@ fn encoded_size(ops: &[Op]) -> usize {
     ops.iter().map(size).sum()
 }
 
-fn require_writes(call: &Call, world: &World, plan: &Plan) -> Result<(), ApiError> {
+fn require_writes(call: &Call, settings: &Settings, world: &World, plan: &Plan) -> Result<(), ApiError> {
     plan.require_access(call)?;
     for (key, decoded) in plan.puts.iter().map(|(key, decoded)| (key, Some(decoded))).chain(plan.deletes.iter().map(|key| (key, None))) {
-        let new = decoded.map(|decoded| as_stored(&call.state, key, decoded));
+        let new = decoded.map(|decoded| WriteRequest::decoded(Origin::Batch, key, decoded).resource(settings));
         call.caller.require(Action::Write { key, stored: world.get(key).map(|r| &**r), new: new.as_ref() }).map_err(|e| naming(key, e))?;
     }
     Ok(())
@@ -146,7 +157,8 @@ fn latest_change(world: &World, plan: &Plan) -> u64 {
 /// # Errors
 /// The caller may not write one of the resources, some of them are not valid, or the batch is too large.
 pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checked, ApiError> {
-    require_writes(call, world, &plan)?;
+    let admission = &Admission::of(&call.state);
+    require_writes(call, &admission.settings, world, &plan)?;
     if plan.puts.keys().filter(|key| key.kind == Kind::Mesh && world.get(key).is_none()).count() > MAX_NEW_MESHES {
         return Err(ApiError::bad_request(format!("bad request: one batch creates at most {MAX_NEW_MESHES} meshes")));
     }
@@ -154,24 +166,24 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
     puts.sort_by_key(|(key, _)| rank(key.kind));
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
 
-    let mut draft = Draft { call, base: world, world: world.clone(), ops: Vec::new(), touched: BTreeSet::new() };
+    let mut draft = Draft { call, admission, base: world, world: world.clone(), ops: Vec::new(), touched: BTreeSet::new() };
     let (mut outcomes, mut mistakes) = (Vec::new(), Mistakes::default());
     for (key, decoded) in puts {
         match draft.put(key, decoded, &plan).await {
-            Ok(outcome) => outcomes.push((key, outcome)),
+            Ok(outcome) => outcomes.push((key, outcome, Vec::new())),
             Err(e) => mistakes.add(ResourceId::from(key), e)?,
         }
         tokio::task::yield_now().await;
     }
     for key in deletes {
         match draft.delete(key) {
-            Ok(outcome) => outcomes.push((key, outcome)),
+            Ok((outcome, warnings)) => outcomes.push((key, outcome, warnings)),
             Err(e) => mistakes.add(ResourceId::from(key), e)?,
         }
     }
     mistakes.finish()?;
     let Draft { world: after, mut ops, .. } = draft;
-    if outcomes.iter().all(|(_, outcome)| *outcome == ItemOutcome::Unchanged) {
+    if outcomes.iter().all(|(_, outcome, _)| *outcome == ItemOutcome::Unchanged) {
         ops.clear();
     }
     call.caller.check_lock_out(world, &ops)?;
@@ -181,11 +193,13 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, TITLE, detail));
     }
 
-    let mut items = Vec::new();
-    for (key, outcome) in &outcomes {
-        let written = plan.puts.get(*key).zip(after.get(key)).filter(|_| *outcome != ItemOutcome::Unchanged);
-        let warnings = written.map(|(decoded, new)| Remarks::of(&call.state, &after, new, decoded).into_list()).unwrap_or_default();
-        items.push(BatchItem { id: ResourceId::from(*key), outcome: *outcome, warnings });
+    let (mut items, start) = (Vec::new(), Instant::now());
+    for (key, outcome, mut warnings) in outcomes {
+        if let Some(decoded) = plan.puts.get(key).filter(|_| outcome != ItemOutcome::Unchanged) {
+            let origin = if start.elapsed() < IDLE_SEARCH_TIME { Origin::Batch } else { Origin::Rest };
+            warnings = ikada_admission::warnings(admission.context(world), WriteRequest::decoded(origin, key, decoded), Some(&after));
+        }
+        items.push(BatchItem { id: ResourceId::from(key), outcome, warnings: warning_texts(key.kind, warnings).concat() });
         tokio::task::yield_now().await;
     }
     let revision = latest_change(world, &plan);

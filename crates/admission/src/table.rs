@@ -1,0 +1,162 @@
+//! Every rule of admission, in the order in which it is checked.
+//!
+//! A row applies to all origins except those that it names, so a new rule or origin is covered unless somebody exempts it. Each exemption is one of
+//! the constants below, whose comment gives the reason. The order of the rows and the places of [`Stop`] are Kuma's, and clients compare them.
+
+use crate::{
+    AdmissionError, delete,
+    origin::{Origin, Origins},
+    pipeline::Draft,
+    rules,
+    warnings::{self, Subject, Warning},
+};
+use Rule::{Collect, Complete, Require, Stop};
+use ikada_model::{Resource, Violation, Violations};
+
+const REST: Origins = Origin::Rest.bit();
+const BATCH: Origins = Origin::Batch.bit();
+const PROXY: Origins = Origin::Proxy.bit();
+const SYNC: Origins = Origin::Sync.bit();
+const IMPORT: Origins = Origin::Import.bit();
+const RESTORE: Origins = Origin::Restore.bit();
+const STORED: Origins = Origin::Stored.bit();
+const FILE: Origins = Origin::File.bit();
+const PREFLIGHT: Origins = Origin::Preflight.bit();
+
+/// Nobody is exempt.
+const NONE: Origins = 0;
+/// A control plane has admitted and completed this resource before. That may have been Kuma or an earlier Ikada, whose rules were looser.
+pub(crate) const COPY: Origins = SYNC | IMPORT | RESTORE | STORED;
+/// The rule stands in for one that a [`COPY`] is exempt from. The other origins get the strict one, or have decoded the body themselves.
+const NOT_A_COPY: Origins = !COPY;
+/// The rule needs stored resources or the control plane's settings, which `ikadactl` does not have.
+pub(crate) const OFFLINE: Origins = FILE | PREFLIGHT;
+/// kumactl leaves this to the control plane, which may be of another version.
+const LEFT_TO_SERVER: Origins = PREFLIGHT;
+/// It is in the store already, so rejecting it would only block the control plane's own work.
+const ALREADY_STORED: Origins = STORED;
+/// The peer cannot correct it. Rejecting it would keep an outdated version in force here.
+const PEER_DECIDES: Origins = SYNC;
+/// Only a proxy's labels are corrected silently. Everybody else is told that a label is wrong.
+const NOT_A_PROXY: Origins = !PROXY;
+/// A proxy cannot set these labels, and the control plane replaces them when the proxy has moved.
+const RELABELLED: Origins = PROXY;
+/// The sender has the real key, and nothing stored gives a meaning to a stand-in. A client may send one to keep the stored key.
+const MAY_STAND_IN: Origins = !(IMPORT | RESTORE);
+/// Decoding the body has checked this. Only a batch can be a rollback, which is read from the history instead.
+const DECODED: Origins = REST | PROXY | OFFLINE;
+/// Only `validate` can meet such a kind. REST answers 405 before it reads the body, and copies include insights.
+const KIND_IS_CHECKED: Origins = !FILE;
+/// KDS measures the resource together with its status, after it has attributed it to its zone.
+const MEASURED_BY_KDS: Origins = SYNC;
+
+/// A row of [`METADATA`] or [`CONTENT`]. Its first field has the origins that are exempt.
+pub(crate) enum Rule {
+    /// Adds violations to those that the next [`Stop`] reports together.
+    Collect(Origins, fn(&Draft<'_>, &mut Violations)),
+    /// Rejects the resource if violations were collected.
+    Stop(fn(Vec<Violation>) -> AdmissionError),
+    /// Rejects the resource at once.
+    Require(Origins, fn(&Draft<'_>) -> Result<(), AdmissionError>),
+    /// Changes the resource into what is stored.
+    Complete(Origins, fn(&mut Draft<'_>) -> Result<(), AdmissionError>),
+}
+
+/// The rules that REST checks before it looks at the caller's roles and at preconditions.
+pub(crate) static METADATA: &[Rule] = &[
+    Complete(NOT_A_PROXY, rules::drop_computed_labels),
+    Collect(COPY | OFFLINE, rules::path_and_name_length),
+    Collect(COPY | LEFT_TO_SERVER, rules::label_syntax_and_origin),
+    Collect(COPY, rules::names),
+    Collect(KIND_IS_CHECKED, rules::writable_kind),
+    Collect(PEER_DECIDES | ALREADY_STORED | OFFLINE, rules::readable_by_older_versions),
+    Stop(AdmissionError::Metadata),
+];
+
+/// The rules that follow.
+pub(crate) static CONTENT: &[Rule] = &[
+    Require(MAY_STAND_IN, rules::no_stand_in),
+    Complete(NOT_A_COPY, rules::decode_copy),
+    Complete(COPY | OFFLINE, rules::compute_labels),
+    Require(COPY | LEFT_TO_SERVER, rules::workload_label),
+    Collect(COPY | OFFLINE | RELABELLED, rules::immutable_labels),
+    Stop(AdmissionError::Immutable),
+    Complete(COPY | OFFLINE, rules::restore_hidden_keys),
+    Complete(COPY, rules::fill_defaults),
+    Collect(NOT_A_COPY | ALREADY_STORED, rules::lenient_names),
+    Collect(NONE, rules::schema),
+    Collect(COPY | DECODED, rules::schema_of_writes),
+    Collect(COPY | LEFT_TO_SERVER, rules::new_mesh_name),
+    Collect(LEFT_TO_SERVER, rules::client_subsets),
+    Stop(AdmissionError::Invalid),
+    // Generation leaves such a value of a copy out, and applies the rest of the policy.
+    Collect(COPY | LEFT_TO_SERVER, rules::envoy_values),
+    Collect(ALREADY_STORED | LEFT_TO_SERVER, rules::label_limits),
+    Stop(AdmissionError::Invalid),
+    Require(COPY | LEFT_TO_SERVER, rules::revocation_list),
+    Require(COPY | OFFLINE, rules::rate_limits_of_external_services),
+    Complete(COPY | OFFLINE, rules::complete_dataplane),
+    Require(COPY | OFFLINE, rules::mesh_membership),
+    Collect(MEASURED_BY_KDS | ALREADY_STORED | LEFT_TO_SERVER, rules::size),
+    Stop(AdmissionError::Invalid),
+    Require(COPY | OFFLINE, rules::same_ca_under_mtls),
+    Collect(COPY | LEFT_TO_SERVER, rules::provided_cas),
+    Stop(AdmissionError::Invalid),
+];
+
+/// The exemptions from the last rule, which is slow: Envoy's types accept the spec, and a proxy can be generated from it within the budget.
+pub(crate) const ENVOY_TRIAL: Origins = LEFT_TO_SERVER;
+/// The exemptions from the last step, which is slow too: a Mesh gets its CAs, its signing key and its default policies.
+pub(crate) const MESH_RESOURCES: Origins = COPY | OFFLINE;
+
+/// Nobody reads an answer of these origins. The writer got the warnings where the resource was written.
+const NO_READER: Origins = PROXY | SYNC | RESTORE;
+/// A report on stored resources says only what does not work now.
+const REPORT: Origins = STORED;
+/// The dry run of a migration says only what differs from Kuma.
+const AS_IN_KUMA: Origins = IMPORT;
+/// The other origins are rejected for this, or have no reader.
+const NOT_AN_IMPORT: Origins = !IMPORT;
+/// The check matches the policy against all proxies, which would make a PUT slow. Clients ask `_effect` after their last write.
+const TOO_SLOW: Origins = REST;
+/// The exemptions of advice on a write.
+const NOT_WRITING: Origins = NO_READER | REPORT | AS_IN_KUMA;
+
+/// These origins ask for [`crate::warnings()`] later: a batch when its world is final, and a migration in its dry run.
+pub(crate) const WARNED_LATER: Origins = BATCH | IMPORT | STORED;
+
+type Advice = fn(&Subject<'_>) -> Vec<Warning>;
+
+/// The warnings about a resource that is admitted. Those that a later write may resolve come last.
+pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
+    (NOT_WRITING, warnings::deprecated),
+    (NO_READER | REPORT, warnings::ignored_fields),
+    (NOT_WRITING | LEFT_TO_SERVER, warnings::revocation_list),
+    (NOT_WRITING | OFFLINE, warnings::frozen_zones),
+    (NOT_WRITING | OFFLINE, warnings::ignored_by_zones),
+    (NOT_WRITING | OFFLINE, warnings::mixed_permissions),
+    (NO_READER | REPORT | LEFT_TO_SERVER, warnings::inert_kind),
+    (NOT_WRITING | OFFLINE, warnings::legacy_policy),
+    (NO_READER | AS_IN_KUMA | OFFLINE, warnings::certificates),
+    (NOT_WRITING | OFFLINE, warnings::display_name),
+    (NOT_WRITING | LEFT_TO_SERVER, warnings::unused_fields),
+    (NOT_WRITING | LEFT_TO_SERVER, warnings::log_format),
+    (NOT_AN_IMPORT, warnings::left_out_values),
+    (NO_READER | REPORT | LEFT_TO_SERVER, warnings::patches),
+    (NO_READER | AS_IN_KUMA | OFFLINE, warnings::parts_without_effect),
+    (NO_READER | AS_IN_KUMA | OFFLINE | TOO_SLOW, warnings::idle_policy),
+];
+
+/// A restore has chosen the resource among the global's own, and may replace its users in the same command.
+const REPLACED_TOGETHER: Origins = RESTORE;
+
+type DeletionRule = fn(&crate::Context<'_>, &Resource, &mut Violations);
+
+/// The rules of a deletion. The first one that is broken is reported. Sync and import do not ask: their source has deleted the resource, and
+/// what depends on it follows in any order.
+pub(crate) static DELETION: &[(Origins, DeletionRule)] = &[
+    (REPLACED_TOGETHER, delete::origin_label),
+    (NONE, delete::mesh_has_no_dataplanes),
+    (NONE, delete::zone_is_offline),
+    (REPLACED_TOGETHER, delete::secret_is_unused),
+];

@@ -1,0 +1,234 @@
+//! Typed warnings, and the rows of [`crate::table::WARNINGS`].
+
+use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, own_fields, revocations, table};
+use ikada_model::{Decoded, Json, Kind, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
+use ikada_policy::{
+    effect::{Idle, idle},
+    legacy, no_effect, permission,
+};
+use ikada_world::{Command, EntryMeta, Expect, Op, World};
+
+/// What a warning is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WarningKind {
+    /// Kuma has deprecated a field or a name.
+    Deprecated,
+    /// A field of the body, or of an Envoy resource in it, is unknown or only stored.
+    IgnoredField,
+    /// A list of revoked tokens does not revoke what it seems to.
+    RevocationList,
+    /// Frozen zones will not get the change.
+    FrozenZones,
+    /// Zones that run Kuma or an older Ikada ignore a part of the resource.
+    IgnoredByZones,
+    /// MeshTrafficPermissions with `from` and with `rules` meet.
+    MixedPermissions,
+    /// Ikada stores this kind and does not act on it.
+    InertKind,
+    /// A legacy policy does something else than it seems to say.
+    LegacyPolicy,
+    /// A certificate or a key will make requests fail.
+    Certificate,
+    /// Another resource has the same display name, so only one is synced.
+    DisplayName,
+    /// A known field has no effect as it is written.
+    UnusedField,
+    /// Envoy rejects a value, or takes it for plain text.
+    EnvoyValue,
+    /// A patch adds an Envoy resource that is incomplete, or patches a field that does not exist.
+    IncompletePatch,
+    /// A part of the resource has no effect with the resources that exist now.
+    NoEffect,
+    /// The whole policy has no effect with the resources that exist now.
+    Idle(Idle),
+}
+
+impl WarningKind {
+    /// Whether the answer to a PUT has it in its body. The others go into a header, because programs may compare the body with Kuma's.
+    pub fn is_in_body(&self) -> bool {
+        use WarningKind::{Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions, RevocationList};
+        matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions)
+    }
+
+    fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
+        messages.into_iter().map(|message| Warning { kind: self.clone(), message }).collect()
+    }
+}
+
+/// Something that the writer of a resource should know. It does not stop the write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Warning {
+    /// What it is about.
+    pub kind: WarningKind,
+    /// The text for people.
+    pub message: String,
+}
+
+impl Warning {
+    /// Its text in the answer to a write of this kind. The prefix `currently` tells a client that a later write may resolve it.
+    pub fn into_answer(self, kind: Kind) -> String {
+        match self.kind {
+            WarningKind::InertKind => format!("{kind}: {}", self.message),
+            WarningKind::NoEffect => format!("currently {}", self.message),
+            WarningKind::Idle(_) => format!("currently it has no effect: {}", self.message),
+            _ => self.message,
+        }
+    }
+}
+
+/// What does not work about a stored resource now.
+pub fn stored_warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Warning> {
+    let settings = Settings { mode, ..Settings::default() };
+    let cx = Context { settings: &settings, world, ..Context::offline() };
+    Subject { cx, origin: Origin::Stored, resource, given: &resource.spec, body: None, after: None }.warnings()
+}
+
+/// The resource that the warnings are about.
+pub(crate) struct Subject<'a> {
+    cx: Context<'a>,
+    origin: Origin,
+    /// It has computed labels and defaults.
+    resource: &'a Resource,
+    /// Its spec without defaults.
+    given: &'a Json,
+    body: Option<&'a Decoded>,
+    /// The world after the whole batch that it is part of.
+    after: Option<&'a World>,
+}
+
+impl<'a> Subject<'a> {
+    pub(crate) fn of_write(cx: Context<'a>, request: &WriteRequest<'a>, resource: &'a Resource, after: Option<&'a World>) -> Self {
+        Subject { cx, origin: request.origin, resource, given: request.encoded.unwrap_or(&resource.spec), body: request.body, after }
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        table::WARNINGS.iter().filter(|(exempt, _)| !self.origin.is_in(*exempt)).flat_map(|(_, advice)| advice(self)).collect()
+    }
+
+    /// The world with the resources beside which this one will be stored.
+    fn world(&self) -> &'a World {
+        self.after.unwrap_or(self.cx.world)
+    }
+
+    /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
+    fn spec(&self) -> &'a serde_json::Value {
+        if self.resource.spec == *self.given { self.given.value() } else { self.resource.spec.value() }
+    }
+}
+
+/// A copy of a world with one more operation applied.
+pub(crate) fn applied(world: &World, op: Op, time: Timestamp) -> World {
+    world.apply(EntryMeta { index: world.index() + 1, time }, &Command { id: uuid::Uuid::new_v4().into_bytes(), ops: vec![op] }).0
+}
+
+pub(crate) fn deprecated(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::Deprecated.of(decode::warnings(s.resource.kind(), s.resource.mesh(), s.resource.name(), &s.resource.labels, s.spec()))
+}
+
+pub(crate) fn ignored_fields(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::IgnoredField.of(s.body.into_iter().flat_map(|body| body.unheeded.iter().cloned()))
+}
+
+pub(crate) fn revocation_list(s: &Subject<'_>) -> Vec<Warning> {
+    let meshes = (s.origin != Origin::File).then(|| s.world());
+    WarningKind::RevocationList.of(revocations::warnings(meshes, &s.resource.key, s.spec()))
+}
+
+pub(crate) fn frozen_zones(s: &Subject<'_>) -> Vec<Warning> {
+    of_frozen_zones(s.cx, s.resource.kind())
+}
+
+/// The warning for a write or a deletion on a global that some zones will not get.
+pub(crate) fn of_frozen_zones(cx: Context<'_>, kind: Kind) -> Vec<Warning> {
+    /// The most zones that the warning names.
+    const NAMED: usize = 10;
+    if cx.settings.mode != Mode::Global || !kind.descriptor().has(kds::CONSUMED_BY_ZONE) {
+        return Vec::new();
+    }
+    let frozen: Vec<&str> = ikada_zone_state::holds::frozen_zones(cx.world).collect();
+    let more = if frozen.len() > NAMED { format!(" and {} more", frozen.len() - NAMED) } else { String::new() };
+    let names = frozen.iter().take(NAMED).copied().collect::<Vec<_>>().join(", ");
+    WarningKind::FrozenZones.of((!frozen.is_empty()).then(|| {
+        format!("frozen zones will not get this change: {names}{more}. The global has lost data; `ikadactl inspect zones` shows how to go on")
+    }))
+}
+
+pub(crate) fn ignored_by_zones(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::IgnoredByZones.of(own_fields::warnings(s.world(), &s.resource.key, s.spec()))
+}
+
+pub(crate) fn mixed_permissions(s: &Subject<'_>) -> Vec<Warning> {
+    let is_permission = s.resource.kind() == Kind::MeshTrafficPermission;
+    WarningKind::MixedPermissions.of(is_permission.then(|| permission::with_other_form(s.world(), s.resource)).flatten())
+}
+
+pub(crate) fn inert_kind(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::InertKind.of(kinds::spec_of(s.resource.kind()).inert.map(str::to_owned))
+}
+
+pub(crate) fn legacy_policy(s: &Subject<'_>) -> Vec<Warning> {
+    let key = &s.resource.key;
+    // The first TrafficRoute of a mesh is recognized by a world that has none, but a batch has applied it already.
+    let is_new_route = key.kind == Kind::TrafficRoute && s.cx.world.get(key).is_none();
+    let without = s.after.filter(|_| is_new_route).map(|after| applied(after, Op::Delete { key: key.clone(), expect: Expect::Any }, s.cx.now));
+    WarningKind::LegacyPolicy.of(legacy::cautions(without.as_ref().unwrap_or(s.world()), key, s.given))
+}
+
+pub(crate) fn certificates(s: &Subject<'_>) -> Vec<Warning> {
+    let messages = match s.origin {
+        Origin::Stored => Vec::from_iter(certificates::of_service(s.cx.world, s.resource)),
+        _ => certificates::of_write(s.cx, s.after, &s.resource.key, s.given),
+    };
+    WarningKind::Certificate.of(messages)
+}
+
+pub(crate) fn display_name(s: &Subject<'_>) -> Vec<Warning> {
+    let is_new = s.cx.world.get(&s.resource.key).is_none();
+    WarningKind::DisplayName.of(display_name::collision(s.cx.settings.mode, s.world(), s.resource, is_new))
+}
+
+pub(crate) fn unused_fields(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::UnusedField.of((kinds::spec_of(s.resource.kind()).unused)(s.given.value()))
+}
+
+pub(crate) fn log_format(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::EnvoyValue.of(envoy_rules::warnings(s.resource.kind(), s.given.value()))
+}
+
+pub(crate) fn left_out_values(s: &Subject<'_>) -> Vec<Warning> {
+    let mut rejected = Violations::new();
+    envoy_rules::check(s.resource.kind(), s.given.value(), &mut rejected);
+    let message = |violation| format!("Ikada leaves out a value that Envoy rejects, and applies the rest: {violation}");
+    WarningKind::EnvoyValue.of(rejected.into_vec().into_iter().map(message))
+}
+
+pub(crate) fn patches(s: &Subject<'_>) -> Vec<Warning> {
+    let PatchRemarks { warnings, cautions } = PatchRemarks::of(s.resource.kind(), s.given.value());
+    // An incomplete patch is no difference from Kuma.
+    let cautions = cautions.into_iter().filter(|_| s.origin != Origin::Import);
+    [WarningKind::IgnoredField.of(warnings), WarningKind::IncompletePatch.of(cautions)].concat()
+}
+
+pub(crate) fn parts_without_effect(s: &Subject<'_>) -> Vec<Warning> {
+    if !no_effect::is_checked(s.resource.kind()) {
+        return Vec::new();
+    }
+    WarningKind::NoEffect.of(no_effect::warnings(s.world(), s.cx.settings.mode, s.resource))
+}
+
+pub(crate) fn idle_policy(s: &Subject<'_>) -> Vec<Warning> {
+    /// The most stronger policies that the warning names.
+    const NAMED: usize = 5;
+    let Some(reason) = s.resource.kind().is_target_ref_policy().then(|| idle(s.world(), s.resource)).flatten() else { return Vec::new() };
+    let message = match &reason {
+        Idle::SelectsNobody => "its targetRef selects no proxy that this control plane knows".to_owned(),
+        Idle::NoDestination => "its `to` items name no service, port or route that this control plane knows".to_owned(),
+        Idle::NoMtls => "its mesh has neither mtls nor a MeshIdentity".to_owned(),
+        Idle::Overridden(by) => {
+            let more = (by.len() > NAMED).then(|| format!("{} more", by.len() - NAMED));
+            let names = by.iter().take(NAMED).cloned().chain(more).collect::<Vec<_>>().join(", ");
+            format!("each of its fields is overridden by {names} (the narrower target wins, then the name that sorts first)")
+        }
+    };
+    vec![Warning { kind: WarningKind::Idle(reason), message }]
+}
