@@ -138,7 +138,7 @@ impl FakeStore {
     }
 
     async fn write(&self, command: Command, author: Option<Author>) -> Result<Applied, ProposeError> {
-        let stamp = Stamp { author: author.map(Arc::new), retention: self.accept(&command)? };
+        let stamp = Stamp { author: author.map(Arc::new), retention: self.accept(&command)?, ..Stamp::default() };
         self.proposals.fetch_add(1, Ordering::Relaxed);
         // As with Raft, other tasks run before the command is applied, and it is applied also if its proposer has gone.
         let (machine, stall) = (self.machine.clone(), self.stall.clone());

@@ -69,13 +69,33 @@ fn outcome_key(index: u64, id: &CommandId) -> Vec<u8> {
 /// The key of what the version history covers.
 const VERSIONS_KEY: &[u8] = b"H";
 
-/// Edits with their keys, which sort as the edits do. `edits` must be oldest first and hold whole revisions.
-fn keyed_edits<'a>(edits: impl Iterator<Item = &'a Arc<Edit>>) -> impl Iterator<Item = (Vec<u8>, &'a Arc<Edit>)> {
-    edits.scan((0, 0u32), |(revision, position), edit| {
+/// An edit with its revision and its position in that revision.
+type PlacedEdit<'a> = ((u64, u32), &'a Arc<Edit>);
+
+fn placed_edits(world: &World) -> impl Iterator<Item = PlacedEdit<'_>> {
+    world.versions().edits().scan((0, 0), |(revision, position), edit| {
         *position = if *revision == edit.revision { *position + 1 } else { 0 };
         *revision = edit.revision;
-        Some(([&b"h"[..], &revision.to_be_bytes(), &position.to_be_bytes()].concat(), edit))
+        Some(((*revision, *position), edit))
     })
+}
+
+/// The keys of edits sort as the edits do.
+fn edit_key((revision, position): (u64, u32)) -> Vec<u8> {
+    [&b"h"[..], &revision.to_be_bytes(), &position.to_be_bytes()].concat()
+}
+
+/// Returns the edits that are new or different since an earlier world, and the keys of those that were dropped.
+fn changed_edits<'a>(before: &World, world: &'a World) -> (Vec<PlacedEdit<'a>>, Vec<Vec<u8>>) {
+    let (mut earlier, mut changed, mut dropped) = (placed_edits(before).peekable(), Vec::new(), Vec::new());
+    for (place, edit) in placed_edits(world) {
+        dropped.extend(std::iter::from_fn(|| earlier.next_if(|(at, _)| *at < place)).map(|(at, _)| edit_key(at)));
+        if !earlier.next_if(|(at, _)| *at == place).is_some_and(|(_, was)| Arc::ptr_eq(was, edit)) {
+            changed.push((place, edit));
+        }
+    }
+    dropped.extend(earlier.map(|(at, _)| edit_key(at)));
+    (changed, dropped)
 }
 
 impl Pending {
@@ -205,15 +225,21 @@ impl CacheWriter {
                 let changed = lists.into_iter().flat_map(|(is_status, list)| list.iter().map(move |change| (is_status, change)));
                 let resources = changed.filter_map(|(is_status, change)| Some((is_status, change.key()?, change.after.as_deref())));
                 let forgotten = world.forgotten_since(&before).map(|(index, id)| outcome_key(*index, id));
-                let floor = world.versions().oldest_revision();
-                let dropped = keyed_edits(before.versions().edits().take_while(|edit| Some(edit.revision) <= floor)).map(|(key, _)| key);
-                let edits = world.versions().edits().skip_while(|edit| edit.revision <= before.index());
-                write(store, self.owner, position, resources, world.outcome_records_after(before.index()), edits, forgotten.chain(dropped))?
+                let (edits, dropped) = changed_edits(&before, &world);
+                write(
+                    store,
+                    self.owner,
+                    position,
+                    resources,
+                    world.outcome_records_after(before.index()),
+                    edits.into_iter(),
+                    forgotten.chain(dropped),
+                )?
             }
             None => {
                 store.clear().map_err(|e| e.to_string())?;
                 let resources = world.iter().map(|(is_status, r)| (is_status, &r.key, Some(&**r)));
-                write(store, self.owner, position, resources, world.outcome_records(), world.versions().edits(), std::iter::empty())?
+                write(store, self.owner, position, resources, world.outcome_records(), placed_edits(&world), std::iter::empty())?
             }
         };
         self.written = Some(world);
@@ -229,7 +255,7 @@ fn write<'a>(
     (world, at, membership): (&World, LogId, &Membership),
     resources: impl Iterator<Item = (bool, &'a Key, Option<&'a Resource>)>,
     outcomes: impl Iterator<Item = OutcomeRecordV1<'a>>,
-    edits: impl Iterator<Item = &'a Arc<Edit>>,
+    edits: impl Iterator<Item = PlacedEdit<'a>>,
     forgotten: impl Iterator<Item = Vec<u8>>,
 ) -> Result<usize, String> {
     let text = |e: &dyn std::fmt::Display| e.to_string();
@@ -249,12 +275,12 @@ fn write<'a>(
         part.put(outcome_key(outcome.index, &outcome.id), record::encode_outcome(&outcome).map_err(|e| text(&e))?);
         sent += part.send_if_large(store)?;
     }
-    for (key, edit) in keyed_edits(edits) {
-        part.put(key, record::encode_edit(edit).map_err(|e| text(&e))?);
+    for (place, edit) in edits {
+        part.put(edit_key(place), record::encode_edit(edit).map_err(|e| text(&e))?);
         sent += part.send_if_large(store)?;
     }
     if let Some(head) = world.versions().head_record() {
-        part.put(VERSIONS_KEY.to_vec(), record::encode_versions(&head).map_err(|e| text(&e))?);
+        part.put(VERSIONS_KEY.to_vec(), record::encode_versions(head).map_err(|e| text(&e))?);
     }
     for key in forgotten {
         part.delete(key);

@@ -11,7 +11,9 @@ use crate::{
 };
 use futures::future::join_all;
 use ikada_model::{Json, Key, Kind, Labels};
-use ikada_world::{Capabilities, Capability, Command, Expect, HISTORY_FORMAT, MemberCapabilities, Op, ProposeError, Put, Replicator, World};
+use ikada_world::{
+    Capabilities, Capability, Command, Expect, HISTORY_FORMAT, MemberCapabilities, Op, ProposeError, Put, Replicator, World, versions::Eviction,
+};
 use openraft::{
     EntryPayload,
     async_runtime::watch::WatchReceiver,
@@ -93,12 +95,14 @@ impl RaftStore {
         members
     }
 
-    /// Checks that every member, and a node that is joining, can read a command.
-    pub(crate) fn check_readable(&self, command: &Command) -> Result<(), ProposeError> {
+    /// Checks that every member, and a node that is joining, can read a command. Returns the newest rule of eviction that they all know.
+    pub(crate) fn check_readable(&self, command: &Command) -> Result<Eviction, ProposeError> {
         // The joining node is looked at first: it is in the membership before it stops being that.
         let (joining, world) = (self.announcements.joining.lock().clone(), self.world());
-        let mut readers = joining.into_iter().chain([self.capabilities_in(&world)]);
-        readers.try_for_each(|members| members.check(&world, &command.ops)).map_err(ProposeError::Unreadable)
+        joining.into_iter().chain([self.capabilities_in(&world)]).try_fold(Eviction::ByWriter, |eviction, members| {
+            members.check(&world, &command.ops).map_err(ProposeError::Unreadable)?;
+            Ok(if members.lacking(Capability::EvictionByWriter).is_some() { Eviction::Oldest } else { eviction })
+        })
     }
 
     /// Asks the other members what they read, and corrects the record. A member that does not answer keeps its entry.

@@ -22,7 +22,7 @@ impl RaftStore {
     ///
     /// The leader calls this for every entry. A follower does too, because its leader may run a release that checks less.
     pub(crate) fn stamped(&self, time: Timestamp, command: Arc<Command>, author: Option<Arc<Author>>) -> Result<Stamped, ProposeError> {
-        self.check_readable(&command)?;
-        Ok(Stamped { time, command, stamp: (self.format() >= HISTORY_FORMAT).then_some(Stamp { author, retention: self.retention }) })
+        let eviction = self.check_readable(&command)?;
+        Ok(Stamped { time, command, stamp: (self.format() >= HISTORY_FORMAT).then_some(Stamp { author, retention: self.retention, eviction }) })
     }
 }

@@ -11,7 +11,7 @@ use ikada_store::{
 use ikada_world::{
     EntryMeta, World,
     record::{CommandRecordV1, CommandRecordV2, OutcomeRecordV1, ResourceRecordV1},
-    versions::{Edit, EditRecordV1, VersionsRecordV1},
+    versions::{Edit, EditRecordV1, EditRecordV2, VersionsRecordV2},
 };
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,9 @@ const CACHE: Tag = Tag { kind: 7, version: 1 };
 const ARCHIVE: Tag = Tag { kind: 8, version: 1 };
 const VERSIONS: Tag = Tag { kind: 9, version: 1 };
 const EDIT: Tag = Tag { kind: 10, version: 1 };
+/// Only a history that evicts by writer has these two, so older members are never sent them.
+const VERSIONS_V2: Tag = Tag { kind: 9, version: 2 };
+const EDIT_V2: Tag = Tag { kind: 10, version: 2 };
 
 /// Largest encoded command in bytes. Below half of a record: a stored resource has a spec and a status that came in two commands.
 pub(crate) const MAX_COMMAND_BYTES: usize = (2 << 20) - (64 << 10);
@@ -272,7 +275,9 @@ impl WorldBuilder {
         match codec::tag(bytes)? {
             RESOURCE => self.0.restore_resource(&codec::decode(RESOURCE, bytes)?)?,
             OUTCOME => self.0.restore_outcome(&codec::decode(OUTCOME, bytes)?)?,
-            VERSIONS => self.0.restore_versions(codec::decode(VERSIONS, bytes)?),
+            VERSIONS => self.0.restore_versions(VersionsRecordV2 { head: codec::decode(VERSIONS, bytes)?, incomplete: Vec::new() }),
+            VERSIONS_V2 => self.0.restore_versions(codec::decode(VERSIONS_V2, bytes)?),
+            EDIT_V2 => self.0.restore_edit_v2(&codec::decode(EDIT_V2, bytes)?)?,
             EDIT => self.0.restore_edit(&codec::decode(EDIT, bytes)?)?,
             Tag { kind, version } => return Err(RecordError::Unknown(kind, version)),
         }
@@ -292,19 +297,19 @@ pub(crate) fn encode_outcome(record: &OutcomeRecordV1<'_>) -> Result<Vec<u8>, Co
     codec::encode(OUTCOME, record)
 }
 
-pub(crate) fn encode_versions(record: &VersionsRecordV1) -> Result<Vec<u8>, CodecError> {
-    codec::encode(VERSIONS, record)
+pub(crate) fn encode_versions(record: VersionsRecordV2) -> Result<Vec<u8>, CodecError> {
+    if record.incomplete.is_empty() { codec::encode(VERSIONS, &record.head) } else { codec::encode(VERSIONS_V2, &record) }
 }
 
 pub(crate) fn encode_edit(edit: &Edit) -> Result<Vec<u8>, CodecError> {
-    codec::encode(EDIT, &EditRecordV1::new(edit))
+    EditRecordV2::new(edit).map_or_else(|| codec::encode(EDIT, &EditRecordV1::new(edit)), |record| codec::encode(EDIT_V2, &record))
 }
 
 /// All records of a world, for a snapshot or a backup. [`WorldBuilder`] reads them.
 pub(crate) fn encode_world(world: &World) -> impl Iterator<Item = Result<Vec<u8>, CodecError>> + Send {
     let resources = world.resource_records().map(|r| encode_resource(&r));
     let outcomes = world.outcome_records().map(|o| encode_outcome(&o));
-    let head = world.versions().head_record().map(|head| encode_versions(&head));
+    let head = world.versions().head_record().map(encode_versions);
     resources.chain(outcomes).chain(head).chain(world.versions().edits().map(|edit| encode_edit(edit)))
 }
 
@@ -335,7 +340,11 @@ mod tests {
     fn stamped() -> Stamped {
         let author = Author { address: "h".to_owned(), note: "n".to_owned(), ..Author::user("u", ["g"]) };
         let retention = Retention { max_age: std::time::Duration::from_secs(60), max_bytes: 1000 };
-        Stamped { time: Timestamp(5), command: Arc::new(command()), stamp: Some(Stamp { author: Some(Arc::new(author)), retention }) }
+        Stamped {
+            time: Timestamp(5),
+            command: Arc::new(command()),
+            stamp: Some(Stamp { author: Some(Arc::new(author)), retention, ..Stamp::default() }),
+        }
     }
 
     fn configuration() -> Configuration {

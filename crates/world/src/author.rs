@@ -1,6 +1,6 @@
 //! Who asked for a command. From data format 3 on it is part of the log entry, so every node knows it.
 
-use crate::versions::Retention;
+use crate::versions::{Eviction, Retention};
 use std::sync::Arc;
 
 /// How a write reached this control plane. A new variant needs a new data format.
@@ -47,6 +47,8 @@ pub struct Stamp {
     pub author: Option<Arc<Author>>,
     /// The leader's limits for the version history. They travel with the entry, so that all nodes forget the same versions.
     pub retention: Retention,
+    /// What a full history drops.
+    pub eviction: Eviction,
 }
 
 /// The first data format with authors and a version history.

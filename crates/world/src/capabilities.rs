@@ -79,13 +79,15 @@ pub enum Capability {
     Operation(Operation),
     /// As a global, the node adapts what it sends to the capabilities of each zone.
     Projection,
+    /// The node evicts from a full history by writer, and reads the snapshots of such a history.
+    EvictionByWriter,
 }
 
 impl Capability {
     /// All that this build has.
     pub fn all() -> impl Iterator<Item = Capability> {
         let (fields, operations) = (own_fields::ALL.iter().map(Capability::Field), OPERATIONS.iter().copied().map(Capability::Operation));
-        Kind::all().map(Capability::Kind).chain(fields).chain(operations).chain([Capability::Projection])
+        Kind::all().map(Capability::Kind).chain(fields).chain(operations).chain([Capability::Projection, Capability::EvictionByWriter])
     }
 
     /// Its name in announcements.
@@ -95,6 +97,7 @@ impl Capability {
             Capability::Field(field) => format!("{}.{}", field.kind, field.id),
             Capability::Operation(operation) => format!("op:{operation:?}"),
             Capability::Projection => "kds:Projection".to_owned(),
+            Capability::EvictionByWriter => "history:EvictionByWriter".to_owned(),
         }
     }
 
@@ -103,7 +106,7 @@ impl Capability {
         match self {
             Capability::Kind(kind) => Some(kind),
             Capability::Field(field) => Some(field.kind),
-            Capability::Operation(_) | Capability::Projection => None,
+            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => None,
         }
     }
 
@@ -112,7 +115,7 @@ impl Capability {
         match self {
             Capability::Kind(kind) => op.key().kind == kind || matches!(op, Op::Put(Put { owner: Some(owner), .. }) if owner.kind == kind),
             Capability::Operation(operation) => Operation::of(op).contains(&operation),
-            Capability::Field(_) | Capability::Projection => false,
+            Capability::Field(_) | Capability::Projection | Capability::EvictionByWriter => false,
         }
     }
 
@@ -121,7 +124,7 @@ impl Capability {
         match self {
             Capability::Kind(needed) => needed == kind,
             Capability::Field(field) => field.kind == kind && field.is_set(&spec.parsed()),
-            Capability::Operation(_) | Capability::Projection => false,
+            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => false,
         }
     }
 
@@ -133,7 +136,7 @@ impl Capability {
 
     /// Whether a snapshot still needs it for resources that are gone: the history or the outcome of a rejected command names them.
     pub fn is_remembered(self, world: &World) -> bool {
-        let Capability::Kind(kind) = self else { return false };
+        let Capability::Kind(kind) = self else { return self == Capability::EvictionByWriter && world.versions().has_evicted_by_writer() };
         world.versions().edits().any(|edit| edit.key.kind == kind)
             || world.outcomes.values().any(|known| known.outcome().is_err_and(|rejection| rejection.key.kind == kind))
     }
@@ -146,6 +149,7 @@ impl fmt::Display for Capability {
             Capability::Field(field) => write!(f, "{} of a {}", field.name, field.kind),
             Capability::Operation(operation) => write!(f, "the log operation {operation:?}"),
             Capability::Projection => f.write_str("the capabilities of zones"),
+            Capability::EvictionByWriter => f.write_str("a history that drops revisions by writer"),
         }
     }
 }

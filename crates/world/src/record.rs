@@ -6,7 +6,7 @@ use crate::{
     author::{Author, Stamp, Via},
     command::{Applied, Command, CommandId, Expect, Op, OpResult, Put, Reason, Rejection},
     outcome::Remembered,
-    versions::Retention,
+    versions::{Eviction, Retention},
     world::World,
 };
 use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp, resource::Shown};
@@ -228,11 +228,14 @@ pub struct CommandRecordV2<'a> {
     /// Who asked for it.
     #[serde(borrow)]
     pub author: Option<AuthorRecordV1<'a>>,
-    /// How long the version history keeps a replaced version.
+    /// How long the version history keeps a replaced version. The highest bit stands for [`Eviction::ByWriter`].
     pub history_seconds: u64,
     /// The size limit of the version history.
     pub history_bytes: u64,
 }
+
+/// A release without this rule takes the bit for a long retention, so a node can still go back to it.
+const BY_WRITER: u64 = 1 << 63;
 
 impl<'a> CommandRecordV2<'a> {
     /// For the log. `time` is the leader's clock.
@@ -240,7 +243,7 @@ impl<'a> CommandRecordV2<'a> {
         CommandRecordV2 {
             command: CommandRecordV1::new(time, command),
             author: stamp.author.as_deref().map(AuthorRecordV1::new),
-            history_seconds: stamp.retention.max_age.as_secs(),
+            history_seconds: stamp.retention.max_age.as_secs().min(!BY_WRITER) | if stamp.eviction == Eviction::ByWriter { BY_WRITER } else { 0 },
             history_bytes: stamp.retention.max_bytes,
         }
     }
@@ -248,7 +251,8 @@ impl<'a> CommandRecordV2<'a> {
     /// The stamp. Errors on anything this version does not know.
     pub fn stamp(&self) -> Result<Stamp, RecordError> {
         let author = self.author.as_ref().map(AuthorRecordV1::author).transpose()?.map(Arc::new);
-        Ok(Stamp { author, retention: Retention { max_age: Duration::from_secs(self.history_seconds), max_bytes: self.history_bytes } })
+        let retention = Retention { max_age: Duration::from_secs(self.history_seconds & !BY_WRITER), max_bytes: self.history_bytes };
+        Ok(Stamp { author, retention, eviction: if self.history_seconds & BY_WRITER == 0 { Eviction::Oldest } else { Eviction::ByWriter } })
     }
 }
 

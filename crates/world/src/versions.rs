@@ -3,9 +3,11 @@
 //! It is an undo log inside the [`World`]. An edit holds the version that it replaced; the version that it wrote is held by the next edit of
 //! that resource, or is the current one. Because it is replicated state, snapshots, the state cache, backups and encryption cover it.
 
+mod evict;
 mod record;
 
-pub use record::{EditRecordV1, VersionsRecordV1};
+pub use evict::Eviction;
+pub use record::{EditRecordV1, EditRecordV2, VersionsRecordV1, VersionsRecordV2};
 
 use crate::{
     author::{Author, Stamp},
@@ -14,7 +16,7 @@ use crate::{
     world::World,
 };
 use ikada_model::{Json, Key, Kind, Resource, Timestamp, hidden, labels};
-use imbl::Vector;
+use imbl::{OrdMap, Vector};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// What an edit takes in memory besides its texts, in bytes.
@@ -24,7 +26,10 @@ const LABEL_OVERHEAD: usize = 64;
 /// Restores that are told apart. Older ones are merged, and the revisions between them count as unknown.
 const MAX_GAPS: usize = 64;
 
-/// The limits of the version history. The oldest revisions are dropped first, and always whole.
+/// Stands for all meshes in [`Versions::incomplete`]. No mesh can have this name.
+const EVERY_MESH: &str = "*";
+
+/// The limits of the version history. A revision is always dropped whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// How long a version is kept after it was replaced.
@@ -39,8 +44,19 @@ impl Default for Retention {
     }
 }
 
+/// Where the version is that an edit wrote.
+#[derive(Clone, Debug, PartialEq)]
+pub enum After {
+    /// The next edit of the resource holds it, or it is the current one.
+    Next,
+    /// The next edit was dropped, and left the version here. `None` if this edit deleted the resource.
+    Kept(Option<Arc<Resource>>),
+    /// It was dropped with the next edit, which had the same writer.
+    Dropped,
+}
+
 /// One change of one resource.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Edit {
     /// The entry that made the change.
     pub revision: u64,
@@ -52,14 +68,22 @@ pub struct Edit {
     pub key: Key,
     /// The version that was replaced or deleted, without status and with stand-ins for inline keys. `None` if the resource was created.
     pub before: Option<Arc<Resource>>,
+    /// The version that was written.
+    pub after: After,
 }
 
 impl Edit {
     fn bytes(&self) -> u64 {
         let version = |r: &Resource| r.spec.text().len() + r.labels.iter().map(|(k, v)| k.len() + v.len() + LABEL_OVERHEAD).sum::<usize>();
         let author = self.author.as_ref().map_or(0, |a| a.name.len() + a.note.len());
-        EDIT_OVERHEAD + (self.key.mesh.len() + self.key.name.len() + author + self.before.as_deref().map_or(0, version)) as u64
+        let after = if let After::Kept(Some(after)) = &self.after { version(after) } else { 0 };
+        EDIT_OVERHEAD + (self.key.mesh.len() + self.key.name.len() + author + self.before.as_deref().map_or(0, version) + after) as u64
     }
+}
+
+/// The mesh whose history has a resource's edits. It is empty for a resource outside of meshes.
+pub fn mesh_of(key: &Key) -> &str {
+    if key.kind == Kind::Mesh { &key.name } else { &key.mesh }
 }
 
 /// Why the history cannot answer for a revision.
@@ -98,8 +122,10 @@ pub enum Uncovered {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Versions {
     edits: Vector<Arc<Edit>>,
-    /// Every edit after this revision is kept. `None` before the first entry of format 3.
+    /// No edit up to this revision is kept. `None` before the first entry of format 3.
     floor: Option<u64>,
+    /// For each mesh that has lost edits after `floor`, the newest revision that it has lost.
+    incomplete: OrdMap<String, u64>,
     /// The last revision before and the first after each restore.
     gaps: Arc<[(u64, u64)]>,
     bytes: u64,
@@ -169,9 +195,18 @@ fn replaced(changes: &[Change]) -> impl Iterator<Item = (&Key, Option<&Resource>
 }
 
 impl Versions {
-    /// The oldest revision that can be restored as a whole. `None` while the cluster replicates an older data format.
+    /// The revision after which the history begins. `None` while the cluster replicates an older data format.
     pub fn oldest_revision(&self) -> Option<u64> {
         self.floor
+    }
+
+    /// The oldest revision at which a mesh, or with `None` everything, is known as a whole.
+    pub fn oldest_complete(&self, mesh: Option<&str>) -> Option<u64> {
+        let lost = match mesh {
+            Some(mesh) => self.incomplete.get(mesh).max(self.incomplete.get(EVERY_MESH)),
+            None => self.incomplete.values().max(),
+        };
+        self.floor.max(lost.copied())
     }
 
     /// The size that counts against [`Retention::max_bytes`].
@@ -191,10 +226,11 @@ impl Versions {
 
     /// Adds what an entry changed and drops what is beyond the limits. `revision` is the world's revision before the entry.
     pub(crate) fn record(&mut self, entry: EntryMeta, stamp: Option<&Stamp>, revision: u64, changes: &[Change]) {
-        let Some(Stamp { author, retention }) = stamp.filter(|stamp| stamp.retention.max_bytes > 0) else {
+        let Some(Stamp { author, retention, eviction }) = stamp.filter(|stamp| stamp.retention.max_bytes > 0) else {
             // A change that is not recorded makes everything before it unknown.
             if stamp.is_some() || self.floor.is_some() && replaced(changes).next().is_some() {
                 self.floor = Some(entry.index);
+                self.incomplete.clear();
                 self.drop_while(|_, _| true);
             }
             return;
@@ -204,10 +240,12 @@ impl Versions {
         for (key, before) in replaced(changes) {
             let brief = |a: &Arc<Author>| Arc::new(Author { via: a.via, name: a.name.clone(), note: a.note.clone(), ..Author::default() });
             let author = kept_author.get_or_insert_with(|| author.as_ref().map(brief)).clone();
-            self.push(Edit { revision: entry.index, time: entry.time, author, key: key.clone(), before: before.map(|r| Arc::new(as_version(r))) });
+            let before = before.map(|r| Arc::new(as_version(r)));
+            self.push(Edit { revision: entry.index, time: entry.time, author, key: key.clone(), before, after: After::Next });
         }
         let expiry = entry.time.0.saturating_sub(i64::try_from(retention.max_age.as_nanos()).unwrap_or(i64::MAX));
-        self.drop_while(|oldest, bytes| bytes > retention.max_bytes || oldest.time.0 < expiry);
+        self.drop_while(|oldest, bytes| oldest.time.0 < expiry || *eviction == Eviction::Oldest && bytes > retention.max_bytes);
+        self.evict_by_writer(retention.max_bytes);
     }
 
     fn push(&mut self, edit: Edit) {
@@ -256,14 +294,14 @@ impl World {
         self.get(key).filter(|r| is_versioned(r)).map(|r| Arc::new(as_version(r)))
     }
 
-    fn check_covered(&self, revision: u64) -> Result<(), Uncovered> {
+    fn check_covered(&self, mesh: Option<&str>, revision: u64) -> Result<(), Uncovered> {
         if revision > self.index {
             return Err(Uncovered::InFuture { revision, newest: self.index });
         }
         if let Some((backup, _)) = self.versions.gaps.iter().find(|(last, first)| *last < revision && revision < *first) {
             return Err(Uncovered::Lost { revision, backup: *backup });
         }
-        match self.versions.floor {
+        match self.versions.oldest_complete(mesh) {
             None => Err(Uncovered::NotStarted),
             Some(oldest) if revision < oldest => Err(Uncovered::TooOld { revision, oldest }),
             Some(_) => Ok(()),
@@ -277,20 +315,24 @@ impl World {
     pub fn version_at(&self, key: &Key, revision: u64) -> Result<Option<Arc<Resource>>, Uncovered> {
         let next_edit = self.versions.edits_after(revision).filter(|edit| edit.key == *key).last();
         let version = next_edit.map_or_else(|| self.current_version(key), |edit| edit.before.clone());
-        match self.check_covered(revision) {
+        let written = || self.versions.edits_after(revision.saturating_sub(1)).find(|edit| edit.revision == revision && edit.key == *key);
+        match self.check_covered(Some(mesh_of(key)), revision) {
+            Err(Uncovered::TooOld { .. }) if let Some(Edit { after: After::Kept(written), .. }) = written().map(|edit| &**edit) => {
+                Ok(written.clone())
+            }
             Err(Uncovered::TooOld { .. } | Uncovered::NotStarted) if version.as_ref().is_some_and(|v| v.version <= revision) => Ok(version),
             covered => covered.map(|()| version),
         }
     }
 
-    /// Every resource that was edited after a revision, as it was at that revision. `None` if it did not exist.
+    /// Every resource of one mesh, or of all, that was edited after a revision, as it was at that revision. `None` if it did not exist.
     ///
     /// # Errors
     /// The history does not cover the revision.
-    pub fn versions_at(&self, revision: u64) -> Result<BTreeMap<Key, Option<Arc<Resource>>>, Uncovered> {
-        self.check_covered(revision)?;
+    pub fn versions_at(&self, mesh: Option<&str>, revision: u64) -> Result<BTreeMap<Key, Option<Arc<Resource>>>, Uncovered> {
+        self.check_covered(mesh, revision)?;
         let mut versions = BTreeMap::new();
-        for edit in self.versions.edits_after(revision) {
+        for edit in self.versions.edits_after(revision).filter(|edit| mesh.is_none_or(|mesh| mesh == mesh_of(&edit.key))) {
             versions.insert(edit.key.clone(), edit.before.clone());
         }
         Ok(versions)

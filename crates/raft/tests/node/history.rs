@@ -13,9 +13,13 @@ fn key(n: u64) -> Key {
 
 /// Changes two policies in one command, and returns its revision.
 async fn write(store: &RaftStore, n: u64) -> u64 {
+    write_as(store, n, "jane-doe").await
+}
+
+async fn write_as(store: &RaftStore, n: u64, writer: &str) -> u64 {
     let put = |key| Op::Put(Put::new(key, Labels::new(), Json::from_text(&format!(r#"{{"text":"version {n}"}}"#)).unwrap()));
     let command = Command { id: store.new_id(), ops: vec![put(key(n)), put(key(n + 1))] };
-    store.propose_as(command, Author::user("jane-doe", ["shop"])).await.unwrap().index
+    store.propose_as(command, Author::user(writer, ["shop"])).await.unwrap().index
 }
 
 fn small_log() -> Settings {
@@ -121,7 +125,7 @@ async fn a_cluster_of_format_2_writes_nothing_that_an_old_member_cannot_read() {
     let leader = cluster.leader().await;
     let before = leader.linearizable().await.unwrap().revision();
     write(&leader, 99).await;
-    assert_eq!(leader.world().versions_at(before).unwrap().len(), 2);
+    assert_eq!(leader.world().versions_at(None, before).unwrap().len(), 2);
     assert!(leader.accepts(Kind::AccessRole) && is_on_disk(&cluster.path(leader.node_id()), "jane-doe"));
     assert_eq!(backup(&leader).await[8], 2);
     drop((leader, follower));
@@ -142,11 +146,13 @@ async fn an_encrypted_history_survives_restarts_with_and_without_the_state_cache
         let store = RaftStore::open(options.clone()).await.unwrap();
         assert!(expected.is_none_or(|expected| *store.world().versions() == expected), "life {life}");
         for n in 0..8 {
-            write(&store, life * 8 + n).await;
+            // Joe's only revision outlives newer ones of Jane, so the history has holes to store.
+            write_as(&store, life * 8 + n, if (life, n) == (0, 2) { "joe" } else { "jane-doe" }).await;
         }
         expected = Some(store.world().versions().clone());
         store.shutdown().await.unwrap();
     }
+    assert!(expected.as_ref().is_some_and(|kept| kept.oldest_complete(None) > kept.oldest_revision()));
     assert!(expected.is_some_and(|kept| (20..40).contains(&kept.edits().len())), "some edits were dropped, and some are kept");
     assert!(!is_on_disk(&options.data_dir, "jane-doe") && !is_on_disk(&options.data_dir, "version 3"));
 }

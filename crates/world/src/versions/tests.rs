@@ -5,7 +5,11 @@ use serde_json::{Value, json};
 
 fn stamp(max_seconds: u64, max_bytes: u64) -> Stamp {
     let author = Some(Arc::new(Author::user("jane", ["shop"])));
-    Stamp { author, retention: Retention { max_age: Duration::from_secs(max_seconds), max_bytes } }
+    Stamp { author, retention: Retention { max_age: Duration::from_secs(max_seconds), max_bytes }, eviction: Eviction::ByWriter }
+}
+
+fn by(name: &str, max_bytes: u64) -> Stamp {
+    Stamp { author: Some(Arc::new(Author::user(name, ["shop"]))), ..stamp(u64::MAX, max_bytes) }
 }
 
 fn key(name: &str) -> Key {
@@ -52,7 +56,7 @@ fn the_history_gives_exactly_the_earlier_worlds_or_refuses() {
     let oldest = world.versions().oldest_revision().unwrap();
     assert!((400..590).contains(&oldest), "{oldest}");
     for then in &worlds {
-        let all = world.versions_at(then.index());
+        let all = world.versions_at(None, then.index());
         assert_eq!(all.is_ok(), then.index() >= oldest);
         for key in (0..7).map(|n| key(&format!("n{n}"))) {
             match world.version_at(&key, then.index()) {
@@ -64,6 +68,81 @@ fn the_history_gives_exactly_the_earlier_worlds_or_refuses() {
             }
         }
     }
+}
+
+/// One writer writes much more than the others, to the same resources.
+#[test]
+fn a_history_with_dropped_revisions_never_gives_a_wrong_version() {
+    let keys = || ["a", "b"].into_iter().flat_map(|mesh| (0..4).map(move |n| Key::new(Kind::MeshTimeout, mesh, &format!("n{n}"))));
+    let (keys, mut worlds): (Vec<Key>, _) = (keys().collect(), vec![World::empty()]);
+    for n in 1u64..=400 {
+        let x = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
+        let (writer, padding) = [("jane", 0), ("joe", 0), ("eve", 900), ("eve", 100), ("eve", 0), ("eve", 9000), ("eve", 0)][(x % 7) as usize];
+        let op = |y: u64| match keys[(y % 8) as usize].clone() {
+            key if y.is_multiple_of(5) => Op::Delete { key, expect: Expect::Any },
+            key => put(key, json!({"n": n, "padding": "x".repeat(padding)})),
+        };
+        let mut world = worlds.last().unwrap().clone();
+        write(&mut world, Some(&by(writer, 60_000)), (1..=1 + x % 2).map(|i| op(x >> (7 * i))).collect());
+        assert!(world.versions().bytes() <= 60_000);
+        worlds.push(world);
+    }
+    let world = worlds.last().unwrap();
+    assert!(world.versions().oldest_complete(None) > world.versions().oldest_revision());
+    for (then, key) in worlds.iter().flat_map(|then| keys.iter().map(move |key| (then, key))) {
+        if let Ok(version) = world.version_at(key, then.index()) {
+            assert_eq!(spec(version.as_ref()), spec(then.get(key)), "{key} at {}", then.index());
+        }
+        if let Ok(all) = world.versions_at(Some(&key.mesh), then.index()) {
+            assert_eq!(spec(all.get(key).map_or(world.get(key), Option::as_ref)), spec(then.get(key)));
+        }
+    }
+    for edit in world.versions().edits() {
+        let next = world.versions().edits().find(|next| next.key == edit.key && next.revision > edit.revision);
+        let after = match &edit.after {
+            After::Next => next.map_or(world.get(&edit.key), |next| next.before.as_ref()),
+            After::Kept(version) => version.as_ref(),
+            After::Dropped => continue,
+        };
+        assert_eq!(spec(after), spec(worlds[edit.revision as usize].get(&edit.key)), "{} at {}", edit.key, edit.revision);
+    }
+}
+
+#[test]
+fn neither_a_writer_nor_one_revision_evicts_the_records_of_others() {
+    const MAX: u64 = 100_000;
+    let mut start = World::empty();
+    for n in 1..=3 {
+        write(&mut start, Some(&by("jane", MAX)), vec![put(key("t"), json!({"n": n}))]);
+    }
+    let flood = |writer: &str, writes: usize, batch: usize, padding: usize, mesh: fn(usize) -> String| {
+        let mut world = start.clone();
+        for n in 0..writes {
+            let op = |i| put(Key::new(Kind::MeshRetry, &mesh(n), &format!("r{i}")), json!({"n": n, "padding": "x".repeat(padding)}));
+            write(&mut world, Some(&by(writer, MAX)), (0..batch).map(op).collect());
+        }
+        assert!(world.versions().oldest_complete(None) > Some(3), "nothing was dropped");
+        assert_eq!(world.versions().edits().filter(|edit| edit.key == key("t")).count(), 3);
+        assert_eq!(spec(world.version_at(&key("t"), 1).unwrap().as_ref()).unwrap(), r#"{"n":1}"#);
+        world.versions_at(Some("m"), 1).is_ok()
+    };
+    assert!(flood("eve", 20, 1, 11_000, |_| "other".into()), "large versions");
+    assert!(flood("eve", 600, 1, 0, |n| format!("m{n}")), "small versions in many meshes");
+    assert!(flood("jane", 600, 1, 0, |_| "other".into()), "the same writer in another mesh");
+    // The mesh as a whole is unknown before the dropped revisions, and Jane's policy is not.
+    assert!(!flood("eve", 600, 1, 0, |_| "m".into()), "another writer in the same mesh");
+    assert!(!flood("jane", 1, 1000, 0, |_| "m".into()), "one revision that is larger than the history");
+}
+
+#[test]
+fn the_rule_of_older_members_drops_the_oldest_revisions() {
+    let mut world = World::empty();
+    for n in 0..100 {
+        let stamp = Stamp { eviction: Eviction::Oldest, ..by(if n == 0 { "jane" } else { "eve" }, 10_000) };
+        write(&mut world, Some(&stamp), vec![put(key("t"), json!({"n": n}))]);
+    }
+    let kept: Vec<u64> = world.versions().edits().map(|edit| edit.revision).collect();
+    assert_eq!(kept, (world.versions().oldest_complete(None).unwrap() + 1..=100).collect::<Vec<_>>());
 }
 
 #[test]
@@ -87,11 +166,11 @@ fn a_change_that_is_not_recorded_ends_what_is_covered() {
     for unrecorded in [None, Some(stamp(100, 0)), Some(stamp(100, 10))] {
         let mut world = World::empty();
         write(&mut world, None, vec![put(key("t"), json!({"n": 1}))]);
-        assert_eq!((world.versions_at(1), world.versions().head_record()), (Err(Uncovered::NotStarted), None));
+        assert_eq!((world.versions_at(None, 1), world.versions().head_record()), (Err(Uncovered::NotStarted), None));
         write(&mut world, Some(&stamp(100, 1 << 20)), vec![put(key("t"), json!({"n": 2}))]);
-        assert_eq!(world.versions_at(1).unwrap().len(), 1);
+        assert_eq!(world.versions_at(None, 1).unwrap().len(), 1);
         write(&mut world, unrecorded.as_ref(), vec![put(key("u"), json!({}))]);
-        assert_eq!(world.versions_at(2), Err(Uncovered::TooOld { revision: 2, oldest: 3 }));
+        assert_eq!(world.versions_at(None, 2), Err(Uncovered::TooOld { revision: 2, oldest: 3 }));
         assert!(world.version_at(&key("t"), 2).unwrap().is_some(), "it has not changed since");
     }
 }

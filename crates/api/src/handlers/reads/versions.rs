@@ -12,7 +12,7 @@ use ikada_api_types::history::{HistoryChange, HistoryEntry, HistoryPage, History
 use ikada_model::{Key, Kind, Resource, rest};
 use ikada_world::{
     Via, World,
-    versions::{Edit, Uncovered, is_versioned, is_versioned_kind},
+    versions::{After, Edit, Uncovered, is_versioned, is_versioned_kind, mesh_of},
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
@@ -61,7 +61,7 @@ pub fn requested_list(call: &Call, world: &World) -> Result<Option<Vec<Arc<Resou
     let (kind, mesh) = (call.target.kind, call.target.one_mesh());
     require_versioned_kind(kind)?;
     let is_listed = |key: &Key| key.kind == kind && mesh.is_none_or(|mesh| *mesh == *key.mesh);
-    let mut versions = world.versions_at(revision).map_err(|e| uncovered(title::LIST, e))?;
+    let mut versions = world.versions_at(mesh.filter(|_| kind.is_mesh_scoped()), revision).map_err(|e| uncovered(title::LIST, e))?;
     versions.retain(|key, _| is_listed(key));
     for current in world.list(kind).filter(|r| is_listed(&r.key) && is_versioned(r)) {
         versions.entry(current.key.clone()).or_insert_with(|| Some(current.clone()));
@@ -90,6 +90,7 @@ fn entry(edit: &Edit, after: Option<&Resource>, with_content: bool) -> HistoryEn
         change: match (&edit.before, after) {
             (None, _) => HistoryChange::Created,
             (Some(_), Some(_)) => HistoryChange::Updated,
+            (Some(_), None) if edit.after == After::Dropped => HistoryChange::Updated,
             (Some(_), None) => HistoryChange::Deleted,
         },
         source: match author.map(|author| author.via) {
@@ -106,7 +107,8 @@ fn entry(edit: &Edit, after: Option<&Resource>, with_content: bool) -> HistoryEn
 
 /// The entry of a version whose write is older than the history.
 fn earlier(version: &Resource, with_content: bool) -> HistoryEntry {
-    let edit = Edit { revision: version.version, time: version.modification_time, author: None, key: version.key.clone(), before: None };
+    let edit =
+        Edit { revision: version.version, time: version.modification_time, author: None, key: version.key.clone(), before: None, after: After::Next };
     HistoryEntry { change: HistoryChange::Earlier, source: HistorySource::Unknown, ..entry(&edit, Some(version), with_content) }
 }
 
@@ -128,8 +130,9 @@ impl<'a> Filter<'a> {
     }
 
     fn accepts(&self, key: &Key) -> bool {
-        let mesh = if key.kind == Kind::Mesh { &key.name } else { &key.mesh };
-        self.kind.is_none_or(|kind| kind == key.kind) && self.mesh.is_none_or(|m| *m == **mesh) && self.name.is_none_or(|name| *name == *key.name)
+        self.kind.is_none_or(|kind| kind == key.kind)
+            && self.mesh.is_none_or(|mesh| mesh == mesh_of(key))
+            && self.name.is_none_or(|name| *name == *key.name)
     }
 
     /// The key, if the filter names one resource.
@@ -152,7 +155,7 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
     filter.require_access(call)?;
     let (size, with_content) = (Page::parse(&call.query)?.size, call.flag("content", false)?);
     let before = revision_param(call, "before")?.unwrap_or(u64::MAX);
-    let mut page = HistoryPage { items: Vec::new(), oldest_revision: world.versions().oldest_revision(), next_before: None };
+    let mut page = HistoryPage { items: Vec::new(), oldest_revision: world.versions().oldest_complete(filter.mesh), next_before: None };
     // An edit holds the version that it replaced. Going back in time, that is the version which the next older edit wrote.
     let mut versions: BTreeMap<&Key, Option<Arc<Resource>>> = BTreeMap::new();
     let mut bytes = 0;
@@ -161,8 +164,13 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
         if edit.revision >= before {
             continue;
         }
-        let after = after.unwrap_or_else(|| world.current_version(&edit.key));
-        if !edit.before.iter().chain(&after).all(|version| is_visible(call, version)) {
+        let after = match &edit.after {
+            After::Next => after.unwrap_or_else(|| world.current_version(&edit.key)),
+            After::Kept(version) => version.clone(),
+            After::Dropped => None,
+        };
+        // Without any version, nothing shows that the caller may see the change.
+        if edit.before.is_none() && after.is_none() || !edit.before.iter().chain(&after).all(|version| is_visible(call, version)) {
             continue;
         }
         let last = page.items.last().map(|last| last.revision);

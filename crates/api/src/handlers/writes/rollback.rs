@@ -10,7 +10,7 @@ use crate::{
 use http::StatusCode;
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId, RollbackRequest};
 use ikada_model::{Decoded, Key, Kind, Resource};
-use ikada_world::World;
+use ikada_world::{World, versions::After};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Resources as they were at a revision. `None` stands for one that did not exist.
@@ -25,6 +25,9 @@ fn previous_revision(world: &World, key: &Key) -> Result<u64, ApiError> {
     let id = ResourceId::from(key);
     match world.versions().edits().rev().find(|edit| edit.key == *key) {
         None => Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, format!("the history has no change of {id}"))),
+        Some(edit) if edit.after != After::Next => {
+            Err(ApiError::new(StatusCode::GONE, TITLE, format!("the history no longer has the latest change of {id}: give a revision")))
+        }
         Some(edit) if edit.before.is_none() => Err(refused(format!("the latest change created {id}: delete it, or give a revision"))),
         Some(edit) => Ok(edit.revision - 1),
     }
@@ -44,12 +47,12 @@ fn of_resource(call: &Call, world: &World, key: Key, revision: Option<u64>) -> R
 fn of_mesh(call: &Call, world: &World, mesh: &str, revision: u64, keep_mesh: bool) -> Result<Targets, ApiError> {
     // Its errors name whichever resources have changed.
     call.caller.require(Action::Inspect { mesh: Some(mesh) })?;
-    let mut targets = world.versions_at(revision).map_err(|e| uncovered(TITLE, e))?;
+    let mut targets = world.versions_at(Some(mesh), revision).map_err(|e| uncovered(TITLE, e))?;
     let mesh_key = Key::new(Kind::Mesh, "", mesh);
     if world.get(&mesh_key).is_none() && targets.get(&mesh_key).is_none_or(Option::is_none) {
         return Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, format!("there is no mesh {mesh:?}, now or at revision {revision}")));
     }
-    targets.retain(|key, _| if *key == mesh_key { !keep_mesh } else { key.kind.is_mesh_scoped() && *key.mesh == *mesh });
+    targets.retain(|key, _| if *key == mesh_key { !keep_mesh } else { key.kind.is_mesh_scoped() });
     Ok(targets)
 }
 
