@@ -41,6 +41,9 @@ pub struct Prune {
     /// Limits pruning to one mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<String>,
+    /// Lets the batch replace resources that have one of these labels with another value, and so belong to another folder.
+    #[serde(default, rename = "takeOver", skip_serializing_if = "std::ops::Not::not")]
+    pub take_over: bool,
 }
 
 /// What a batch demands of a stored resource, as `If-Match` and `If-None-Match` do for a single write.

@@ -12,7 +12,7 @@ pub use arguments::{parse_arguments, without_empty};
 pub use flags::{Items, Pairs, environment, items, pairs};
 pub use http::{ServerTrust, client_builder, http_client, trust_pem};
 pub use input::read_bounded;
-pub use mustache::{MustacheError, render, variables};
+pub use mustache::{MustacheError, Rendered, render, render_checked, variables};
 pub use yaml::{parse_yaml, text_field};
 
 use std::time::Duration;

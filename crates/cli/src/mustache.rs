@@ -61,9 +61,25 @@ enum Node<'t> {
 /// # Errors
 /// A tag or section is not closed, or the result is longer than 16 MiB.
 pub fn render(template: &str, variables: &Value) -> Result<String, MustacheError> {
-    let nodes = parse(template)?;
-    let mut out = String::with_capacity(template.len());
-    write(&nodes, &mut vec![variables], &mut out)?;
+    render_checked(template, variables).map(|rendered| rendered.text)
+}
+
+/// A rendered template.
+#[derive(Debug)]
+pub struct Rendered {
+    /// The result.
+    pub text: String,
+    /// The first variable that had no value and was left empty. A section without a value is only false, and does not count.
+    pub undefined: Option<String>,
+}
+
+/// [`render`], which also reports an undefined variable.
+///
+/// # Errors
+/// As for [`render`].
+pub fn render_checked(template: &str, variables: &Value) -> Result<Rendered, MustacheError> {
+    let mut out = Rendered { text: String::with_capacity(template.len()), undefined: None };
+    write(&parse(template)?, &mut vec![variables], &mut out)?;
     Ok(out)
 }
 
@@ -190,18 +206,18 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
-fn write(nodes: &[Node<'_>], stack: &mut Vec<&Value>, out: &mut String) -> Result<(), MustacheError> {
+fn write(nodes: &[Node<'_>], stack: &mut Vec<&Value>, out: &mut Rendered) -> Result<(), MustacheError> {
     for node in nodes {
-        if out.len() > MAX_OUTPUT {
+        if out.text.len() > MAX_OUTPUT {
             return Err(MustacheError { line: 1, reason: format!("the result is longer than {MAX_OUTPUT} bytes") });
         }
         match node {
-            Node::Text(text) => out.push_str(text),
-            Node::Variable { name, raw } => {
-                if let Some(Value::String(text)) = lookup(stack, name) {
-                    if *raw { out.push_str(text) } else { escape(text, out) }
-                }
-            }
+            Node::Text(text) => out.text.push_str(text),
+            Node::Variable { name, raw } => match lookup(stack, name) {
+                Some(Value::String(text)) if *raw => out.text.push_str(text),
+                Some(Value::String(text)) => escape(text, &mut out.text),
+                _ => out.undefined = out.undefined.take().or_else(|| Some((*name).to_owned())),
+            },
             Node::Section { name, inverted, body } => {
                 let value = lookup(stack, name).filter(|v| v.as_str() != Some(""));
                 match value {

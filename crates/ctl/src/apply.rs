@@ -13,7 +13,7 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::batch::{BatchRequest, Prune};
-use ikada_cli::{MustacheError, Pairs, render, text_field, variables};
+use ikada_cli::{MustacheError, Pairs, render_checked, text_field, variables};
 use ikada_model::{
     DecodeError, Key, Kind, blame, decode, go,
     yaml::{AliasBudget, Document},
@@ -50,6 +50,9 @@ pub struct Apply {
     /// Set this label on the resources, and delete those in any mesh that have it and are not among them
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub prune: Option<Pairs>,
+    /// With --prune, also replace resources that have the label with another value
+    #[arg(long, requires = "prune")]
+    pub take_over: bool,
     #[command(flatten)]
     pub write: WriteFlags,
     /// Mesh for resources that do not specify one
@@ -76,13 +79,34 @@ struct Unreadable {
 /// A document with its variables filled in, and its resources.
 fn resources(document: &Document, vars: &Value, aliases: &mut AliasBudget) -> Result<(Document, Vec<Value>), Unreadable> {
     let mut document = document.clone();
+    let rendered = render_checked(&document.text, vars);
+    // Without -v nothing is rendered, as in kumactl. A name with a leading dot is then part of a Go template, such as a MeshIdentity's.
+    let undefined = rendered
+        .as_ref()
+        .ok()
+        .and_then(|text| text.undefined.clone())
+        .filter(|name| !vars.is_null() || !name.starts_with(['.', '-']) && !name.contains(' '));
     if !vars.is_null() {
         let failed = |e: MustacheError| Unreadable { line: Some(document.line + e.line - 1), text: format!("template: {}", e.reason) };
-        document.text = render(&document.text, vars).map_err(failed)?;
+        document.text = rendered.map_err(failed)?.text;
     }
     let all =
         document.resources_within(aliases).map_err(|e| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?;
+    let security_kind = all.iter().filter_map(|body| Kind::by_name(body["type"].as_str()?)).find(|kind| decides_access(*kind));
+    if let Some((name, kind)) = undefined.zip(security_kind) {
+        return Err(Unreadable {
+            line: None,
+            text: format!("template: the variable {name:?} has no value, which could open a {kind}: set it with -v"),
+        });
+    }
     Ok((document, all))
+}
+
+/// Whether an empty value in such a resource can allow what its author meant to deny.
+fn decides_access(kind: Kind) -> bool {
+    use Kind::{AccessAudit, AccessRole, AccessRoleBinding, Mesh, MeshIdentity, MeshPassthrough, MeshTrust, TrafficPermission};
+    kind.guards_inbounds()
+        || matches!(kind, TrafficPermission | MeshPassthrough | Mesh | MeshIdentity | MeshTrust | AccessRole | AccessRoleBinding | AccessAudit)
 }
 
 /// Begins what is said of a resource that does not decode.
@@ -139,8 +163,8 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
 /// # Errors
 /// A source cannot be read, or anything is wrong.
 pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Result<Vec<Ready>> {
-    if let Some(file) = sources::unread_file(files) {
-        warn(&format!("{} is skipped: a directory within a directory needs its own -f", file.parent().unwrap_or(&file).display()));
+    if let Err(unread) = sources::check_complete(files) {
+        warn(&unread.to_string());
     }
     let mut all = Vec::new();
     for source in files {
@@ -197,10 +221,8 @@ pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Res
 pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
     let ready = gather(&args.file, &args.vars, &args.mesh).await?;
     if args.atomic || args.prune.is_some() || args.write.wait || args.write.message.is_some() {
-        if let Some(file) = args.prune.as_ref().and_then(|_| sources::unread_file(&args.file)) {
-            bail!("nothing was written, because --prune would treat {} as deleted: give its directory a -f of its own", file.display());
-        }
-        let request = batch_request(ready.into_iter().map(|resource| resource.body).collect(), args.prune.as_ref())?;
+        let prune = pruning(args.prune.as_ref(), args.take_over, &args.file)?;
+        let request = batch_request(ready.into_iter().map(|resource| resource.body).collect(), prune)?;
         let request = BatchRequest { dry_run: args.dry_run, message: args.write.message.clone().unwrap_or_default(), ..request };
         return batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await;
     }
@@ -232,9 +254,18 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// What `--prune` selects.
+///
+/// # Errors
+/// The files were not read completely, so a resource that is missing from them may still be wanted.
+pub fn pruning(labels: Option<&Pairs>, take_over: bool, files: &[String]) -> anyhow::Result<Option<Prune>> {
+    let Some(labels) = labels else { return Ok(None) };
+    sources::check_complete(files).map_err(|unread| anyhow!("nothing was written, because --prune would delete what it has not read: {unread}"))?;
+    Ok(Some(Prune { labels: labels.0.iter().cloned().collect(), mesh: None, take_over }))
+}
+
 /// The resources as one atomic write. With `--prune`, each gets the labels by which a later run finds it.
-pub fn batch_request(mut resources: Vec<Value>, prune: Option<&Pairs>) -> anyhow::Result<BatchRequest> {
-    let prune = prune.map(|labels| Prune { labels: labels.0.iter().cloned().collect(), mesh: None });
+pub fn batch_request(mut resources: Vec<Value>, prune: Option<Prune>) -> anyhow::Result<BatchRequest> {
     for (label, value) in prune.iter().flat_map(|prune| &prune.labels) {
         for resource in &mut resources {
             if let Some(other) = resource["labels"][label].as_str().filter(|other| *other != value.as_str()) {
@@ -333,5 +364,20 @@ mod tests {
         assert_eq!(line("type: Mesh\nname: a: b\n"), Some(11));
         assert_eq!(line("type: Mesh\nname: {{ a\n"), Some(11));
         assert_eq!(line("type: Mesh\nname: a\nname: b\n"), Some(12));
+    }
+
+    #[test]
+    fn an_undefined_variable_is_an_error_only_where_it_decides_access() {
+        let read = |text: &str, vars: &Value| {
+            let document = ikada_model::yaml::documents(text).remove(0);
+            resources(&document, vars, &mut AliasBudget::default()).err().map(|e| e.text)
+        };
+        let (none, some) = (Value::Null, variables([("team", "shop")]));
+        for vars in [&none, &some] {
+            assert!(read("{type: MeshTrafficPermission, name: '{{ teem }}'}", vars).unwrap().contains("\"teem\" has no value"));
+            assert_eq!(read("{type: MeshTimeout, name: 't{{ teem }}'}", vars), None);
+        }
+        assert_eq!(read("{type: AccessRole, name: '{{ team }}{{#suffix}}-x{{/suffix}}'}", &some), None);
+        assert_eq!(read("{type: MeshIdentity, name: i, spec: {path: '{{ .Workload }}'}}", &none), None);
     }
 }

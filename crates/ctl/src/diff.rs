@@ -45,6 +45,9 @@ pub struct Diff {
     /// Include what `apply --prune` with this label would delete
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     pub prune: Option<Pairs>,
+    /// With --prune, also replace resources that have the label with another value
+    #[arg(long, requires = "prune")]
+    pub take_over: bool,
     /// Show what a rollback to this revision would do
     #[arg(long, conflicts_with_all = ["file", "vars", "prune"])]
     pub revision: Option<u64>,
@@ -81,7 +84,7 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         request.rollback = Some(RollbackRequest { resource, mesh, revision: args.revision, ..RollbackRequest::default() });
     } else {
         let resources = apply::gather(&args.file, &args.vars, &args.mesh).await?.into_iter().map(|resource| resource.body).collect();
-        request.batch = Some(apply::batch_request(resources, args.prune.as_ref())?);
+        request.batch = Some(apply::batch_request(resources, apply::pruning(args.prune.as_ref(), args.take_over, &args.file)?)?);
     }
     let mut preview = preview(&Client::new(root)?, &request).await?;
     // The output often goes into the log of a CI job.

@@ -135,5 +135,5 @@ async fn export_and_diff_show_no_key_and_a_skipped_directory_is_named() {
     fs::write(folder.join("team/more.yaml"), timeout("c", "shop", "1s").to_string()).unwrap();
     let out = ctl(Some(&cp), &["diff", "-f", folder.to_str().unwrap()]).await;
     let said = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-    assert!(said.contains("would be updated") && said.contains("team is skipped") && !said.contains("hunter"), "{said}");
+    assert!(said.contains("would be updated") && said.contains("is not read: a directory within") && !said.contains("hunter"), "{said}");
 }

@@ -134,6 +134,11 @@ async fn pruning_deletes_only_what_has_the_label_and_never_a_mesh() {
     let answer = post(&app, "/_batch", json!({"resources": [of("ours", "kept")], "prune": {"labels": {"repo": "ours"}}})).await;
     assert_eq!(items(&answer, "outcome"), ["kept unchanged", "old deleted"]);
     assert_eq!(app.get("/meshes/default/meshtimeouts/old").await.status, 404);
+    let moving =
+        |take_over| json!({"resources": [of("ours", "kept"), of("ours", "other")], "prune": {"labels": {"repo": "ours"}, "takeOver": take_over}});
+    let refused = post(&app, "/_batch", moving(false)).await;
+    assert!(refused.status == 400 && refused.json().to_string().contains("repo=theirs"));
+    assert_eq!(items(&post(&app, "/_batch", moving(true)).await, "outcome"), ["kept unchanged", "other updated"]);
 }
 
 #[tokio::test]

@@ -5,12 +5,15 @@ use anyhow::{Context, anyhow, bail};
 use ikada_cli::{ServerTrust, http_client, read_bounded};
 use ikada_model::yaml::{Document, documents};
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 /// Largest input, in bytes.
 const MAX_INPUT: u64 = 64 << 20;
+/// The most directory entries that are searched for unread files.
+const MAX_ENTRIES: usize = 1_000_000;
 
 /// A document and where it was found.
 pub struct Written {
@@ -24,9 +27,9 @@ fn split(source: &str, text: &str) -> Vec<Written> {
     documents(text).into_iter().map(|document| Written { source: source.to_owned(), document }).collect()
 }
 
-fn is_resource_file(path: &Path) -> bool {
+fn has_resource_extension(path: &Path) -> bool {
     let known = |e: &str| ["yaml", "yml", "json"].iter().any(|known| known.eq_ignore_ascii_case(e));
-    path.is_file() && path.extension().and_then(|e| e.to_str()).is_some_and(known)
+    path.extension().and_then(|e| e.to_str()).is_some_and(known)
 }
 
 /// Reads every document of a file, directory, URL or standard input.
@@ -60,7 +63,7 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path).with_context(failed)? {
         let file = entry.with_context(failed)?.path();
-        if !is_resource_file(&file) {
+        if !has_resource_extension(&file) || !file.is_file() {
             continue;
         }
         // What macOS writes beside a file on foreign disks: binary, and about that file.
@@ -81,23 +84,52 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
     Ok(all)
 }
 
-/// A resource file in a subdirectory of the sources that none of them covers. Hidden files and directories do not count.
-pub fn unread_file(sources: &[String]) -> Option<PathBuf> {
-    let given: Vec<PathBuf> = sources.iter().filter_map(|source| std::fs::canonicalize(source).ok()).collect();
-    let mut directories: Vec<PathBuf> = given.iter().filter(|path| path.is_dir()).cloned().collect();
+/// Something below the sources that holds resources, or may hold them, and is not read.
+#[derive(Debug, thiserror::Error)]
+pub enum Unread {
+    #[error("{} is not read: a directory within a directory needs its own -f", .0.display())]
+    File(PathBuf),
+    #[error("{} cannot be read: {}", .0.display(), .1)]
+    Failed(PathBuf, std::io::Error),
+    #[error("{} has more than {MAX_ENTRIES} files and directories below it", .0.display())]
+    TooLarge(PathBuf),
+}
+
+/// Checks that reading the sources misses nothing below them. It follows links. Hidden files and directories do not count.
+pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
+    let given: BTreeSet<PathBuf> = sources.iter().filter_map(|source| std::fs::canonicalize(source).ok()).collect();
+    let mut directories: Vec<PathBuf> = sources.iter().map(PathBuf::from).filter(|path| path.is_dir()).collect();
+    let (mut visited, mut entries) = (BTreeSet::new(), 0);
     while let Some(directory) = directories.pop() {
-        let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-        for entry in entries.filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
+        let failed = |e| Unread::Failed(directory.clone(), e);
+        let real = std::fs::canonicalize(&directory).map_err(failed)?;
+        let is_given = given.contains(&real);
+        // Links may form a loop.
+        if !visited.insert(real) {
+            continue;
+        }
+        for entry in std::fs::read_dir(&directory).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            entries += 1;
+            if entries > MAX_ENTRIES {
+                return Err(Unread::TooLarge(directory));
+            }
+            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
             let path = entry.path();
-            // Links are not followed, because they may form a loop.
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            // A dangling link may have led to a directory, whatever its name is.
+            let real = std::fs::canonicalize(&path).map_err(|e| Unread::Failed(path.clone(), e))?;
+            if real.is_dir() {
                 directories.push(path);
-            } else if is_resource_file(&path) && !given.contains(&directory) && !given.contains(&path) {
-                return Some(path);
+            } else if has_resource_extension(&path) && !real.is_file() {
+                return Err(Unread::Failed(path, std::io::Error::other("it is not a regular file")));
+            } else if has_resource_extension(&path) && !is_given && !given.contains(&real) {
+                return Err(Unread::File(path));
             }
         }
     }
-    None
+    Ok(())
 }
 
 fn read_file(path: &Path) -> anyhow::Result<Vec<Written>> {
@@ -111,17 +143,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_in_a_subdirectory_is_unread_unless_a_source_covers_it() {
+    fn whatever_the_sources_do_not_read_is_reported() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().canonicalize().unwrap();
         for file in ["a.yaml", ".github/ci.yaml", "notes/README.md", "team/web/b.yaml"] {
             std::fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
             std::fs::write(root.join(file), "").unwrap();
         }
-        let unread = |sources: &[&str]| unread_file(&Vec::from_iter(sources.iter().map(|source| root.join(source).display().to_string())));
-        assert_eq!(unread(&["."]), Some(root.join("team/web/b.yaml")));
+        let unread = |sources: &[&str]| {
+            check_complete(&Vec::from_iter(sources.iter().map(|source| root.join(source).display().to_string()))).err().map(|e| e.to_string())
+        };
+        assert!(unread(&["."]).unwrap().contains("team/web/b.yaml is not read"));
         for sources in [&[".", "team/web"][..], &[".", "team/web/b.yaml"], &["a.yaml"]] {
             assert_eq!(unread(sources), None, "{sources:?}");
+        }
+        for (link, target, expected) in [
+            ("shared", "../team", Some("notes/shared/web/b.yaml is not read")),
+            ("submodule", "../missing", Some("notes/submodule cannot be read")),
+            ("self.yaml", "self.yaml", Some("notes/self.yaml cannot be read")),
+            ("null.yaml", "/dev/null", Some("not a regular file")),
+            ("loop", ".", None),
+            ("linked.yaml", "../a.yaml", None),
+        ] {
+            let link = root.join("notes").join(link);
+            std::os::unix::fs::symlink(target, &link).unwrap();
+            let found = unread(&["notes"]);
+            assert!(expected.map_or(found.is_none(), |text| found.as_ref().is_some_and(|found| found.contains(text))), "{target}: {found:?}");
+            std::fs::remove_file(link).unwrap();
         }
     }
 }

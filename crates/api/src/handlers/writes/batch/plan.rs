@@ -140,6 +140,16 @@ impl Plan {
         for key in plan.puts.keys().filter(|key| key.kind.is_mesh_scoped() && plan.deletes.contains(&Key::new(Kind::Mesh, "", &key.mesh))) {
             mistakes.add(ResourceId::from(key), ApiError::bad_request("the batch deletes the mesh of this resource"))?;
         }
+        for (label, value) in request.prune.iter().filter(|prune| !prune.take_over).flat_map(|prune| &prune.labels) {
+            // A caller who may not read a resource learns nothing about it here, and cannot write it either unless a role says so.
+            for stored in plan.puts.keys().filter_map(|key| world.get(key)).filter(|stored| call.caller.reads(&stored.key)) {
+                if let Some(other) = stored.label(label).filter(|other| other != value) {
+                    let detail =
+                        format!("it belongs to another folder, {label}={other}: remove it there, or take it over (--take-over, prune.takeOver)");
+                    mistakes.add(ResourceId::from(&stored.key), ApiError::bad_request(detail))?;
+                }
+            }
+        }
         mistakes.finish()?;
         if let Some(prune) = &request.prune {
             plan.deletes.extend(pruned(call, world, prune)?.into_iter().filter(|key| !plan.puts.contains_key(key)));
