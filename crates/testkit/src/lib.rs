@@ -13,6 +13,8 @@
 //! | `#[ignore = "soak"]` | `make soak` |
 
 pub mod exceptions;
+#[cfg(test)]
+mod layers;
 mod ports;
 
 pub use ports::free_port;
