@@ -14,8 +14,8 @@ mod router;
 pub use base::{
     auth,
     backends::{
-        ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyPage, EnvoyQuestion, Envoys, GlobalProber, InspectError,
-        RolloutSource,
+        ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage, EnvoyQuestion, Envoys, GlobalProber, InspectError,
+        ProbeError, PropagationError, RolloutSource,
     },
     call::Call,
     caller::Caller,

@@ -65,18 +65,34 @@ impl EnvoyQuestion {
     pub const TRAFFIC: EnvoyQuestion = EnvoyQuestion { page: EnvoyPage::Stats, json: false, endpoints: false, used_only: true, traffic_only: true };
 }
 
+/// Why a page of an Envoy is not available. The texts are for users.
+#[derive(Debug, thiserror::Error)]
+pub enum EnvoyError {
+    /// This zone could not read it from the proxy.
+    #[error("{0}")]
+    Proxy(String),
+    /// This global could not reach the proxy's zone, or the zone answered with this error.
+    #[error("{0}")]
+    Zone(String),
+}
+
 /// Reaches the admin interface of Envoys.
 #[async_trait]
 pub trait Envoys: Send + Sync + 'static {
-    /// The page of a Dataplane, ZoneIngress or ZoneEgress, without secrets. The error is for people.
-    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String>;
+    /// The page of a Dataplane, ZoneIngress or ZoneEgress, without secrets.
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError>;
 }
+
+/// A probe could not start, because a configured file cannot be read or there are too many addresses.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ProbeError(pub String);
 
 /// Dials a global as the zone's KDS client would.
 #[async_trait]
 pub trait GlobalProber: Send + Sync + 'static {
-    /// One result for each address that the zone would use after a join with `offered`. The error is for people.
-    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, String>;
+    /// One result for each address that the zone would use after a join with `offered`.
+    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, ProbeError>;
 }
 
 /// Finds what needs an operator's attention.
@@ -88,14 +104,31 @@ pub trait Checker: Send + Sync + 'static {
     async fn storage(&self) -> Vec<NodeStorage>;
 }
 
+/// Why a zone gave no propagation report.
+#[derive(Debug, thiserror::Error)]
+pub enum PropagationError {
+    /// This control plane is a zone itself.
+    #[error("only a global asks zones")]
+    NotGlobal,
+    /// The zone is not an Ikada.
+    #[error("it runs Kuma, which does not measure propagation")]
+    KumaZone,
+    /// The zone has no KDS connection.
+    #[error("it is offline")]
+    Offline,
+    /// The request failed, or the zone answered with this error.
+    #[error("{0}")]
+    Request(String),
+}
+
 /// Collects a rollout from all nodes.
 #[async_trait]
 pub trait RolloutSource: Send + Sync + 'static {
     /// `meshes` are those that the revision changed. If it is empty, any may be.
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout;
-    /// On a global, the propagation report of a zone's leader. The error says why the zone gave none.
-    async fn propagation(&self, _zone: &str, _last: Option<usize>) -> Result<PropagationReport, String> {
-        Err("only a global asks zones".to_owned())
+    /// On a global, the propagation report of a zone's leader.
+    async fn propagation(&self, _zone: &str, _last: Option<usize>) -> Result<PropagationReport, PropagationError> {
+        Err(PropagationError::NotGlobal)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::common::{App, REMOTE};
 use async_trait::async_trait;
-use ikada_api::{ApiOptions, EnvoyQuestion, Envoys, auth::StaticAccess};
+use ikada_api::{ApiOptions, EnvoyError, EnvoyQuestion, Envoys, auth::StaticAccess};
 use ikada_api_types::{
     explain::Verdict,
     service_map::{EdgeState, MapStatistics, ServiceMap},
@@ -32,7 +32,7 @@ struct Proxies {
 
 #[async_trait]
 impl Envoys for Proxies {
-    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
         assert_eq!(question, EnvoyQuestion::TRAFFIC);
         let open = self.open.clone();
         self.asked.fetch_add(1, SeqCst);

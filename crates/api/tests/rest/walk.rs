@@ -8,7 +8,7 @@ use http::{Method, Request};
 use http_body_util::BodyExt;
 use ikada_access::rbac::Rbac;
 use ikada_api::{
-    ApiOptions, ConfigInspector, EnvoyQuestion, Envoys, InspectError, Permission,
+    ApiOptions, ConfigInspector, EnvoyError, EnvoyQuestion, Envoys, InspectError, Permission,
     auth::{Action, AnonymousAccess, StaticAccess},
     endpoint::{Endpoint, Values},
     endpoints,
@@ -40,7 +40,7 @@ impl ConfigInspector for Leaky {
 
 #[async_trait]
 impl Envoys for Leaky {
-    async fn ask(&self, _: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
+    async fn ask(&self, _: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
         Ok(if question.json { with_key().to_string().into_bytes() } else { b"server.live: 1".to_vec() })
     }
 }

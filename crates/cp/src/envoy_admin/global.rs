@@ -5,7 +5,7 @@ use super::{
     wire::{AdminRequest, AdminResponse, Forwarded, operation},
 };
 use async_trait::async_trait;
-use ikada_api::{EnvoyQuestion, Envoys};
+use ikada_api::{EnvoyError, EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_kds::Pipe;
 use ikada_model::{Kind, Resource};
@@ -126,13 +126,16 @@ impl Relay for RemoteEnvoys {
 
 #[async_trait]
 impl Envoys for RemoteEnvoys {
-    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
         let insight = self.cluster.store().world().find(Kind::ZoneInsight, "", proxy.zone()).map(|i| i.spec.parsed()).unwrap_or_default();
         let subscription = insight["subscriptions"].as_array().and_then(|all| all.last()).unwrap_or(&Value::Null);
         let (kind, name, mesh) = (proxy.kind().to_string(), name_in_zone(proxy, subscription), proxy.mesh().to_owned());
         let request = AdminRequest { kind, name, mesh, ..AdminRequest::of(question) };
         let asked = Forwarded { zone: proxy.zone().to_owned(), operation: operation(question.page).to_owned(), request };
-        self.call(&asked).await.ok_or_else(|| unreachable(&asked.operation, subscription))?.map_err(|error| error.to_string())
+        self.call(&asked)
+            .await
+            .ok_or_else(|| EnvoyError::Zone(unreachable(&asked.operation, subscription)))?
+            .map_err(|error| EnvoyError::Zone(error.to_string()))
     }
 }
 

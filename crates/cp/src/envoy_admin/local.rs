@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys};
+use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
 use ikada_model::{Kind, Resource};
 use ikada_pki::{Ca, PemPair, certificates_der, private_key_der};
 use ikada_world::{Replicator, World, secrets};
@@ -148,7 +148,7 @@ impl LocalEnvoys {
 
 #[async_trait]
 impl Envoys for LocalEnvoys {
-    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
-        self.page(proxy, question).await.map_err(|e| format!("{e:#}"))
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
+        self.page(proxy, question).await.map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
     }
 }

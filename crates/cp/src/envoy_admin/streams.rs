@@ -7,7 +7,7 @@ use super::{
     wire::operation,
 };
 use async_trait::async_trait;
-use ikada_api::{EnvoyPage, EnvoyQuestion, Envoys, RolloutSource};
+use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys, RolloutSource};
 use ikada_kds::{AdminRpc, AdminStreams, Pipe};
 use ikada_model::Resource;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl AdminStreams for EnvoyAdmin {
 
 #[async_trait]
 impl Envoys for EnvoyAdmin {
-    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, String> {
+    async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
         match self {
             EnvoyAdmin::Zone(envoys, ..) => envoys.ask(proxy, question).await,
             EnvoyAdmin::Global(envoys, _) => envoys.ask(proxy, question).await,

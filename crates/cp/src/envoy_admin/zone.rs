@@ -37,7 +37,7 @@ impl LocalEnvoys {
         let proxy = kind.and_then(|kind| self.store.world().find(kind, &request.mesh, &request.name).cloned());
         let own = proxy.filter(|proxy| proxy.label(ORIGIN) != Some("global"));
         let own = own.ok_or_else(|| AdminError::NoProxy { kind: request.kind.clone(), name: request.name.clone(), mesh: request.mesh.clone() })?;
-        self.ask(&own, request.question(page)).await.map_err(AdminError::Remote)
+        self.ask(&own, request.question(page)).await.map_err(|error| AdminError::Remote(error.to_string()))
     }
 }
 

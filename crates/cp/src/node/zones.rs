@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_api::GlobalProber;
+use ikada_api::{GlobalProber, ProbeError};
 use ikada_config::{Config, KdsServer};
 use ikada_kds::{AdminStreams, Global, Introduction, Observer, Options, ZoneTokens};
 use ikada_model::Mode;
@@ -39,9 +39,9 @@ fn zone_tokens(server: &KdsServer) -> ZoneTokens {
 
 #[async_trait]
 impl GlobalProber for Node {
-    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, String> {
+    async fn probe(&self, offered: GlobalAccess, may_register: bool) -> Result<Vec<ProbeResult>, ProbeError> {
         let (c, options) = (self.agreement.current(), self.sync_options(Arc::new(|_, _| ()), None));
-        ikada_kds::probe(options, &c.zone, &c.multizone.dialing, offered, may_register).await.map_err(|e| e.0)
+        ikada_kds::probe(options, &c.zone, &c.multizone.dialing, offered, may_register).await.map_err(|e| ProbeError(e.0))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Endpoints about the control plane itself.
 
 use crate::base::{
+    backends::PropagationError,
     body,
     call::Call,
     error::{ApiError, title},
@@ -55,7 +56,7 @@ pub async fn propagation(call: Call) -> Result<Json<PropagationReport>, ApiError
         let is_known = call.state.options.mode == Mode::Global && call.world().find(Kind::Zone, "", zone).is_some();
         let zones = call.state.rollouts.clone().filter(|_| is_known);
         let zones = zones.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, title::GET, format!("this is not the global of a zone {zone:?}")))?;
-        let failed = |why: String| ApiError::new(StatusCode::CONFLICT, title::GET, format!("zone {zone:?} gave no report: {why}"));
+        let failed = |why: PropagationError| ApiError::new(StatusCode::CONFLICT, title::GET, format!("zone {zone:?} gave no report: {why}"));
         return zones.propagation(zone, last).await.map(Json).map_err(failed);
     }
     match call.state.inspector.propagation(last) {

@@ -45,6 +45,6 @@ pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, Api
     let envoys = state.envoys.as_ref().ok_or_else(|| ApiError::not_implemented(TITLE, "asking an Envoy"))?;
     match envoys.ask(&proxy, question).await {
         Ok(bytes) => Ok(body::with_type(StatusCode::OK, if json { "application/json" } else { "text/plain" }, bytes).into()),
-        Err(why) => Err(ApiError::new(if on_global { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR }, TITLE, why)),
+        Err(e) => Err(ApiError::new(if on_global { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR }, TITLE, e.to_string())),
     }
 }

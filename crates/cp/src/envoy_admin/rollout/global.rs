@@ -7,7 +7,7 @@ use crate::envoy_admin::{
     wire::{AdminRequest, Forwarded},
 };
 use async_trait::async_trait;
-use ikada_api::RolloutSource;
+use ikada_api::{PropagationError, RolloutSource};
 use ikada_api_types::{
     batch::{Rollout, ZoneRollout, ZoneRolloutState},
     propagation::PropagationReport,
@@ -162,16 +162,18 @@ impl RolloutSource for GlobalRollouts {
         rollout
     }
 
-    async fn propagation(&self, zone: &str, last: Option<usize>) -> Result<PropagationReport, String> {
+    async fn propagation(&self, zone: &str, last: Option<usize>) -> Result<PropagationReport, PropagationError> {
         let insight = self.store.world().find(Kind::ZoneInsight, "", zone).map(|insight| insight.spec.parsed()).unwrap_or_default();
         if insight["sync"]["protocol"] == "kuma" {
-            return Err("it runs Kuma, which does not measure propagation".to_owned());
+            return Err(PropagationError::KumaZone);
         }
         if !is_online(&insight) {
-            return Err("it is offline".to_owned());
+            return Err(PropagationError::Offline);
         }
         let propagation = u32::try_from(last.unwrap_or(PROPAGATED_CHANGES)).unwrap_or(u32::MAX).max(1);
-        ask(&self.zones, &self.turns, zone, AdminRequest { propagation, ..AdminRequest::default() }).await.map_err(|error| error.to_string())
+        ask(&self.zones, &self.turns, zone, AdminRequest { propagation, ..AdminRequest::default() })
+            .await
+            .map_err(|error| PropagationError::Request(error.to_string()))
     }
 }
 

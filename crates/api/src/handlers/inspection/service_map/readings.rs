@@ -1,6 +1,6 @@
 //! Reads the statistics of a sample of a mesh's proxies, within limits of concurrency, time and size.
 
-use crate::base::backends::{EnvoyQuestion, Envoys};
+use crate::base::backends::{EnvoyError, EnvoyQuestion, Envoys};
 use futures::{StreamExt, future::join_all, stream};
 use ikada_api_types::service_map::ZoneCoverage;
 use ikada_model::{Key, Resource};
@@ -51,7 +51,18 @@ struct Queue {
     unproven: VecDeque<Arc<Resource>>,
 }
 
-type Outcome = (Key, Instant, Result<ProxyStats, String>);
+/// Why a proxy gave no statistics.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error(transparent)]
+    Envoy(#[from] EnvoyError),
+    #[error("the Envoy of {0:?} did not answer within {READ_TIMEOUT:?}")]
+    Timeout(String),
+    #[error(transparent)]
+    Parser(#[from] tokio::task::JoinError),
+}
+
+type Outcome = (Key, Instant, Result<ProxyStats, ReadError>);
 
 /// The recent statistics of a mesh's proxies.
 #[derive(Default)]
@@ -135,7 +146,7 @@ impl Readings {
     fn record(&mut self, (key, at, result): Outcome) {
         let max_clusters = MAX_CLUSTERS / self.sample.len().max(1);
         let reading = self.by_proxy.entry(key).or_insert(Reading { asked_at: at, meter: None, error: None });
-        (reading.asked_at, reading.error) = (at, result.as_ref().err().cloned());
+        (reading.asked_at, reading.error) = (at, result.as_ref().err().map(ToString::to_string));
         match (result, &mut reading.meter) {
             (Ok(stats), Some(meter)) => meter.add(stats, at.into_std(), max_clusters),
             (Ok(stats), meter) => *meter = Some(Meter::new(stats, at.into_std(), max_clusters)),
@@ -169,17 +180,17 @@ impl Round {
         outcomes
     }
 
-    async fn read_proxy(&self, proxy: &Resource) -> (Instant, Result<ProxyStats, String>) {
+    async fn read_proxy(&self, proxy: &Resource) -> (Instant, Result<ProxyStats, ReadError>) {
         let page = timeout(READ_TIMEOUT, self.envoys.ask(proxy, EnvoyQuestion::TRAFFIC)).await;
         let at = Instant::now();
         let page = match page {
             Ok(Ok(page)) => page,
-            Ok(Err(error)) => return (at, Err(error)),
-            Err(_) => return (at, Err(format!("the Envoy of {:?} did not answer within {READ_TIMEOUT:?}", proxy.display_name()))),
+            Ok(Err(error)) => return (at, Err(error.into())),
+            Err(_) => return (at, Err(ReadError::Timeout(proxy.display_name().to_owned()))),
         };
         self.bytes.fetch_add(page.len(), Ordering::Relaxed);
         let stats = tokio::task::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page))).await;
-        (at, stats.map_err(|e| e.to_string()))
+        (at, stats.map_err(ReadError::from))
     }
 }
 
