@@ -67,7 +67,7 @@ impl Source for ProxySource {
         let id = identify(&open.node.id, &node_metadata)?;
         let refused = |status: &Status| tracing::info!(proxy = %id, reason = status.message(), "stream refused");
         let (mut principal, credential) = (None, open.credential.as_deref());
-        let brought = match metadata.dataplane_resource.clone() {
+        let sent = match metadata.dataplane_resource.clone() {
             Some(text) => {
                 // A large resource is parsed only after authentication.
                 if text.len() > ikada_request_budget::SMALL {
@@ -79,20 +79,20 @@ impl Source for ProxySource {
             }
             None => None,
         };
-        check_exists(&self.0.store.world(), &id, brought.as_ref()).map_err(Status::from).inspect_err(refused)?;
+        check_exists(&self.0.store.world(), &id, sent.as_ref()).map_err(Status::from).inspect_err(refused)?;
         let principal = match principal {
             Some(principal) => principal,
             None => self.0.authenticate(&id, credential).await.inspect_err(refused)?,
         };
-        self.0.authorize(&id, &principal, brought.as_ref()).inspect_err(refused)?;
+        self.0.authorize(&id, &principal, sent.as_ref()).inspect_err(refused)?;
         if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
             self.0.check_name(&id, text, open.peer).inspect_err(refused)?;
         }
-        if let Some(resource) = &brought {
+        if let Some(resource) = &sent {
             self.0.register(&id, resource).await.inspect_err(refused)?;
         }
-        let session = self.0.admit(id.clone(), open, node_metadata, (brought.is_some(), principal.grant));
-        if brought.is_some()
+        let session = self.0.admit(id.clone(), open, node_metadata, (sent.is_some(), principal.grant));
+        if sent.is_some()
             && self.0.store.world().get(&id.key()).is_none()
             && let Some(proxy) = self.0.connected(&id)
         {
@@ -146,32 +146,32 @@ fn keep_services(stored: &Value, sent: &mut Value) {
 }
 
 impl Proxies {
-    /// The write that a registration takes; none when everything is stored already.
-    async fn registration(&self, world: &World, id: &ProxyId, brought: &Resource) -> Result<Option<Put>, Status> {
+    /// Returns the write for a registration, or `None` if the same resource is stored already.
+    async fn registration(&self, world: &World, id: &ProxyId, sent: &Resource) -> Result<Option<Put>, Status> {
         let invalid = |t: String| Status::failed_precondition(format!("could not register proxy passed in kuma-dp run: {t}"));
         if id.kind == ProxyKind::Dataplane && world.mesh(&id.mesh).is_none() {
             return Err(invalid(format!("mesh {:?} does not exist", id.mesh)));
         }
         let stored = world.get(&id.key());
-        let with_states = stored.filter(|stored| stored.spec != brought.spec).map(|stored| {
-            let mut value = brought.spec.parsed();
+        let with_states = stored.filter(|stored| stored.spec != sent.spec).map(|stored| {
+            let mut value = sent.spec.parsed();
             let keep = if id.kind == ProxyKind::Dataplane { health::keep_states } else { keep_services };
             keep(&stored.spec.parsed(), &mut value);
             Json::from(value)
         });
-        let spec = with_states.as_ref().unwrap_or(&brought.spec);
+        let spec = with_states.as_ref().unwrap_or(&sent.spec);
         let key = id.key();
         let settings = ikada_admission::Settings { mode: self.options.mode, zone: self.options.zone.clone(), ..Default::default() };
         let cx = Context { settings: &settings, members: &self.store.member_capabilities(), world, now: now() };
-        let put = admit(cx, WriteRequest::new(Origin::Proxy, &key, &brought.labels, spec)).await.map_err(|e| invalid(e.to_string()))?.put;
+        let put = admit(cx, WriteRequest::new(Origin::Proxy, &key, &sent.labels, spec)).await.map_err(|e| invalid(e.to_string()))?.put;
         Ok(Some(put).filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
     }
 
     /// Stores the resource that a proxy has sent.
-    async fn register(self: &Arc<Self>, id: &ProxyId, brought: &Resource) -> Result<(), Status> {
+    async fn register(self: &Arc<Self>, id: &ProxyId, sent: &Resource) -> Result<(), Status> {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
-            let Some(put) = self.registration(&world, id, brought).await? else { return Ok(()) };
+            let Some(put) = self.registration(&world, id, sent).await? else { return Ok(()) };
             let mut abandoned = Abandoned(Some((self.clone(), id.clone())));
             let done = self.connect.registrations.put(&self.store, put).await;
             if !matches!(done, Err(ProposeError::Unknown)) {
@@ -179,7 +179,7 @@ impl Proxies {
             }
             match done {
                 Ok(_) => {
-                    super::registration::log_no_effect(&self.store.world(), self.options.mode, &brought.key);
+                    super::registration::log_no_effect(&self.store.world(), self.options.mode, &sent.key);
                     return Ok(());
                 }
                 Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) && attempt + 1 < CONFLICT_RETRIES => {
