@@ -3,7 +3,8 @@
 use async_trait::async_trait;
 use ikada_model::{Resource, now};
 use ikada_world::{
-    Applied, Author, ChangeSet, Command, Contact, EntryMeta, Op, ProposeError, Put, Rejection, Replicator, Stamp, World, versions::Retention,
+    Applied, Author, ChangeSet, Command, Contact, EntryMeta, MemberCapabilities, Op, ProposeError, Put, Rejection, Replicator, Stamp, World,
+    versions::Retention,
 };
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::{
@@ -26,6 +27,8 @@ pub struct Conditions {
     pub contact: Contact,
     /// The limits of the version history.
     pub retention: Retention,
+    /// The members that cannot read everything. A command that one of them cannot read is rejected.
+    pub members: MemberCapabilities,
 }
 
 /// The part of the store that a proposal keeps when its proposer has gone.
@@ -67,8 +70,14 @@ impl FakeStore {
 
     /// An empty store whose subscribers lag when more than this many change sets wait for them.
     pub fn lagging_after(change_sets: usize) -> Arc<Self> {
-        let conditions =
-            Conditions { failures: Vec::new(), refuses_writes: false, max_ops: usize::MAX, contact: Contact::ALONE, retention: Retention::default() };
+        let conditions = Conditions {
+            failures: Vec::new(),
+            refuses_writes: false,
+            max_ops: usize::MAX,
+            contact: Contact::ALONE,
+            retention: Retention::default(),
+            members: MemberCapabilities::default(),
+        };
         Arc::new(FakeStore {
             machine: Arc::new(Machine {
                 world: Mutex::new(Arc::new(World::empty())),
@@ -128,7 +137,8 @@ impl FakeStore {
     }
 
     fn accept(&self, command: &Command) -> Result<Retention, ProposeError> {
-        let mut conditions = self.conditions();
+        let (world, mut conditions) = (self.world(), self.conditions());
+        conditions.members.check(&world, &command.ops).map_err(ProposeError::Unreadable)?;
         match conditions.failures.pop() {
             Some(error) => Err(error),
             None if conditions.refuses_writes => Err(ProposeError::Unavailable("the test refuses writes".into())),
@@ -166,6 +176,9 @@ impl Replicator for FakeStore {
             return Err(ProposeError::Unavailable("no majority".into()));
         }
         Ok(self.world())
+    }
+    fn member_capabilities(&self) -> MemberCapabilities {
+        self.conditions().members.clone()
     }
     fn contact(&self) -> Contact {
         self.conditions().contact

@@ -4,7 +4,7 @@ use crate::common::{App, HOST, LOCAL, REMOTE};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_api::{ApiOptions, auth::StaticAccess};
 use ikada_model::{Json, Key, Kind, Labels, Resource};
-use ikada_world::{ProposeError, Replicator};
+use ikada_world::{Capabilities, ProposeError, Replicator};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -430,6 +430,23 @@ async fn what_the_store_says() {
     (0..5).for_each(|_| fail(conflict()));
     let a = app.put("/meshes/default/secrets/s", &secret("s")).await;
     assert_eq!((a.status, a.json()["detail"].as_str().unwrap()), (409, "resource conflict: type=\"Secret\" name=\"s\" mesh=\"default\""));
+}
+
+#[tokio::test]
+async fn a_write_and_its_preview_name_the_member_that_cannot_read_it() {
+    let app = App::started(ApiOptions::default()).await;
+    app.store.conditions().members = [("node 7 (cp-7)".to_owned(), Capabilities::of_format(2))].into_iter().collect();
+    let mesh = json!({"type": "Mesh", "name": "chat", "networking": {"webSockets": true}});
+    let role = json!({"type": "AccessRole", "name": "reader", "rules": [{"access": ["CREATE"]}]});
+    let proposals = app.store.proposals();
+    for (path, body, lacks) in [("/meshes/chat", mesh, "networking.webSockets of a Mesh"), ("/access-roles/reader", role, "the kind AccessRole")] {
+        let preview = json!({"resources": [body], "dryRun": true}).to_string();
+        for answer in [app.put(path, &body).await, app.send("POST", "/_batch", Some(preview.as_bytes())).await] {
+            assert_eq!(answer.status, 400, "{}", answer.text);
+            assert!(answer.text.contains(&format!("node 7 (cp-7) runs a release that does not know {lacks}")), "{}", answer.text);
+        }
+    }
+    assert_eq!(app.store.proposals(), proposals);
 }
 
 #[tokio::test]

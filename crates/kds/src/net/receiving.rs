@@ -127,3 +127,48 @@ pub(super) async fn receive(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Options,
+        net::activity::Activity,
+        proto::ikada::{FromReceiver, from_receiver::Said},
+    };
+    use ikada_fake_store::FakeStore;
+    use ikada_world::Capabilities;
+    use prost::Message;
+    use tokio::sync::mpsc;
+
+    #[tokio::test]
+    async fn a_zone_announces_what_all_members_read_and_reconnects_when_the_last_is_upgraded() {
+        let store = FakeStore::new();
+        store.conditions().members = [("old".to_owned(), Capabilities::of_format(2))].into_iter().collect();
+        let options = Options {
+            store: store.clone(),
+            cluster: "cluster".to_owned(),
+            introduction: Default::default(),
+            max_message: 1 << 20,
+            max_stored: Arc::new(|| usize::MAX),
+            load: Default::default(),
+            patience: Duration::from_secs(60),
+            skip_prefixes: Vec::new(),
+            flush_interval: Duration::ZERO,
+            subscription_limit: 1,
+            observer: Arc::new(|_, _| ()),
+            tracer: Default::default(),
+            admin: None,
+        };
+        let (node, (tx, mut sent)) = (Node::new(options, Direction::ToGlobal, "east"), mpsc::channel(4));
+        // The global never answers. A wire of Kuma's protocol waits for that without heartbeats.
+        let wire = Wire::new(Protocol::Kuma, Activity::default(), tx, std::future::pending());
+        let upgrade = async {
+            let Some(Said::Hello(hello)) = FromReceiver::decode(sent.recv().await.unwrap()).unwrap().said else { panic!("no Hello") };
+            assert_eq!(hello.capabilities, Capabilities::of_format(2).names());
+            store.conditions().members = Default::default();
+        };
+        let (Err(why), ()) = tokio::join!(receive(&node, node.end(Direction::ToZone, "east"), Protocol::Ikada, wire, || (), || ()), upgrade);
+        assert!(why.0.contains("other kinds or fields"), "{why}");
+    }
+}
