@@ -117,7 +117,9 @@ impl Table {
             let bytes = value.len() + 1 + value.bytes().filter(|byte| matches!(byte, b'"' | b'\\')).count();
             Item { value, bytes, record: self.record_of.get(key).copied() }
         });
-        let records = derived::distribute(items.collect(), FIRST_RECORD_BYTES);
+        let mut records = derived::distribute(items.collect(), FIRST_RECORD_BYTES);
+        // The same entries give the same text, whichever came last.
+        records.iter_mut().for_each(|items| items.sort_unstable());
         let spec = |(number, items): (usize, &Vec<String>)| {
             let mut spec = json!({"config": format!("{{{}}}", items.join(","))});
             if number == 0 && records.len() > 1 {
