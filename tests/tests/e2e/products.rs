@@ -62,7 +62,10 @@ fn product(number: usize, dice: &mut Dice) -> Vec<Value> {
         1 => vec![gateway(dice.about(5000), json!({})), edge(&note)],
         2 => [list(dice.about(200), host_names), vec![services(dice.about(60), &note[..note.len() / 40])]].concat(),
         3 => {
-            let split = list(dice.about(2000), |n| json!({"weight": 1, "destination": {SERVICE: format!("to{n}")}}));
+            let split = list(
+                dice.about(2000),
+                |n| json!({"weight": 1, "destination": {SERVICE: if n % 2 == 0 { format!("to{n}") } else { "*".to_owned() }, "v": n.to_string()}}),
+            );
             vec![
                 services(dice.about(500), "n"),
                 resource("TrafficRoute", "r", json!({"sources": any, "destinations": any, "conf": {"split": split}})),
@@ -98,8 +101,8 @@ async fn assert_served(cp: &ControlPlane, mesh: &str, service: &str, case: &str)
     let mut server = dataplane(service, json!({"inbound": [{"port": 80, "tags": {SERVICE: service}}]}));
     server["mesh"] = mesh.into();
     cp.api.apply(&server).await.unwrap();
-    let path = format!("/meshes/{mesh}/dataplanes/client/_config");
-    let has_outbound = || async { cp.api.get(&path).await.is_ok_and(|answer| answer.text.contains(&format!("\"{service}\""))) };
+    let path = format!("/meshes/{mesh}/_why?client=client&service={service}");
+    let has_outbound = || async { cp.api.get(&path).await.and_then(|answer| answer.json()).is_ok_and(|why| why["calls"][0]["verdict"] == "allowed") };
     assert!(eventually(service, TIMEOUT, has_outbound).await.is_ok(), "{case}: {service} in {mesh}: {}", cp.process.output());
 }
 
@@ -125,9 +128,9 @@ async fn survives(seed: u64, products: &[usize]) {
         cp.api.apply(resource).await.unwrap();
     }
     assert_served(&cp, "default", "before-restart", &case).await;
-    for proxy in ["client", "edge"] {
-        // Its generation may fail, but it ends.
-        cp.api.get(&format!("/meshes/big/dataplanes/{proxy}/_config")).await.unwrap();
+    for path in ["_why?client=client&service=s1", "dataplanes/edge/_rules"] {
+        // These may exceed their budget, but they end.
+        cp.api.get(&format!("/meshes/big/{path}")).await.unwrap();
     }
     assert_small(&mut cp, &case);
 

@@ -15,6 +15,9 @@ use std::{
 /// The destination that stands for all traffic that a transparent proxy passes through.
 pub const PASS_THROUGH: &str = "pass_through";
 
+/// The least bytes of one more destination of an outbound: its tags, its weight in the listener, and its cluster.
+const SHARE_BYTES: usize = 2048;
+
 /// The best policy of each kind for each service that policies name, and for `*`.
 #[derive(Default)]
 pub struct Connections(BTreeMap<Kind, BTreeMap<String, (Rank, Arc<Resource>)>>);
@@ -57,6 +60,15 @@ impl Connections {
     /// The number of entries, as a measure of its size.
     pub fn entries(&self) -> usize {
         self.0.values().map(BTreeMap::len).sum()
+    }
+
+    /// Charges for every further destination that TrafficRoutes give these outbounds, before the first of them is built.
+    pub fn charge_splits<'t>(&self, outbounds: impl Iterator<Item = &'t Tags>) {
+        let routes = outbounds.filter_map(|tags| self.winner(Kind::TrafficRoute, tags.get(TAG_SERVICE)?)?.view::<TrafficRoute>());
+        for TrafficRoute { conf, .. } in routes {
+            let shares = conf.shares().count() + conf.http.iter().map(|http| http.shares().count()).sum::<usize>();
+            budget::for_kind(Kind::TrafficRoute, || budget::bytes(SHARE_BYTES * shares.saturating_sub(1)));
+        }
     }
 
     /// The services that HealthChecks, CircuitBreakers and Retries apply to: those that the outbounds lead to by default. As in Kuma, a service
@@ -112,6 +124,16 @@ mod tests {
         let winners = ["a", "b", "c", "d", "e"].map(|service| connections.winner(Kind::Timeout, service).unwrap().name());
         assert_eq!(winners, ["more-tags", "newer", "exact-source", "first", "exact-source"]);
         assert!(connections.winner(Kind::Retry, "a").is_none());
+    }
+
+    #[test]
+    fn splits_times_outbounds_are_charged() {
+        let split: Vec<Value> = (0..400).map(|n| json!({"weight": 1, "destination": {TAG_SERVICE: "*", "shard": n.to_string()}})).collect();
+        let all = [policy(Kind::TrafficRoute, "r", 1, json!({TAG_SERVICE: "*"}), "*", json!({"http": [{"split": split}]}))];
+        let own = tags(json!({TAG_SERVICE: "cli"}));
+        let connections = Connections::of(all.iter(), &[&own]);
+        let charge = |outbounds| budget::run(budget::Limits::PROXY, || connections.charge_splits(std::iter::repeat_n(&own, outbounds)));
+        assert_eq!((charge(100), charge(1000).unwrap_err().kinds), (Ok(()), vec![Kind::TrafficRoute]));
     }
 
     #[test]

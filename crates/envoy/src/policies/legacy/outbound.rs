@@ -116,7 +116,8 @@ impl LegacyClient {
     }
 
     /// Prepares to choose the policies of the outbounds to these destinations.
-    pub(crate) fn choice<'d>(&self, destinations: impl Iterator<Item = &'d Destination>) -> Choice<'_> {
+    pub(crate) fn choice<'d>(&self, destinations: impl Iterator<Item = &'d Destination> + Clone) -> Choice<'_> {
+        self.policies.0.charge_splits(destinations.clone().filter_map(tags));
         Choice { client: self, reached: self.policies.0.reached(destinations.filter_map(tags)) }
     }
 }
