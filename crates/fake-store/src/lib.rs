@@ -23,6 +23,8 @@ pub struct Conditions {
     pub refuses_writes: bool,
     /// A command with more operations is too large.
     pub max_ops: usize,
+    /// A command whose specs have more bytes is too large.
+    pub max_bytes: usize,
     /// What the node knows of its leader. Linearizable reads fail unless the contact is recent.
     pub contact: Contact,
     /// The limits of the version history.
@@ -74,6 +76,7 @@ impl FakeStore {
             failures: Vec::new(),
             refuses_writes: false,
             max_ops: usize::MAX,
+            max_bytes: usize::MAX,
             contact: Contact::ALONE,
             retention: Retention::default(),
             members: MemberCapabilities::default(),
@@ -139,10 +142,12 @@ impl FakeStore {
     fn accept(&self, command: &Command) -> Result<Retention, ProposeError> {
         let (world, mut conditions) = (self.world(), self.conditions());
         conditions.members.check(&world, &command.ops).map_err(ProposeError::Unreadable)?;
+        let size: usize = command.ops.iter().map(|op| if let Op::Put(put) = op { put.spec.text().len() } else { 0 }).sum();
         match conditions.failures.pop() {
             Some(error) => Err(error),
             None if conditions.refuses_writes => Err(ProposeError::Unavailable("the test refuses writes".into())),
             None if command.ops.len() > conditions.max_ops => Err(ProposeError::TooLarge { size: command.ops.len(), limit: conditions.max_ops }),
+            None if size > conditions.max_bytes => Err(ProposeError::TooLarge { size, limit: conditions.max_bytes }),
             None => Ok(conditions.retention),
         }
     }

@@ -328,6 +328,7 @@ async fn a_thousand_insights_are_one_entry() {
 #[tokio::test]
 async fn insights_that_do_not_fit_into_one_entry_are_written_in_several() {
     let b = Bench::new(Duration::from_secs(3600)).await;
+    b.store.conditions().max_bytes = 2 << 20;
     b.mesh(json!({})).await;
     let mut sessions = Vec::new();
     for n in 0..6 {
