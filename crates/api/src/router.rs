@@ -29,6 +29,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use futures::StreamExt;
 use guard::Guarded;
 use http::{HeaderValue, Method, StatusCode, header, request::Parts};
 use ikada_access::audit::{Activity, Outcome, Record};
@@ -59,7 +60,10 @@ async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     let replicator = state.replicator.clone();
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     // A read, which may wait for long, ends with its client.
-    let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), !method.is_safe()).await;
+    let only_reads = method.is_safe()
+        || method == Method::POST
+            && route::find(&state.options, &method, &path).is_some_and(|route| route.endpoint.only_reads && route.endpoint.method == method);
+    let mut response = Guarded::new(Box::pin(answer(state.in_current_mode(), request)), !only_reads).await;
     if !response.headers().contains_key(REVISION) {
         response.headers_mut().insert(REVISION, HeaderValue::from(replicator.world().revision()));
     }
@@ -116,15 +120,29 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     }
     // These answers contain only the secrets that the caller may read.
     let reads_secrets = matches!(endpoint.permission, Permission::Get | Permission::List) && target.kind.descriptor().admin_only;
-    let sees_keys = reads_secrets || caller.reads_all(Kind::Secret, None);
     let query = Query::parse(parts.uri.query().unwrap_or(""));
-    let call = Call { state: state.clone(), caller, target, query, parts, reading: Reading::default(), endpoint, awaited: None };
+    let call = Call { state: state.clone(), caller: caller.clone(), target, query, parts, reading: Reading::default(), endpoint, awaited: None };
     // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
     let mut response = serve(call, body).await.unwrap_or_else(IntoResponse::into_response);
     if let Some(credential) = credential.filter(|_| endpoint.method.is_safe()) {
         response = credential.guard(state, response);
     }
-    if sees_keys { response } else { Box::pin(redact::response(response)).await }
+    if let Permission::Do(action) = endpoint.permission {
+        response = while_allowed(caller.clone(), action, response);
+    }
+    // A right can be lost while a read waits or streams, so it is asked for when the data leaves.
+    let sees_keys = move || reads_secrets || caller.reads_all(Kind::Secret, None);
+    if response.body().size_hint().exact().is_some() && sees_keys() { response } else { Box::pin(redact::response(response, sees_keys)).await }
+}
+
+/// Cuts off a streamed body, such as a backup, when its caller loses the permission.
+fn while_allowed(caller: Caller, action: Action<'static>, response: Response) -> Response {
+    if response.body().size_hint().exact().is_some() {
+        return response;
+    }
+    let checked =
+        move |piece: Result<Bytes, axum::Error>| if caller.may(action) { piece } else { Err(axum::Error::new("the permission was removed")) };
+    response.map(|body| Body::from_stream(body.into_data_stream().map(checked)))
 }
 
 /// Checks the permission, then waits or reads the body, and then calls the handler.

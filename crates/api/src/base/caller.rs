@@ -129,6 +129,11 @@ impl Caller {
         self.record(Record { token: Some(token), ..audit::describe(&self.state.replicator.world(), action, Outcome::Allowed) });
     }
 
+    /// Who waits in a [`FairQueue`](crate::base::fair_queue::FairQueue). Anonymous callers differ by their addresses.
+    pub(crate) fn queue_name(&self) -> String {
+        if *self.user == User::anonymous() { self.address() } else { format!("user {}", self.user.name) }
+    }
+
     fn address(&self) -> String {
         self.request.address.map(|address| address.to_string()).unwrap_or_default()
     }

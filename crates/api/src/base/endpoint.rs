@@ -3,6 +3,7 @@
 use crate::base::{
     call::Call,
     error::{ApiError, title},
+    fair_queue::FairQueue,
     interest::Watches,
     options::ApiOptions,
     path::{Pattern, Target},
@@ -18,6 +19,9 @@ use ikada_world::World;
 
 /// The default limit of a request body, in bytes.
 const SMALL_REQUEST: usize = 1 << 20;
+
+/// The queue of [`Cost::Large`]. Waiting reads wake together, so a caller may have as many in it as the API allows to wait.
+static LARGE_VIEWS: FairQueue = FairQueue::new(16, usize::MAX);
 
 type Handler = Box<dyn Fn(Call, Bytes) -> BoxFuture<'static, Result<Response, ApiError>> + Send + Sync>;
 /// Describes a request or response body.
@@ -114,6 +118,8 @@ pub struct Endpoint {
     pub error_title: &'static str,
     /// Whether it makes the control plane connect to an address that a caller can choose.
     pub dials_out: bool,
+    /// Whether it changes nothing, so that it ends when its client leaves.
+    pub(crate) only_reads: bool,
     pub(crate) pattern: Pattern,
     pub(crate) serves: fn(Kind) -> bool,
     pub(crate) fixed_kind: Option<Kind>,
@@ -131,6 +137,7 @@ impl Endpoint {
     fn new(method: Method, path: &'static str, permission: Permission, response: Description, handler: Handler) -> Self {
         let pattern = Pattern::new(path);
         Endpoint {
+            only_reads: method.is_safe(),
             method,
             path,
             permission,
@@ -195,11 +202,12 @@ impl Endpoint {
                 let is_filtered =
                     matches!(call.endpoint.permission, Permission::List) && !call.caller.reads_all(call.target.kind, call.target.one_mesh());
                 let cost = if is_filtered { Cost::Large } else { call.endpoint.runs };
+                let caller = call.caller.queue_name();
                 let work = move || handler(&call, &call.world()).map(Reply::into_response);
                 match cost {
                     Cost::Small => work(),
-                    Cost::Large => tokio::task::spawn_blocking(work).await.map_err(|e| ApiError::internal(title::GET, e))?,
-                    Cost::Budgeted => crate::base::inspection_budget::run(work).await,
+                    Cost::Large => LARGE_VIEWS.run(caller, |_| work()).await?,
+                    Cost::Budgeted => crate::base::inspection_budget::run(caller, work).await,
                 }
             })
         });
@@ -304,6 +312,10 @@ impl Endpoint {
     /// Marks an endpoint that connects to an address from the request or from a resource. Generated requests must not be sent to it.
     pub(crate) fn dialing_out(self) -> Self {
         Endpoint { dials_out: true, ..self }
+    }
+    /// Marks a POST that changes nothing.
+    pub(crate) fn reading_only(self) -> Self {
+        Endpoint { only_reads: true, ..self }
     }
     /// Also serves the path outside of `apiServer.basePath`.
     pub(crate) fn also_at_root(self) -> Self {

@@ -1,28 +1,23 @@
 //! Bounds the answers that show a proxy's policies. They repeat a conf or the labels of a policy for each inbound, outbound or rule, so two
 //! resources of ordinary size can make an answer of gigabytes.
 
-use crate::base::error::{ApiError, title};
+use crate::base::{
+    error::{ApiError, title},
+    fair_queue::FairQueue,
+};
 use http::StatusCode;
 use ikada_policy::budget::{self, Limits};
 use serde_json::Value;
 use std::io;
-use tokio::sync::Semaphore;
 
-/// Answers that are built at a time.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static QUEUE: FairQueue = FairQueue::new(2, 4096);
 
 /// Builds an answer within the budget, away from the threads that serve requests.
-pub async fn run<T: Send + 'static>(build: impl FnOnce() -> Result<T, ApiError> + Send + 'static) -> Result<T, ApiError> {
-    let turn = TURNS.acquire().await;
-    let work = move || {
-        // The turn lasts as long as the work, also when the client has gone.
-        let _turn = turn;
-        budget::run(Limits::PROXY, build).unwrap_or_else(|exceeded| {
-            let detail = format!("the answer needs {}: shorten the lists and labels of the proxy or of its policies", exceeded.limit);
-            Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, title::GET, detail))
-        })
-    };
-    tokio::task::spawn_blocking(work).await.map_err(|e| ApiError::internal(title::GET, e))?
+pub async fn run<T: Send + 'static>(caller: String, build: impl FnOnce() -> Result<T, ApiError> + Send + 'static) -> Result<T, ApiError> {
+    QUEUE.run(caller, move |_| budget::run(Limits::PROXY, build)).await?.unwrap_or_else(|exceeded| {
+        let detail = format!("the answer needs {}: shorten the lists and labels of the proxy or of its policies", exceeded.limit);
+        Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, title::GET, detail))
+    })
 }
 
 /// Charges a value that an answer may have many times.

@@ -16,6 +16,7 @@ pub mod counted;
 pub mod credential;
 pub mod endpoint;
 pub mod error;
+pub mod fair_queue;
 pub mod feed;
 pub mod headers;
 pub mod inspection_budget;

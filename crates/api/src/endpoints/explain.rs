@@ -14,7 +14,7 @@ use crate::{
 
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
-        Endpoint::post("/_preview", Permission::PerItem(None), explain::preview).body_limit(batch::MAX_BODY).doc(
+        Endpoint::post("/_preview", Permission::PerItem(None), explain::preview).reading_only().body_limit(batch::MAX_BODY).doc(
             "previewChange",
             "Shows what a batch or a rollback would do to resources, to Envoy configuration and to permissions. It writes nothing, but the caller \
              needs the permission to write.",
@@ -23,7 +23,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .watching(Watches::Mesh)
             .query(&[Param::text("type", "Checks only the policies of this type, such as `MeshTimeout`.")])
             .doc("listIneffectivePolicies", "Lists the policies of a mesh that have no effect, or have parts without one, and says why."),
-        Endpoint::post("/meshes/{mesh}/_reachable", Permission::All(explain::permission), explain::reachable).body_limit(1 << 20).doc(
+        Endpoint::post("/meshes/{mesh}/_reachable", Permission::All(explain::permission), explain::reachable).reading_only().body_limit(1 << 20).doc(
             "proposeReachableServices",
             "Turns the clusters that workloads have called into their lists of reachable services, and shows the saving. It writes nothing.",
         ),

@@ -18,7 +18,8 @@ const LARGE_BODY: usize = 256 << 10;
 const PEM_LABEL: &str = "PRIVATE KEY)";
 
 /// Redacts a response of JSON or of server-sent events. Other content types are Envoy's statistics and tokens that the caller asked for.
-pub async fn response(response: Response) -> Response {
+/// `sees_keys` is asked again for each piece of a stream.
+pub async fn response(response: Response, sees_keys: impl Fn() -> bool + Send + 'static) -> Response {
     let content_type = response.headers().get(header::CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
     if !content_type.starts_with(b"application/json") && !content_type.starts_with(b"text/event-stream") {
         return response;
@@ -26,7 +27,11 @@ pub async fn response(response: Response) -> Response {
     let (head, body) = response.into_parts();
     if body.size_hint().exact().is_none() {
         let mut redactor = Redactor::default();
-        return Response::from_parts(head, Body::from_stream(body.into_data_stream().map(move |piece| piece.map(|piece| redactor.push(&piece)))));
+        let mut push = move |piece: Bytes| {
+            redactor.shows_keys = sees_keys();
+            redactor.push(&piece)
+        };
+        return Response::from_parts(head, Body::from_stream(body.into_data_stream().map(move |piece| piece.map(&mut push))));
     }
     let redacted = match axum::body::to_bytes(body, usize::MAX).await {
         Ok(text) if text.len() <= LARGE_BODY => Ok(whole(text)),
@@ -67,6 +72,8 @@ struct Redactor {
     /// The string that is being read, with its opening quote. It is empty between strings.
     literal: Vec<u8>,
     is_escaped: bool,
+    /// It only follows the position, so that it can begin to redact at any piece.
+    shows_keys: bool,
 }
 
 impl Redactor {
@@ -114,7 +121,7 @@ impl Redactor {
             Some(object) if object.field.as_deref() == Some("path") => object.patched = Some(object.position.patched(&text)),
             _ => {}
         }
-        let position = self.next_position();
+        let position = Some(self.next_position()).filter(|_| !self.shows_keys)?;
         let form = position.secret_form(&text)?;
         // A message may name the label of a PEM block without quoting the block.
         if !text.contains("BEGIN") && !text.contains("END") && text.contains(PEM_LABEL) {

@@ -185,6 +185,36 @@ async fn a_watch_follows_what_a_user_may_read() {
 }
 
 #[tokio::test]
+async fn an_open_watch_stops_showing_keys_when_the_right_is_removed() {
+    let team = Team::start().await;
+    let role = |types: Value| json!({"type": "AccessRole", "name": "keys", "rules": [{"types": types, "access": ["READ"]}]});
+    let patch = |name: &str| {
+        let value = format!("name: {name}\nmetadata: {{filterMetadata: {{a: {{password: {{inlineString: secret-of-{name}}}}}}}}}");
+        json!({"type": "MeshProxyPatch", "mesh": "default", "name": name, "spec": {"default": {"appendModifications": [{"cluster": {"operation": "Add", "value": value}}]}}})
+    };
+    for resource in [role(json!(["Secret", "MeshProxyPatch"])), binding("keys", "web", "keys"), patch("first")] {
+        team.app.store(&path(&resource), &resource).await;
+    }
+    let mut request =
+        Request::get("/_watch?kinds=MeshProxyPatch").header("host", HOST).header("authorization", &team.bearer).body(Body::empty()).unwrap();
+    request.extensions_mut().insert(ConnectInfo(REMOTE.parse::<SocketAddr>().unwrap()));
+    let mut body = team.app.router.clone().oneshot(request).await.unwrap().into_body();
+    let mut read_until = async |end: &str| {
+        let mut text = String::new();
+        while !text.contains(end) {
+            let frame = tokio::time::timeout(Duration::from_secs(30), body.frame()).await.unwrap().unwrap().unwrap();
+            text.push_str(std::str::from_utf8(frame.data_ref().unwrap()).unwrap());
+        }
+        text
+    };
+    assert!(read_until("synced").await.contains("secret-of-first"));
+    for resource in [role(json!(["MeshProxyPatch"])), patch("second")] {
+        team.app.store(&path(&resource), &resource).await;
+    }
+    assert!(!read_until("\"second\"").await.contains("secret-of"));
+}
+
+#[tokio::test]
 async fn a_summary_of_changes_names_only_meshes_that_a_user_may_read() {
     let team = Team::start().await;
     let mut request = Request::get("/_watch?summary=true").header("host", HOST).header("authorization", &team.bearer).body(Body::empty()).unwrap();

@@ -5,6 +5,7 @@ use crate::{
         auth::Action,
         call::Call,
         error::{ApiError, title},
+        fair_queue::FairQueue,
         path::Target,
         reply::{Json, RequestBody, Unparsed},
         require::require_mesh,
@@ -26,10 +27,10 @@ use ikada_model::{Key, Kind, Mode, rest};
 use ikada_world::World;
 use serde_json::Value;
 use std::cell::Cell;
-use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
-/// Each answer generates the configuration of many proxies, so only this many are computed at a time.
-static RUNNING: Semaphore = Semaphore::const_new(2);
+/// Each answer generates the configuration of many proxies, so few are computed at a time.
+static QUEUE: FairQueue = FairQueue::new(2, 64);
 
 /// An explainer with the settings of this node.
 pub(crate) fn explainer(state: &ApiState) -> Explainer {
@@ -39,13 +40,7 @@ pub(crate) fn explainer(state: &ApiState) -> Explainer {
 
 /// Computes an answer away from the threads that serve requests.
 pub(crate) async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
-    let permit = RUNNING.acquire().await;
-    let work = move || {
-        // The permit lasts as long as the work, even if the client has gone.
-        let _permit = permit;
-        answer(&call, &explainer(&call.state))
-    };
-    tokio::task::spawn_blocking(work).await.map_err(|e| ApiError::internal(title::GET, e))
+    QUEUE.run(call.caller.queue_name(), move |_| answer(&call, &explainer(&call.state))).await
 }
 
 /// `POST /_preview`
@@ -62,23 +57,23 @@ pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result
         Ok((call, before, checked, proxy, skip_impact))
     });
     let (call, before, Checked { after, result, .. }, proxy, skip_impact) = state.load.work(&bytes, check).await.map_err(ApiError::busy)??;
-    let answer = compute(call, move |call, explainer| Preview {
-        resources: result.items.into_iter().map(|item| compared(call, [&*before, &after], item)).collect(),
-        impact: if skip_impact { Impact::default() } else { impact(call, explainer, [&*before, &after], &proxy) },
+    let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| Preview {
+        resources: result.items.into_iter().map(|item| compared(&call, [&*before, &after], item)).collect(),
+        impact: if skip_impact { Impact::default() } else { impact(&call, [&*before, &after], &proxy, abandoned) },
     });
     answer.await.map(Json)
 }
 
-fn impact(call: &Call, explainer: &Explainer, [before, after]: [&World; 2], name: &str) -> Impact {
+fn impact(call: &Call, [before, after]: [&World; 2], name: &str, abandoned: &CancellationToken) -> Impact {
     let may_inspect = |mesh: &str| call.caller.may(Action::Inspect { mesh: Some(mesh).filter(|mesh| !mesh.is_empty()) });
     let is_hiding = Cell::new(false);
     let includes = |proxy: &Key| {
         let is_allowed = may_inspect(&proxy.mesh);
         is_hiding.set(is_hiding.get() || !is_allowed);
-        is_allowed && proxy.name.contains(name)
+        is_allowed && proxy.name.contains(name) && !abandoned.is_cancelled()
     };
     let shows_content = |proxy: &Key| call.caller.may(Action::ConfigDump { mesh: &proxy.mesh, name: &proxy.name });
-    let mut impact = explainer.impact(before, after, &Scope { includes: &includes, shows_content: &shows_content });
+    let mut impact = explainer(&call.state).impact(before, after, &Scope { includes: &includes, shows_content: &shows_content });
     impact.incomplete.extend(is_hiding.get().then(|| "Some proxies were not compared, because you may not inspect them.".to_owned()));
     impact
 }
