@@ -204,6 +204,11 @@ pub fn identity_ca(trust_domain: &str, now: SystemTime) -> Result<PemPair> {
 }
 
 impl Ca {
+    /// The URI by which the certificate of an admin listener names its proxy.
+    pub fn admin_identity(kind: &str, mesh: &str, name: &str) -> String {
+        format!("ikada://proxy/{kind}/{}/{}", mesh.escape_default(), name.escape_default())
+    }
+
     /// Parses certificate chain and key. Certificates are signed in the name of the chain's first certificate.
     ///
     /// # Errors
@@ -297,7 +302,7 @@ impl Ca {
         Ok(WorkloadCertificate { chain_pem, key_pem, not_before, not_after, serial })
     }
 
-    /// Server certificate of a proxy's admin listener: P-256, SANs = `addresses` (IPs as IP, others as DNS names), serverAuth, ten years.
+    /// Server certificate of a proxy's admin listener: P-256, SANs = `addresses` (IPs as IP, URIs as URI, others as DNS names), serverAuth, ten years.
     /// Call it on the Envoy admin CA.
     ///
     /// # Errors
@@ -320,6 +325,7 @@ impl Ca {
         for name in names {
             params.subject_alt_names.push(match name.parse::<IpAddr>() {
                 Ok(ip) => SanType::IpAddress(ip),
+                Err(_) if name.contains("://") => SanType::URI(ascii(name)?),
                 Err(_) => SanType::DnsName(ascii(name)?),
             });
         }

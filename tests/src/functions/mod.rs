@@ -28,9 +28,7 @@ impl From<anyhow::Error> for EvalError {
 }
 
 fn redacted_dump(case: &Case) -> anyhow::Result<Value> {
-    let mut dump = serde_json::from_str(&case.text("input")?)?;
-    ikada_envoy::dump::redact(&mut dump);
-    Ok(dump)
+    Ok(serde_json::from_slice(&ikada_envoy::dump::redact(case.text("input")?.as_bytes())?)?)
 }
 
 /// What the implementation says to a case.

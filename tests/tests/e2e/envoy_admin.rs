@@ -42,6 +42,13 @@ async fn every_node_shows_the_envoys_of_a_zone() {
             assert!(page("clusters").await.contains("ads_cluster::"));
         }
     }
+    let mut other = dataplane("other", 8080, 80, &[]).unwrap();
+    let networking = west.cp.api.get("/meshes/default/dataplanes/web").await.unwrap();
+    let networking = serde_json::from_str::<serde_json::Value>(&networking.text).unwrap()["networking"].take();
+    (other["networking"]["address"], other["networking"]["admin"]) = (networking["address"].clone(), networking["admin"].clone());
+    west.cp.api.apply(&other).await.unwrap();
+    let refused = west.cp.api.get("/meshes/default/dataplanes/other/clusters").await.unwrap();
+    assert!(refused.text.contains("is another proxy"), "{refused:?}");
     assert!(ikadactl(&global.cp, &["get", "dataplane", "west/we"]).await.unwrap_err().to_string().contains("no Dataplane \"we\" of zone \"west\""));
 
     west.cp.process.kill();

@@ -4,14 +4,16 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
 use ikada_model::{Kind, Resource};
-use ikada_pki::{Ca, PemPair, certificates_der, private_key_der};
+use ikada_pki::{Ca, PemPair, certificates_der, parse_certificate, private_key_der};
 use ikada_world::{Replicator, World, secrets};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+use serde::Deserialize;
 use std::{
     sync::{Arc, LazyLock},
     time::{Duration, SystemTime},
@@ -28,6 +30,8 @@ use tokio_util::task::AbortOnDropHandle;
 const ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest page that is read, in bytes.
 const MAX_PAGE: usize = 64 << 20;
+/// Largest answer to `/server_info`, which lists Envoy's extensions, in bytes.
+const MAX_SERVER_INFO: usize = 2 << 20;
 /// Calls at a time.
 const CALLS: usize = 4;
 
@@ -59,21 +63,44 @@ fn target(question: EnvoyQuestion) -> &'static str {
     }
 }
 
-async fn get(io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, target: &str) -> Result<Bytes> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let response = sender.send_request(http::Request::get(target).header("host", "envoy").body(Empty::<Bytes>::new())?).await?;
+async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str, limit: usize) -> Result<Bytes> {
+    sender.ready().await?;
+    let response = sender.send_request(http::Request::get(target).header("host", "envoy").body(Empty::new())?).await?;
     // Whoever writes a Dataplane chooses the port: what another program on this machine shows there is not passed on.
     ensure!(response.headers().get("server").is_some_and(|server| server == "envoy"), "the server at that address is not Envoy");
     ensure!(response.status() == 200, "envoy response [{}]", response.status());
-    let page = Limited::new(response.into_body(), MAX_PAGE).collect().await;
-    Ok(page.map_err(|e| anyhow!("cannot read its answer, which may have {MAX_PAGE} bytes: {e}"))?.to_bytes())
+    let page = Limited::new(response.into_body(), limit).collect().await;
+    Ok(page.map_err(|e| anyhow!("cannot read its answer, which may have {limit} bytes: {e}"))?.to_bytes())
 }
 
-fn redacted(dump: &[u8]) -> Result<Vec<u8>> {
-    let mut dump = serde_json::from_slice(dump).context("Envoy's configuration dump is not JSON")?;
-    ikada_envoy::dump::redact(&mut dump);
-    Ok(serde_json::to_vec(&dump)?)
+/// The part of `/server_info` that names the proxy.
+#[derive(Deserialize)]
+struct ServerInfo {
+    node: Node,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    /// `MESH.NAME`.
+    id: String,
+}
+
+/// Reads a page if the Envoy at the other end is this proxy. Whoever writes a Dataplane chooses its address, so that proves nothing.
+///
+/// `identities` are the URIs of its certificate. An Envoy without one, which has no TLS or a certificate of an earlier release, is asked for its id.
+async fn get_of(proxy: &Resource, identities: &[String], io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, target: &str) -> Result<Bytes> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let is_proxy = if identities.is_empty() {
+        let info = get(&mut sender, "/server_info", MAX_SERVER_INFO).await?;
+        let id = serde_json::from_slice::<ServerInfo>(&info).context("the server at that address does not say which proxy it is")?.node.id;
+        let mesh = id.strip_suffix(proxy.name()).and_then(|rest| rest.strip_suffix('.'));
+        mesh.is_some_and(|mesh| mesh == proxy.mesh() || proxy.kind() != Kind::Dataplane)
+    } else {
+        identities == [Ca::admin_identity(proxy.kind().name(), proxy.mesh(), proxy.name())]
+    };
+    ensure!(is_proxy, "the Envoy at that address is another proxy");
+    get(&mut sender, target, MAX_PAGE).await
 }
 
 /// Whether the proxy said that its admin is on a Unix socket.
@@ -116,7 +143,10 @@ impl LocalEnvoys {
     async fn fetch(&self, proxy: &Resource, (host, port): (&str, u16), target: &str) -> Result<Bytes> {
         if host != "127.0.0.1" {
             let (connector, name) = (self.connector(&self.store.world())?, ServerName::try_from(host.to_owned())?);
-            return get(connector.connect(name, TcpStream::connect((host, port)).await?).await?, target).await;
+            let tls = connector.connect(name, TcpStream::connect((host, port)).await?).await?;
+            let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).context("it has no certificate")?;
+            let identities = parse_certificate(certificate)?.uris;
+            return get_of(proxy, &identities, tls, target).await;
         }
         if has_admin_socket(&self.store.world(), proxy) {
             bail!(
@@ -124,7 +154,7 @@ impl LocalEnvoys {
                  bootstrapServer.params.envoyAdminUnixSocket to false"
             );
         }
-        get(TcpStream::connect((host, port)).await?, target).await
+        get_of(proxy, &[], TcpStream::connect((host, port)).await?, target).await
     }
 
     async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
@@ -140,7 +170,7 @@ impl LocalEnvoys {
         }
         tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            redacted(&page)
+            ikada_envoy::dump::redact(&page).context("Envoy's configuration dump cannot be read")
         })
         .await?
     }

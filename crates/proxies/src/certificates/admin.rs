@@ -1,6 +1,6 @@
 //! The admin listener of a proxy, and its certificate.
 //!
-//! The listener's version is made from the listener without certificate and key, and from the addresses that the certificate names. Every node
+//! The listener's version is made from the listener without certificate and key, and from the addresses and the proxy that the certificate names. Every node
 //! can compute it without issuing anything, so a proxy keeps its listener when it reconnects to any node.
 
 use super::{CertificateError, Certificates, Holder};
@@ -13,7 +13,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_envoy::zone_proxy_addresses;
 use ikada_model::{Dataplane, Resource};
-use ikada_pki::PemPair;
+use ikada_pki::{Ca, PemPair};
 use ikada_world::World;
 use ikada_xds::{Encoded, content_hash, type_url};
 use prost::Message;
@@ -54,8 +54,9 @@ impl Certificates {
         generated: &ikada_xds::Resource,
     ) -> Result<Arc<Encoded>, CertificateError> {
         let of_dataplane = resource.view::<Dataplane>().into_iter().flat_map(|d| [&d.networking.address, &d.networking.advertised_address]);
-        let addresses: Vec<String> = of_dataplane.filter(|a| !a.is_empty()).chain(zone_proxy_addresses(resource)).cloned().collect();
-        let version = format!("admin1-{:016x}-{:016x}", generated.version, content_hash(addresses.iter().map(String::as_bytes)));
+        let mut names: Vec<String> = of_dataplane.filter(|a| !a.is_empty()).chain(zone_proxy_addresses(resource)).cloned().collect();
+        names.push(Ca::admin_identity(resource.kind().name(), resource.mesh(), resource.name()));
+        let version = format!("admin1-{:016x}-{:016x}", generated.version, content_hash(names.iter().map(String::as_bytes)));
         let mut state = holder.state.lock();
         if let Some(current) = state.admin_listener.as_ref().filter(|listener| listener.has_mark(&version)) {
             return Ok(current.clone());
@@ -64,7 +65,7 @@ impl Certificates {
             // If the proxy has another version, the stream calls `Holder::forget_missing`.
             Encoded::held(&generated.name, generated.type_url, &version)
         } else {
-            let pair = self.cas.admin(world)?.ca.admin_server_certificate(&addresses, SystemTime::now()).map_err(CertificateError::IssueAdmin)?;
+            let pair = self.cas.admin(world)?.ca.admin_server_certificate(&names, SystemTime::now()).map_err(CertificateError::IssueAdmin)?;
             let body = with_certificate(&generated.body, &pair).ok_or(CertificateError::AdminWithoutTls)?;
             Encoded::marked(&ikada_xds::Resource { body: body.into(), ..generated.clone() }, &version)
         };
