@@ -23,7 +23,7 @@ pub(crate) fn collision(mode: Mode, world: &World, new: &Resource, is_created: b
         is_same && r.key != *key && r.label("kuma.io/kds-sync") != Some("disabled")
     };
     let other = world.list_in(key.kind, &key.mesh).find(|r| collides(r))?;
-    let unsent = std::cmp::max(&key.name, &other.key.name);
+    let (_, unsent) = std::cmp::max((shown != new.name(), new.name()), (shown != other.name(), other.name()));
     Some(format!(
         "{} {} and {} have the same {} ({shown}), so {unsent} is not synced: delete the one whose label is wrong, and apply it without that label",
         key.kind,

@@ -173,10 +173,14 @@ impl Catalog {
         [old, new]
     }
 
-    /// Decides what is sent under a name, alike on every node. No zone takes the place of the global's own. True: something else than before.
+    /// Decides what is sent under a name, alike on every node. No zone takes the place of the global's own, and no label the
+    /// place of a resource that has this name. True: something else than before.
     fn publish(&mut self, name: &Key) -> bool {
         let sources = self.sources.get(name).map(Vec::as_slice).unwrap_or_default();
-        let Some((source, entry)) = sources.iter().min_by_key(|(source, entry)| (entry.audience.is_from_a_zone(), source != name, source)) else {
+        let is_renamed = |source: &Key, entry: &Entry| entry.item.labels.get(labels::DISPLAY_NAME).is_some_and(|shown| **shown != *source.name);
+        let Some((source, entry)) =
+            sources.iter().min_by_key(|(source, entry)| (entry.audience.is_from_a_zone(), source != name, is_renamed(source, entry), source))
+        else {
             self.sources.remove(name);
             self.snapshot.shadowed.remove(name);
             return self.snapshot.entries.remove(name).is_some();

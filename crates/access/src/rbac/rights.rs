@@ -7,7 +7,7 @@ use super::{
 };
 use crate::users::UNAUTHENTICATED;
 use ikada_model::{
-    Key, Kind, Resource,
+    Key, Kind, Labels, Resource,
     kinds::access::{Access, AccessRoleBinding, Qualifier},
 };
 use ikada_world::World;
@@ -34,6 +34,12 @@ pub enum Denial {
     /// The write names a key of the mesh, which would then be sent to proxies.
     #[error("the resource refers to a signing key or CA key of the mesh, which the user may not read")]
     SigningKey,
+    /// The write names a Secret, which would then be sent to proxies.
+    #[error("the resource refers to the Secret {0:?}, which needs READ on that Secret")]
+    Secret(String),
+    /// The resource would pass for one that the user may not write.
+    #[error("the user's roles do not allow the display name {0:?}, or the other resource that has it")]
+    DisplayName(String),
     /// A zone proxy carries the traffic of all services, and an egress gets their client keys.
     #[error("a dataplane token of the type ingress or egress needs GENERATE_ZONE_TOKEN too, or a rule without `when`")]
     ZoneListener,
@@ -187,9 +193,8 @@ impl<'w> Rights<'w> {
             if !self.allows(access, new) {
                 return Err(Denial::Request);
             }
-            if secrets::sends_a_key(self.world, new) && !self.may_be_any_proxy(Scope::of(key).owning_mesh()) {
-                return Err(Denial::SigningKey);
-            }
+            self.check_secrets(new)?;
+            self.check_display_name(access, new)?;
             if let Some(name) = bound_roles(new).iter().find(|name| self.index.role(name).is_none()) {
                 return Err(Denial::UnknownRole(name.clone()));
             }
@@ -203,6 +208,32 @@ impl<'w> Rights<'w> {
             }
         }
         Ok(())
+    }
+
+    /// A resource can have a Secret sent to a proxy of its writer, so referring to one is as good as reading it.
+    fn check_secrets(&self, new: &Resource) -> Result<(), Denial> {
+        let mesh = Some(new.mesh());
+        for name in secrets::used_by(new) {
+            if secrets::gives_any_identity(self.world, Access::Read, new.mesh(), &name) && !self.may_be_any_proxy(mesh) {
+                return Err(Denial::SigningKey);
+            }
+            if !self.all(Access::Read, Scope { kind: Kind::Secret, mesh, name: Some(&name) }) {
+                return Err(Denial::Secret(name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Zones, host names and references know a resource by its display name. The user needs the right to that name, and to whatever has it.
+    fn check_display_name(&self, access: Access, new: &Resource) -> Result<(), Denial> {
+        let (key, shown) = (&new.key, new.display_name());
+        if self.all(Access::Update, Scope { name: None, ..Scope::of(key) }) {
+            return Ok(());
+        }
+        let renamed = Resource::new(Key::new(key.kind, &key.mesh, shown), new.spec.clone()).with_labels(Labels::clone(&new.labels));
+        let has_name = |r: &Resource| r.display_name() == shown && r.zone() == new.zone() && r.namespace() == new.namespace() && r.key != *key;
+        let takes_place = self.world.list_in(key.kind, &key.mesh).any(|other| has_name(other) && !self.allows(Access::Update, other));
+        if takes_place || !self.allows(access, &renamed) { Err(Denial::DisplayName(shown.to_owned())) } else { Ok(()) }
     }
 
     /// Whether the user already has all that a role allows. Conditions are compared for equality, so the answer errs towards no.

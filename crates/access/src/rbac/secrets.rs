@@ -41,18 +41,20 @@ pub fn gives_any_identity(world: &World, access: Access, mesh: &str, name: &str)
         || authorities(world, mesh).iter().any(is_part_of)
 }
 
-/// Whether a resource would have one of its mesh's keys sent to proxies. The key that a Mesh names stays in the control plane.
-pub fn sends_a_key(world: &World, resource: &Resource) -> bool {
-    let is_key = |name: &str| gives_any_identity(world, Access::Read, resource.mesh(), name);
-    resource.kind().is_mesh_scoped() && resource.spec.text().contains("\"secret\"") && names_secret(&resource.spec.parsed(), &is_key)
+/// The names of the Secrets of its mesh that a resource refers to. The key that a Mesh names stays in the control plane, so it does not count.
+pub fn used_by(resource: &Resource) -> Vec<String> {
+    let mut names = Vec::new();
+    if resource.kind().is_mesh_scoped() && resource.spec.text().contains("\"secret") {
+        collect_names(&resource.spec.parsed(), &mut names);
+    }
+    names
 }
 
-fn names_secret(value: &Value, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+fn collect_names(value: &Value, names: &mut Vec<String>) {
+    names.extend([&value["secret"], &value["secretRef"]["name"]].into_iter().filter_map(Value::as_str).map(str::to_owned));
     match value {
-        Value::Array(items) => items.iter().any(|item| names_secret(item, is_wanted)),
-        Value::Object(fields) => {
-            fields.get("secret").and_then(Value::as_str).is_some_and(is_wanted) || fields.values().any(|field| names_secret(field, is_wanted))
-        }
-        _ => false,
+        Value::Array(items) => items.iter().for_each(|item| collect_names(item, names)),
+        Value::Object(fields) => fields.values().for_each(|field| collect_names(field, names)),
+        _ => {}
     }
 }

@@ -176,6 +176,36 @@ fn the_ca_of_a_mesh_or_an_identity_is_out_of_reach_under_any_name() {
 }
 
 #[test]
+fn referring_to_a_secret_needs_the_right_to_read_it() {
+    let kinds = ["MeshExternalService", "MeshGateway", "MeshIdentity"];
+    with_rules(json!([{"types": kinds, "access": WRITE}, {"types": ["Secret"], "names": ["own"], "access": ["READ"]}]), |rights| {
+        for (name, expected) in [("own", Ok(())), ("theirs", Err(Denial::Secret("theirs".into())))] {
+            for (kind, spec) in [
+                (Kind::MeshExternalService, json!({"tls": {"verification": {"clientKey": {"secret": name}}}})),
+                (Kind::MeshGateway, json!({"conf": {"listeners": [{"tls": {"certificates": [{"secret": "own"}, {"secret": name}]}}]}})),
+                (Kind::MeshIdentity, json!({"provider": {"bundled": {"ca": {"privateKey": {"secretRef": {"name": name}}}}}})),
+            ] {
+                assert_eq!(create(rights, &unchecked(kind, "m", "x", spec)), expected, "{kind}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_display_name_needs_the_right_to_that_name_and_to_whatever_has_it() {
+    let by_name = json!({"types": ["MeshService"], "names": ["web", "www"], "access": WRITE});
+    let team = role("team", json!([by_name, {"types": ["MeshRetry"], "access": WRITE, "when": [service("web")]}]));
+    let retry = |name, target| unchecked(Kind::MeshRetry, "m", name, service(target));
+    let stored = [team, binding("team", "team", "team"), retry("of-db", "db"), retry("of-web", "web")];
+    let (world, groups) = (try_apply(&with_defaults(), stored.map(put).into()).unwrap(), ["team".to_owned()]);
+    let rights = Rbac::default().rights(&world, "ann", &groups);
+    let allows =
+        |new: Resource, shown: &str| create(&rights, &new.with_labels(Labels::from([("kuma.io/display-name".to_owned(), shown.to_owned())]))).is_ok();
+    assert_eq!(["of-db", "of-web", "free"].map(|shown| allows(retry("a", "web"), shown)), [false, true, true]);
+    assert_eq!(["payments", "www"].map(|shown| allows(unchecked(Kind::MeshService, "m", "web", json!({})), shown)), [false, true]);
+}
+
+#[test]
 fn the_owner_of_one_service_cannot_run_a_zone_egress() {
     let when = json!([{"dpToken": {"tags": [{"name": "service", "value": "web"}]}}, {"selectors": {"match": {"service": "web"}}}]);
     let own = json!({"mesh": "m", "access": ["GENERATE_DATAPLANE_TOKEN", "CREATE"], "when": when});
