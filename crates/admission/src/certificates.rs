@@ -1,10 +1,12 @@
-//! Warnings about certificates that make requests fail. Kuma takes all of these writes, so none is refused.
+//! Warnings about certificates that make requests fail. Kuma takes all of these writes. Only one is refused: replacing a Secret that
+//! works for its users by one that does not.
 
 use crate::{Context, hidden, warnings::applied};
 use ikada_ca::{Issuer, mesh_ca::enabled_backend};
 use ikada_envoy::{CredentialsFlaw, credentials_flaw};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp};
-use ikada_world::{Op, Put, World};
+use ikada_pki::{parse_chain, private_key_der};
+use ikada_world::{Op, Put, World, secrets};
 
 /// Kinds that have certificates for an egress.
 pub const SERVICES: [Kind; 2] = [Kind::MeshExternalService, Kind::ExternalService];
@@ -28,6 +30,40 @@ fn with_written(world: &World, key: &Key, spec: &Json, now: Timestamp) -> Option
     Some(applied(world, Op::Put(Put::new(key.clone(), Labels::new(), Json::from_value(&value))), now))
 }
 
+/// The gateways and services that refer to a Secret.
+fn users<'a>(world: &'a World, secret: &'a Key) -> impl Iterator<Item = &'a Resource> {
+    let reference = format!("\"secret\":{:?}", secret.name);
+    let all = SERVICES.into_iter().chain([Kind::MeshGateway]).flat_map(|kind| world.list_in(kind, &secret.mesh));
+    all.map(|r| &**r).filter(move |r| r.spec.text().contains(&reference))
+}
+
+/// Why a user of a Secret, which works now, would not work with the new spec.
+pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Option<String> {
+    let (world, key) = (cx.world, &stored.key);
+    let is_of_ca = enabled_backend(world, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
+    let user = if is_of_ca { "the CA of the mesh".to_owned() } else { users(world, key).next()?.key.to_string() };
+    let after = with_written(world, key, spec, cx.now)?;
+    let holds = |secret: &Resource| {
+        let pem = String::from_utf8(secrets::data(secret).unwrap_or_default()).unwrap_or_default();
+        [("a certificate", parse_chain(&pem).is_ok_and(|chain| !chain.is_empty())), ("a private key", private_key_der(&pem).is_ok())]
+    };
+    let (old, new) = (holds(stored), holds(after.get(key)?));
+    if let Some(((lost, _), _)) = old.into_iter().zip(new).find(|((_, had), (_, has))| *had && !has) {
+        return Some(format!("{user} needs {lost} in PEM from this Secret, and the new data has none"));
+    }
+    // A certificate and a key in two Secrets cannot match while they are replaced one after the other.
+    let has_both = old.iter().all(|(_, had)| *had);
+    let flaw = |world, r: &Resource| if r.kind() == Kind::MeshGateway { ikada_envoy::listener_flaw(world, r) } else { credentials_flaw(world, r) };
+    let mut working = users(world, key).take(if has_both { MOST } else { 0 }).filter(|r| flaw(world, r).is_none());
+    working.find_map(|r| Some(format!("{} uses this Secret and could not use the new data: {}", r.key, flaw(&after, r)?.why)))
+}
+
+/// The warning for deleting a Secret that is in use.
+pub(crate) fn of_deletion(world: &World, r: &Resource) -> Option<String> {
+    let user = (r.kind() == Kind::Secret).then(|| users(world, &r.key).next())??;
+    Some(format!("{} uses this Secret, and cannot be configured without it", user.key))
+}
+
 /// The warnings for the writer of this spec. `after` is the world with the whole batch, if the write is part of one.
 pub(crate) fn of_write(cx: Context<'_>, after: Option<&World>, key: &Key, spec: &Json) -> Vec<String> {
     let (world, mode, now) = (cx.world, cx.settings.mode, cx.now);
@@ -37,21 +73,17 @@ pub(crate) fn of_write(cx: Context<'_>, after: Option<&World>, key: &Key, spec: 
     // A global has no egress, and not the Secrets of its zones.
     let is_left_to_zones = |flaw: &CredentialsFlaw| mode == Mode::Global && flaw.lacks_secret;
     let of_service = |r: &Resource| credentials_flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw)).map(|flaw| not_called(r, &flaw));
-    let of_gateway = |r: &std::sync::Arc<Resource>| {
+    let of_gateway = |r: &Resource| {
         let flaw = ikada_envoy::listener_flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw))?;
         Some(format!("the gateways of {} keep their last configuration: {}", r.key, flaw.why))
     };
     let mut all = match key.kind {
-        Kind::MeshGateway => after.get(key).and_then(of_gateway).into_iter().collect(),
+        Kind::MeshGateway => after.get(key).and_then(|r| of_gateway(r)).into_iter().collect(),
         Kind::Mesh => of_ca(&key.name),
         Kind::Secret => {
             let is_of_ca = enabled_backend(&after, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
             let mut all = if is_of_ca { of_ca(&key.mesh) } else { Vec::new() };
-            let reference = format!("\"secret\":{:?}", key.name);
-            let users = SERVICES.into_iter().flat_map(|kind| after.list_in(kind, &key.mesh)).filter(|r| r.spec.text().contains(&reference));
-            all.extend(users.take(MOST).filter_map(|r| of_service(r)));
-            let gateways = after.list_in(Kind::MeshGateway, &key.mesh).filter(|r| r.spec.text().contains(&reference));
-            all.extend(gateways.take(MOST).filter_map(of_gateway));
+            all.extend(users(&after, key).take(2 * MOST).filter_map(|r| if r.kind() == Kind::MeshGateway { of_gateway(r) } else { of_service(r) }));
             all
         }
         _ => after.get(key).and_then(|r| of_service(r)).into_iter().collect(),

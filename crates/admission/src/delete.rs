@@ -1,6 +1,9 @@
 //! Admits a deletion, by the rows of [`crate::table::DELETION`].
 
-use crate::{AdmissionError, Context, Origin, Warning, table, warnings::of_frozen_zones};
+use crate::{
+    AdmissionError, Context, Origin, Warning, certificates, table,
+    warnings::{WarningKind, of_frozen_zones},
+};
 use ikada_ca::rotation::Rotation;
 use ikada_model::{Kind, Mesh, Resource, Violations, labels};
 use ikada_world::{Expect, Op, World};
@@ -30,7 +33,9 @@ pub fn admit_deletion(cx: Context<'_>, origin: Origin, r: &Resource) -> Result<D
     if r.kind() == Kind::Mesh {
         ops.extend(strays(cx.world, r.name()));
     }
-    Ok(Deletion { ops, warnings: of_frozen_zones(cx, r.kind()) })
+    let mut warnings = of_frozen_zones(cx, r.kind());
+    warnings.extend(WarningKind::Certificate.of(certificates::of_deletion(cx.world, r)));
+    Ok(Deletion { ops, warnings })
 }
 
 pub(crate) fn origin_label(cx: &Context<'_>, r: &Resource, out: &mut Violations) {

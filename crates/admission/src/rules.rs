@@ -1,7 +1,8 @@
 //! The rows of [`crate::table::METADATA`] and [`crate::table::CONTENT`].
 
 use crate::{
-    AdmissionError, Origin, dataplane, external_services, hidden, import, limits::Limits, mesh, own_fields, pipeline::Draft, revocations, synced,
+    AdmissionError, Origin, certificates, dataplane, external_services, hidden, import, limits::Limits, mesh, own_fields, pipeline::Draft,
+    revocations, synced,
 };
 use ikada_model::{
     Kind, Labels, Mesh, Mode, Violation, Violations, dataplane::prepare_dataplane, decode, envoy_rules, ident, kinds, labels, labels::Rules,
@@ -228,5 +229,12 @@ pub(crate) fn provided_cas(draft: &Draft<'_>, out: &mut Violations) {
     if draft.key.kind == Kind::Mesh && !draft.has_unknown_key() {
         let secrets = (draft.request.origin != Origin::File).then_some(draft.cx.world);
         out.extend(mesh::check_backends(secrets, &draft.key.name, draft.spec()));
+    }
+}
+
+/// A Secret has no history, so the content that works must not be replaced by one that does not.
+pub(crate) fn secret_fits_its_users(draft: &Draft<'_>, out: &mut Violations) {
+    if let Some(stored) = draft.current.filter(|stored| stored.kind() == Kind::Secret && stored.spec != *draft.encoded()) {
+        certificates::broken_user(draft.cx, stored, draft.encoded()).into_iter().for_each(|reason| out.add("data", reason));
     }
 }

@@ -101,6 +101,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Stop(AdmissionError::Invalid),
     Require(COPY | OFFLINE, rules::same_ca_under_mtls),
     Collect(COPY | LEFT_TO_SERVER, rules::provided_cas),
+    Collect(COPY | OFFLINE, rules::secret_fits_its_users),
     Stop(AdmissionError::Invalid),
 ];
 

@@ -3,7 +3,7 @@ use crate::{
     table::{self, Rule},
 };
 use ikada_model::{Json, Key, Kind, Labels};
-use ikada_world::Capabilities;
+use ikada_world::{Capabilities, Op, Put, World};
 use serde_json::json;
 use std::{fs, path::Path};
 
@@ -89,4 +89,38 @@ fn only_a_kds_peer_may_write_what_a_member_cannot_read() {
         assert!(matches!(error(origin), Some(AdmissionError::Metadata(all)) if all[0].message.starts_with("node 7")), "{origin:?}");
     }
     assert_eq!(error(Origin::Sync), None);
+}
+
+#[test]
+fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
+    let pair = || ikada_pki::self_signed_server(&["shop.example".to_owned()], &[], std::time::SystemTime::now()).unwrap();
+    let (old, new) = (pair(), pair());
+    let secret = |name: &str, text: &str| (Key::new(Kind::Secret, "m", name), ikada_world::secrets::spec(text.as_bytes()));
+    let listener = json!({"port": 443, "protocol": "HTTPS", "tls": {"mode": "TERMINATE", "certificates": [{"secret": "site"}]}});
+    let tls = json!({"enabled": true, "clientCert": {"secret": "cert"}, "clientKey": {"secret": "key"}});
+    let stored = [
+        (Key::new(Kind::MeshGateway, "m", "edge"), Json::from(json!({"conf": {"listeners": [listener]}}))),
+        (Key::new(Kind::ExternalService, "m", "bank"), Json::from(json!({"networking": {"address": "bank.example:443", "tls": tls}}))),
+        secret("site", &(old.cert_pem.clone() + &old.key_pem)),
+        secret("cert", &old.cert_pem),
+        secret("key", &old.key_pem),
+        secret("unused", &old.key_pem),
+    ];
+    let put = |world, (key, spec)| crate::warnings::applied(&world, Op::Put(Put::new(key, Labels::new(), spec)), ikada_model::now());
+    let world = &stored.into_iter().fold(World::empty(), put);
+    let cx = Context { world, ..Context::offline() };
+    for (name, text, is_accepted) in [
+        ("site", new.cert_pem.clone() + &new.key_pem, true),
+        ("site", new.cert_pem.clone() + &old.key_pem, false),
+        ("site", new.cert_pem.clone(), false),
+        ("cert", new.cert_pem.clone(), true),
+        ("key", new.cert_pem.clone(), false),
+        ("unused", "anything".to_owned(), true),
+    ] {
+        let (key, spec) = secret(name, &text);
+        let error = admit_blocking(cx, WriteRequest::new(Origin::Rest, &key, &Labels::new(), &spec)).err();
+        assert_eq!(error.is_none(), is_accepted, "{name}: {error:?}");
+    }
+    let deletion = crate::admit_deletion(cx, Origin::Rest, world.find(Kind::Secret, "m", "site").unwrap()).unwrap();
+    assert!(deletion.warnings[0].message.contains("edge"));
 }

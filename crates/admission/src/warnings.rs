@@ -50,7 +50,7 @@ impl WarningKind {
         matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions)
     }
 
-    fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
+    pub(crate) fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
         messages.into_iter().map(|message| Warning { kind: self.clone(), message }).collect()
     }
 }

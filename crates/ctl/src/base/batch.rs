@@ -7,6 +7,8 @@ use crate::base::{
 use anyhow::{Context, bail};
 use clap::Args;
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, PendingProxy, ProxyState, Rollout, ZoneRollout, ZoneRolloutState};
+use ikada_model::Kind;
+use ikada_world::versions::is_versioned_kind;
 use reqwest::{Method, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -148,7 +150,11 @@ async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyho
                 return output::line(&format!("All affected proxies have revision {revision} ({} acknowledged a change).", rollout.acknowledged));
             }
             Ok(rollout) if rollout.proxies.iter().any(|proxy| matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)) => {
-                bail!("revision {revision} is stored, but not every proxy can use it; `ikadactl rollback` undoes it:{}", pending_list(&rollout));
+                let has_history =
+                    |item: &BatchItem| Kind::by_name(&item.id.kind).is_some_and(is_versioned_kind) && item.outcome != ItemOutcome::Created;
+                let mut changed = result.items.iter().filter(|item| item.outcome != ItemOutcome::Unchanged);
+                let advice = if changed.all(has_history) { "`ikadactl rollback` undoes it" } else { "correct the resources, or delete the new ones" };
+                bail!("revision {revision} is stored, but not every proxy can use it; {advice}:{}", pending_list(&rollout));
             }
             Ok(rollout) if is_late => {
                 let verb = if rollout.pending.saturating_add(pending_zones(&rollout).count()) == 1 { "does" } else { "do" };
