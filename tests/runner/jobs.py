@@ -38,6 +38,8 @@ class Job:
     show_output: bool = False
     # It only computes and has no deadlines, so it may get CPU time last.
     background: bool = False
+    # It fails if it gets too little CPU time, so it runs first and has the cores to itself.
+    alone: bool = False
     wall: float = 0
     cpu: float = 0
     failure: str | None = None
@@ -117,7 +119,8 @@ def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None
     recorded = read_durations()
     expected = {job.name: recorded.get(job.name, job.estimate) for job in jobs}
     loads = {name: min(max(cpu / wall, LEAST_LOAD), cores) for name, (wall, cpu) in expected.items()}
-    waiting = sorted(jobs, key=lambda job: -expected[job.name][0])
+    loads |= {job.name: cores for job in jobs if job.alone}
+    waiting = sorted(jobs, key=lambda job: (not job.alone, -expected[job.name][0]))
     running: list[Running] = []
     try:
         while waiting or running:

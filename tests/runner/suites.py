@@ -24,7 +24,7 @@ class Suite:
 def chaos(seconds: int, zones: bool) -> Job:
     command = ["{target}/debug/ikada-chaos", "run", f"--time={seconds}", "--seed={seed}", "--out={target}/chaos", *(["--zones"] if zones else [])]
     name = f"chaos {seconds} s, {'zones' if zones else 'one cluster'}"
-    return Job(name, command, ROOT, estimate=(seconds + 15, seconds), timeout=seconds + 600, show_output=True)
+    return Job(name, command, ROOT, estimate=(seconds + 15, seconds), timeout=seconds + 600, show_output=True, alone=zones)
 
 
 def browser(*files: str, seconds: int) -> Job:
@@ -32,16 +32,16 @@ def browser(*files: str, seconds: int) -> Job:
     return Job(f"browser {' '.join(files) or 'all'}", command, GUI, estimate=(seconds, seconds), timeout=2400, proof=" passed", show_output=True)
 
 
-def script(folder: str, *arguments: str, seconds: int, cores: int = 1) -> Job:
+def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> Job:
     name, command = f"{folder} {' '.join(arguments) or 'all'}", [sys.executable, f"tests/{folder}", *arguments]
-    return Job(name, command, ROOT, estimate=(seconds, seconds * cores), timeout=seconds * 5 + 600, show_output=folder == "deploy")
+    return Job(name, command, ROOT, estimate=(seconds, seconds), timeout=seconds * 5 + 600, show_output=folder == "deploy", alone=alone)
 
 
 SUITES = {
     "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("journeys", "visit", seconds=200),)),
     "systemd": Suite(
         SYSTEMD_MACHINES,
-        full=(script("deploy", seconds=3000, cores=2),),
+        full=(script("deploy", seconds=3000, alone=True),),
         short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),

@@ -79,6 +79,11 @@ class Queue(unittest.TestCase):
             )
         self.assertEqual(report.failures(), [])
 
+    def test_a_job_that_runs_alone_comes_before_longer_ones(self) -> None:
+        alone = Job("alone", ["sleep", "0.3"], ROOT, estimate=(1, 0), alone=True)
+        report = self.run_jobs(Job("longer", ["true"], ROOT, estimate=(9, 0)), alone)
+        self.assertEqual([job.name for job in report.jobs], ["alone", "longer"])
+
     def test_recording_a_tier_forgets_only_its_own_old_tests(self) -> None:
         with tempfile.TemporaryDirectory() as folder, mock.patch.object(jobs, "DURATIONS", Path(folder, "durations.json")):
             jobs.DURATIONS.write_text('{"a": {"gone": [2, 2], "failed": [3, 3]}, "b": {"other": [4, 4]}}')

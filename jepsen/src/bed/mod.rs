@@ -15,6 +15,7 @@ use nix::{
 };
 use std::{
     ffi::OsStr,
+    path::Path,
     process::{Command, ExitStatus, Stdio},
 };
 use tokio::signal::unix::{SignalKind, signal};
@@ -62,6 +63,10 @@ pub fn prepare() -> Result<()> {
 /// Puts the runner into namespaces of its own, by starting its program again in them. Returns when it is there.
 pub fn enter() -> Result<()> {
     if std::env::var_os(INSIDE).is_some() {
+        // libfaketime leaves shared memory behind under the process id, which another user's run would find and could not open.
+        if Path::new(FAKETIME).is_file() && !std::env::current_exe().context("own path")?.starts_with("/dev/shm") {
+            run("mount", ["-t", "tmpfs", "ikada-chaos", "/dev/shm"])?;
+        }
         // Names of network namespaces live on a tmpfs that only this mount namespace has. Only root may create its mount point.
         let mount_point = if std::fs::create_dir_all("/run/netns").is_ok() { "/run/netns" } else { "/run" };
         return run("mount", ["-t", "tmpfs", "ikada-chaos", mount_point]);
