@@ -40,7 +40,7 @@ const RESULT: &str = "sim-result ";
 const ENOUGH_SEEDS: u64 = 200;
 /// The short and the full runs of `make test`. Their seeds start at [`ikada_testkit::seed`], so each commit tries others in CI.
 const SHORT_SEEDS: u64 = 100;
-const FEW_SEEDS: u64 = 2;
+const FEW_SEEDS: u64 = 4;
 
 /// Assertions of openraft that exist in debug builds only and do not hold, where what follows them handles the case.
 ///

@@ -43,8 +43,6 @@ pub struct Plan {
     pace: u64,
     /// The longest pause between two operations of the administrator.
     admin_pause_ms: u64,
-    /// How long the clients work before the first fault.
-    head_start: Duration,
     length: Duration,
 }
 
@@ -84,7 +82,6 @@ impl Plan {
             },
             pace: r.between(300, 3000),
             admin_pause_ms: 2500,
-            head_start: Duration::ZERO,
             length: Duration::from_millis(r.between(8000, 20_000)),
         }
     }
@@ -97,16 +94,11 @@ impl Plan {
             voters: 3,
             spares: 1,
             tick: Duration::from_millis(5),
-            settings: Settings {
-                snapshot_every: plan.settings.snapshot_every.div_ceil(3),
-                proposal_deadline: Duration::from_secs(1),
-                ..plan.settings
-            },
-            clients: 3,
-            pause_ms: plan.pause_ms.min(80),
+            settings: Settings { snapshot_every: plan.settings.snapshot_every.div_ceil(3), ..plan.settings },
+            clients: 2,
+            pause_ms: plan.pause_ms.max(80),
             pace: plan.pace / 4 + 200,
             admin_pause_ms: 700,
-            head_start: Duration::from_millis(300),
             length: Duration::from_secs(2),
             ..plan
         }
@@ -235,7 +227,6 @@ impl Run {
             return self.shared.trace.fail("the cluster was not made in time");
         }
         let made_at = self.shared.trace.now.get();
-        self.until(plan.head_start, |_| false);
         self.nemesis.active = true;
         self.until(plan.length, |_| false);
         if self.shared.trace.failure().is_some() {
