@@ -236,6 +236,14 @@ spec:
       allow: [{spiffeID: {type: Prefix, value: "spiffe://default/a{n}"}, sni: {type: Exact, value: "s{n}"}}]
       allowWithShadowDeny: [{sni: {type: Exact, value: "t{n}"}}]
 ---
+type: MeshTrafficPermission
+spec:
+  rules:
+  - default:
+      deny: [{spiffeID: {type: Exact, value: "spiffe://default/d{n}"}, methods: [GET], path: {type: Exact, value: "/d{n}/{id}:x"}}]
+      allow: [{spiffeID: {type: Exact, value: "spiffe://default/a{n}"}, methods: [PUT], path: {type: PathPrefix, value: "/a{n}/{**}"}}]
+      allowWithShadowDeny: [{spiffeID: {type: Exact, value: "spiffe://default/s{n}"}, methods: [POST]}]
+---
 type: MeshHealthCheck
 spec:
   to:
