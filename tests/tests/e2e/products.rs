@@ -144,7 +144,7 @@ async fn survives(seed: u64, products: &[usize]) {
         eventually("a finding", TIMEOUT, is_reported).await.unwrap();
         let metrics = reqwest::get(format!("http://127.0.0.1:{}/metrics", cp.diagnostics_port)).await.unwrap().text().await.unwrap();
         let stopped = |mesh: &str| metrics.lines().find(|line| line.starts_with("ikada_derivations_stopped_total") && line.contains(mesh)).unwrap();
-        assert!(stopped("\"default\"").ends_with(" 0") && !stopped("\"big\"").ends_with(" 0"), "{metrics}");
+        assert!(stopped("mesh=\"default\"").ends_with(" 0") && !stopped("mesh=\"big\"").ends_with(" 0"), "{metrics}");
     }
     for resource in written.iter().rev() {
         let answer = cp.api.request("DELETE", &path_of(resource).unwrap(), None).await.unwrap();
