@@ -206,7 +206,7 @@ impl Endpoint {
                 let work = move || handler(&call, &call.world()).map(Reply::into_response);
                 match cost {
                     Cost::Small => work(),
-                    Cost::Large => LARGE_VIEWS.run(caller, |_| work()).await?,
+                    Cost::Large => LARGE_VIEWS.run(caller, move |_| work()).await?,
                     Cost::Budgeted => crate::base::inspection_budget::run(caller, work).await,
                 }
             })
