@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// Time between two looks.
 const LOOK: Duration = Duration::from_secs(2);
 /// Out of contact with a leader for so long, a node asks the others whether it is a member still.
-const PATIENCE: Duration = Duration::from_secs(4);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long another node may take to answer.
 const ANSWER: Duration = Duration::from_secs(3);
 
@@ -57,7 +57,7 @@ impl NodeContext {
             let status = self.store.status();
             let now = Instant::now();
             leaderless = if self.store.contact().is_recent() { None } else { leaderless.or(Some(now)) };
-            let lost = leaderless.is_some_and(|since| now.saturating_duration_since(since) >= PATIENCE);
+            let lost = leaderless.is_some_and(|since| now.saturating_duration_since(since) >= LEADERLESS_TIMEOUT);
             match self.own_member(&status) {
                 _ if status.members.is_empty() => {
                     if lost && let Some(_more) = silence.take() {
@@ -77,7 +77,7 @@ impl NodeContext {
                 }
                 me => {
                     // No leader is heard, or this node is not in its own list: perhaps the others have gone on without it, or cannot find it.
-                    if asked.is_none_or(|at| now.saturating_duration_since(at) >= PATIENCE) {
+                    if asked.is_none_or(|at| now.saturating_duration_since(at) >= LEADERLESS_TIMEOUT) {
                         asked = Some(now);
                         if let Some(why) = self.ask_standing(&status).await {
                             return self.end(&why, &closing).await;

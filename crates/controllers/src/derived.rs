@@ -5,7 +5,7 @@
 use super::{
     collectors::{self, References},
     effort::Effort,
-    hostnames::{self, Names, Wish},
+    hostnames::{self, NameRequest, Names},
     mesh_services::proxy_facts,
     multi_zone::Matches,
     vips::Allocator,
@@ -123,7 +123,7 @@ impl Derived {
             let now = world.get(key);
             let mut name_in = |names: &mut Names| {
                 let began = Instant::now();
-                let renamed = names.set(&key.name, now.map(|r| Wish::new(&generators, r, &r.labels, r.creation_time)));
+                let renamed = names.set(&key.name, now.map(|r| NameRequest::new(&generators, r, &r.labels, r.creation_time)));
                 self.effort.add(Component::HostnameGenerator, began);
                 renamed
             };

@@ -32,7 +32,7 @@ fn selector_field(kind: Kind) -> &'static str {
 
 /// What generators make of one service: a host name, or why there is none.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct NameRequest {
     since: Timestamp,
     names: Vec<(String, Result<String, String>)>,
 }
@@ -43,7 +43,7 @@ fn weight((generator, name): &(String, Result<String, String>)) -> usize {
     2048 + 4 * (generator.len() + text.len())
 }
 
-impl Wish {
+impl NameRequest {
     /// `since`: when the service was made, which decides who gets a name that several want.
     pub fn new(generators: &[&Arc<Resource>], service: &Resource, labels: &Labels, since: Timestamp) -> Self {
         let selecting = generators.iter().filter(|g| {
@@ -57,7 +57,7 @@ impl Wish {
             budget::bytes(weight(&name));
             name
         };
-        Wish { since, names: budget::for_kind(Kind::HostnameGenerator, || selecting.map(name_by).collect()) }
+        NameRequest { since, names: budget::for_kind(Kind::HostnameGenerator, || selecting.map(name_by).collect()) }
     }
 
     fn weight(&self) -> usize {
@@ -72,7 +72,7 @@ impl Wish {
 /// Who has which host name among the services of one kind in one mesh: the oldest that wants it.
 #[derive(Debug, Default)]
 pub struct Names {
-    wishes: HashMap<Arc<str>, Wish>,
+    requests: HashMap<Arc<str>, NameRequest>,
     by_host: BTreeMap<String, BTreeSet<(Timestamp, Arc<str>)>>,
     /// The approximate bytes that it holds.
     pub weight: usize,
@@ -80,24 +80,24 @@ pub struct Names {
 
 impl Names {
     /// What a service wants from now on; `None` when it is gone. Gives whose status may be another by it.
-    pub fn set(&mut self, service: &Arc<str>, wish: Option<Wish>) -> BTreeSet<Arc<str>> {
+    pub fn set(&mut self, service: &Arc<str>, request: Option<NameRequest>) -> BTreeSet<Arc<str>> {
         let mut concerned = BTreeSet::new();
-        if self.wishes.get(service) == wish.as_ref() {
+        if self.requests.get(service) == request.as_ref() {
             return concerned;
         }
         concerned.insert(service.clone());
-        let before = self.wishes.remove(service);
-        let hosts: BTreeSet<&String> = before.iter().chain(&wish).flat_map(Wish::hosts).collect();
-        let wanted: BTreeSet<&String> = wish.iter().flat_map(Wish::hosts).collect();
-        self.weight = self.weight + wish.as_ref().map_or(0, Wish::weight) - before.as_ref().map_or(0, Wish::weight);
+        let before = self.requests.remove(service);
+        let hosts: BTreeSet<&String> = before.iter().chain(&request).flat_map(NameRequest::hosts).collect();
+        let wanted: BTreeSet<&String> = request.iter().flat_map(NameRequest::hosts).collect();
+        self.weight = self.weight + request.as_ref().map_or(0, NameRequest::weight) - before.as_ref().map_or(0, NameRequest::weight);
         for host in hosts {
             let claims = self.by_host.entry(host.clone()).or_default();
             let owner = claims.first().cloned();
             if let Some(before) = &before {
                 claims.remove(&(before.since, service.clone()));
             }
-            if let Some(wish) = wish.as_ref().filter(|_| wanted.contains(host)) {
-                claims.insert((wish.since, service.clone()));
+            if let Some(request) = request.as_ref().filter(|_| wanted.contains(host)) {
+                claims.insert((request.since, service.clone()));
             }
             // The others are told whose name it is.
             if claims.first() != owner.as_ref() {
@@ -108,14 +108,14 @@ impl Names {
                 self.by_host.remove(host);
             }
         }
-        self.wishes.extend(wish.map(|w| (service.clone(), w)));
+        self.requests.extend(request.map(|w| (service.clone(), w)));
         concerned
     }
 
     /// `status.addresses` and `status.hostnameGenerators` of a service.
     pub fn status(&self, kind: Kind, service: &str) -> (Vec<Address>, Vec<GeneratorStatus>) {
         let (mut addresses, mut conditions) = (Vec::new(), Vec::new());
-        for (generator, name) in self.wishes.get(service).iter().flat_map(|w| &w.names) {
+        for (generator, name) in self.requests.get(service).iter().flat_map(|w| &w.names) {
             let reference = GeneratorRef { core_name: generator.clone() };
             let owner = |host: &String| self.by_host.get(host).and_then(BTreeSet::first).map(|(_, name)| name);
             let (status, reason, message) = match name {
@@ -156,9 +156,9 @@ mod tests {
         let g3 = generator("g3", "{{ label \"nope\" }}", json!({}));
         let g4 = generator("g4", "never", json!({"kuma.io/origin": "global"}));
         let all = [&g1, &g2, &g3, &g4];
-        let wish = |name: &str, since: u64| {
+        let request = |name: &str, since: u64| {
             let service = Resource::new(Key::new(Kind::MeshService, "m", name), Json::default());
-            Some(Wish::new(&all, &service, &l, Timestamp::from_millis(since)))
+            Some(NameRequest::new(&all, &service, &l, Timestamp::from_millis(since)))
         };
         let mut names = Names::default();
         let named = |names: &Names, of: &str| {
@@ -167,18 +167,18 @@ mod tests {
             (addresses.into_iter().map(|a| a.hostname).collect::<Vec<_>>(), reasons)
         };
         let (web, other): (Arc<str>, Arc<str>) = ("web".into(), "other".into());
-        assert_eq!(names.set(&other, wish("other", 2)), [other.clone()].into());
+        assert_eq!(names.set(&other, request("other", 2)), [other.clone()].into());
         assert_eq!(
             named(&names, "other"),
             (vec!["other.svc.east.local".into(), "fixed".into()], ["Generated", "Generated", "TemplateError"].map(String::from).into())
         );
-        assert_eq!(names.set(&web, wish("web", 1)), [web.clone(), other.clone()].into(), "the older one takes a name");
+        assert_eq!(names.set(&web, request("web", 1)), [web.clone(), other.clone()].into(), "the older one takes a name");
         assert_eq!(named(&names, "web").0, ["web.svc.east.local", "fixed"]);
         assert_eq!(
             named(&names, "other"),
             (vec!["other.svc.east.local".into()], ["Generated", "Collision", "TemplateError"].map(String::from).into())
         );
-        assert!(names.set(&web, wish("web", 1)).is_empty(), "nothing is new");
+        assert!(names.set(&web, request("web", 1)).is_empty(), "nothing is new");
         assert_eq!(names.set(&web, None), [web, other].into());
         assert_eq!(named(&names, "other").0, ["other.svc.east.local", "fixed"]);
         assert!(named(&names, "web").0.is_empty());

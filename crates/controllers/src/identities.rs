@@ -36,7 +36,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 /// The same where the mesh has other zones, whose proxies acknowledge nothing here.
 const HEAD_START_OF_ZONES: Duration = Duration::from_secs(5);
 /// Proxies that do not take a configuration are not waited for longer than this.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TRUST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Life of a certificate that nobody gets.
 const TRIAL: Duration = Duration::from_secs(3600);
 
@@ -253,7 +253,7 @@ impl Subject<'_> {
             let left = end.duration_since(self.now.0.system_time()).map_err(|_| "the certificate of the CA has expired")?;
             look_again(plan, later(self.now.0, left));
         }
-        self.is_verified(&ca, trusted, memory).inspect_err(|_| look_again(plan, later(self.now.0, PATIENCE)))?;
+        self.is_verified(&ca, trusted, memory).inspect_err(|_| look_again(plan, later(self.now.0, TRUST_TIMEOUT)))?;
         Ok(ca.cert_pem)
     }
 
@@ -371,8 +371,8 @@ impl Subject<'_> {
         let age = now.saturating_duration_since(told.1);
         let knows = |i: &DataplaneInsight| i.mtls.as_ref().is_some_and(|m| m.notices.iter().any(|n| **n == *notice));
         let head_start = if has_zones { HEAD_START_OF_ZONES } else { HEAD_START };
-        let end = if age < head_start { head_start } else { PATIENCE };
-        if age >= PATIENCE || (age >= head_start && self.insights().all(knows)) {
+        let end = if age < head_start { head_start } else { TRUST_TIMEOUT };
+        if age >= TRUST_TIMEOUT || (age >= head_start && self.insights().all(knows)) {
             return true;
         }
         look_again(plan, later(at, end - age));

@@ -184,7 +184,7 @@ fn certificate_counts_grow_beyond_one_commit() {
 fn a_mesh_keeps_its_host_names_whichever_write_comes_first() {
     let generator = json!({"selector": {"meshService": {}, "meshExternalService": {}}, "template": "{{ .DisplayName }}.svc.mesh"});
     let store = json!({"networking": {"address": "Store.Example.org:443"}, "tags": {TAG_SERVICE: "store"}});
-    let own = vec![
+    let own = [
         instance("home", "cart_v2", ""),
         instance("home", "web", ""),
         virtual_outbound("home", "v", "{{.service}}.corp"),

@@ -5,7 +5,7 @@
 use super::{
     Touched,
     effort::Effort,
-    hostnames::{self, Names, Wish},
+    hostnames::{self, NameRequest, Names},
     synced_services,
     vips::Allocator,
     workloads::workload_of,
@@ -408,11 +408,11 @@ fn write(
             let name: Arc<str> = w.name.as_str().into();
             let probe = Resource::new(Key { kind: Kind::MeshService, mesh: mesh_resource.key.name.clone(), name: name.clone() }, Json::default());
             let since = w.existing.as_ref().map_or(now, |r| r.creation_time);
-            names.set(&name, Some(Wish::new(&generators, &probe, &w.labels, since)));
+            names.set(&name, Some(NameRequest::new(&generators, &probe, &w.labels, since)));
         }
         let synced = || synced_services::of_mesh(world, mesh_resource.name());
         for r in synced() {
-            names.set(&r.key.name, Some(Wish::new(&generators, r, &r.labels, r.creation_time)));
+            names.set(&r.key.name, Some(NameRequest::new(&generators, r, &r.labels, r.creation_time)));
         }
         plan.effort.add(Component::HostnameGenerator, began);
         plan.ops.extend(synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)));

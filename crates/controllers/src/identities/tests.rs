@@ -120,7 +120,7 @@ fn certificates_come_when_everybody_knows_their_ca_and_names() {
     // Or it has had its time, by the clock of who leads.
     let mut other = Leader::new();
     is(&other.settled(one.clone()), READY, Truth::False, "PartiallyReady");
-    let late = other.after(PATIENCE, one);
+    let late = other.after(TRUST_TIMEOUT, one);
     is(&late, READY, Truth::True, "Ready");
 }
 
@@ -223,7 +223,7 @@ fn given_cas() {
     // One of the domain does not do, if it has another CA.
     let mut leader = Leader::new();
     let other = leader.settled(trust(&identity_ca("m", Timestamp::from_millis(1_000_000).system_time()).unwrap().cert_pem));
-    is(&leader.after(PATIENCE, other), READY, Truth::False, "PartiallyReady");
+    is(&leader.after(TRUST_TIMEOUT, other), READY, Truth::False, "PartiallyReady");
     ready(trust(&pair.cert_pem));
 }
 
@@ -254,7 +254,7 @@ fn with_other_zones_a_ca_waits_until_the_global_has_passed_it_on() {
             of_global(put(Kind::MeshService, "m", "far", json!({}))),
         ],
     ));
-    let w = leader.after(PATIENCE, apply(&w, vec![insight("a", &ikada_policy::identity::notices(&w, "m"))]));
+    let w = leader.after(TRUST_TIMEOUT, apply(&w, vec![insight("a", &ikada_policy::identity::notices(&w, "m"))]));
     let own = w.find(Kind::MeshTrust, "m", "i").unwrap();
     let w = leader.settled(apply(&w, vec![of_global(put(Kind::MeshTrust, "m", "copy", own.spec.parsed()))]));
     is(&w, READY, Truth::False, "PartiallyReady");

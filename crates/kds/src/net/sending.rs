@@ -53,7 +53,7 @@ struct Ledger {
 
 /// What an insight tells at once.
 #[derive(Default, PartialEq)]
-struct Trouble {
+struct SyncStatus {
     behind: Option<(usize, Timestamp)>,
     report: Report,
     /// The number of resources that are not sent, and examples.
@@ -188,7 +188,7 @@ impl<'a> Sending<'a> {
     /// Tells how far the other side is, and ends a stream that does not get on.
     async fn watch(&self) -> Result<Infallible, LinkError> {
         let (node, zone) = (self.node, &self.end.zone);
-        let (mut ticks, mut written) = (ticks(), None::<(Instant, Counts, Trouble)>);
+        let (mut ticks, mut written) = (ticks(), None::<(Instant, Counts, SyncStatus)>);
         ticks.reset();
         loop {
             ticks.tick().await;
@@ -202,31 +202,31 @@ impl<'a> Sending<'a> {
             if let Some((_, what)) = progress.waiting.filter(|_| stepped.map_or(lag, |at| at.elapsed().min(lag)) > limit) {
                 return Err(node.stalled(zone, &what));
             }
-            let trouble = Trouble {
+            let sync_status = SyncStatus {
                 behind: since.filter(|_| lag > TICK).map(|(_, at)| (progress.behind, at)),
                 report: progress.report,
                 not_sent: node.not_sent(zone, progress.adapted),
                 is_withheld: progress.is_withheld,
             };
-            if written.as_ref().is_some_and(|(at, c, t)| *t == trouble && (*c == counts || at.elapsed() < node.options.flush_interval)) {
+            if written.as_ref().is_some_and(|(at, c, t)| *t == sync_status && (*c == counts || at.elapsed() < node.options.flush_interval)) {
                 continue;
             }
-            for refusal in trouble.report.refused.iter().filter(|text| written.as_ref().is_none_or(|(.., t)| !t.report.refused.contains(text))) {
+            for refusal in sync_status.report.refused.iter().filter(|text| written.as_ref().is_none_or(|(.., t)| !t.report.refused.contains(text))) {
                 tracing::warn!(zone, "the other side does not have {refusal}");
             }
-            node.edit_insight(zone, false, |insight| self.tell(insight, &counts, &trouble)).await?;
-            written = Some((Instant::now(), counts, trouble));
+            node.edit_insight(zone, false, |insight| self.tell(insight, &counts, &sync_status)).await?;
+            written = Some((Instant::now(), counts, sync_status));
         }
     }
 
-    fn tell(&self, insight: &mut Insight, counts: &Counts, trouble: &Trouble) {
+    fn tell(&self, insight: &mut Insight, counts: &Counts, sync_status: &SyncStatus) {
         if insight.count(self.id(), counts, now()) {
-            insight.note("behind", trouble.behind.map(|(count, _)| count));
-            insight.note("behindSince", json!(trouble.behind.map(|(_, since)| since)));
-            insight.note("withheld", trouble.is_withheld.then_some(WITHHELD));
-            insight.note("notSentCount", trouble.not_sent.0);
-            insight.note("notSent", trouble.not_sent.1.clone());
-            insight.note_report(&trouble.report, "ByPeer");
+            insight.note("behind", sync_status.behind.map(|(count, _)| count));
+            insight.note("behindSince", json!(sync_status.behind.map(|(_, since)| since)));
+            insight.note("withheld", sync_status.is_withheld.then_some(WITHHELD));
+            insight.note("notSentCount", sync_status.not_sent.0);
+            insight.note("notSent", sync_status.not_sent.1.clone());
+            insight.note_report(&sync_status.report, "ByPeer");
         }
     }
 

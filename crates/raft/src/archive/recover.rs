@@ -55,7 +55,7 @@ pub struct Remains {
 pub fn remains(options: &Options) -> Result<Remains, ArchiveError> {
     let (disk, path) = (&options.disk, &options.data_dir);
     let (owner, _lock) = DataDir::look(&**disk, path, options.keyring().as_deref())?;
-    let Remnant { position, committed, .. } = read_all(options, path, owner)?;
+    let RecoveredState { position, committed, .. } = read_all(options, path, owner)?;
     Ok(Remains { owner, last: position_of(&position), committed, resources: position.world.len() as u64 })
 }
 
@@ -100,7 +100,7 @@ pub fn recover(options: &Options) -> Result<Recovered, ArchiveError> {
 
 fn finish(
     new: NewDir,
-    Remnant { position, uncommitted, .. }: &Remnant,
+    RecoveredState { position, uncommitted, .. }: &RecoveredState,
     former: Identity,
     kept: PathBuf,
     node: NodeRecord,
@@ -164,7 +164,7 @@ fn copy_file(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), StoreError> 
 }
 
 /// What a directory holds.
-struct Remnant {
+struct RecoveredState {
     /// After the whole log.
     position: Position,
     /// Index up to which entries are known to be committed.
@@ -174,7 +174,7 @@ struct Remnant {
 }
 
 /// The newest snapshot of a directory and its whole log. Changes nothing.
-fn read_all(options: &Options, path: &Path, owner: Identity) -> Result<Remnant, ArchiveError> {
+fn read_all(options: &Options, path: &Path, owner: Identity) -> Result<RecoveredState, ArchiveError> {
     let (disk, keyring) = (&options.disk, options.keyring());
     let (log, snapshots) = (path.join("log"), path.join("snapshots"));
     let names = disk.list(&log).map_err(|e| StoreError::io("read", &log, e))?;
@@ -189,7 +189,7 @@ fn read_all(options: &Options, path: &Path, owner: Identity) -> Result<Remnant, 
     let in_snapshot = position_of(&position);
     let committed = committed.map_or(0, |at| at.index).max(in_snapshot.index);
     if contradicts(&log, in_snapshot, path)? {
-        return Ok(Remnant { position, committed, uncommitted: 0 });
+        return Ok(RecoveredState { position, committed, uncommitted: 0 });
     }
     if let Some(purged) = purged
         && position.last.as_ref().is_none_or(|l| l.index < purged.index)
@@ -198,5 +198,5 @@ fn read_all(options: &Options, path: &Path, owner: Identity) -> Result<Remnant, 
         return Err(StoreError::damaged(path, 0, format!("the log begins after {purged}, the newest snapshot has {at}")).into());
     }
     let uncommitted = replay(&log, &mut position)?;
-    Ok(Remnant { position, committed, uncommitted })
+    Ok(RecoveredState { position, committed, uncommitted })
 }
