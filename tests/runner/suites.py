@@ -38,7 +38,7 @@ def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> J
 
 
 SUITES = {
-    "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("journeys", "visit", seconds=200),)),
+    "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("access", "journeys", "visit", seconds=240),)),
     "systemd": Suite(
         SYSTEMD_MACHINES,
         full=(script("deploy", seconds=3000, alone=True),),

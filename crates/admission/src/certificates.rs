@@ -2,7 +2,10 @@
 //! works for its users by one that does not.
 
 use crate::{Context, hidden, warnings::applied};
-use ikada_ca::{Issuer, mesh_ca::enabled_backend};
+use ikada_ca::{
+    Issuer,
+    mesh_ca::{self, enabled_backend},
+};
 use ikada_envoy::{CredentialsFlaw, credentials_flaw};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp};
 use ikada_pki::{parse_chain, private_key_der};
@@ -40,21 +43,25 @@ fn users<'a>(world: &'a World, secret: &'a Key) -> impl Iterator<Item = &'a Reso
 /// Why a user of a Secret, which works now, would not work with the new spec.
 pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Option<String> {
     let (world, key) = (cx.world, &stored.key);
-    let is_of_ca = enabled_backend(world, &key.mesh).is_some_and(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
-    let user = if is_of_ca { "the CA of the mesh".to_owned() } else { users(world, key).next()?.key.to_string() };
-    let after = with_written(world, key, spec, cx.now)?;
-    let holds = |secret: &Resource| {
-        let pem = String::from_utf8(secrets::data(secret).unwrap_or_default()).unwrap_or_default();
-        [("a certificate", parse_chain(&pem).is_ok_and(|chain| !chain.is_empty())), ("a private key", private_key_der(&pem).is_ok())]
-    };
-    let (old, new) = (holds(stored), holds(after.get(key)?));
-    if let Some(((lost, _), _)) = old.into_iter().zip(new).find(|((_, had), (_, has))| *had && !has) {
-        return Some(format!("{user} needs {lost} in PEM from this Secret, and the new data has none"));
+    let backend = enabled_backend(world, &key.mesh).filter(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
+    if backend.is_none() {
+        users(world, key).next()?;
     }
+    let after = with_written(world, key, spec, cx.now)?;
+    let holds = |certificates: &str, key: &str| [parse_chain(certificates).is_ok_and(|chain| !chain.is_empty()), private_key_der(key).is_ok()];
+    let of_ca = |world| Some(mesh_ca::load(world, &key.mesh, backend?).map_or([false; 2], |pair| holds(&pair.cert_pem, &pair.key_pem)));
+    if of_ca(world) == Some([true; 2]) && of_ca(&after) != Some([true; 2]) {
+        return Some("the CA of the mesh uses this Secret, and would lack its certificate or its private key in PEM".to_owned());
+    }
+    let of_secret = |secret: &Resource| {
+        let pem = String::from_utf8(secrets::data(secret).unwrap_or_default()).unwrap_or_default();
+        holds(&pem, &pem)
+    };
     // A certificate and a key in two Secrets cannot match while they are replaced one after the other.
-    let has_both = old.iter().all(|(_, had)| *had);
+    let (old, new) = (of_secret(stored), of_secret(after.get(key)?));
+    let is_half_of_a_pair = old == new && old[0] != old[1];
     let flaw = |world, r: &Resource| if r.kind() == Kind::MeshGateway { ikada_envoy::listener_flaw(world, r) } else { credentials_flaw(world, r) };
-    let mut working = users(world, key).take(if has_both { MOST } else { 0 }).filter(|r| flaw(world, r).is_none());
+    let mut working = users(world, key).take(if is_half_of_a_pair { 0 } else { MOST }).filter(|r| flaw(world, r).is_none());
     working.find_map(|r| Some(format!("{} uses this Secret and could not use the new data: {}", r.key, flaw(&after, r)?.why)))
 }
 

@@ -155,7 +155,9 @@ pub(crate) fn schema(draft: &Draft<'_>, out: &mut Violations) {
 }
 
 pub(crate) fn schema_of_writes(draft: &Draft<'_>, out: &mut Violations) {
-    (kinds::spec_of(draft.key.kind).validate_write)(draft.request.spec, out);
+    if !is_reconnecting(draft) {
+        (kinds::spec_of(draft.key.kind).validate_write)(draft.request.spec, out);
+    }
 }
 
 pub(crate) fn new_mesh_name(draft: &Draft<'_>, out: &mut Violations) {

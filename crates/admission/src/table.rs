@@ -43,8 +43,8 @@ const NOT_A_PROXY: Origins = !PROXY;
 const RELABELLED: Origins = PROXY;
 /// The sender has the real key, and nothing stored gives a meaning to a stand-in. A client may send one to keep the stored key.
 const MAY_STAND_IN: Origins = !(IMPORT | RESTORE);
-/// Decoding the body has checked this. Only a batch can be a rollback, which is read from the history instead.
-const DECODED: Origins = REST | PROXY | OFFLINE;
+/// Decoding the body has checked this. A batch can be a rollback, which is read from the history, and a proxy may be reconnecting.
+const DECODED: Origins = REST | OFFLINE;
 /// Only `validate` can meet such a kind. REST answers 405 before it reads the body, and copies include insights.
 const KIND_IS_CHECKED: Origins = !FILE;
 /// KDS measures the resource together with its status, after it has attributed it to its zone.

@@ -180,7 +180,7 @@ impl DpServer {
             }
             return world.find(kind, &request.mesh, &request.name).cloned().ok_or(BootstrapError::NotFound);
         };
-        let decoded = decode::decode(kind, &body).map_err(|e| match e {
+        let decoded = decode::stored(kind, &body).map_err(|e| match e {
             DecodeError::Malformed(t) => BootstrapError::Invalid(t),
             DecodeError::Invalid(v) => BootstrapError::invalid(v.iter().map(|v| (&v.field, &v.message))),
         })?;

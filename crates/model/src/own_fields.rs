@@ -154,16 +154,9 @@ fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
             let named = fields.iter_mut().filter(|(name, _)| names.split('|').any(|wanted| wanted == *name));
             named.for_each(|(_, field)| fall_back(field, rest, fallback));
         }
-        (None, item) if fallback == Fallback::AllowNobody => {
-            if is_set(item, path) {
-                *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}});
-            }
-        }
-        (None, item) if path == PATH_TEMPLATE => {
-            if is_set(item, path) {
-                fall_back(item, "path", fallback);
-            }
-        }
+        (None, item) if (fallback == Fallback::AllowNobody || path == PATH_TEMPLATE) && !is_set(item, path) => {}
+        (None, item) if fallback == Fallback::AllowNobody => *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}}),
+        (None, item) if path == PATH_TEMPLATE => fall_back(item, "path", fallback),
         (None, Value::Object(fields)) => fields.retain(|name, _| path.split('|').all(|unknown| unknown != name)),
         _ => {}
     }

@@ -26,7 +26,7 @@ pub struct Item<T> {
 
 /// Distributes items over records, of which the first takes `first_bytes`. An item that is larger than a record gets one of its own.
 pub fn distribute<T>(items: Vec<Item<T>>, first_bytes: usize) -> Vec<Vec<T>> {
-    // This is the only way back to an earlier record. It is safe because one command has all of it.
+    // This is the only way back to an earlier record. It is safe because the later records are deleted after it is written.
     if !items.is_empty() && items.iter().map(|item| item.bytes).sum::<usize>() <= first_bytes {
         return vec![items.into_iter().map(|item| item.value).collect()];
     }
@@ -73,6 +73,7 @@ pub fn write_records(world: &World, mesh: &str, key_of: impl Fn(usize) -> Key, s
             None => ops.push(Op::Delete { key, expect }),
         }
     }
+    ops.sort_by_key(|op| matches!(op, Op::Delete { .. }));
     if ops.is_empty() { ops } else { unchanged.into_iter().chain(ops).collect() }
 }
 

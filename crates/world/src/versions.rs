@@ -255,10 +255,14 @@ impl Versions {
 
     /// Drops the oldest revision, with all its edits, as long as `is_due` says so of its first edit and the total size.
     fn drop_while(&mut self, is_due: impl Fn(&Edit, u64) -> bool) {
+        let floor = self.floor;
         while let Some(oldest) = self.edits.front().filter(|oldest| Some(oldest.revision) <= self.floor || is_due(oldest, self.bytes)) {
             self.floor = self.floor.max(Some(oldest.revision));
             self.bytes -= oldest.bytes();
             self.edits.pop_front();
+        }
+        if self.floor != floor {
+            self.forget_losses_below_floor();
         }
     }
 

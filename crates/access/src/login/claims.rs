@@ -121,6 +121,13 @@ impl<'a> Claims<'a> {
         Ok(Identity { name, groups, expires: self.token["exp"].as_f64().unwrap_or(0.0) as u64 })
     }
 
+    /// A person's access token need not show a login, so only a client that the settings name counts as a program.
+    fn is_of_a_program(&self) -> bool {
+        let party = PARTY_CLAIMS.iter().find_map(|name| self.token[name].as_str());
+        party.is_some_and(|party| self.options.authorized_parties.iter().any(|listed| listed == party))
+            && LOGIN_CLAIMS.iter().all(|name| self.token.get(name).is_none())
+    }
+
     fn name(&self) -> Result<String, LoginError> {
         let OidcOptions { username_claim: claim, username_prefix: prefix, .. } = self.options;
         let is_unverified = |all: &Value| all["email_verified"] == false || all["email_verified"] == "false";
@@ -130,7 +137,7 @@ impl<'a> Claims<'a> {
             }
             Some(name) if name.starts_with(RESERVED) => return rejected(format!("the user's name begins with {RESERVED:?}")),
             Some(name) => name,
-            None if LOGIN_CLAIMS.iter().any(|name| self.token.get(name).is_some()) => {
+            None if !self.is_of_a_program() => {
                 return rejected(format!("the token has no claim {claim:?}: check the scopes, or set apiServer.authn.oidc.usernameClaim"));
             }
             // No person can have this name, whatever the provider lets them choose.

@@ -233,6 +233,7 @@ async fn the_settings_decide_who_is_admitted() {
     let (programs, of_ci) = (idp.client(|o| (o.audiences, o.authorized_parties) = (vec!["api".into()], vec!["ci".into()])), json!({"azp": "ci"}));
     let program = idp.bearer(&programs, &json!({"aud": "api", "cid": "ci", "email": null})).await.unwrap();
     assert_eq!(program.name, "mesh-system:program:u7");
+    assert!(idp.bearer(&programs, &json!({"aud": "api", "email": null})).await.is_err(), "no listed party has obtained it");
     assert!(idp.bearer(&programs, &of_ci).await.is_ok() && idp.login(&programs, &of_ci).await.is_err());
 
     let only_logins = idp.client(|o| o.bearer_tokens = false);

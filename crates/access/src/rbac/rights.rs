@@ -231,7 +231,9 @@ impl<'w> Rights<'w> {
             return Ok(());
         }
         let renamed = Resource::new(Key::new(key.kind, &key.mesh, shown), new.spec.clone()).with_labels(Labels::clone(&new.labels));
-        let has_name = |r: &Resource| r.display_name() == shown && r.zone() == new.zone() && r.namespace() == new.namespace() && r.key != *key;
+        // The name in other zones has a hash of the zone and the namespace, which are joined without a separator.
+        let place = |r: &Resource| [r.zone(), r.namespace()].concat();
+        let has_name = |r: &Resource| r.display_name() == shown && place(r) == place(new) && r.key != *key;
         let takes_place = self.world.list_in(key.kind, &key.mesh).any(|other| has_name(other) && !self.allows(Access::Update, other));
         if takes_place || !self.allows(access, &renamed) { Err(Denial::DisplayName(shown.to_owned())) } else { Ok(()) }
     }

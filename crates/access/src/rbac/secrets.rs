@@ -14,6 +14,8 @@ const SYSTEM: [&str; 6] = ["user-token-", "admin-user-token", "zone-token-", "da
 const KEYS: [&str; 5] = ["dataplane-token-signing-key", "dataplane-token-revocations", ".ca-builtin-key-", ".ca-provided-key-", ".ca-rotation"];
 /// Parts of the names of a mesh's CA certificates.
 const CERTIFICATES: [&str; 2] = [".ca-builtin-cert-", ".ca-provided-cert-"];
+/// The fields whose keys users choose, so that `secret` in them is no reference.
+const TAG_MAPS: [&str; 5] = ["tags", "labels", "match", "matchLabels", "dataplaneTags"];
 
 /// Whether a GlobalSecret with this name belongs to the control plane.
 pub fn is_system_secret(name: &str) -> bool {
@@ -54,7 +56,9 @@ fn collect_names(value: &Value, names: &mut Vec<String>) {
     names.extend([&value["secret"], &value["secretRef"]["name"]].into_iter().filter_map(Value::as_str).map(str::to_owned));
     match value {
         Value::Array(items) => items.iter().for_each(|item| collect_names(item, names)),
-        Value::Object(fields) => fields.values().for_each(|field| collect_names(field, names)),
+        Value::Object(fields) => {
+            fields.iter().filter(|(name, _)| !TAG_MAPS.contains(&name.as_str())).for_each(|(_, field)| collect_names(field, names))
+        }
         _ => {}
     }
 }

@@ -182,7 +182,10 @@ fn referring_to_a_secret_needs_the_right_to_read_it() {
         for (name, expected) in [("own", Ok(())), ("theirs", Err(Denial::Secret("theirs".into())))] {
             for (kind, spec) in [
                 (Kind::MeshExternalService, json!({"tls": {"verification": {"clientKey": {"secret": name}}}})),
-                (Kind::MeshGateway, json!({"conf": {"listeners": [{"tls": {"certificates": [{"secret": "own"}, {"secret": name}]}}]}})),
+                (
+                    Kind::MeshGateway,
+                    json!({"conf": {"listeners": [{"tls": {"certificates": [{"secret": "own"}, {"secret": name}]}, "tags": {"secret": "true"}}]}}),
+                ),
                 (Kind::MeshIdentity, json!({"provider": {"bundled": {"ca": {"privateKey": {"secretRef": {"name": name}}}}}})),
             ] {
                 assert_eq!(create(rights, &unchecked(kind, "m", "x", spec)), expected, "{kind}");

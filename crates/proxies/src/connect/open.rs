@@ -127,7 +127,7 @@ pub(crate) fn read_resource(id: &ProxyId, text: &str) -> Result<Resource, Status
     if body.get("type").and_then(Value::as_str) != Some(&kind.to_string()) {
         return Err(invalid(format!("the resource must have type \"{kind}\"")));
     }
-    let decoded = decode::decode(kind, &body).map_err(|e| match e {
+    let decoded = decode::stored(kind, &body).map_err(|e| match e {
         DecodeError::Malformed(t) => invalid(t),
         DecodeError::Invalid(v) => invalid(v.iter().map(|v| format!("{}: {}", v.field, v.message)).collect::<Vec<_>>().join("; ")),
     })?;

@@ -12,7 +12,7 @@ use std::{
 };
 
 /// A revision that takes more than one part in this many of the history is kept only while there is room for it.
-const OVERSIZED: u64 = 8;
+const OVERSIZED: u64 = 2;
 /// An eviction reads the whole history, so it frees one part in this many for the next writes.
 const HEADROOM: u64 = 32;
 /// The meshes whose dropped revisions are told apart. Beyond that, they count for every mesh.
@@ -120,6 +120,10 @@ impl Versions {
         }
         self.bytes = kept.iter().map(|edit| edit.bytes()).sum();
         self.edits = kept.into();
+        self.forget_losses_below_floor();
+    }
+
+    pub(super) fn forget_losses_below_floor(&mut self) {
         self.incomplete = self.incomplete.iter().filter(|(_, at)| Some(**at) > self.floor).map(|(mesh, at)| (mesh.clone(), *at)).collect();
     }
 

@@ -195,7 +195,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
 
     let (mut items, start) = (Vec::new(), Instant::now());
     for (key, outcome, mut warnings) in outcomes {
-        if let Some(decoded) = plan.puts.get(key).filter(|_| outcome != ItemOutcome::Unchanged) {
+        if let Some(decoded) = plan.puts.get(key) {
             let origin = if start.elapsed() < IDLE_SEARCH_TIME { Origin::Batch } else { Origin::Rest };
             warnings = ikada_admission::warnings(admission.context(world), WriteRequest::decoded(origin, key, decoded), Some(&after));
         }
