@@ -118,7 +118,7 @@ class Run:
             os.environ.update(
                 IKADA_BIN_DIR=str(target / "debug"), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1"
             )
-            jobs.run(chosen, self.cores, Path(logs), self.report.add)
+            jobs.run(chosen, self.cores, Path(logs), self.report.add, self.report.add_retry)
 
     def clippy(self, packages: list[str]) -> None:
         with self.report.phase("clippy"):

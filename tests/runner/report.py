@@ -22,6 +22,15 @@ def cpu_seconds() -> float:
     return sum(usage.ru_utime + usage.ru_stime for usage in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
 
 
+def show(job: Job, verdict: str) -> None:
+    if job.failure or job.show_output:
+        lines = job.output.splitlines()
+        # A test prints the logs of its programs after its panic, which would push the cause out of view.
+        causes = [line[:2000] for at, first in enumerate(lines[:-LAST_LINES]) if "panicked at" in first for line in lines[at : at + 5]]
+        print("\n".join(causes[:20] + lines[-LAST_LINES:]))
+    print(f"{verdict:6} {job.wall:6.1f} s {job.cpu:6.1f} CPU s  {job.name}", flush=True)
+
+
 @dataclass
 class Report:
     tier: str
@@ -50,9 +59,11 @@ class Report:
         for part in set(re.findall(r"SKIPPED: (.*)", job.output)):
             self.skipped[f"A part of the test did not run: {part}."].append(job.name)
         self.retried += [f"{job.name}: {test}" for test in re.findall(r"RETRIED: (.*)", job.output)]
-        if job.failure or job.show_output:
-            print("\n".join(job.output.splitlines()[-LAST_LINES:]))
-        print(f"{'FAILED' if job.failure else 'ok':6} {job.wall:6.1f} s {job.cpu:6.1f} CPU s  {job.name}", flush=True)
+        show(job, "FAILED" if job.failure else "ok")
+
+    def add_retry(self, job: Job) -> None:
+        self.retried.append(f"{job.name}: {job.failure}")
+        show(job, "RETRY")
 
     def failures(self) -> list[str]:
         return [f"{job.name}: {job.failure}" for job in self.jobs if job.failure] + self.errors
@@ -83,4 +94,4 @@ class Report:
         yield from (f"RETRIED {name}" for name in self.retried)
         yield from (f"FAILED {failure}" for failure in self.failures())
         passed, skipped = sum(not job.failure for job in self.jobs), sum(map(len, self.skipped.values()))
-        yield f"{passed} passed, {len(self.failures())} failed, {len(self.retried)} retried, {skipped} skipped"
+        yield f"{passed} passed, {len(self.failures())} failed, {skipped} skipped"

@@ -17,6 +17,8 @@ from suites import SUITES
 NEEDS_SHARED, SOAK, CHILD = "needs shared", "soak", "child process"
 TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {suite.reason: "test-system" for suite in SUITES.values() if suite.reason}
 END_TO_END = "ikada-tests/e2e"
+# These suites run Raft clusters in real time.
+REAL_CLUSTERS = (END_TO_END, "ikada-cluster", "ikada-raft/node")
 # These suites have neither real time nor real sockets.
 COMPUTE_ONLY = ("ikada-raft/sim", "ikada-xds-planner/planner")
 
@@ -66,7 +68,8 @@ class Test:
         command = [str(self.program), "--exact", self.name, "--include-ignored", "--nocapture"]
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
         name, variables = f"{self.suite} {self.name}", cargo_variables(self.folder)
-        return Job(name, command, self.folder, variables, estimate, proof=" 1 passed;", background=self.suite in COMPUTE_ONLY and not self.reason)
+        background, may_starve = self.suite in COMPUTE_ONLY and not self.reason, self.suite in REAL_CLUSTERS
+        return Job(name, command, self.folder, variables, estimate, proof=" 1 passed;", background=background, may_starve=may_starve)
 
 
 def ask(program: Path, *arguments: str) -> str:

@@ -63,13 +63,20 @@ class Queue(unittest.TestCase):
     def run_jobs(self, *todo: Job) -> Report:
         report = Report("none")
         with tempfile.TemporaryDirectory() as logs, mock.patch("builtins.print"):
-            jobs.run(list(todo), 1, Path(logs), report.add)
+            jobs.run(list(todo), 1, Path(logs), report.add, report.add_retry)
         return report
 
     def test_the_summary_names_failed_and_retried_tests(self) -> None:
         report = self.run_jobs(Job("browser", ["echo", "RETRIED: map.spec.ts: the map"], ROOT), Job("empty", ["true"], ROOT, proof="1 passed"))
-        expected = ["RETRIED browser: map.spec.ts: the map", "FAILED empty: its output lacks '1 passed'", "1 passed, 1 failed, 1 retried, 0 skipped"]
+        expected = ["RETRIED browser: map.spec.ts: the map", "FAILED empty: its output lacks '1 passed'", "1 passed, 1 failed, 0 skipped"]
         self.assertEqual(list(report.summary())[-3:], expected)
+
+    def test_only_a_job_that_may_starve_runs_again_and_only_once(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            second_time = Job("starved", ["sh", "-c", "test -e ran || ! touch ran"], Path(folder), may_starve=True)
+            report = self.run_jobs(second_time, Job("broken", ["false"], ROOT, may_starve=True), Job("unit", ["false"], ROOT))
+        self.assertEqual(sorted(report.retried), ["broken: exit code 1", "starved: exit code 1"])
+        self.assertEqual(sorted(report.failures()), ["broken: exit code 1", "unit: exit code 1"])
 
     def test_a_background_job_runs_beside_a_full_queue_at_a_low_priority(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
