@@ -329,7 +329,10 @@ pub(crate) fn plain_proposal(time: Timestamp, command: ikada_world::Command) -> 
 mod tests {
     use super::*;
     use ikada_model::{Json, Key, Kind, Labels};
-    use ikada_world::{Author, Command, Op, Put, Stamp, versions::Retention};
+    use ikada_world::{
+        Author, Command, Op, Put, Stamp,
+        versions::{Eviction, Retention},
+    };
     use proptest::prelude::*;
 
     fn command() -> Command {
@@ -343,7 +346,7 @@ mod tests {
         Stamped {
             time: Timestamp(5),
             command: Arc::new(command()),
-            stamp: Some(Stamp { author: Some(Arc::new(author)), retention, ..Stamp::default() }),
+            stamp: Some(Stamp { author: Some(Arc::new(author)), retention, eviction: Eviction::Oldest }),
         }
     }
 
@@ -390,6 +393,12 @@ mod tests {
         expected[2] = 2;
         expected.extend([1, 0, 1, b'u', 1, 1, b'g', 1, b'h', 1, b'n', 60, 251, 232, 3]);
         assert_eq!(encode_command(&stamped()).unwrap(), expected);
+        // The newer rule of eviction only sets the highest bit of the age limit.
+        let by_writer = Stamped { stamp: stamped().stamp.map(|stamp| Stamp { eviction: Eviction::ByWriter, ..stamp }), ..stamped() };
+        expected.truncate(expected.len() - 4);
+        expected.extend([253, 60, 0, 0, 0, 0, 0, 0, 128, 251, 232, 3]);
+        assert_eq!(encode_command(&by_writer).unwrap(), expected);
+        assert_eq!(decode_command(&expected).unwrap(), by_writer);
     }
 
     #[test]

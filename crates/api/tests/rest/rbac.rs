@@ -187,7 +187,7 @@ async fn a_watch_follows_what_a_user_may_read() {
 #[tokio::test]
 async fn an_open_watch_stops_showing_keys_when_the_right_is_removed() {
     let team = Team::start().await;
-    let role = |types: Value| json!({"type": "AccessRole", "name": "keys", "rules": [{"types": types, "access": ["READ"]}]});
+    let role = |types: Value| json!({"type": "AccessRole", "name": "keys", "rules": [{"types": types, "access": ["READ"]}, {"access": ["GENERATE_DATAPLANE_TOKEN"]}]});
     let patch = |name: &str| {
         let value = format!("name: {name}\nmetadata: {{filterMetadata: {{a: {{password: {{inlineString: secret-of-{name}}}}}}}}}");
         json!({"type": "MeshProxyPatch", "mesh": "default", "name": name, "spec": {"default": {"appendModifications": [{"cluster": {"operation": "Add", "value": value}}]}}})
