@@ -40,6 +40,9 @@ pub struct EnrollmentRequest {
     pub protocol: Option<String>,
     /// More tags of a sidecar or gateway.
     pub tags: BTreeMap<String, String>,
+    /// More labels of a sidecar or gateway. The value `*` lets each machine choose a label or tag of that name. It can have no others.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
     /// How many nodes may join with the token. The default is 1.
     pub uses: Option<u32>,
     /// How long the token is valid. The default is `1h`, and `8760h` for a zone, which keeps using it.
@@ -60,4 +63,11 @@ pub struct Enrollment {
     pub id: String,
     /// How long it is valid.
     pub valid_for: String,
+}
+
+/// The keys that verify the tokens of enrolled ingresses and egresses.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct EnrollmentKeys {
+    /// Their ids, oldest first. The last one signs.
+    pub keys: Vec<String>,
 }

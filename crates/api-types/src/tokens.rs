@@ -22,12 +22,16 @@ pub struct DataplaneTokenRequest {
     /// The values that the proxy may have for each of these tags.
     #[serde(deserialize_with = "nullable")]
     pub tags: BTreeMap<String, Vec<String>>,
-    /// The type of the proxy: `dataplane`, `ingress` or `egress`.
+    /// The type of the proxy: `sidecar`, `gateway`, `dataplane` for either of them, `ingress` or `egress`.
     #[serde(rename = "type", deserialize_with = "nullable")]
     pub proxy_type: String,
     /// The value of the proxy's label `kuma.io/workload`.
     #[serde(deserialize_with = "nullable")]
     pub workload: String,
+    /// The values that the proxy must have for each of these labels. `*` allows any value, or none. If this field is given, the proxy can have no
+    /// label or tag that the token does not list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub labels: Option<BTreeMap<String, Vec<String>>>,
     /// The token's lifetime, such as `720h`. The default is ten years.
     #[serde(deserialize_with = "nullable")]
     pub valid_for: String,

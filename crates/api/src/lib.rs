@@ -27,7 +27,7 @@ pub use base::{
     interest::{Interest, Watches},
     observer::RequestObserver,
     options::{ApiOptions, Index},
-    origin::{OverSocket, OverTls, is_forwarded},
+    origin::{OverSocket, OverTls, ThroughProxy, is_forwarded},
     path::Target,
     permission::Permission,
     reply,

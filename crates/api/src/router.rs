@@ -120,6 +120,7 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     }
     // These answers contain only the secrets that the caller may read.
     let reads_secrets = matches!(endpoint.permission, Permission::Get | Permission::List) && target.kind.descriptor().admin_only;
+    let (is_audited, mesh) = (state.audit.is_some(), if target.kind == Kind::Mesh { target.name() } else { target.mesh() }.to_owned());
     let query = Query::parse(parts.uri.query().unwrap_or(""));
     let call = Call { state: state.clone(), caller: caller.clone(), target, query, parts, reading: Reading::default(), endpoint, awaited: None };
     // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
@@ -131,8 +132,18 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         response = while_allowed(caller.clone(), action, response);
     }
     // A right can be lost while a read waits or streams, so it is asked for when the data leaves.
+    let reader = caller.clone();
     let sees_keys = move || reads_secrets || caller.reads_all(Kind::Secret, None);
-    if response.body().size_hint().exact().is_some() && sees_keys() { response } else { Box::pin(redact::response(response, sees_keys)).await }
+    if response.body().size_hint().exact().is_some() && (reads_secrets || !is_audited) && sees_keys() {
+        return response;
+    }
+    // A read of a secret has its own record.
+    let on_shown = move || {
+        if !reads_secrets {
+            reader.record_inline_key(&mesh);
+        }
+    };
+    Box::pin(redact::response(response, sees_keys, on_shown)).await
 }
 
 /// Cuts off a streamed body, such as a backup, when its caller loses the permission.

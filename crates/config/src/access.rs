@@ -4,6 +4,7 @@ use super::load::Values;
 use anyhow::{Context, Result, bail};
 use ikada_access::{
     audit::{AuditOptions, FileBackend, Rotation},
+    lifetimes::{Lifetimes, Limit},
     login::{ClientAuth, OidcOptions, Provider},
     rbac::Rbac,
 };
@@ -20,6 +21,8 @@ pub struct AccessControl {
     pub rbac: Rbac,
     /// `access.audit`.
     pub audit: AuditOptions,
+    /// `access.tokens`.
+    pub token_lifetimes: Lifetimes,
     /// `apiServer.authn.oidc`, if it has an issuer.
     pub oidc: Option<Arc<Provider>>,
 }
@@ -83,6 +86,14 @@ fn audit(v: &Values) -> Result<AuditOptions> {
     }
     let insights = || Kind::all().filter(|kind| kind.descriptor().insight).map(|kind| kind.name().to_owned()).collect();
     Ok(AuditOptions { skip_default_types: v.list("access.audit.skipDefaultTypes").unwrap_or_else(insights), backends })
+}
+
+fn limit(v: &Values, key: &str) -> Result<Limit> {
+    let limit = v.duration(key)?;
+    if !limit.is_zero() && limit < Duration::from_secs(1) {
+        bail!("{key}{} must be at least 1s, or 0s for no limit", v.origin(key));
+    }
+    Ok(Limit(limit))
 }
 
 fn rbac(v: &Values) -> Result<Rbac> {
@@ -161,7 +172,8 @@ impl AccessControl {
             "rbac" => true,
             other => bail!("access.type{}: {other:?} is not supported, use \"static\" or \"rbac\"", v.origin("access.type")),
         };
-        let access = AccessControl { uses_rbac, rbac: rbac(v)?, audit: audit(v)?, oidc: oidc(v)? };
+        let token_lifetimes = Lifetimes { valid_for: limit(v, "access.tokens.maxValidFor")?, renew_for: limit(v, "access.tokens.maxRenewFor")? };
+        let access = AccessControl { uses_rbac, rbac: rbac(v)?, audit: audit(v)?, token_lifetimes, oidc: oidc(v)? };
         if !uses_rbac && access.rbac.restrict_reads {
             v.warnings.push("access.rbac.restrictReads has no effect, because access.type is \"static\"".to_owned());
         }

@@ -52,6 +52,8 @@ enum Merge {
     FirstOf(&'static [&'static str]),
     /// The lowest number wins.
     Lowest,
+    /// The shortest duration wins, and zero stands for no limit.
+    Shortest,
     /// The users or groups that all nodes list.
     Members,
     /// The source addresses that all nodes exempt.
@@ -73,6 +75,8 @@ fn kds(config: &mut Config, apply: impl FnOnce(&mut super::KdsServer)) {
 const STRICTEST: &[(&str, Merge, Apply)] = &[
     ("access.type", Merge::FirstOf(&["rbac", "static"]), |c, v| c.access_control.uses_rbac = v == "rbac"),
     ("access.rbac.restrictReads", Merge::On, |c, v| c.access_control.rbac.restrict_reads = v == true),
+    ("access.tokens.maxValidFor", Merge::Shortest, |c, v| c.access_control.token_lifetimes.valid_for.0 = duration(v)),
+    ("access.tokens.maxRenewFor", Merge::Shortest, |c, v| c.access_control.token_lifetimes.renew_for.0 = duration(v)),
     ("apiServer.authn.anonymousAccess", Merge::FirstOf(&["none", "read"]), |c, v| c.api.anonymous_access = if v == "read" { AnonymousAccess::Read } else { AnonymousAccess::None }),
     ("apiServer.authn.tokens.bootstrapAdminToken", Merge::Off, |c, v| c.api.bootstrap_admin_token = v == true),
     ("apiServer.authn.tokens.enableIssuer", Merge::Off, |c, v| c.api.user_token_issuer = v == true),
@@ -104,6 +108,11 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
     ("store.unsafeDelete", Merge::Off, |c, v| c.unsafe_delete = v == true),
 ];
 
+fn duration(text: &Value) -> std::time::Duration {
+    let nanos = text.as_str().and_then(|text| ikada_model::go::parse_duration(text).ok());
+    std::time::Duration::from_nanos(nanos.unwrap_or(0).unsigned_abs())
+}
+
 fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
@@ -125,6 +134,7 @@ impl Merge {
             Merge::On => Some(all.iter().any(|value| **value == true).into()),
             Merge::FirstOf(order) => order.iter().find(|wanted| all.iter().any(|value| **value == **wanted)).map(|found| (*found).into()),
             Merge::Lowest => all.iter().filter_map(|value| value.as_u64()).min().map(Value::from),
+            Merge::Shortest => all.iter().copied().filter(|value| !duration(value).is_zero()).min_by_key(|value| duration(value)).cloned(),
             // The built-in administrator stays where it is listed. Otherwise two disjoint lists would leave nobody who can remove a dead node.
             Merge::Members => Some(strings(own?).filter(|name| *name == ADMIN || all.iter().all(|list| strings(list).any(|n| n == *name))).collect()),
             Merge::Exemptions => {

@@ -30,7 +30,9 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use POST\n");
     }
     let token = parts.headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
+    let peer = parts.extensions.get::<Peer>().map(|peer| peer.address);
     if let Err(status) = proxies.check_credential(token).await {
+        proxies.audit_refusal(None, token, peer, &status);
         let code = if status.code() == tonic::Code::Unavailable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::UNAUTHORIZED };
         return reply(code, TEXT, format!("{}\n", status.message()));
     }
@@ -39,17 +41,23 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
     };
     let renewed = match request {
-        Ok(request) => request.renew_as.map(|name| proxies.renew(token.unwrap_or_default(), &name)).transpose(),
+        Ok(request) => {
+            let (token, limit) = (token.unwrap_or_default(), agreement.current().access_control.token_lifetimes.renew_for);
+            request.renew_as.or_else(|| proxies.name_to_renew(token)).map(|name| proxies.renew(token, &name, limit, peer)).transpose()
+        }
         Err(e) => return reply(StatusCode::BAD_REQUEST, TEXT, format!("the body cannot be read: {e}\n")),
     };
     let token = match renewed {
         Ok(token) => token,
-        Err(e @ EnrollmentError::Rejected(_)) => return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n")),
+        Err(e @ EnrollmentError::Rejected(_)) => {
+            proxies.audit_refusal(None, token, peer, &tonic::Status::unauthenticated(e.to_string()));
+            return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n"));
+        }
         Err(e) => return reply(StatusCode::CONFLICT, TEXT, format!("{e}\n")),
     };
     if let Some(claims) = token.as_deref().and_then(unverified_claims) {
         // A stolen token shows here as a second address for one name.
-        let from = parts.extensions.get::<Peer>().map(|peer| peer.address.ip().to_canonical().to_string());
+        let from = peer.map(|peer| peer.ip().to_canonical().to_string());
         tracing::info!(proxy = claims["Name"].as_str(), id = claims["jti"].as_str(), from, "renewed a proxy's token");
     }
     let response = check_in::Response { nodes: agreement.client_urls(), token };

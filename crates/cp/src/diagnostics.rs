@@ -2,9 +2,9 @@
 
 use crate::{
     cluster::{Agreement, Readiness},
-    listen::{Peer, Reply, reply},
+    listen::{LocalClient, Peer, Reply, reply},
 };
-use http::{HeaderMap, Request, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Full};
 use ikada_config::{Config, DebugEndpoints};
 use ikada_kds::KdsMetrics;
@@ -62,11 +62,15 @@ fn json(value: &impl serde::Serialize) -> Reply {
     }
 }
 
-/// The address by which a request may use the debug endpoints. A sidecar's HTTP inbound connects from a loopback address on behalf of other
-/// machines, so such a request counts as forwarded traffic.
-fn source<B>(request: &Request<B>) -> Option<IpAddr> {
-    let peer = request.extensions().get::<Peer>()?.address.ip();
-    Some(if forwarding::is_local_peer(peer) && ikada_api::is_forwarded(request.headers()) { forwarding::SOURCE_V4.into() } else { peer })
+/// The address by which a request may use the debug endpoints. A proxy connects from a loopback address on behalf of other machines, so such a
+/// request counts as forwarded traffic.
+async fn source(request: &Parts) -> Option<IpAddr> {
+    let peer = request.extensions.get::<Peer>()?.address.ip();
+    let is_proxy = match request.extensions.get::<Arc<LocalClient>>() {
+        Some(client) => client.may_be_proxy().await,
+        None => false,
+    };
+    Some(if forwarding::is_local_peer(peer) && (is_proxy || ikada_api::is_forwarded(&request.headers)) { forwarding::SOURCE_V4.into() } else { peer })
 }
 
 impl Diagnostics {
@@ -164,17 +168,18 @@ impl Diagnostics {
     /// Answers a request.
     pub async fn handle<B>(self: Arc<Self>, request: Request<B>) -> Reply {
         const TEXT: &str = "text/plain; charset=utf-8";
-        match request.uri().path() {
+        let (request, _) = request.into_parts();
+        match request.uri.path() {
             "/healthy" => reply(StatusCode::OK, TEXT, ""),
             "/ready" => self.ready(),
-            "/metrics" => self.scrape(request.headers()),
-            "/propagation" => self.propagation(request.uri().query().unwrap_or("")).await,
+            "/metrics" => self.scrape(&request.headers),
+            "/propagation" => self.propagation(request.uri.query().unwrap_or("")).await,
             path => match path.strip_prefix("/debug/pprof").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
                 Some(rest) => {
-                    let peer = source(&request);
+                    let peer = source(&request).await;
                     let known = || self.proxies.get().map(|p| p.lines()).unwrap_or_default();
                     self.debug
-                        .answer(rest, request.uri().query().unwrap_or(""), peer, known)
+                        .answer(rest, request.uri.query().unwrap_or(""), peer, known)
                         .await
                         .map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync())
                 }

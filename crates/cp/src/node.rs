@@ -257,6 +257,9 @@ impl Node {
     ) -> Result<()> {
         let proxies = Proxies::new(self.store.clone(), self.proxies_options(self.agreement.instance()), diagnostics.metrics.clone());
         proxies.trace_with(self.telemetry.tracer.clone());
+        if let Some(audit) = &self.audit {
+            proxies.audit_with(audit.clone());
+        }
         if !args.api_only {
             self.follow_cluster_settings(diagnostics, &proxies);
         }

@@ -1,6 +1,6 @@
 //! The API on a Unix socket: for programs on this machine, and for proxies in front of it.
 
-use crate::listen::Reply;
+use crate::listen::{Reply, is_proxy_process};
 use anyhow::{Context, Result, anyhow, bail};
 use http::Request;
 use hyper::body::Incoming;
@@ -67,9 +67,10 @@ pub fn bind(path: &Path) -> Result<Socket> {
     Ok(Socket { listener, path: path.to_owned(), inode })
 }
 
-/// Whether the process at the other end runs as root or as our own user.
+/// Whether the process at the other end runs as root or as our own user, and is no proxy.
 fn is_owner(stream: &UnixStream) -> bool {
-    stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == nix::unistd::geteuid().as_raw())
+    let Ok(peer) = stream.peer_cred() else { return false };
+    (peer.uid() == 0 || peer.uid() == nix::unistd::geteuid().as_raw()) && !peer.pid().is_some_and(|pid| is_proxy_process(pid.unsigned_abs()))
 }
 
 /// Accepts and serves until `stop`, then lets open requests end for `grace`.

@@ -3,17 +3,18 @@
 use crate::base::{args::Root, client::Client, output};
 use anyhow::Context;
 use clap::{ArgGroup, Args};
-use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
+use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest};
 use ikada_cli::Pairs;
 use reqwest::Method;
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("what").required(true).args(["service", "ingress", "egress", "node", "zone"]))]
+#[command(group = ArgGroup::new("what").required(true).args(["service", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"]))]
 #[command(after_help = "The token carries the addresses of the nodes and identifies their CA. Any number of proxies can join with one token.
 
 Examples:
   ikadactl enroll web --port 8080                # then: ikada-dp join TOKEN
   ikadactl enroll db --port 5432 --protocol tcp --tag version=v2
+  ikadactl enroll cart --port 8080 --label team=shop --label 'rack=*'
   ikadactl enroll edge --gateway
   ikadactl enroll --ingress
   ikadactl enroll --node                         # then: ikada-cp join TOKEN
@@ -37,7 +38,7 @@ pub struct Enroll {
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
     /// Serve the service on this port [default: 10001 for an ingress, 10002 for an egress]
-    #[arg(long, required_unless_present_any = ["gateway", "ingress", "egress", "node", "zone"])]
+    #[arg(long, required_unless_present_any = ["gateway", "ingress", "egress", "node", "zone", "rotate_key", "delete_old_keys"])]
     port: Option<u16>,
     /// Treat the service's traffic as this protocol [default: http]
     #[arg(long, value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
@@ -48,6 +49,9 @@ pub struct Enroll {
     /// Give the proxies these tags too (repeatable)
     #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
     tag: Vec<Pairs>,
+    /// Give the proxies these labels too (repeatable). With the value *, each may choose a label or tag of that name. They can have no others
+    #[arg(long, value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs)]
+    label: Vec<Pairs>,
     /// Let this many nodes join with the token [default: 1]
     #[arg(long, value_name = "COUNT")]
     uses: Option<u32>,
@@ -60,10 +64,30 @@ pub struct Enroll {
     /// Make proxies or zones dial these URLs instead of the nodes, such as a load balancer's; general.tlsNames must have their hosts
     #[arg(long, value_name = "URL[,URL]", value_delimiter = ',')]
     cp_address: Vec<String>,
+    /// Create a new key for the tokens of this zone's ingresses and egresses, which move to it by themselves
+    #[arg(long)]
+    rotate_key: bool,
+    /// Delete all of those keys but the newest, which ends the tokens that they signed
+    #[arg(long)]
+    delete_old_keys: bool,
+}
+
+async fn change_keys(root: &Root, method: Method) -> anyhow::Result<()> {
+    let body = (method == Method::POST).then(|| serde_json::json!({}));
+    let answer = Client::new(root)?.call(method, "/enrollments/keys", body.as_ref()).await?;
+    anyhow::ensure!(![404, 405].contains(&answer.status.as_u16()), "this control plane has no such key: it is Kuma, or an earlier version of Ikada");
+    let EnrollmentKeys { keys } = serde_json::from_str(&answer.ok()?.body).context("the control plane's answer cannot be read")?;
+    output::line(&output::shown(&match keys.split_last() {
+        None => "There is no key, because no ingress or egress was enrolled.".to_owned(),
+        Some((newest, [])) => format!("The key {newest} signs the tokens, and no other is accepted."),
+        Some((newest, old)) => format!("The key {newest} signs the tokens. These are accepted until `--delete-old-keys`: {}.", old.join(", ")),
+    }))
 }
 
 pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
     let (enrollee, command) = match args {
+        Enroll { rotate_key: true, .. } => return change_keys(root, Method::POST).await,
+        Enroll { delete_old_keys: true, .. } => return change_keys(root, Method::DELETE).await,
         Enroll { node: true, .. } => (Enrollee::Node, "ikada-cp join"),
         Enroll { zone: Some(_), .. } => (Enrollee::Zone, "ikada-cp init"),
         Enroll { ingress: true, .. } => (Enrollee::Ingress, "ikada-dp join"),
@@ -78,6 +102,7 @@ pub async fn run(root: &Root, args: &Enroll) -> anyhow::Result<()> {
         port: args.port,
         protocol: args.protocol.clone(),
         tags: Pairs::all(&args.tag).map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        labels: Pairs::all(&args.label).map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         uses: args.uses,
         valid_for: args.valid_for.clone(),
         renew_for: args.renew_for.clone(),

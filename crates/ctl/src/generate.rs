@@ -11,7 +11,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use ikada_cli::{Items, Pairs};
 use ikada_model::go::format_duration;
-use ikada_pki::token::{Claims, DataplaneClaims, SigningKey, UserClaims, ZoneClaims, generate_signing_key, issue};
+use ikada_pki::token::{Claims, DataplaneClaims, SigningKey, UserClaims, ZoneClaims, generate_signing_key, issue, unverified_claims};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -21,20 +21,19 @@ use std::{collections::BTreeMap, time::SystemTime};
 /// The control plane refuses, or the signing key cannot be used.
 pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
     match &args.what {
-        What::DataplaneToken { name, mesh, proxy_type, tag, workload, life } => {
-            let mut tags: BTreeMap<String, Vec<String>> = BTreeMap::new();
-            for (key, values) in Pairs::all(tag) {
-                tags.entry(key.to_owned()).or_default().extend(values.split(',').map(str::to_owned));
-            }
+        What::DataplaneToken { name, mesh, proxy_type, tag, label, bind_labels, workload, life } => {
+            let (tags, labels) = (values_by_name(tag), (*bind_labels || !label.is_empty()).then(|| values_by_name(label)));
             let body = DataplaneTokenRequest {
                 name: name.clone(),
                 mesh: mesh.clone(),
                 tags: tags.clone(),
                 proxy_type: proxy_type.clone(),
                 workload: workload.clone(),
+                labels: labels.clone(),
                 valid_for: valid_for(life),
             };
-            let claims = DataplaneClaims { name: name.clone(), mesh: mesh.clone(), tags, proxy_type: proxy_type.clone(), workload: workload.clone() };
+            let claims =
+                DataplaneClaims { name: name.clone(), mesh: mesh.clone(), tags, proxy_type: proxy_type.clone(), workload: workload.clone(), labels };
             token(root, life, "/tokens/dataplane", body, &claims).await
         }
         What::ZoneToken { zone, scope, life } => {
@@ -60,6 +59,14 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
         }
         What::EncryptionKey { id } => output::line(&encryption_key(id.as_deref())?),
     }
+}
+
+fn values_by_name(pairs: &[Pairs]) -> BTreeMap<String, Vec<String>> {
+    let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (key, values) in Pairs::all(pairs) {
+        all.entry(key.to_owned()).or_default().extend(values.split(',').map(str::to_owned));
+    }
+    all
 }
 
 /// A line of a file of keys (format: `ikada_store::seal::Keys`).
@@ -91,6 +98,9 @@ async fn token<C: Claims>(root: &Root, life: &Life, path: &str, body: impl Seria
         return output::write(issue(claims, &key, life.valid_for, SystemTime::now())?.as_bytes());
     }
     let answer = Client::new(root)?.post(path, &body).await?.ok().context("failed to generate a token")?;
+    let has_labels = |claims: serde_json::Value| claims["Labels"].is_object();
+    let drops_labels = has_labels(serde_json::to_value(claims)?) && !unverified_claims(&answer.body).is_some_and(has_labels);
+    anyhow::ensure!(!drops_labels, "this control plane cannot bind labels: it is Kuma, or an earlier version of Ikada");
     output::write(answer.body.as_bytes())
 }
 

@@ -88,6 +88,9 @@ pub struct Workload {
     pub service: String,
     /// Tags besides `kuma.io/service`.
     pub tags: BTreeMap<String, String>,
+    /// Labels besides `app` and `kuma.io/workload`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]

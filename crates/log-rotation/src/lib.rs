@@ -100,20 +100,24 @@ impl Rotator {
 
     /// Deletes the rotated files that are too many or too old. It passes each one that cannot be deleted to `on_error`.
     pub fn delete_expired(&self, on_error: impl Fn(&Path, io::Error)) {
+        for path in self.expired() {
+            fs::remove_file(&path).unwrap_or_else(|error| on_error(&path, error));
+        }
+    }
+
+    /// The rotated files that are too many or too old, oldest first.
+    pub fn expired(&self) -> Vec<PathBuf> {
         let (prefix, suffix) = self.naming.affixes(&self.path);
         let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let dated =
             |entry: fs::DirEntry| Some((self.naming.parse(entry.file_name().to_str()?.strip_prefix(&prefix)?.strip_suffix(&suffix)?)?, entry.path()));
         let mut rotated: Vec<(OffsetDateTime, PathBuf)> = fs::read_dir(directory).into_iter().flatten().flatten().filter_map(dated).collect();
         rotated.sort_by(|a, b| b.cmp(a));
-        for (newer, (time, path)) in rotated.iter().enumerate() {
-            let is_old = self.rotation.max_age.is_some_and(|age| OffsetDateTime::now_utc() - *time > age);
-            if (is_old || self.rotation.max_files.is_some_and(|most| newer >= most))
-                && let Err(error) = fs::remove_file(path)
-            {
-                on_error(path, error);
-            }
-        }
+        let is_expired = |newer: usize, time: OffsetDateTime| {
+            self.rotation.max_age.is_some_and(|age| OffsetDateTime::now_utc() - time > age)
+                || self.rotation.max_files.is_some_and(|most| newer >= most)
+        };
+        rotated.into_iter().enumerate().rev().filter(|(newer, (time, _))| is_expired(*newer, *time)).map(|(_, (_, path))| path).collect()
     }
 }
 

@@ -128,6 +128,14 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::AccessRole,
+        id: "tokenLabels",
+        path: "rules/*/when/*/dpToken/labels",
+        name: "labels in dpToken",
+        without: "nothing changes there, because roles are never synced",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::MeshExternalService,
         id: "direct",
         path: "direct",

@@ -134,6 +134,10 @@ impl AuditFile {
 }
 
 fn delete_expired(rotator: &Rotator) {
+    // The files are deleted in any case, because the cause may be a full disk.
+    if let Err(error) = super::retained::update(rotator) {
+        tracing::error!(file = %rotator.path.display(), %error, "records of old audit files cannot be retained");
+    }
     rotator.delete_expired(|path, error| tracing::warn!(file = %path.display(), %error, "old audit file cannot be deleted"));
 }
 

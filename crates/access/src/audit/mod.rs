@@ -6,6 +6,7 @@
 mod changes;
 mod file;
 mod record;
+mod retained;
 
 pub use file::FileBackend;
 pub use ikada_log_rotation::Rotation;
@@ -16,6 +17,7 @@ use ikada_model::{Kind, Resource, Timestamp, kinds::access::AccessAudit, now};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
+    collections::HashMap,
     io,
     path::PathBuf,
     sync::{
@@ -31,7 +33,7 @@ use tokio::sync::oneshot;
 const QUEUE: usize = 8192;
 /// How long a record may stay in the page cache only.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// Denials recorded per second, for callers without and with a credential. More are only counted, so that they cannot rotate the evidence away.
+/// Denials recorded per second and user, without and with a credential. More are only counted.
 const DENIALS_PER_SECOND: [u32; 2] = [20, 200];
 
 /// The settings below `access.audit`.
@@ -79,8 +81,8 @@ pub struct Audit {
     queue: SyncSender<Message>,
     /// Records that were not queued since the writer last reported that.
     dropped: Arc<AtomicU64>,
-    /// The start of the current second, and the denials in it.
-    denials: Mutex<(Instant, [u32; 2])>,
+    /// The start of the current second, and each user's denials in it.
+    denials: Mutex<(Instant, HashMap<String, u32>)>,
 }
 
 impl Audit {
@@ -97,7 +99,7 @@ impl Audit {
         let ((queue, messages), dropped) = (mpsc::sync_channel(QUEUE), Arc::new(AtomicU64::new(0)));
         let (counter, name) = (dropped.clone(), node.to_owned());
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || write(files, &messages, &counter, &name)).map_err(OpenError::Thread)?;
-        let denials = Mutex::new((Instant::now(), [0; 2]));
+        let denials = Mutex::new((Instant::now(), HashMap::new()));
         Ok(Some(Arc::new(Audit { node: node.to_owned(), skipped: options.skip_default_types.clone(), queue, dropped, denials })))
     }
 
@@ -109,19 +111,20 @@ impl Audit {
         let is_authenticated = record.user.is_some_and(|user| user.is_authenticated());
         // By default anybody may ask for an Envoy's statistics, so the reads of anonymous callers count as their denials do.
         let is_limited = record.result == Outcome::Denied || (!is_authenticated && record.token.is_none());
-        let is_over_limit = is_limited && !self.admit_denial(is_authenticated);
+        let is_over_limit = is_limited && !self.admit_denial(record.user.map_or("", |user| user.name), is_authenticated);
         if is_over_limit || self.queue.try_send(Message::Lines(record.line(now(), &self.node), None)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn admit_denial(&self, is_authenticated: bool) -> bool {
-        let (mut second, class) = (self.denials.lock(), usize::from(is_authenticated));
+    fn admit_denial(&self, user: &str, is_authenticated: bool) -> bool {
+        let mut second = self.denials.lock();
         if second.0.elapsed() >= Duration::from_secs(1) {
-            *second = (Instant::now(), [0; 2]);
+            *second = (Instant::now(), HashMap::new());
         }
-        second.1[class] = second.1[class].saturating_add(1);
-        second.1[class] <= DENIALS_PER_SECOND[class]
+        let count = second.1.entry(user.to_owned()).or_default();
+        *count = count.saturating_add(1);
+        *count <= DENIALS_PER_SECOND[usize::from(is_authenticated)]
     }
 
     fn is_selected<'a>(&self, audits: impl Iterator<Item = &'a Arc<Resource>>, record: &Record<'_>) -> bool {

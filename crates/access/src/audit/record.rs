@@ -1,11 +1,13 @@
 //! One line of the audit log. `date`, `action`, `resource`, `token` and `user` are as in Kong Mesh.
 
-use ikada_model::{Key, Kind, Timestamp, kinds::access::Access};
+use ikada_model::{Key, Kind, Timestamp, escape::escape_json, kinds::access::Access};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 /// The longest text from a request that a record repeats, in bytes.
 const MAX_TEXT: usize = 1024;
+/// The most bytes of a user's groups, and of a token's claims.
+const MAX_LIST: usize = 4096;
 
 /// What a record is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +72,10 @@ impl<'a> From<&'a Key> for ResourceId<'a> {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Actor<'a> {
     /// The user's name.
+    #[serde(serialize_with = "bounded")]
     pub name: &'a str,
     /// The user's groups.
+    #[serde(serialize_with = "first_groups")]
     pub groups: &'a [String],
 }
 
@@ -90,7 +94,19 @@ pub struct Token {
     /// When it expires.
     pub expires_at: Timestamp,
     /// What it allows.
+    #[serde(serialize_with = "bounded_claims")]
     pub claims: Value,
+}
+
+impl Token {
+    /// Describes a JWT that the caller has issued or verified.
+    pub fn of(jwt: &str) -> Option<Token> {
+        let Value::Object(mut claims) = ikada_pki::token::unverified_claims(jwt)? else { return None };
+        let [id, expires, ..] = ["jti", "exp", "nbf", "iat"].map(|name| claims.remove(name).unwrap_or_default());
+        let expires_at = Timestamp(expires.as_i64().unwrap_or(0).saturating_mul(1_000_000_000));
+        let claims = claims.into_iter().filter(|(_, value)| *value != "").map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+        Some(Token { id: id.as_str().unwrap_or_default().chars().take(MAX_TEXT).collect(), expires_at, claims })
+    }
 }
 
 /// One action.
@@ -150,7 +166,7 @@ impl Record<'_> {
             record: &'a Record<'a>,
             node: &'a str,
         }
-        serde_json::to_string(&Line { date, record: self, node }).unwrap_or_default() + "\n"
+        escape_json(&serde_json::to_string(&Line { date, record: self, node }).unwrap_or_default()).into_owned() + "\n"
     }
 }
 
@@ -162,6 +178,49 @@ fn bounded<S: Serializer>(text: &&str, out: S) -> Result<S::Ok, S::Error> {
     out.serialize_str(&text[..text.floor_char_boundary(MAX_TEXT)])
 }
 
+/// Writes the groups that fit, and then the number of the others.
+fn first_groups<S: Serializer>(groups: &&[String], out: S) -> Result<S::Ok, S::Error> {
+    let sizes = groups.iter().scan(0, |size, group| {
+        *size += group.len() + 3;
+        Some(*size)
+    });
+    let (shown, others) = groups.split_at(sizes.take_while(|size| *size <= MAX_LIST).count());
+    let more = (!others.is_empty()).then(|| format!("and {} more", others.len()));
+    out.collect_seq(shown.iter().chain(&more))
+}
+
+/// Long claims are replaced by the start of their text.
+fn bounded_claims<S: Serializer>(claims: &Value, out: S) -> Result<S::Ok, S::Error> {
+    match claims.to_string() {
+        text if text.len() > MAX_LIST => out.collect_map([("truncated", &text[..text.floor_char_boundary(MAX_LIST)])]),
+        _ => claims.serialize(out),
+    }
+}
+
 fn kind_name<S: Serializer>(kind: &Kind, out: S) -> Result<S::Ok, S::Error> {
     out.serialize_str(kind.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_record_is_bounded_and_has_no_character_that_controls_a_terminal() {
+        let long = "\u{9b}2J\u{202e}".repeat(100_000);
+        let groups: Vec<String> = (0..100_000).map(|n| n.to_string()).collect();
+        let record = Record {
+            resource: Some(ResourceId { name: &long, mesh: &long, kind: Kind::Secret }),
+            user: Some(Actor { name: &long, groups: &groups }),
+            token: Some(Token { id: String::new(), expires_at: Timestamp(0), claims: json!({"groups": groups}) }),
+            reason: &long,
+            request: &long,
+            ..Record::new(Activity::Login, Outcome::Denied)
+        };
+        let line = record.line(Timestamp(0), "n");
+        assert!(line.len() < 32 << 10 && line.is_ascii(), "{} bytes", line.len());
+        let read: Value = serde_json::from_str(&line).unwrap();
+        assert!(long.starts_with(read["user"]["name"].as_str().unwrap()) && line.contains(" more\"]") && line.contains("truncated"));
+    }
 }

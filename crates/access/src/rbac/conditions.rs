@@ -8,6 +8,7 @@ use ikada_model::{
     checks::list,
     kinds::access::{Peer, Qualifier, Selector, Target},
 };
+use ikada_pki::token::DataplaneClaims;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,11 +53,12 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
     !selectors.is_empty() && selectors.iter().all(|item| conditions.iter().any(|q| q.selectors.is_some() && accepts_selector(&q.selectors, item)))
 }
 
-/// Whether a condition accepts a dataplane token with these tags and this workload.
+/// Whether a condition accepts a dataplane token with these claims.
 ///
 /// A token without a tag is valid for all of its values, so further tags usually narrow it. The workload and Kubernetes' tags instead give the
 /// proxy an identity, so the condition must allow them. A service's own name is always allowed as its workload.
-pub fn accepts_token(condition: &Qualifier, claimed: &BTreeMap<String, Vec<String>>, workload: &str) -> bool {
+pub fn accepts_token(condition: &Qualifier, claims: &DataplaneClaims) -> bool {
+    let (claimed, workload) = (&claims.tags, claims.workload.as_str());
     const WORKLOAD: &str = "kuma.io/workload";
     let Some(token) = &condition.dp_token else { return false };
     let is_allowed = |name: &str, value: &str| token.tags.iter().any(|tag| tag.name == name && (tag.value == "*" || tag.value == value));
@@ -64,7 +66,13 @@ pub fn accepts_token(condition: &Qualifier, claimed: &BTreeMap<String, Vec<Strin
         Some(values) => !values.is_empty() && values.iter().all(|value| is_allowed(name, value)),
         None => name == WORKLOAD && !workload.is_empty() && is_allowed(WORKLOAD, workload),
     };
+    // Services and policies select by labels and by tags, so a condition with `labels` must list each one that the token lets a proxy have.
+    let is_listed = |(name, values): (&String, &Vec<String>)| {
+        let is_label = |value: &str| token.labels.iter().any(|label| label.name == *name && (label.value == "*" || label.value == value));
+        values.iter().all(|value| is_label(value) || is_allowed(name, value))
+    };
     token.tags.iter().all(|tag| is_limited(&tag.name))
+        && (token.labels.is_empty() || claims.labels.as_ref().is_some_and(|labels| labels.iter().chain(claimed).all(is_listed)))
         && claimed.keys().filter(|name| name.starts_with("k8s.kuma.io/")).all(|name| is_limited(name))
         && (workload.is_empty() || is_allowed(WORKLOAD, workload) || is_allowed("kuma.io/service", workload))
 }

@@ -7,11 +7,16 @@ use super::{
 };
 use crate::users::UNAUTHENTICATED;
 use ikada_model::{
-    Key, Kind, Labels, Resource,
-    kinds::access::{Access, AccessRoleBinding, Qualifier},
+    Dataplane, Key, Kind, Labels, Resource,
+    kinds::{
+        access::{Access, AccessRoleBinding, Qualifier},
+        mesh_service::MeshService,
+    },
+    labels,
 };
+use ikada_pki::token::DataplaneClaims;
 use ikada_world::World;
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::sync::LazyLock;
 
 /// Why a user may not do something.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +45,9 @@ pub enum Denial {
     /// The resource would pass for one that the user may not write.
     #[error("the user's roles do not allow the display name {0:?}, or the other resource that has it")]
     DisplayName(String),
+    /// The Dataplane would get the traffic or the identity of another team.
+    #[error("the Dataplane would join the {0}, which has no other Dataplane that the user may update")]
+    Joins(String),
     /// A zone proxy carries the traffic of all services, and an egress gets their client keys.
     #[error("a dataplane token of the type ingress or egress needs GENERATE_ZONE_TOKEN too, or a rule without `when`")]
     ZoneListener,
@@ -195,6 +203,7 @@ impl<'w> Rights<'w> {
             }
             self.check_secrets(new)?;
             self.check_display_name(access, new)?;
+            self.check_membership(access, new)?;
             if let Some(name) = bound_roles(new).iter().find(|name| self.index.role(name).is_none()) {
                 return Err(Denial::UnknownRole(name.clone()));
             }
@@ -238,6 +247,24 @@ impl<'w> Rights<'w> {
         if takes_place || !self.allows(access, &renamed) { Err(Denial::DisplayName(shown.to_owned())) } else { Ok(()) }
     }
 
+    /// A condition limits a Dataplane's service tag, but a MeshService can select it by anything else, and its workload can give it an identity.
+    fn check_membership(&self, access: Access, new: &Resource) -> Result<(), Denial> {
+        let Some(dataplane) = new.view::<Dataplane>().filter(|_| !self.all(access, Scope::of(&new.key))) else { return Ok(()) };
+        let (services, stored) = (dataplane.services(), || self.world.list_in(Kind::Dataplane, new.mesh()));
+        let owns_any = |is_member: &dyn Fn(&Resource) -> bool| stored().any(|other| is_member(other) && self.allows(Access::Update, other));
+        for service in self.world.list_in(Kind::MeshService, new.mesh()).filter(|service| service.zone() == new.zone()) {
+            let Some(selector) = service.view::<MeshService>().map(|spec| &spec.selector) else { continue };
+            let selects = |dataplane: &Resource| selector.inbounds(dataplane).is_some();
+            let is_own = || services.contains(service.display_name()) || self.allows(Access::Update, service);
+            if selects(new) && !is_own() && !owns_any(&selects) {
+                return Err(Denial::Joins(format!("MeshService {:?}", service.display_name())));
+            }
+        }
+        let Some(workload) = new.label(labels::WORKLOAD).filter(|workload| !services.contains(*workload)) else { return Ok(()) };
+        let is_member = |other: &Resource| other.label(labels::WORKLOAD) == Some(workload);
+        if stored().any(|other| is_member(other)) && !owns_any(&is_member) { Err(Denial::Joins(format!("workload {workload:?}"))) } else { Ok(()) }
+    }
+
     /// Whether the user already has all that a role allows. Conditions are compared for equality, so the answer errs towards no.
     fn covers(&self, role: &Role) -> bool {
         let includes = |own: &Grant, other: &Grant| {
@@ -259,11 +286,11 @@ impl<'w> Rights<'w> {
     ///
     /// # Errors
     /// The reason why it is not allowed.
-    pub fn check_dataplane_token(&self, mesh: &str, tags: &BTreeMap<String, Vec<String>>, workload: &str) -> Result<(), Denial> {
+    pub fn check_dataplane_token(&self, claims: &DataplaneClaims) -> Result<(), Denial> {
+        let mesh = claims.mesh.as_str();
         self.check(Access::GenerateDataplaneToken, Some(mesh))?;
         let mut grants = self.grants(Access::GenerateDataplaneToken).filter(|grant| grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh));
-        let is_allowed =
-            grants.any(|grant| grant.when.is_empty() || grant.when.iter().any(|condition| conditions::accepts_token(condition, tags, workload)));
+        let is_allowed = grants.any(|grant| grant.when.is_empty() || grant.when.iter().any(|condition| conditions::accepts_token(condition, claims)));
         if is_allowed { Ok(()) } else { Err(Denial::Request) }
     }
 
@@ -272,9 +299,9 @@ impl<'w> Rights<'w> {
     /// # Errors
     /// It allows the listeners of a zone ingress or egress, and the user's tokens are limited to some services.
     pub fn check_proxy_type(&self, mesh: &str, proxy_type: &str) -> Result<(), Denial> {
-        let is_allowed = matches!(proxy_type, "" | "dataplane")
+        let is_allowed = matches!(proxy_type, "" | "dataplane" | "sidecar" | "gateway")
             || self.check(Access::GenerateZoneToken, None).is_ok()
-            || self.check_dataplane_token(mesh, &BTreeMap::new(), "").is_ok();
+            || self.check_dataplane_token(&DataplaneClaims { mesh: mesh.to_owned(), ..DataplaneClaims::default() }).is_ok();
         if is_allowed { Ok(()) } else { Err(Denial::ZoneListener) }
     }
 

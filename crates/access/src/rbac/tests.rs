@@ -225,11 +225,27 @@ fn the_owner_of_one_service_cannot_run_a_zone_egress() {
     }
 }
 
+fn issues(rights: &Rights<'_>, claims: Value) -> bool {
+    rights.check_dataplane_token(&serde_json::from_value(claims).unwrap()).is_ok()
+}
+
+#[test]
+fn a_condition_with_labels_allows_only_tokens_that_bind_them() {
+    let labels = json!([{"name": "app", "value": "web"}, {"name": "version", "value": "*"}]);
+    let when = json!([{"dpToken": {"tags": [{"name": "service", "value": "web"}], "labels": labels}}]);
+    with_rules(json!([{"access": ["GENERATE_DATAPLANE_TOKEN"], "when": when}]), |rights| {
+        let allows = |tag: &str, labels: Value| issues(rights, json!({"Tags": {"service": ["web"], tag: ["web"]}, "Labels": labels}));
+        assert!(allows("app", json!({})) && allows("version", json!({"app": ["web"], "version": ["*"]})));
+        assert!(!allows("app", Value::Null) && !allows("tier", json!({})));
+        assert!(!allows("app", json!({"app": ["*"]})) && !allows("app", json!({"app": ["web", "pay"]})) && !allows("app", json!({"team": ["a"]})));
+    });
+}
+
 #[test]
 fn tokens_are_limited_to_the_tags_and_the_identity_of_the_user() {
     let when = json!([{"dpToken": {"tags": [{"name": "service", "value": "web"}]}}]);
     with_rules(json!([{"mesh": "m", "access": ["GENERATE_DATAPLANE_TOKEN"], "when": when}, {"access": ["GENERATE_USER_TOKEN"]}]), |rights| {
-        let allows = |mesh, tags: Value| rights.check_dataplane_token(mesh, &serde_json::from_value(tags).unwrap(), "").is_ok();
+        let allows = |mesh: &str, tags: Value| issues(rights, json!({"Mesh": mesh, "Tags": tags}));
         assert!(allows("m", json!({"service": ["web"], "v": ["1"]})) && !allows("other", json!({"service": ["web"]})));
         assert!(!allows("m", json!({})) && !allows("m", json!({"service": []})) && !allows("m", json!({"service": ["web", "db"]})));
         assert_eq!(rights.check_user_token("ann", &["team".into()]), Ok(()));
@@ -244,7 +260,7 @@ fn a_token_claims_no_identity_that_its_condition_does_not_name() {
     with_rules(
         json!([{"access": ["GENERATE_DATAPLANE_TOKEN"], "when": [tag("kuma.io/service", "web"), tag("kuma.io/workload", "jobs")]}]),
         |rights| {
-            let allows = |tags: Value, workload: &str| rights.check_dataplane_token("m", &serde_json::from_value(tags).unwrap(), workload).is_ok();
+            let allows = |tags: Value, workload: &str| issues(rights, json!({"Mesh": "m", "Tags": tags, "Workload": workload}));
             assert!(allows(json!({"kuma.io/service": ["web"]}), "web") && allows(json!({}), "jobs"));
             assert!(!allows(json!({"kuma.io/service": ["web"]}), "db") && !allows(json!({}), "web") && !allows(json!({}), ""));
             assert!(!allows(json!({"kuma.io/service": ["web"], "k8s.kuma.io/service-account": ["db"]}), ""));

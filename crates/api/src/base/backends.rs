@@ -155,4 +155,8 @@ pub struct ApprovedEnrollment {
 #[async_trait]
 pub trait Enroller: Send + Sync + 'static {
     async fn enroll(&self, approved: ApprovedEnrollment) -> Result<Enrollment, ClusterError>;
+    /// Creates a new key for the tokens of ingresses and egresses, and returns the ids of all keys.
+    async fn add_key(&self) -> Result<Vec<String>, ClusterError>;
+    /// Deletes all of those keys but the newest, and returns the ids that remain.
+    async fn delete_old_keys(&self) -> Result<Vec<String>, ClusterError>;
 }

@@ -15,7 +15,7 @@ use ikada_access::{
     audit::{Actor, Outcome, Record, Token},
     rbac::Rights,
 };
-use ikada_model::{Key, Kind, Resource, Timestamp};
+use ikada_model::{Key, Kind, Resource};
 use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Applied, Author, Command, CommandId, Op, ProposeError, Reason, Rejection, World};
 use std::{
@@ -115,13 +115,18 @@ impl Caller {
         audit.record(&self.state.replicator.world(), Record { user, request: &request, address: &address, ..record });
     }
 
+    /// Records that the answer shows a key which is inline in a resource, as a read of the mesh's secrets.
+    pub(crate) fn record_inline_key(&self, mesh: &str) {
+        let read = audit::describe(&self.state.replicator.world(), &Action::list(Kind::Secret, Some(mesh)), Outcome::Allowed);
+        self.record(Record { reason: "the answer shows an inline key", ..read });
+    }
+
     /// Records the id and the claims of a token that was generated for this action.
     pub(crate) fn record_token(&self, action: &Action<'_>, token: &str) {
-        let Some(serde_json::Value::Object(mut claims)) = ikada_pki::token::unverified_claims(token) else { return };
-        let [id, expires, ..] = ["jti", "exp", "nbf", "iat"].map(|name| claims.remove(name).unwrap_or_default());
-        let expires_at = Timestamp(expires.as_i64().unwrap_or(0).saturating_mul(1_000_000_000));
-        let claims = claims.into_iter().filter(|(_, value)| *value != "").map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
-        self.record_grant(action, Token { id: id.as_str().unwrap_or_default().to_owned(), expires_at, claims });
+        // A token that is too long to be read is never accepted.
+        if let Some(token) = Token::of(token) {
+            self.record_grant(action, token);
+        }
     }
 
     /// Records a token of any form that was generated for this action.

@@ -1,7 +1,7 @@
 //! The settings of the API.
 
 use crate::base::auth::{Access, AnonymousAccess, StaticAccess};
-use ikada_access::{login::Provider, rbac::Rbac};
+use ikada_access::{lifetimes::Lifetimes, login::Provider, rbac::Rbac};
 use ikada_config_types::api::{AllowedOrigins, Gui};
 use ikada_model::Mode;
 use serde_json::Value;
@@ -46,6 +46,8 @@ pub struct ApiOptions {
     pub access: Arc<dyn Access>,
     /// With `access.type: rbac`, roles decide instead of `access`.
     pub rbac: Option<Rbac>,
+    /// `access.tokens`.
+    pub token_lifetimes: Lifetimes,
     /// The OIDC provider.
     pub oidc: Option<Arc<Provider>>,
     /// `multizone.zone.disableOriginLabelValidation`; honoured on global too.
@@ -109,6 +111,7 @@ impl Default for ApiOptions {
             service_names: ("mesh".to_owned(), 80),
             access: Arc::new(StaticAccess::default()),
             rbac: None,
+            token_lifetimes: Lifetimes::default(),
             oidc: None,
             disable_origin_label_validation: false,
             unsafe_delete: false,

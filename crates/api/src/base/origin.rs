@@ -16,6 +16,10 @@ pub struct OverSocket {
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
 
+/// Marks requests whose connection a proxy on this machine has opened; the server inserts it.
+#[derive(Clone, Copy, Debug)]
+pub struct ThroughProxy;
+
 /// Whether proxies put this header into what they pass on.
 fn tells_of_a_proxy(name: &str) -> bool {
     matches!(name, "forwarded" | "via" | "cdn-loop" | "x-host" | "x-scheme")
@@ -104,7 +108,7 @@ fn from_own_page(authority: &str, headers: &HeaderMap) -> bool {
 /// through a proxy nor from a page of somebody else.
 pub fn is_local(parts: &Parts) -> bool {
     let headers = &parts.headers;
-    if is_forwarded(headers) {
+    if is_forwarded(headers) || parts.extensions.get::<ThroughProxy>().is_some() {
         return false;
     }
     if let Some(socket) = parts.extensions.get::<OverSocket>() {

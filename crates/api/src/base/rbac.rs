@@ -58,7 +58,7 @@ pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result
         Action::Inspect { .. } | Action::Summary => Err(Denial::PartialRead),
         Action::DataplaneToken(None) => rights.check(Access::GenerateDataplaneToken, None),
         Action::DataplaneToken(Some(claims)) => {
-            rights.check_dataplane_token(&claims.mesh, &claims.tags, &claims.workload)?;
+            rights.check_dataplane_token(claims)?;
             rights.check_proxy_type(&claims.mesh, &claims.proxy_type)
         }
         Action::ZoneToken { scope, .. } => zone_token_access(scope).try_for_each(|access| rights.check(access, None)),

@@ -23,6 +23,12 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .body_limit(64 << 10)
             .title(enrollment::TITLE)
             .doc("createEnrollment", "Creates a token with which a proxy, a node or a zone joins in one command."),
+        Endpoint::post("/enrollments/keys", Permission::Do(Action::Cluster), enrollment::add_key)
+            .title(enrollment::KEY_TITLE)
+            .doc("addEnrollmentKey", "Creates a new key for the tokens of enrolled ingresses and egresses."),
+        Endpoint::delete("/enrollments/keys", Permission::Do(Action::Cluster), enrollment::delete_old_keys)
+            .title(enrollment::KEY_TITLE)
+            .doc("deleteOldEnrollmentKeys", "Deletes all of those keys but the newest, which ends the tokens that they signed."),
         Endpoint::get("/meshes/{mesh}/_ca", Permission::All(mesh_ca::reading), mesh_ca::status)
             .confidential(|_| true)
             .doc("getMeshCa", "Gets the CAs of a mesh and the progress of their rotation."),

@@ -18,21 +18,26 @@ const LARGE_BODY: usize = 256 << 10;
 const PEM_LABEL: &str = "PRIVATE KEY)";
 
 /// Redacts a response of JSON or of server-sent events. Other content types are Envoy's statistics and tokens that the caller asked for.
-/// `sees_keys` is asked again for each piece of a stream.
-pub async fn response(response: Response, sees_keys: impl Fn() -> bool + Send + 'static) -> Response {
+/// `sees_keys` is asked again for each piece of a stream. `on_shown` is called before the first key leaves.
+pub async fn response(response: Response, sees_keys: impl Fn() -> bool + Send + 'static, on_shown: impl FnOnce() + Send + 'static) -> Response {
     let content_type = response.headers().get(header::CONTENT_TYPE).map_or(&[][..], |value| value.as_bytes());
     if !content_type.starts_with(b"application/json") && !content_type.starts_with(b"text/event-stream") {
         return response;
     }
     let (head, body) = response.into_parts();
+    let (mut redactor, mut on_shown) = (Redactor::default(), Some(on_shown));
+    let mut push = move |piece: Bytes| {
+        redactor.shows_keys = sees_keys();
+        let out = redactor.push(&piece);
+        if let Some(on_shown) = on_shown.take_if(|_| redactor.has_shown_key) {
+            on_shown();
+        }
+        out
+    };
     if body.size_hint().exact().is_none() {
-        let mut redactor = Redactor::default();
-        let mut push = move |piece: Bytes| {
-            redactor.shows_keys = sees_keys();
-            redactor.push(&piece)
-        };
         return Response::from_parts(head, Body::from_stream(body.into_data_stream().map(move |piece| piece.map(&mut push))));
     }
+    let mut whole = move |text: Bytes| if may_hold_key(&text) { push(text) } else { text };
     let redacted = match axum::body::to_bytes(body, usize::MAX).await {
         Ok(text) if text.len() <= LARGE_BODY => Ok(whole(text)),
         Ok(text) => tokio::task::spawn_blocking(move || whole(text)).await.map_err(|e| ApiError::internal(title::GET, e)),
@@ -43,7 +48,11 @@ pub async fn response(response: Response, sees_keys: impl Fn() -> bool + Send + 
 
 /// Redacts a complete JSON text.
 pub fn whole(text: Bytes) -> Bytes {
-    if std::str::from_utf8(&text).is_ok_and(|text| !hidden::may_hold(text)) { text } else { Redactor::default().push(&text) }
+    if may_hold_key(&text) { Redactor::default().push(&text) } else { text }
+}
+
+fn may_hold_key(text: &[u8]) -> bool {
+    std::str::from_utf8(text).ok().is_none_or(hidden::may_hold)
 }
 
 /// An object or list that is open.
@@ -74,6 +83,7 @@ struct Redactor {
     is_escaped: bool,
     /// It only follows the position, so that it can begin to redact at any piece.
     shows_keys: bool,
+    has_shown_key: bool,
 }
 
 impl Redactor {
@@ -121,13 +131,14 @@ impl Redactor {
             Some(object) if object.field.as_deref() == Some("path") => object.patched = Some(object.position.patched(&text)),
             _ => {}
         }
-        let position = Some(self.next_position()).filter(|_| !self.shows_keys)?;
+        let position = Some(self.next_position()).filter(|_| !self.shows_keys || !self.has_shown_key)?;
         let form = position.secret_form(&text)?;
         // A message may name the label of a PEM block without quoting the block.
         if !text.contains("BEGIN") && !text.contains("END") && text.contains(PEM_LABEL) {
             position.secret_form(&text.replace(PEM_LABEL, ")"))?;
         }
-        Some(format!("\"{}\"", hidden::write(&stand_in(&text), form)))
+        self.has_shown_key |= self.shows_keys;
+        (!self.shows_keys).then(|| format!("\"{}\"", hidden::write(&stand_in(&text), form)))
     }
 }
 

@@ -54,7 +54,8 @@ fn id_of(token: &str) -> String {
 
 fn role(request: &EnrollmentRequest) -> ProxyRole {
     let mesh = request.mesh.clone().unwrap_or_else(|| "default".to_owned());
-    let workload = Workload { mesh, service: request.name.clone(), tags: request.tags.clone() };
+    let labels = request.labels.clone().into_iter().filter(|(_, value)| value != "*").collect();
+    let workload = Workload { mesh, service: request.name.clone(), tags: request.tags.clone(), labels };
     match request.enrollee {
         Enrollee::Gateway => ProxyRole::Gateway { workload },
         Enrollee::Ingress => ProxyRole::Ingress { port: request.port.unwrap_or(10001) },
@@ -127,6 +128,14 @@ impl Enrollments {
 
 #[async_trait]
 impl Enroller for Enrollments {
+    async fn add_key(&self) -> Result<Vec<String>, ClusterError> {
+        self.proxies.add_enrollment_key().await.map_err(unavailable)
+    }
+
+    async fn delete_old_keys(&self) -> Result<Vec<String>, ClusterError> {
+        self.proxies.delete_old_enrollment_keys().await.map_err(unavailable)
+    }
+
     async fn enroll(&self, approved: ApprovedEnrollment) -> Result<Enrollment, ClusterError> {
         let request = &approved.request;
         let (invitation, id) = match &approved.credential {

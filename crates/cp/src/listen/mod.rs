@@ -2,10 +2,12 @@
 
 mod batched;
 mod heads;
+mod local_client;
 mod small_frames;
 mod timeouts;
 
 pub use ikada_connection_limiter::ConnectionLimiter;
+pub use local_client::{LocalClient, is_proxy_process};
 pub use timeouts::Timeouts;
 
 #[cfg(feature = "jemalloc")]
@@ -191,11 +193,16 @@ async fn connection<F, Fut>(
     stream.set_nodelay(true).ok();
     keep_alive(&stream);
     let (idle, requests) = (options.timeouts.map_or(IDLE, |timeouts| timeouts.idle), options.timeouts.map(|_| Requests::new()));
+    let local = stream.local_addr().ok().filter(|_| address.ip().is_loopback()).map(|server| LocalClient::new(address, server));
     let service = |tls: bool, several: bool| {
+        let local = local.clone();
         let (permit, requests) = (permit.clone(), requests.clone().filter(|_| several));
         hyper::service::service_fn(move |mut request: Request<Incoming>| {
             permit.request_started();
             request.extensions_mut().insert(Peer { address, tls });
+            if let Some(local) = &local {
+                request.extensions_mut().insert(local.clone());
+            }
             let reply = Box::pin(handler(request));
             let permit = (!several).then(|| permit.clone());
             let open = requests.as_ref().map(Requests::open);

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     cluster::{Admin, Enrollments},
     inspector::Inspector,
-    listen::{self, ConnectionLimiter, Peer, Reply},
+    listen::{self, ConnectionLimiter, LocalClient, Peer, Reply},
     socket,
     telemetry::{ApiRequest, Telemetry},
     tls::Identity,
@@ -18,7 +18,7 @@ use axum::extract::ConnectInfo;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_api::{ApiOptions, ApiState, Index, OverTls};
+use ikada_api::{ApiOptions, ApiState, Index, OverTls, ThroughProxy};
 use ikada_controllers::{ServiceOptions, settle};
 use std::sync::Arc;
 
@@ -112,6 +112,7 @@ impl Node {
             access: Arc::new(c.access.clone()),
             create_mesh_routing_resources: c.create_mesh_routing_resources,
             rbac: access::rbac(&c),
+            token_lifetimes: c.access_control.token_lifetimes,
             oidc: c.access_control.oidc.clone(),
             service_names: (c.dns_domain.clone(), c.service_vip_port),
             gui: c.api.gui.clone(),
@@ -139,6 +140,12 @@ async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, mut reques
         if peer.tls {
             request.extensions_mut().insert(OverTls);
         }
+    }
+    let could_be_admin = state.options.localhost_is_admin && !request.headers().contains_key(http::header::AUTHORIZATION);
+    if let Some(client) = request.extensions().get::<Arc<LocalClient>>().filter(|_| could_be_admin).cloned()
+        && client.may_be_proxy().await
+    {
+        request.extensions_mut().insert(ThroughProxy);
     }
     let response: Reply = ikada_api::handle(state, request).await.map(|b| b.map_err(Into::into).boxed_unsync());
     observed.finish(&response);

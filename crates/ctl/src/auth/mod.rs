@@ -80,7 +80,7 @@ async fn request<T: DeserializeOwned>(client: &Client, method: Method, path: &st
 }
 
 fn describe(user: &Principal) -> String {
-    output::shown(&format!("{} (groups: {})", user.name, user.groups.join(", ")))
+    ikada_model::escape::escape(&format!("{} (groups: {})", user.name, user.groups.join(", "))).into_owned()
 }
 
 fn word(verdict: Verdict) -> &'static str {

@@ -18,6 +18,7 @@ pub enum What {
     #[command(after_help = "Examples:
   ikadactl generate dataplane-token --name web-1 --mesh default --valid-for 24h > web-1.token
   ikadactl generate dataplane-token --tag kuma.io/service=web,web-admin --valid-for 720h
+  ikadactl generate dataplane-token --tag kuma.io/service=web --label app=web --proxy-type sidecar --valid-for 720h
   ikadactl generate dataplane-token --name egress-1 --proxy-type egress --valid-for 720h
   ikadactl generate dataplane-token --name web-1 --valid-for 24h --signing-key-path key.pem --kid 1   # without the control plane")]
     DataplaneToken {
@@ -27,12 +28,18 @@ pub enum What {
         /// Mesh of the Dataplane
         #[arg(short, long, default_value = "default")]
         mesh: String,
-        /// Role of the proxy: dataplane, ingress (allows ZoneIngress listeners) or egress (allows ZoneEgress and ZoneIngress listeners)
+        /// Role of the proxy: sidecar, gateway, dataplane (either of them), ingress (allows ZoneIngress listeners) or egress (allows ZoneEgress and ZoneIngress listeners)
         #[arg(long, default_value = "", hide_default_value = true)]
         proxy_type: String,
         /// Allowed values of tags (repeatable): a=x,y allows two values of one tag, a=x,b=y one value of each of two
         #[arg(long, value_name = "TAG=VALUE[,…]", value_parser = ikada_cli::pairs)]
         tag: Vec<Pairs>,
+        /// Required values of labels, written like those of --tag; * allows any value or none. It implies --bind-labels
+        #[arg(long, value_name = "LABEL=VALUE[,…]", value_parser = ikada_cli::pairs)]
+        label: Vec<Pairs>,
+        /// Allow the proxy no label or tag that the token does not list
+        #[arg(long)]
+        bind_labels: bool,
         /// Value of the label kuma.io/workload that the token is bound to
         #[arg(long, default_value = "", hide_default_value = true)]
         workload: String,

@@ -33,11 +33,15 @@ pub struct DataplaneClaims {
     /// Allowed values per tag.
     #[serde(deserialize_with = "nullable")]
     pub tags: BTreeMap<String, Vec<String>>,
-    /// `dataplane`, `ingress`, `egress` or empty; not checked on streams.
+    /// `sidecar`, `gateway`, `ingress` or `egress`. Kuma's `dataplane`, like an empty type, allows a sidecar or a gateway.
     #[serde(rename = "Type")]
     pub proxy_type: String,
     /// Value of the label `kuma.io/workload`, empty = not bound.
     pub workload: String,
+    /// The values that the proxy must have for each of these labels. `*` allows any value, or none. With this claim, the proxy can have no label
+    /// or tag that the token does not list. Kuma does not know it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub labels: Option<BTreeMap<String, Vec<String>>>,
 }
 
 /// A zone.

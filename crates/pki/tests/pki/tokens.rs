@@ -62,7 +62,8 @@ fn three_kinds_round_trip_with_gos_field_names() {
     let body = round_trip(KeyScope::Zone, ZoneClaims { zone: "east".into(), scope: vec!["egress".into()] });
     assert_eq!((&body["Zone"], &body["Scope"]), (&json!("east"), &json!(["egress"])));
     let tags = BTreeMap::from([("kuma.io/service".to_owned(), vec!["web".to_owned()])]);
-    let claims = DataplaneClaims { name: "web-1".into(), mesh: "default".into(), tags, proxy_type: "dataplane".into(), workload: "w".into() };
+    let claims =
+        DataplaneClaims { name: "web-1".into(), mesh: "default".into(), tags, proxy_type: "dataplane".into(), workload: "w".into(), labels: None };
     let body = round_trip(mesh(), claims);
     assert_eq!(body["Tags"], json!({"kuma.io/service": ["web"]}));
     assert_eq!((&body["Type"], &body["Workload"], &body["Mesh"]), (&json!("dataplane"), &json!("w"), &json!("default")));

@@ -4,22 +4,20 @@
 //! and claims. One revocation therefore ends the enrollment token, every token that was exchanged for it, and every stolen copy. The first
 //! renewal also binds the token to one proxy's name.
 
-use super::AuthError;
+use super::{AuthError, zone_proxy_keys::ZoneProxyKey};
 use crate::{Proxies, secret_data};
+use ikada_access::lifetimes::Limit;
 use ikada_enroll::check_in::RENEW_FOR;
-use ikada_model::{Json, Key, Kind, Labels, Resource, ident::name_error};
-use ikada_pki::token::{Claims, KeyScope, SigningKey, generate_signing_key, issue_with_id, unverified_claims};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
+use ikada_model::{Kind, ident::name_error};
+use ikada_pki::token::{Claims, KeyScope, SigningKey, issue_with_id, key_id, unverified_claims};
+use ikada_world::{ProposeError, World};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::{
-    sync::Arc,
+    net::SocketAddr,
     time::{Duration, SystemTime},
 };
 
-/// The key id of the tokens of enrolled ingresses and egresses. A member of a global has no private key for zone tokens, so it has this one.
-pub(super) const ZONE_PROXY_KID: &str = "enrollment";
-const ZONE_PROXY_KEY: &str = "ikada-cluster-enrollment-key";
 const NAME: &str = "Name";
 
 #[derive(Debug, thiserror::Error)]
@@ -69,12 +67,6 @@ struct AnyClaims(Map<String, Value>);
 
 impl Claims for AnyClaims {}
 
-/// The stored key of [`ZONE_PROXY_KID`], and its PEM.
-pub(super) fn zone_proxy_key(world: &World) -> Option<(Arc<Resource>, String)> {
-    let resource = world.find(Kind::Config, "", ZONE_PROXY_KEY)?;
-    Some((resource.clone(), resource.spec.value().get("key")?.as_str()?.to_owned()))
-}
-
 /// The name that a verified token of an enrolled proxy is bound to.
 pub(super) fn bound_name(token: &str) -> Option<String> {
     let claims = unverified_claims(token).filter(|claims| claims.get(RENEW_FOR).is_some())?;
@@ -92,24 +84,11 @@ impl Proxies {
                 SigningKey::latest(scope, stored.iter().map(|(name, data)| (*name, data.as_slice())))
             }
             KeyScope::Zone if required.zone_token_secrets && required.issues_zone_tokens => {
-                zone_proxy_key(world).map(|(_, pem)| SigningKey::parse(ZONE_PROXY_KID, pem.as_bytes())).transpose()
+                ZoneProxyKey::all(world).last().map(|key| SigningKey::parse(&key.id, key.pem())).transpose()
             }
             _ => return Err(SigningError::Disabled),
         };
         key?.ok_or(SigningError::NoKey)
-    }
-
-    async fn ensure_zone_proxy_key(&self) -> Result<(), EnrollmentError> {
-        if zone_proxy_key(&self.store.world()).is_some() {
-            return Ok(());
-        }
-        let pem = tokio::task::spawn_blocking(generate_signing_key).await.map_err(SigningError::from)?.map_err(SigningError::from)?;
-        let put = Put::new(Key::new(Kind::Config, "", ZONE_PROXY_KEY), Labels::new(), Json::from_value(&json!({"key": pem})));
-        match self.store.propose(Command { id: self.store.new_id(), ops: vec![Op::Put(Put { expect: Expect::Absent, ..put })] }).await {
-            // Another node has created it meanwhile.
-            Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
-            Err(e) => Err(e.into()),
-        }
     }
 
     /// Issues the token of an enrollment, from dataplane or zone claims.
@@ -117,8 +96,8 @@ impl Proxies {
         let (Some(scope), Value::Object(mut claims)) = (KeyScope::of_claims(&claims), claims) else {
             return Err(SigningError::NotForProxy.into());
         };
-        if scope == KeyScope::Zone {
-            self.ensure_zone_proxy_key().await?;
+        if scope == KeyScope::Zone && ZoneProxyKey::all(&*self.store.linearizable().await?).is_empty() {
+            self.create_zone_proxy_key(None).await?;
         }
         claims.insert(RENEW_FOR.to_owned(), renew_for.as_secs().into());
         let key = self.signing_key(&*self.store.linearizable().await?, &scope)?;
@@ -126,8 +105,15 @@ impl Proxies {
             .map_err(|e| SigningError::from(e).into())
     }
 
-    /// Renews a valid token for the proxy `name`, with the newest signing key.
-    pub fn renew(&self, token: &str, name: &str) -> Result<String, EnrollmentError> {
+    /// The name of an enrolled ingress or egress whose token has an older key than the newest. It is renewed without asking.
+    pub fn name_to_renew(&self, token: &str) -> Option<String> {
+        let world = self.store.world();
+        let key = ZoneProxyKey::find(&world, &key_id(token)?)?;
+        bound_name(token).filter(|_| ZoneProxyKey::all(&world).last().is_some_and(|newest| newest.id != key.id))
+    }
+
+    /// Renews a valid token for the proxy `name`, with the newest signing key and at most the lifetime `limit`.
+    pub fn renew(&self, token: &str, name: &str, limit: Limit, peer: Option<SocketAddr>) -> Result<String, EnrollmentError> {
         let world = self.store.world();
         let claims = unverified_claims(token).ok_or(RenewalRejection::Malformed)?;
         let scope = KeyScope::of_claims(&claims).ok_or(RenewalRejection::NotForProxy)?;
@@ -147,6 +133,9 @@ impl Proxies {
         claims.retain(|claim, _| !["exp", "nbf", "iat", "jti"].contains(&claim.as_str()));
         claims.insert(NAME.to_owned(), name.into());
         let key = self.signing_key(&world, &scope)?;
-        issue_with_id(&AnyClaims(claims), &key, id, Duration::from_secs(life), SystemTime::now()).map_err(|e| SigningError::from(e).into())
+        let life = limit.shorten(Duration::from_secs(life));
+        let renewed = issue_with_id(&AnyClaims(claims), &key, id, life, SystemTime::now()).map_err(SigningError::from)?;
+        self.audit_renewal(&scope, bound_name(token).is_none(), &renewed, peer);
+        Ok(renewed)
     }
 }

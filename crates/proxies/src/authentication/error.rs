@@ -32,6 +32,12 @@ pub enum AuthError {
          the Dataplane through the API"
     )]
     KubernetesLabel { label: &'static str, value: String },
+    #[error("the dataplane is a {actual}, and its token is for a {bound}")]
+    ProxyType { actual: &'static str, bound: &'static str },
+    #[error("the dataplane needs the label {label:?} with one of the values {values:?}, because its token binds that label")]
+    MissingLabel { label: String, values: Vec<String> },
+    #[error("the dataplane has the label or tag {name:?} with the value {value:?}, which its token does not list: create a token with --label")]
+    UnlistedLabel { name: String, value: String },
     #[error("the cluster requires tokens now, and this stream was opened without a token check")]
     TokenRequired,
     #[error("the cluster no longer accepts tokens of the stored signing key {0:?}")]

@@ -34,6 +34,8 @@ pub struct Grant {
     signing_key: Option<Arc<Resource>>,
     /// The role that the token names.
     role: Role,
+    /// Whether the proxy must be a gateway, or must not be one. It is `None` if the token allows both.
+    is_gateway: Option<bool>,
     /// The token is for one name or one workload, so the holder may have the role that is stored for it.
     is_specific: bool,
     /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
@@ -43,7 +45,7 @@ pub struct Grant {
 impl Grant {
     /// For a Dataplane that needs no token.
     pub fn unrestricted() -> Grant {
-        Grant { token_id: None, signing_key: None, role: Role::Egress, is_specific: true, is_bound: true }
+        Grant { token_id: None, signing_key: None, role: Role::Egress, is_gateway: None, is_specific: true, is_bound: true }
     }
 
     /// For a dataplane token.
@@ -53,17 +55,23 @@ impl Grant {
             "egress" => Role::Egress,
             _ => Role::Sidecar,
         };
+        let is_gateway = matches!(claims.proxy_type.as_str(), "sidecar" | "gateway").then(|| claims.proxy_type == "gateway");
         let is_bound = !claims.workload.is_empty();
-        Grant { token_id: Some(token_id.into()), signing_key, role, is_specific: is_bound || !claims.name.is_empty(), is_bound }
+        Grant { token_id: Some(token_id.into()), signing_key, role, is_gateway, is_specific: is_bound || !claims.name.is_empty(), is_bound }
     }
 
     /// For a ZoneIngress or ZoneEgress. It cannot change its type, so the scope of its token is checked only when the stream opens.
     pub fn of_zone_proxy(token_id: Option<&str>, signing_key: Option<Arc<Resource>>) -> Grant {
-        Grant { token_id: token_id.map(Box::from), signing_key, role: Role::Sidecar, is_specific: false, is_bound: false }
+        Grant { token_id: token_id.map(Box::from), signing_key, role: Role::Sidecar, is_gateway: None, is_specific: false, is_bound: false }
     }
 
     /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under its name.
     pub fn check_role(&self, dataplane: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
+        let is_gateway = dataplane.view::<Dataplane>().is_some_and(|spec| spec.networking.gateway.is_some());
+        if self.is_gateway == Some(!is_gateway) {
+            let (actual, bound) = if is_gateway { ("gateway", "sidecar") } else { ("sidecar", "gateway") };
+            return Err(AuthError::ProxyType { actual, bound });
+        }
         let (wanted, stored) = (Role::of(dataplane), stored.filter(|_| self.is_specific).map_or(Role::Sidecar, Role::of));
         if wanted <= self.role.max(stored) {
             return Ok(());
@@ -104,4 +112,39 @@ pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, s
         }
     }
     Ok(())
+}
+
+/// Checks the Dataplane that a proxy has sent against a token that binds labels. MeshServices and policies select by labels and by tags, so any
+/// one that the token does not list could put the proxy into another service.
+pub fn check_labels(claims: &DataplaneClaims, dataplane: &Resource, zone: &str) -> Result<(), AuthError> {
+    let Some(bound) = &claims.labels else { return Ok(()) };
+    let has = |values: &Vec<String>, value: &str| values.iter().any(|allowed| allowed == value);
+    for (label, values) in bound {
+        if !has(values, "*") && dataplane.label(label).is_none_or(|value| !has(values, value)) {
+            return Err(AuthError::MissingLabel { label: label.clone(), values: values.clone() });
+        }
+    }
+    let is_allowed = |name: &str, value: &str| {
+        let is_true = match name {
+            labels::TAG_PROTOCOL => true,
+            labels::WORKLOAD => value == claims.workload,
+            labels::MESH => value == dataplane.mesh(),
+            labels::DISPLAY_NAME => value == dataplane.name(),
+            labels::ZONE => value == zone,
+            labels::ORIGIN => value == "zone",
+            labels::ENV => value == "universal",
+            _ => false,
+        };
+        is_true
+            || bound.get(name).is_some_and(|values| has(values, value) || has(values, "*"))
+            || claims.tags.get(name).is_some_and(|values| has(values, value))
+    };
+    let tags = dataplane.view::<Dataplane>().map(Dataplane::tag_set).unwrap_or_default();
+    let tags = tags.iter().flat_map(|(name, values)| values.iter().map(move |value| (name, value)));
+    // The control plane replaces the label of the proxy's type.
+    let mut claimed = dataplane.labels.iter().filter(|(name, _)| *name != labels::PROXY_TYPE).chain(tags);
+    match claimed.find(|(name, value)| !is_allowed(name, value)) {
+        Some((name, value)) => Err(AuthError::UnlistedLabel { name: name.clone(), value: value.clone() }),
+        None => Ok(()),
+    }
 }

@@ -4,28 +4,36 @@
 //! 2. [`Authentication::authorize`] compares those claims with the proxy's resources. It never waits, and it reads the `World` of that moment,
 //!    so a token that was revoked during the first step registers nothing.
 
+mod audit;
 mod enrollment;
 mod error;
 mod grant;
 mod required;
 mod token_cache;
 mod tokens;
+mod zone_proxy_keys;
 
+pub(crate) use audit::AUTHOR;
 pub use enrollment::{EnrollmentError, RenewalRejection, SigningError};
 pub use error::AuthError;
 pub(crate) use error::unauthenticated;
 pub(crate) use grant::Grant;
 pub use required::Required;
+pub(crate) use zone_proxy_keys::is_zone_proxy_key;
 
 use crate::{Proxies, ProxiesOptions};
 use async_trait::async_trait;
+use ikada_access::audit::Audit;
 use ikada_model::{Dataplane, Mesh, ProxyId, ProxyKind, Resource, labels};
 use ikada_pki::token::{DataplaneClaims, DataplaneFacts, KeyScope, Validated, ZoneClaims, ZoneProxy, check_dataplane, check_zone};
 use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::World;
 use parking_lot::Mutex;
 use serde_json::Value;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokens::TokenAuthenticator;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -80,6 +88,7 @@ pub(crate) struct Authentication {
     tokens: Arc<TokenAuthenticator>,
     authenticator: Arc<dyn Authenticator>,
     pending: Semaphore,
+    audit: OnceLock<Arc<Audit>>,
 }
 
 /// Checks that a proxy has sent its resource, or that one is stored.
@@ -97,6 +106,7 @@ impl Authentication {
             authenticator: wrap(tokens.clone()),
             tokens,
             pending: Semaphore::new(MAX_PENDING),
+            audit: OnceLock::new(),
         }
     }
 
@@ -154,6 +164,7 @@ impl Authentication {
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
         sent.map_or(Ok(()), check)?;
+        sent.map_or(Ok(()), |sent| grant::check_labels(&token.claims, sent, &self.zone))?;
         stored.map_or(Ok(()), check).map_err(|error| if sent.is_some() { AuthError::Override(Box::new(error)) } else { error })
     }
 

@@ -1,6 +1,6 @@
 //! Verifies the tokens that a control plane has signed, with stored and configured keys. It never waits.
 
-use super::{Attempt, AuthError, Authenticator, Verified, enrollment, token_cache::TokenCache};
+use super::{Attempt, AuthError, Authenticator, Verified, enrollment, token_cache::TokenCache, zone_proxy_keys::ZoneProxyKey};
 use crate::secret_data;
 use async_trait::async_trait;
 use ikada_config::TokenKeys;
@@ -133,11 +133,10 @@ impl TokenAuthenticator {
         let (&Attempt { credential, world, required }, scope) = (attempt, KeyScope::Zone);
         let revoked = self.revocations(world, &scope);
         let verify = |keys: &VerificationKeys| validate::<ZoneClaims>(credential, keys, &revoked, SystemTime::now()).map(Arc::new);
-        let is_enrolled = required.zone_token_secrets && key_id(credential).as_deref() == Some(enrollment::ZONE_PROXY_KID);
-        if let Some((stored, pem)) = is_enrolled.then(|| enrollment::zone_proxy_key(world)).flatten() {
+        if let Some(key) = key_id(credential).filter(|_| required.zone_token_secrets).and_then(|id| ZoneProxyKey::find(world, &id)) {
             let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, []);
-            keys.add_static(enrollment::ZONE_PROXY_KID, pem.as_bytes())?;
-            return Ok(Verified { token: verify(&keys)?, signing_key: Some(stored) });
+            keys.add_static(&key.id, key.pem())?;
+            return Ok(Verified { token: verify(&keys)?, signing_key: Some(key.stored) });
         }
         let with_prefix = |prefix: &str| {
             let token = verify(&self.keys_of_zone(attempt, prefix)?)?;

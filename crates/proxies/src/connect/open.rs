@@ -65,8 +65,11 @@ impl Source for ProxySource {
         let node_metadata = open.node.metadata.as_ref().map(struct_to_json).unwrap_or(Value::Null);
         let metadata = ProxyMetadata::from_json(&node_metadata);
         let id = identify(&open.node.id, &node_metadata)?;
-        let refused = |status: &Status| tracing::info!(proxy = %id, reason = status.message(), "stream refused");
-        let (mut principal, credential) = (None, open.credential.as_deref());
+        let (mut principal, credential, peer) = (None, open.credential.as_deref(), open.peer);
+        let refused = |status: &Status| {
+            tracing::info!(proxy = %id, reason = status.message(), "stream refused");
+            self.0.audit_refusal(Some(&id), credential, peer, status);
+        };
         let sent = match metadata.dataplane_resource.clone() {
             Some(text) => {
                 // A large resource is parsed only after authentication.
@@ -90,6 +93,7 @@ impl Source for ProxySource {
         }
         if let Some(resource) = &sent {
             self.0.register(&id, resource).await.inspect_err(refused)?;
+            self.0.audit_registration(&id, credential, peer);
         }
         let session = self.0.admit(id.clone(), open, node_metadata, (sent.is_some(), principal.grant));
         if sent.is_some()

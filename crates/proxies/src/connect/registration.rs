@@ -1,7 +1,8 @@
 //! Writes the Dataplanes that proxies register, in batches. When a node restarts, all its proxies register at once.
 
+use crate::authentication::AUTHOR;
 use ikada_model::{Key, Kind, Mode};
-use ikada_world::{Command, Expect, Op, ProposeError, Put, Replicator, World};
+use ikada_world::{Author, Command, Expect, Op, ProposeError, Put, Replicator, World};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::oneshot;
@@ -88,7 +89,7 @@ impl Registrations {
             let mut todo = vec![batch];
             while let Some(mut batch) = todo.pop() {
                 let puts: Vec<_> = batch.iter().map(|w| w.put.clone()).collect();
-                match store.propose(command(&**store, &puts)).await {
+                match store.propose_as(command(&**store, &puts), Author { name: AUTHOR.to_owned(), ..Author::default() }).await {
                     Ok(_) => batch.into_iter().for_each(|w| drop(w.done.send(Ok(())))),
                     // One of the writes is at fault, and halving the batch finds it.
                     Err(ProposeError::Rejected(_) | ProposeError::TooLarge { .. }) if batch.len() > 1 => {

@@ -1,7 +1,10 @@
 //! Ends the open streams of proxies whose token is revoked, whose signing key is gone, or whose Dataplane got a role that the token does not
 //! allow. Such a proxy keeps its configuration, and gets no update and no new certificate.
 
-use crate::{Proxies, Proxy, ProxyId, authentication::Grant};
+use crate::{
+    Proxies, Proxy, ProxyId,
+    authentication::{Grant, is_zone_proxy_key},
+};
 use ikada_model::Kind;
 use ikada_world::ChangeSet;
 use std::sync::Arc;
@@ -25,7 +28,7 @@ impl Proxies {
 
     fn enforce_after(&self, changes: &ChangeSet) {
         let keys = || changes.policy.iter().filter_map(|change| change.key());
-        if keys().any(|key| matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-")) {
+        if keys().any(|key| matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-") || is_zone_proxy_key(key)) {
             return self.enforce_all_grants();
         }
         let changed = keys().filter(|key| key.kind == Kind::Dataplane).filter_map(ProxyId::of);

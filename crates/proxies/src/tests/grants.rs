@@ -53,6 +53,40 @@ async fn store(b: &Bench, dataplane: &Value) {
 }
 
 #[tokio::test]
+async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
+    let b = bench().await;
+    let dataplane = |n: usize, is_gateway: bool, labels: &Value, more: &Value| {
+        let (mut dataplane, mut tags) = (with_labels(&format!("proxy-{n}"), labels.clone()), more.clone());
+        tags["kuma.io/service"] = "web".into();
+        dataplane["networking"] = match is_gateway {
+            true => json!({"address": "192.0.2.1", "gateway": {"type": "BUILTIN", "tags": tags}}),
+            false => json!({"address": "192.0.2.1", "inbound": [{"port": 80, "tags": tags}]}),
+        };
+        dataplane
+    };
+    let (none, web, bound) = (json!({}), json!({"app": "web"}), json!({"app": ["web"], "rack": ["*"]}));
+    let cases = [
+        ("dataplane", Value::Null, true, json!({"app": "payments"}), json!({"tier": "db"}), ""),
+        ("gateway", bound.clone(), true, web.clone(), none.clone(), ""),
+        ("sidecar", bound.clone(), false, json!({"app": "web", "rack": "7"}), json!({"rack": "8", "kuma.io/protocol": "http"}), ""),
+        ("sidecar", Value::Null, true, web.clone(), none.clone(), "is a gateway"),
+        ("gateway", Value::Null, false, web.clone(), none.clone(), "is a sidecar"),
+        ("sidecar", bound.clone(), false, json!({"app": "payments"}), none.clone(), "needs the label"),
+        ("sidecar", bound.clone(), false, none.clone(), none.clone(), "needs the label"),
+        ("sidecar", bound.clone(), false, json!({"app": "web", "team": "payments"}), none.clone(), "does not list"),
+        ("sidecar", bound.clone(), false, json!({"app": "web", "kuma.io/display-name": "payments"}), none.clone(), "does not list"),
+        ("sidecar", bound.clone(), false, web, json!({"app": "payments"}), "does not list"),
+        ("sidecar", none.clone(), false, json!({"kuma.io/workload": "payments"}), none, "does not list"),
+    ];
+    for (n, (proxy_type, bound, is_gateway, labels, tags, reason)) in cases.into_iter().enumerate() {
+        let token = token(&b, json!({"Tags": {"kuma.io/service": ["web"]}, "Type": proxy_type, "Labels": bound}));
+        let refusal = connect(&b, &dataplane(n, is_gateway, &labels, &tags), &token).await.err();
+        assert!(refusal.as_ref().map_or(reason.is_empty(), |status| !reason.is_empty() && status.message().contains(reason)), "{n}: {refusal:?}");
+        assert_eq!(b.dataplane(&format!("proxy-{n}")).is_some(), reason.is_empty());
+    }
+}
+
+#[tokio::test]
 async fn a_zone_proxy_role_comes_from_the_token_or_the_stored_dataplane() {
     let b = bench().await;
     let cases = [

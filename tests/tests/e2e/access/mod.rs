@@ -1,7 +1,9 @@
 //! RBAC, the audit log and logins on a cluster of three nodes.
 
 mod browser;
+mod isolation;
 mod login;
+mod proxies;
 mod team;
 
 use super::cluster::{TIMES, done};

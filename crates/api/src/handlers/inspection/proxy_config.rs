@@ -32,6 +32,8 @@ pub async fn answer(call: Call) -> Result<Prepared<Json<ProxyConfig>>, ApiError>
     let config = call.state.inspector.config(call.target.mesh(), call.target.name(), shadow, include.is_some()).await;
     config.map(|config| body::json(StatusCode::OK, &config).into()).map_err(|e| match e {
         InspectError::NotFound => ApiError::not_found(title::GET),
-        InspectError::Failed(e) => ApiError::internal(title::GET, e),
+        InspectError::Failed(e) => {
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, title::GET, format!("the configuration cannot be generated: {e}"))
+        }
     })
 }

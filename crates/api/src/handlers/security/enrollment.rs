@@ -2,14 +2,17 @@
 
 use crate::base::{
     auth::Action,
-    backends::{ApprovedEnrollment, Credential},
+    backends::{ApprovedEnrollment, Credential, Enroller},
     call::Call,
     error::{ApiError, Parameter},
-    reply::{Created, Json},
+    reply::{Created, Json, Unparsed},
 };
-use ikada_access::audit::Token;
-use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
-use ikada_model::{Mode, go, ident};
+use ikada_access::{audit::Token, lifetimes::Limit};
+use ikada_api_types::{
+    common::Empty,
+    enrollment::{Enrollee, Enrollment, EnrollmentKeys, EnrollmentRequest},
+};
+use ikada_model::{Mode, go, ident, labels};
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use std::time::{Duration, SystemTime};
 
@@ -19,22 +22,26 @@ const PROTOCOLS: [&str; 5] = ["http", "http2", "grpc", "tcp", "kafka"];
 /// The most tags, and the most addresses.
 const MAX_ITEMS: usize = 32;
 
-fn lifetime(field: &str, text: &str, found: &mut Vec<Parameter>) -> Duration {
-    let parsed = go::parse_duration(text).ok().and_then(|nanos| u64::try_from(nanos).ok()).map(Duration::from_nanos);
-    parsed.filter(|life| life.as_secs() > 0).unwrap_or_else(|| {
+/// The lifetime that was asked for, or else the usual one within the limit.
+fn lifetime(field: &str, text: Option<&str>, usual: Duration, limit: Limit, found: &mut Vec<Parameter>) -> Duration {
+    let Some(text) = text else { return limit.shorten(usual) };
+    let parsed = go::parse_duration(text).ok().and_then(|nanos| u64::try_from(nanos).ok()).map(Duration::from_nanos).unwrap_or_default();
+    if parsed.as_secs() == 0 {
         found.push(Parameter::new(field, "must be a duration of at least a second, such as 1h"));
-        Duration::ZERO
-    })
+    }
+    found.extend(limit.check(parsed).err().map(|too_long| Parameter::new(field, too_long.to_string())));
+    parsed
 }
 
 fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
     use Enrollee::{Egress, Gateway, Ingress, Node, Sidecar, Zone};
     let (r, mut found) = (request, Vec::new());
     let mut require = |holds: bool, field: &str, reason: &str| found.extend((!holds).then(|| Parameter::new(field, reason)));
-    let applicable: [(&str, bool, &[Enrollee]); 8] = [
+    let applicable: [(&str, bool, &[Enrollee]); 9] = [
         ("name", !r.name.is_empty(), &[Sidecar, Gateway, Zone]),
         ("mesh", r.mesh.is_some(), &[Sidecar, Gateway]),
         ("tags", !r.tags.is_empty(), &[Sidecar, Gateway]),
+        ("labels", !r.labels.is_empty(), &[Sidecar, Gateway]),
         ("port", r.port.is_some(), &[Sidecar, Ingress, Egress]),
         ("protocol", r.protocol.is_some(), &[Sidecar]),
         ("uses", r.uses.is_some(), &[Node]),
@@ -61,6 +68,9 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
     let is_tag = |(key, value): (&String, &String)| is_short(key) && is_short(value) && ![SERVICE, "kuma.io/protocol"].contains(&key.as_str());
     let reason = "must be at most 32 pairs of 1 to 253 bytes each, without kuma.io/service and kuma.io/protocol";
     require(r.tags.len() <= MAX_ITEMS && r.tags.iter().all(is_tag), "tags", reason);
+    let is_label = |pair: (&String, &String)| is_tag(pair) && pair.0 != labels::WORKLOAD;
+    let reason = "must be at most 32 pairs of 1 to 253 bytes each, without kuma.io/service, kuma.io/protocol and kuma.io/workload";
+    require(r.labels.len() <= MAX_ITEMS && r.labels.iter().all(is_label), "labels", reason);
     let scheme = if r.enrollee == Zone { "grpcs" } else { "https" };
     let is_url = |text: &String| {
         let is_plain = is_short(text) && !text.contains(',');
@@ -79,11 +89,13 @@ fn credential(request: &EnrollmentRequest, own_zone: &str) -> Credential {
         Enrollee::Egress => zone(own_zone, "egress"),
         Enrollee::Sidecar | Enrollee::Gateway => {
             let tags = request.tags.clone().into_iter().chain([(SERVICE.to_owned(), request.name.clone())]);
+            let labels = [("app".to_owned(), request.name.clone())].into_iter().chain(request.labels.clone());
             Credential::Dataplane(DataplaneClaims {
                 name: String::new(),
                 mesh: request.mesh.clone().unwrap_or_else(|| "default".to_owned()),
                 tags: tags.map(|(key, value)| (key, vec![value])).collect(),
-                proxy_type: "dataplane".to_owned(),
+                proxy_type: if request.enrollee == Enrollee::Gateway { "gateway" } else { "sidecar" }.to_owned(),
+                labels: Some(labels.map(|(key, value)| (key, vec![value])).collect()),
                 workload: request.name.clone(),
             })
         }
@@ -101,9 +113,10 @@ pub async fn create(call: Call, Json(mut request): Json<EnrollmentRequest>) -> R
     call.state.replicator.linearizable().await.map_err(|e| ApiError::from_store(TITLE, &e))?;
     call.caller.require(action)?;
     let mut found = violations(&request, call.state.options.mode);
-    let usual = if request.enrollee == Enrollee::Zone { "8760h" } else { "1h" };
-    let valid_for = lifetime("validFor", request.valid_for.get_or_insert_with(|| usual.to_owned()), &mut found);
-    let renew_for = lifetime("renewFor", request.renew_for.as_deref().unwrap_or("720h"), &mut found);
+    let (limits, usual) = (call.state.options.token_lifetimes, Duration::from_hours(if request.enrollee == Enrollee::Zone { 8760 } else { 1 }));
+    let valid_for = lifetime("validFor", request.valid_for.as_deref(), usual, limits.valid_for, &mut found);
+    let renew_for = lifetime("renewFor", request.renew_for.as_deref(), Duration::from_hours(720), limits.renew_for, &mut found);
+    request.valid_for.get_or_insert_with(|| ikada_access::lifetimes::format(valid_for));
     if !found.is_empty() {
         return Err(ApiError::invalid(TITLE, found));
     }
@@ -114,4 +127,23 @@ pub async fn create(call: Call, Json(mut request): Json<EnrollmentRequest>) -> R
     let expires_at = ikada_model::Timestamp::from(SystemTime::now() + valid_for);
     call.caller.record_grant(&action, Token { id: enrolled.id.clone(), expires_at, claims });
     Ok(Created(enrolled))
+}
+
+pub const KEY_TITLE: &str = "Could not rotate the key of enrolled zone proxies";
+
+fn key_owner(call: &Call) -> Result<&dyn Enroller, ApiError> {
+    if call.state.options.mode == Mode::Global {
+        return Err(ApiError::new(http::StatusCode::BAD_REQUEST, KEY_TITLE, "each zone has its own key, and this control plane is a global"));
+    }
+    call.state.enroller.as_deref().ok_or_else(|| ApiError::not_implemented(KEY_TITLE, "enrollment"))
+}
+
+pub async fn add_key(call: Call, _: Unparsed<Json<Empty>>) -> Result<Json<EnrollmentKeys>, ApiError> {
+    let keys = key_owner(&call)?.add_key().await.map_err(|e| ApiError { title: KEY_TITLE.into(), ..ApiError::from(e) })?;
+    Ok(Json(EnrollmentKeys { keys }))
+}
+
+pub async fn delete_old_keys(call: Call) -> Result<Json<EnrollmentKeys>, ApiError> {
+    let keys = key_owner(&call)?.delete_old_keys().await.map_err(|e| ApiError { title: KEY_TITLE.into(), ..ApiError::from(e) })?;
+    Ok(Json(EnrollmentKeys { keys }))
 }

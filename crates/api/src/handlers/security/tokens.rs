@@ -34,13 +34,18 @@ fn undecodable() -> Prepared<Token> {
     body::with_type(StatusCode::BAD_REQUEST, "application/json", Vec::new()).into()
 }
 
-/// A life that may be empty.
-fn life(text: &str, found: &mut Vec<Parameter>) -> Duration {
+/// The lifetime that was asked for, or else the default within the limit.
+fn life(call: &Call, text: &str, found: &mut Vec<Parameter>) -> Duration {
+    let limit = call.state.options.token_lifetimes.valid_for;
     if text.is_empty() {
-        return DEFAULT_LIFE;
+        return limit.shorten(DEFAULT_LIFE);
     }
     match go::parse_duration(text) {
-        Ok(nanos) => Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)),
+        Ok(nanos) => {
+            let life = Duration::from_nanos(u64::try_from(nanos).unwrap_or(0));
+            found.extend(limit.check(life).err().map(|too_long| Parameter::new("validFor", too_long.to_string())));
+            life
+        }
         Err(e) => {
             found.push(Parameter::new("validFor", format!("is invalid: {e}")));
             Duration::ZERO
@@ -59,13 +64,15 @@ pub async fn dataplane(call: Call, body: Unparsed<Json<DataplaneTokenRequest>>) 
     if rq.mesh.is_empty() {
         found.push(Parameter::new("mesh", "cannot be empty"));
     }
-    if let Err(e) = rq.proxy_type.parse::<ProxyKind>() {
+    if let Err(e) = rq.proxy_type.parse::<ProxyKind>()
+        && !matches!(rq.proxy_type.as_str(), "sidecar" | "gateway")
+    {
         found.push(Parameter::new("type", e.to_string()));
     }
-    let life = life(&rq.valid_for, &mut found);
+    let life = life(&call, &rq.valid_for, &mut found);
     refuse_if(found)?;
     let scope = KeyScope::Dataplane { mesh: rq.mesh.clone() };
-    let claims = DataplaneClaims { name: rq.name, mesh: rq.mesh, tags: rq.tags, proxy_type: rq.proxy_type, workload: rq.workload };
+    let claims = DataplaneClaims { name: rq.name, mesh: rq.mesh, tags: rq.tags, proxy_type: rq.proxy_type, workload: rq.workload, labels: rq.labels };
     sign(&call, Action::DataplaneToken(Some(&claims)), call.state.options.dataplane_token_issuer, &scope, &claims, life).await
 }
 
@@ -77,7 +84,7 @@ pub async fn zone(call: Call, body: Unparsed<Json<ZoneTokenRequest>>) -> Result<
     if rq.scope.is_none() {
         found.push(Parameter::new("scope", "cannot be empty"));
     }
-    let life = life(&rq.valid_for, &mut found);
+    let life = life(&call, &rq.valid_for, &mut found);
     refuse_if(found)?;
     let claims = ZoneClaims { zone: rq.zone, scope: rq.scope.unwrap_or_default() };
     sign(&call, Action::ZoneToken { zone: &claims.zone, scope: &claims.scope }, call.state.options.zone_token_issuer, &KeyScope::Zone, &claims, life)
@@ -96,7 +103,7 @@ pub async fn user(call: Call, body: Unparsed<Json<UserTokenRequest>>) -> Result<
         found.push(Parameter::new("validFor", "cannot be empty"));
     } else {
         let before = found.len();
-        span = life(&rq.valid_for, &mut found);
+        span = life(&call, &rq.valid_for, &mut found);
         if span.is_zero() && found.len() == before {
             found.push(Parameter::new("validFor", "cannot be empty or nil"));
         }

@@ -125,6 +125,9 @@ pub struct TokenQualifier {
     /// The token must be limited to these tags.
     #[proto(1)]
     pub tags: Vec<TokenTag>,
+    /// The token must bind its labels, and can list only these labels and the tags above.
+    #[proto(2)]
+    pub labels: Vec<TokenTag>,
 }
 
 /// A tag that a dataplane token must have.
@@ -183,8 +186,11 @@ fn qualifier(at: &Path, condition: &Value, out: &mut Violations) {
     if let Some(token) = condition.get("dpToken") {
         let at = at.field("dpToken");
         items(&at, token, "tags", true, out);
-        if list(token, "tags").iter().any(|tag| tag.get("name").is_none() || tag.get("value").is_none()) {
-            out.add(at.field("tags"), "each tag must have a name and a value");
+        items(&at, token, "labels", false, out);
+        for (field, item) in [("tags", "tag"), ("labels", "label")] {
+            if list(token, field).iter().any(|pair| pair.get("name").is_none() || pair.get("value").is_none()) {
+                out.add(at.field(field), format!("each {item} must have a name and a value"));
+            }
         }
     }
 }
