@@ -128,6 +128,8 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (args.xds_variant == "DELTA_GRPC", "feature-delta-grpc"),
         (args.proxy_type == ProxyKind::Dataplane, "feature-tcp-accesslog-via-named-pipe"),
         (args.strict_inbound_ports, "feature-strict-inbound-ports"),
+        // Kuma has no such flag, and passes plain text to a strict port on the machine's other addresses.
+        (args.strict_inbound_ports && proxy.redirect.is_some(), "feature-strict-inbound-addresses"),
         (args.reuse_port, "feature-reuse-port"),
         (args.unified_resource_naming, "feature-unified-resource-naming"),
         // Not Kuma's flag: with that Envoy's `:authority` is the name of a cluster, with two colons, which the relay's HTTP/2 refuses.

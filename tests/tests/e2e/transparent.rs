@@ -67,6 +67,10 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     for url in [format!("http://{web_host}"), format!("http://{web_host}:5670/metrics"), "http://10.77.0.3:81".into(), "http://[fd77::3]:81".into()] {
         assert!(outside.get(&url)?.starts_with(NO_ANSWER), "{url}");
     }
+    // One of these is not the address of the inbound.
+    for url in ["http://10.77.0.3", "http://[fd77::3]"] {
+        assert!(outside.get(url)?.starts_with(NO_ANSWER), "{url}");
+    }
     own_ports_are_closed(&outside, &web, &web_host)?;
     a_firewall_rule_on_the_original_port_admits_only_that_port(&cp, &cli, &outside, firewall).await?;
     // What a machine only forwards is not the proxy's business.

@@ -85,7 +85,8 @@ impl Transparent {
         if self.outbound_port == 0 {
             return;
         }
-        let strict = proxy.inbound_tls() == Some(TlsMode::Strict);
+        let is_strict = proxy.inbound_tls() == Some(TlsMode::Strict);
+        let strict: BTreeSet<u32> = proxy.dataplane.networking.inbound.iter().filter(|_| is_strict).map(|i| i.port).collect();
         for (family, any, loopback) in [("ipv4", "0.0.0.0", "127.0.0.6"), ("ipv6", "::", "::6")] {
             if family == "ipv6" && !self.ipv6 {
                 continue;
@@ -103,7 +104,7 @@ impl Transparent {
             // From this address the redirection rules let traffic through.
             cluster.cluster.upstream_bind_config = Some(BindConfig { source_address: Some(socket_address(loopback, 0)), ..Default::default() });
             set.add_cluster(cluster);
-            set.add_listener(inbound_passthrough(proxy, &name, any, self.inbound_port, strict));
+            set.add_listener(inbound_passthrough(proxy, &name, any, self.inbound_port, &strict));
         }
         let mut nowhere = ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
         nowhere.cluster.alt_stat_name = NO_DESTINATION.to_owned();
@@ -150,7 +151,7 @@ fn passthrough(proxy: &ProxyView<'_>, name: &str, address: &str, port: u32, dire
     }
 }
 
-fn inbound_passthrough(proxy: &ProxyView<'_>, name: &str, address: &str, port: u32, strict: bool) -> ListenerItem {
+fn inbound_passthrough(proxy: &ProxyView<'_>, name: &str, address: &str, port: u32, strict: &BTreeSet<u32>) -> ListenerItem {
     let mut item = passthrough(proxy, name, address, port, TrafficDirection::Inbound, inbound_chains(proxy, name, strict));
     item.listener.enable_reuse_port = boolv(proxy.context.metadata.has_feature("feature-reuse-port"));
     item
@@ -158,7 +159,7 @@ fn inbound_passthrough(proxy: &ProxyView<'_>, name: &str, address: &str, port: u
 
 /// The inbound passthrough listeners that Kuma 2.14 gives a proxy without redirected traffic. The kernel chooses their ports, and their cluster does
 /// not exist, so they close every connection.
-pub(crate) fn add_idle_passthrough(proxy: &ProxyView<'_>, set: &mut ResourceSet, strict: bool) {
+pub(crate) fn add_idle_passthrough(proxy: &ProxyView<'_>, set: &mut ResourceSet, strict: &BTreeSet<u32>) {
     let metadata = proxy.context.metadata;
     if metadata.has_feature("feature-bind-outbounds") || !matches!(Transparent::of(proxy), Ok(None)) {
         return;
@@ -168,17 +169,18 @@ pub(crate) fn add_idle_passthrough(proxy: &ProxyView<'_>, set: &mut ResourceSet,
     }
 }
 
-/// Where inbounds are `strict` about mTLS only declared ports pass, so that plain text cannot get around it.
-pub(crate) fn inbound_chains(proxy: &ProxyView<'_>, name: &str, strict: bool) -> Vec<Chain> {
+/// `strict` has the ports of the inbounds that take mTLS alone. If there are any, only declared ports pass, so that plain text cannot get around it.
+/// Kuma passes a declared port on the machine's other addresses, where the same application usually listens. `ikada-dp` asks to close those too.
+pub(crate) fn inbound_chains(proxy: &ProxyView<'_>, name: &str, strict: &BTreeSet<u32>) -> Vec<Chain> {
     let ports: BTreeSet<u32> = proxy.dataplane.networking.inbound.iter().map(|i| i.port).collect();
-    let only_declared = strict && proxy.context.metadata.has_feature("feature-strict-inbound-ports");
-    if !only_declared || ports.is_empty() {
+    if strict.is_empty() || !proxy.context.metadata.has_feature("feature-strict-inbound-ports") {
         return vec![to(name)];
     }
+    let closes_other_addresses = proxy.context.metadata.has_feature("feature-strict-inbound-addresses");
     ports
         .into_iter()
         .map(|port| {
-            let mut chain = if port == PLACEHOLDER_PORT {
+            let mut chain = if port == PLACEHOLDER_PORT || closes_other_addresses && strict.contains(&port) {
                 let mut tcp = tcp_proxy(name, NO_DESTINATION);
                 tcp.stat_prefix = crate::wire::proto::sanitize(name);
                 Chain { filters: vec![NetworkFilter::TcpProxy(Box::new(tcp))], ..Default::default() }

@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
     let decides = proxy.membership.has_identity() || rules.inbound.values().any(|r| !r.is_empty()) && proxy.inbound_tls().is_some();
     if decides && set.listeners.values().any(|l| matches!(l.part, ProxyPart::Inbound(..))) {
-        add_idle_passthrough(proxy, set, some_strict(proxy, rules));
+        add_idle_passthrough(proxy, set, &strict_ports(proxy, rules));
     }
     if rules.policies.is_empty() {
         return;
@@ -42,7 +42,7 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
     set.clusters.values_mut().filter_map(|c| c.cluster.transport_socket.as_mut()).for_each(|s| limits.apply(s));
     for name in ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("inbound", family)) {
         if let Some(item) = set.listeners.get_mut(&name) {
-            item.chains = inbound_chains(proxy, &name, some_strict(proxy, rules));
+            item.chains = inbound_chains(proxy, &name, &strict_ports(proxy, rules));
         }
     }
 }
@@ -56,14 +56,12 @@ fn mode(rules: &TypedMatch, inbound: &InboundKey) -> Option<Mode> {
     conf(rules.inbound.get(inbound)?).mode
 }
 
-/// Some inbound takes mTLS alone. Plain text would get around it by way of a port that nobody declared.
-fn some_strict(proxy: &ProxyView<'_>, rules: &TypedMatch) -> bool {
+/// The ports of the inbounds that take mTLS alone. Plain text would get around them by way of a port that nobody declared.
+fn strict_ports(proxy: &ProxyView<'_>, rules: &TypedMatch) -> BTreeSet<u32> {
     let (networking, mesh) = (&proxy.dataplane.networking, proxy.inbound_tls());
-    mesh.is_some()
-        && networking.inbound.iter().any(|i| {
-            let key = InboundKey { address: networking.inbound_address(i).to_owned(), port: i.port };
-            mode(rules, &key).map_or(mesh == Some(TlsMode::Strict), |mode| mode == Mode::Strict)
-        })
+    let keys = networking.inbound.iter().map(|i| InboundKey { address: networking.inbound_address(i).to_owned(), port: i.port });
+    let is_strict = |key: &InboundKey| mesh.is_some() && mode(rules, key).map_or(mesh == Some(TlsMode::Strict), |mode| mode == Mode::Strict);
+    keys.filter(is_strict).map(|key| key.port).collect()
 }
 
 /// What clients and servers of the mesh have to agree on. Only policies for the whole mesh say it, so it is the same for all inbounds; a proxy

@@ -135,6 +135,13 @@ fn one_strict_inbound_keeps_undeclared_ports_closed() {
     assert_eq!(chains(None, "Strict"), [1, 1, 2]);
     assert_eq!(chains(Some("80"), "Permissive"), [3, 1, 2]);
     assert_eq!(chains(None, "Permissive"), [3, 3, 1]);
+
+    let spec = json!({"targetRef": {"kind": "Dataplane", "sectionName": "80"}, "rules": [{"default": {"mode": "Permissive"}}]});
+    let resources = [json!({"type": "MeshTLS", "mesh": "default", "name": "t", "spec": spec}), dataplane("cli", &cli)];
+    let xds = configured(&mesh, &resources, &json!({"features": ["feature-strict-inbound-ports", "feature-strict-inbound-addresses"]}));
+    let passing = &xds[type_urls::LISTENER]["inbound:passthrough:ipv6"]["filterChains"];
+    let clusters = [0, 1].map(|port| passing[port]["filters"][0]["typedConfig"]["cluster"].as_str().unwrap());
+    assert_eq!(clusters, ["inbound:passthrough:ipv6", "self_transparentproxy_no_destination_inbound"], "a strict port is closed on other addresses");
 }
 
 #[test]
