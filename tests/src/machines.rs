@@ -87,6 +87,22 @@ impl Machine {
         Ok(guest)
     }
 
+    /// A container of this machine at `172.17.0.2` and `fd17::2`, behind a bridge such as an engine creates.
+    pub async fn container(&self, bridge: &str) -> Result<Machine> {
+        let container = Machine::unplugged(&self.dir, &format!("container-of-{}", self.name)).await?;
+        self.run(&format!(
+            "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding; ip link add {bridge} up type bridge
+             ip address add 172.17.0.1/16 dev {bridge}; ip address add fd17::1/64 dev {bridge} nodad
+             ip link add veth0 up master {bridge} type veth peer name eth0 netns {}",
+            container.app.id()
+        ))?;
+        container.run(
+            "ip address add 172.17.0.2/16 dev eth0; ip address add fd17::2/64 dev eth0 nodad; ip link set eth0 up
+             ip route add default via 172.17.0.1; ip route add default via fd17::1",
+        )?;
+        Ok(container)
+    }
+
     async fn unplugged(dir: &Path, name: &str) -> Result<Machine> {
         let script = format!(
             "echo {name} > /proc/sys/kernel/hostname; for f in resolv.conf nsswitch.conf; do mount --bind $f /etc/$f; done

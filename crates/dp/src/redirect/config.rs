@@ -67,8 +67,6 @@ pub struct Flow {
     pub exclude_networks: List<IpNet>,
     #[serde(rename = "excludePortsForUIDs")]
     pub exclude_users: List<UserPorts>,
-    /// The rules come before those that the machine has. Outbound ones always do.
-    pub insert_redirect_instead_of_append: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -141,6 +139,12 @@ impl Config {
                 tracing::warn!("{key} of the transparent proxy configuration has no effect");
             }
         }
+        // The rules always come before those that the machine has.
+        for flow in ["/redirect/inbound", "/redirect/outbound"] {
+            if let Some(fields) = all.pointer_mut(flow).and_then(Value::as_object_mut) {
+                fields.remove("insertRedirectInsteadOfAppend");
+            }
+        }
         let mut config: Config =
             serde_path_to_error::deserialize(all).map_err(|e| anyhow!("the transparent proxy configuration is not valid: {e}"))?;
         let Redirect { inbound, outbound, dns, .. } = &mut config.redirect;
@@ -176,7 +180,7 @@ mod tests {
     fn later_layers_win_key_by_key() {
         let config = read(&[
             "kumaDPUser: 5678\nwait: 5\nredirect: {inbound: {port: 1, excludePorts: [22, '80, 90-99']}}",
-            "redirect: {dns: , inbound: {port: '2'}}",
+            "redirect: {dns: , inbound: {port: '2', insertRedirectInsteadOfAppend: true}}",
         ])
         .unwrap();
         let inbound = &config.redirect.inbound;

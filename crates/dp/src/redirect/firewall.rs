@@ -97,6 +97,11 @@ impl Firewall {
         Step::new(self.commands(family).0).run()
     }
 
+    /// Whether nobody has removed these chains. `present` is what it has now.
+    pub fn has(self, present: &str, chains: &[Chain]) -> bool {
+        if self == Firewall::Nftables { present.lines().any(|line| line.trim() == "table ip ikada") } else { iptables::has(present, chains) }
+    }
+
     /// What makes these chains all that it has of ours; `None` when there is nothing to do.
     pub fn replacement(self, family: Family, present: &str, chains: &[Chain]) -> Option<Step> {
         let input = if self == Firewall::Nftables { nftables::script(family, present, chains) } else { iptables::script(present, chains) };

@@ -3,12 +3,14 @@
 //! With nftables the rules exist twice. The ordinary table outlives this process. A second table belongs to an `nft` process that we keep
 //! running, and the kernel skips it in another program's `flush ruleset`. So neither a restart of nftables nor one of ours leaves a gap.
 //! iptables has no such tables: there the rules are probed four times a second, and reinstalled when they are gone.
+//! The rules also follow the bridges of containers, and return to the front when another program puts its own there.
 
 use super::{
     args::Guard,
     config::{self, Config},
+    containers,
     firewall::{self, Firewall},
-    nftables,
+    nftables, precedence,
     rules::{self, Machine},
     watch::are_in_force,
 };
@@ -20,8 +22,11 @@ use crate::{
 use anyhow::{Context, ensure};
 use serde_json::json;
 use std::{
+    fs,
     io::Write,
     net::{IpAddr, Ipv4Addr},
+    os::unix::fs::PermissionsExt,
+    path::Path,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -31,7 +36,7 @@ use tokio::{
 };
 
 const TICK: Duration = Duration::from_millis(250);
-/// The ordinary table is looked for at this interval, since the probe cannot tell it from the held one.
+/// The rules are listed at this interval. The probe tries only one of them, and cannot tell the ordinary table from the held one.
 const LISTING_INTERVAL: Duration = Duration::from_secs(5);
 /// No process has this user id.
 const NO_USER: u32 = u32::MAX - 1;
@@ -73,7 +78,7 @@ impl Holder {
     async fn hold(&mut self, config: &Config, machine: &Machine) -> anyhow::Result<()> {
         let script: String =
             super::families(config).into_iter().map(|family| nftables::held(family, &rules::chains(config, machine, family))).collect();
-        std::fs::write(self.script.path(), script)?;
+        fs::write(self.script.path(), script)?;
         writeln!(self.nft.stdin.as_ref().context("nft has no input")?, "include \"{}\"", self.script.path().display())?;
         let start = Instant::now();
         while !Firewall::Nftables.present(Family::V4)?.contains(nftables::HELD) {
@@ -96,26 +101,49 @@ fn install(config: &Config, machine: &Machine, firewall: Firewall) -> anyhow::Re
     results.into_iter().collect()
 }
 
+/// Logs the rules that precede ours, and leaves the text for the sidecar if the unit has given us a directory.
+fn publish(report: Option<&str>) {
+    match report {
+        Some(report) => tracing::warn!("{report}"),
+        None => tracing::info!("the transparent proxy rules come first again"),
+    }
+    let Some(file) = std::env::var_os("RUNTIME_DIRECTORY").map(|directory| Path::new(&directory).join(precedence::REPORT)) else { return };
+    if let Err(e) = fs::write(&file, report.unwrap_or_default()).and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(0o644))) {
+        tracing::warn!("cannot write {}: {e}", file.display());
+    }
+}
+
 /// Runs until SIGTERM, and leaves the ordinary rules behind.
 pub async fn guard(args: &Guard) -> anyhow::Result<()> {
     let (config, proxy_user) = configuration(args)?;
     let firewall = args.firewall.or_else(super::working_firewall).context(super::NO_FIREWALL)?;
-    let mut machine = Machine { proxy_user, resolver_user: super::user_named("systemd-resolve"), name_servers: Vec::new() };
+    let mut machine = Machine { proxy_user, resolver_user: super::user_named("systemd-resolve"), ..Machine::default() };
     let (mut holder, mut may_hold) = (None::<Holder>, firewall == Firewall::Nftables);
     let (mut installed_for, mut listed, warning) = (None, Instant::now(), ThrottledWarning::default());
+    let (mut interfaces, mut preceding) = (Vec::new(), None);
     let mut terminate = signal(SignalKind::terminate())?;
     loop {
         machine.name_servers = name_servers(&config);
-        let inputs = Some((machine.name_servers.clone(), super::families(&config)));
+        let is_due = listed.elapsed() >= LISTING_INTERVAL;
+        let before = std::mem::replace(&mut interfaces, containers::interfaces());
+        let is_replugged = before != interfaces;
+        if is_replugged || is_due {
+            machine.bridges = containers::bridges();
+        }
+        let inputs = Some((machine.name_servers.clone(), super::families(&config), machine.bridges.clone()));
         holder.take_if(|holder| !holder.is_running());
-        let is_lost = match holder {
-            Some(_) if listed.elapsed() < LISTING_INTERVAL => false,
-            Some(_) => {
-                listed = Instant::now();
-                firewall.present(Family::V4).is_ok_and(|tables| !tables.lines().any(|line| line.trim() == "table ip ikada"))
+        let mut is_lost = holder.is_none() && (may_hold || matches!(within(TICK, are_in_force()).await, Ok(false)));
+        if is_due {
+            listed = Instant::now();
+            is_lost |= firewall.present(Family::V4).is_ok_and(|present| !firewall.has(&present, &rules::chains(&config, &machine, Family::V4)));
+            let report = precedence::report(firewall, &super::families(&config));
+            if report != preceding {
+                publish(report.as_deref());
+                // Installing the rules again puts them at the top of the chains of iptables.
+                is_lost |= report.is_some();
+                preceding = report;
             }
-            None => may_hold || matches!(within(TICK, are_in_force()).await, Ok(false)),
-        };
+        }
         if is_lost || installed_for != inputs {
             if let Err(e) = install(&config, &machine, firewall) {
                 warning.log(format_args!("cannot install all rules, trying again: {e:#}"));
@@ -132,9 +160,13 @@ pub async fn guard(args: &Guard) -> anyhow::Result<()> {
                 holder = held.await.inspect_err(|e| tracing::warn!("the rules cannot be protected from `nft flush ruleset`: {e:#}")).ok();
                 may_hold = holder.is_some();
             }
+            super::open_bridges(&machine);
             tracing::info!(firewall = firewall.name(), protected = may_hold, "installed the transparent proxy rules");
             installed_for = inputs;
             crate::run::notify(sd_notify::NotifyState::Ready);
+        } else if is_replugged || is_due {
+            // A bridge may have been created again under its old name.
+            let _ = containers::open_only(&machine.bridges);
         }
         if timeout(TICK, terminate.recv()).await.is_ok() {
             // The held table ends with this process, and the ordinary one may have been flushed since it was last looked for.

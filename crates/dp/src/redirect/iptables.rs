@@ -1,9 +1,9 @@
 //! The rules as `iptables-restore --noflush` reads them: chains of our own, and a jump to each.
 
-use super::rules::{Action, Chain, DNS_ZONE, Rule, Stage, Test};
+use super::rules::{Action, Chain, DNS_ZONE, Rule, Stage, TAG_BITS, Test};
 use std::collections::BTreeSet;
 
-const PREFIX: &str = "IKADA_MESH_";
+pub const PREFIX: &str = "IKADA_MESH_";
 
 fn name(chain: &str) -> String {
     format!("{PREFIX}{}", chain.to_uppercase())
@@ -21,6 +21,11 @@ pub fn script(present: &str, chains: &[Chain]) -> String {
         }
     }
     text
+}
+
+/// Whether each of these chains that has a hook is jumped to.
+pub fn has(present: &str, chains: &[Chain]) -> bool {
+    chains.iter().all(|chain| chain.hook.is_none_or(|hook| present.contains(&format!("-A {} -j {}\n", hook.to_uppercase(), name(chain.name)))))
 }
 
 fn table_lines(saved: &[&str], chains: &[&Chain]) -> Vec<String> {
@@ -48,11 +53,14 @@ fn rule(Rule(tests, action): &Rule) -> String {
         Test::NotTo(network) => format!("! -d {network}"),
         Test::User(users) => format!("-m owner --uid-owner {}", users.text('-')),
         Test::ComesBy(interface) => format!("-i {interface}"),
+        Test::GoesBy(interface) => format!("-o {interface}"),
+        Test::Marked(value) => format!("-m mark --mark {value:#x}/{TAG_BITS:#x}"),
         Test::StaysHere => "-o lo".to_owned(),
         Test::EndsHere => "-m addrtype --dst-type LOCAL".to_owned(),
         Test::Invalid => "-m conntrack --ctstate INVALID".to_owned(),
         Test::Syn => "--syn".to_owned(),
         Test::NotRedirected => "-m conntrack ! --ctstate DNAT".to_owned(),
+        Test::Redirected => "-m conntrack --ctstate DNAT".to_owned(),
     });
     let target = match action {
         Action::Leave => "RETURN".to_owned(),
@@ -60,6 +68,8 @@ fn rule(Rule(tests, action): &Rule) -> String {
         Action::ToLoopback => "REDIRECT".to_owned(),
         Action::Jump(chain) => name(chain),
         Action::OwnZone => format!("CT --zone-orig {DNS_ZONE}"),
+        Action::Mark(value) => format!("MARK --set-xmark {value:#x}/{TAG_BITS:#x}"),
+        Action::Masquerade => "MASQUERADE".to_owned(),
         Action::Drop => "DROP".to_owned(),
         Action::Reset => "REJECT --reject-with tcp-reset".to_owned(),
     };

@@ -2,10 +2,12 @@
 
 pub mod args;
 pub mod config;
+mod containers;
 mod firewall;
 mod guard;
 mod iptables;
 mod nftables;
+mod precedence;
 mod rules;
 mod values;
 mod watch;
@@ -92,7 +94,21 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
         firewall.name(),
         machine.proxy_user
     );
-    perform(&steps, config.dry_run, config.verbose, &done)
+    perform(&steps, config.dry_run, config.verbose, &done)?;
+    if !config.dry_run {
+        open_bridges(&machine);
+        if let Some(report) = precedence::report(firewall, &families(&config)) {
+            tracing::warn!("{report}");
+        }
+    }
+    Ok(())
+}
+
+/// A failure leaves the rest of the machine working, and nothing exposed.
+fn open_bridges(machine: &Machine) {
+    if let Err(e) = containers::open_only(&machine.bridges) {
+        tracing::warn!("the proxy cannot reach the published ports of containers: {e:#}");
+    }
 }
 
 /// Removes the rules from every firewall.
@@ -104,6 +120,7 @@ pub fn uninstall(args: &Uninstall) -> anyhow::Result<()> {
     }
     if !args.dry_run {
         check_not_guarded()?;
+        containers::open_only(&[])?;
     }
     let mut steps = removals(installed);
     let done = if steps.is_empty() { "There were no rules to remove." } else { "The rules are removed." };
@@ -176,5 +193,5 @@ fn machine(config: &Config) -> anyhow::Result<Machine> {
         name_servers.extend(host::name_servers(&dns.resolv_config_path)?.iter().map(|server| server.ip()));
         ensure!(!name_servers.is_empty(), "{} lists no name server: use --redirect-all-dns-traffic", dns.resolv_config_path.display());
     }
-    Ok(Machine { proxy_user, resolver_user: user_named("systemd-resolve"), name_servers })
+    Ok(Machine { proxy_user, resolver_user: user_named("systemd-resolve"), name_servers, bridges: containers::bridges() })
 }

@@ -1,6 +1,6 @@
 //! The rules as `nft -f` reads them: one table for each address family.
 
-use super::rules::{Action, Chain, DNS_ZONE, Rule, Stage, Test};
+use super::rules::{Action, Chain, DNS_ZONE, Rule, Stage, TAG_BITS, Test};
 use crate::host::Family;
 
 fn word(family: Family) -> &'static str {
@@ -29,14 +29,23 @@ pub fn held(family: Family, chains: &[Chain]) -> String {
     format!("add {table} {{ flags owner; }}\ndelete {table}\n{table} {{\n  flags owner\n{chains}}}\n")
 }
 
+/// The first NAT rule that matches decides. The kernel allows no priority below -199.
+pub fn nat_priority(hook: &str) -> i32 {
+    match hook {
+        "prerouting" => -199,
+        "postrouting" => 99,
+        _ => -101,
+    }
+}
+
 fn chain(family: Family, chain: &Chain) -> String {
+    let beside = |priority: i32| if chain.first { priority - 1 } else { priority + 1 };
     let (kind, priority) = match chain.stage {
-        Stage::Raw => ("filter", -300),
-        Stage::Mangle => ("filter", -150),
-        Stage::Nat => ("nat", -100),
-        Stage::Filter => ("filter", 0),
+        Stage::Raw => ("filter", beside(-300)),
+        Stage::Mangle => ("filter", beside(-150)),
+        Stage::Nat => ("nat", nat_priority(chain.hook.unwrap_or_default())),
+        Stage::Filter => ("filter", beside(0)),
     };
-    let priority = if chain.first { priority - 1 } else { priority + 1 };
     let head = chain.hook.map(|hook| format!("type {kind} hook {hook} priority {priority};"));
     let lines: String = head.into_iter().chain(chain.rules.iter().map(|r| rule(word(family), r))).map(|line| format!("    {line}\n")).collect();
     format!("  chain {} {{\n{lines}  }}\n", chain.name)
@@ -50,11 +59,14 @@ fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
         Test::NotTo(network) => format!("{ip} daddr != {network}"),
         Test::User(users) => format!("meta skuid {}", users.text('-')),
         Test::ComesBy(interface) => format!("iifname \"{}\"", interface.replace('+', "*")),
+        Test::GoesBy(interface) => format!("oifname \"{interface}\""),
+        Test::Marked(value) => format!("meta mark & {TAG_BITS:#x} == {value:#x}"),
         Test::StaysHere => "oifname \"lo\"".to_owned(),
         Test::EndsHere => "fib daddr type local".to_owned(),
         Test::Invalid => "ct state invalid".to_owned(),
         Test::Syn => "tcp flags & (fin|syn|rst|ack) == syn".to_owned(),
         Test::NotRedirected => "ct status & dnat == 0".to_owned(),
+        Test::Redirected => "ct status dnat".to_owned(),
     });
     let action = match action {
         Action::Leave => "return".to_owned(),
@@ -62,6 +74,8 @@ fn rule(ip: &str, Rule(tests, action): &Rule) -> String {
         Action::ToLoopback => "redirect".to_owned(),
         Action::Jump(chain) => format!("jump {chain}"),
         Action::OwnZone => format!("ct original zone set {DNS_ZONE}"),
+        Action::Mark(value) => format!("meta mark set meta mark & {:#x} | {value:#x}", !TAG_BITS),
+        Action::Masquerade => "masquerade".to_owned(),
         Action::Drop => "drop".to_owned(),
         Action::Reset => "reject with tcp reset".to_owned(),
     };

@@ -2,6 +2,7 @@
 
 use super::{
     config::{Config, Flow},
+    containers,
     values::{Protocol, Span},
 };
 use crate::host::Family;
@@ -12,6 +13,13 @@ use std::net::IpAddr;
 pub const DNS_ZONE: u16 = 15053;
 /// Takes connections to this machine's ports.
 const INBOUND: &str = "inbound";
+/// Tags the connections that `INBOUND` would redirect.
+const TAGGING: &str = "tagging";
+/// Takes connections that are routed to a container's own address.
+const UNPUBLISHED: &str = "unpublished";
+/// The bits of a packet's mark that hold our tag, and the tag. It is cleared before the packet is routed.
+pub const TAG_BITS: u32 = 0xffff_0000;
+pub const TAG: u32 = 0x1cad_0000;
 const DNS: Span<u16> = Span(53, 53);
 const EVERY_PORT: Span<u16> = Span(1, u16::MAX);
 
@@ -24,6 +32,9 @@ pub enum Test {
     NotTo(IpNet),
     User(Span<u32>),
     ComesBy(String),
+    GoesBy(String),
+    /// The `TAG_BITS` of its mark have this value.
+    Marked(u32),
     /// It goes to an address of this machine.
     StaysHere,
     /// It has arrived, and is not just passing through.
@@ -34,6 +45,7 @@ pub enum Test {
     Syn,
     /// No NAT rule has changed its destination.
     NotRedirected,
+    Redirected,
 }
 
 /// What becomes of it.
@@ -45,6 +57,10 @@ pub enum Action {
     ToLoopback,
     Jump(&'static str),
     OwnZone,
+    /// Sets the `TAG_BITS` of its mark.
+    Mark(u32),
+    /// Gives it the address of the interface that it leaves by.
+    Masquerade,
     Drop,
     /// Rejects a TCP connection with a reset.
     Reset,
@@ -66,7 +82,7 @@ pub enum Stage {
 pub struct Chain {
     pub name: &'static str,
     pub stage: Stage,
-    /// `prerouting`, `input` or `output`; `None`: other chains jump to it.
+    /// A hook such as `prerouting`. With `None`, other chains jump to it.
     pub hook: Option<&'static str>,
     /// Before the rules of others.
     pub first: bool,
@@ -74,12 +90,14 @@ pub struct Chain {
 }
 
 /// What the rules need to know of the machine.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Machine {
     pub proxy_user: u32,
     /// The user of a local resolver: the proxy hands questions to it, so its own must not come back.
     pub resolver_user: Option<u32>,
     pub name_servers: Vec<IpAddr>,
+    /// The bridges that lead to its containers.
+    pub bridges: Vec<String>,
 }
 
 fn user(id: u32) -> Test {
@@ -88,13 +106,16 @@ fn user(id: u32) -> Test {
 
 /// The chains of one address family; one that is jumped to comes first.
 pub fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<Chain> {
-    let (inbound, dns) = (&config.redirect.inbound, &config.redirect.dns);
-    let nat = |name, hook, first, rules| Chain { name, stage: Stage::Nat, hook, first, rules };
+    let dns = &config.redirect.dns;
+    let nat = |name, hook, rules| Chain { name, stage: Stage::Nat, hook, first: true, rules };
+    let untag = Rule(vec![Test::Marked(TAG)], Action::Mark(0));
     let mut all = vec![
-        nat(INBOUND, None, false, inbound_rules(config)),
-        nat("arriving", Some("prerouting"), inbound.insert_redirect_instead_of_append, arriving_rules(config)),
-        nat("leaving", Some("output"), true, leaving_rules(config, machine, family)),
+        nat(INBOUND, None, [vec![untag], inbound_rules(config)].concat()),
+        nat("arriving", Some("prerouting"), arriving_rules(config)),
+        nat("leaving", Some("output"), leaving_rules(config, machine, family)),
     ];
+    all.extend(bypass_chains(config, machine));
+    all.extend(container_chains(machine, family));
     // An application that takes the port of an earlier question of the proxy would pass for that connection, and not be redirected.
     if dns.enabled && !dns.skip_conntrack_zone_split {
         let rules = vec![Rule(vec![Test::Ports(Protocol::Udp, DNS), user(machine.proxy_user)], Action::OwnZone)];
@@ -115,6 +136,57 @@ pub fn chains(config: &Config, machine: &Machine, family: Family) -> Vec<Chain> 
     let is_foreign = |test: &Test| matches!(test, Test::From(n) | Test::To(n) | Test::NotTo(n) if Family::of(n.addr()) != family);
     all.iter_mut().for_each(|chain| chain.rules.retain(|rule| !rule.0.iter().any(is_foreign)));
     all
+}
+
+/// Drops the connections that should have been redirected and were not, whichever rule of another program took them. Each is tagged before NAT,
+/// and only our NAT chain clears the tag. The stage is `Mangle`, because Docker and ufw put rules that accept at the top of the filter chains.
+fn bypass_chains(config: &Config, machine: &Machine) -> Vec<Chain> {
+    let chain = |name, hook, first, rules| Chain { name, stage: Stage::Mangle, hook, first, rules };
+    let opening = |tests: &[Test], to| Rule([&[Test::Ports(Protocol::Tcp, EVERY_PORT), Test::Syn][..], tests].concat(), Action::Jump(to));
+    let leave = |test| Rule(vec![test], Action::Leave);
+    let drop = || Rule(vec![Test::Marked(TAG)], Action::Drop);
+
+    // A mark of another program is never overwritten.
+    let tag = |Rule(tests, action)| match action {
+        Action::Redirect(_) => Rule([tests, vec![Test::Marked(0)]].concat(), Action::Mark(TAG)),
+        _ => Rule(tests, action),
+    };
+    let inside = config.redirect.vnet.networks.0.iter().map(|guests| guests.interface.clone()).chain(["lo".to_owned()]);
+    let expected = inside.map(Test::ComesBy).map(leave).chain([opening(&[Test::EndsHere], TAGGING)]);
+    // A neighbour that routes the containers' network through this machine would reach a published port without NAT.
+    let unpublished = machine.bridges.iter().cloned().map(Test::ComesBy).chain([Test::Redirected]).map(leave);
+    let engines = machine.bridges.iter().filter(|bridge| containers::is_of_an_engine(bridge));
+    let forwarded = engines.map(|bridge| opening(&[Test::GoesBy(bridge.clone())], UNPUBLISHED));
+    // A repeated SYN is redirected like the first, without passing the NAT chain.
+    let repeated = proxy_ports(config).map(|port| leave(Test::Ports(Protocol::Tcp, port)));
+    vec![
+        chain(TAGGING, None, false, inbound_rules(config).into_iter().map(tag).collect()),
+        chain(UNPUBLISHED, None, false, unpublished.chain([Rule(Vec::new(), Action::Jump(TAGGING))]).collect()),
+        chain("expected", Some("prerouting"), false, expected.collect()),
+        chain("missed_input", Some("input"), true, repeated.chain([drop()]).collect()),
+        chain("missed_forward", Some("forward"), true, forwarded.chain([drop()]).collect()),
+    ]
+}
+
+/// Gives the proxy's connections to a container an address that the container can answer, and keeps containers away from the loopback addresses.
+fn container_chains(machine: &Machine, family: Family) -> Vec<Chain> {
+    if machine.bridges.is_empty() {
+        return Vec::new();
+    }
+    let passing = |bridge: &String| Rule(vec![Test::GoesBy(bridge.clone()), Test::From(family.passing_source().into())], Action::Masquerade);
+    let guard = |bridge: &String| {
+        [Test::To(family.loopback()), Test::From(family.loopback())].map(|test| Rule(vec![Test::ComesBy(bridge.clone()), test], Action::Drop))
+    };
+    vec![
+        Chain {
+            name: "to_containers",
+            stage: Stage::Nat,
+            hook: Some("postrouting"),
+            first: true,
+            rules: machine.bridges.iter().map(passing).collect(),
+        },
+        Chain { name: "loopback", stage: Stage::Raw, hook: Some("prerouting"), first: true, rules: machine.bridges.iter().flat_map(guard).collect() },
+    ]
 }
 
 /// The TCP ports on which Envoy accepts redirected connections.
@@ -233,7 +305,7 @@ mod tests {
         let outbound =
             json!({"excludePorts": "25", "includePorts": "1-999", "excludePortsForIPs": "10.0.0.0/8,fd00::/8", "excludePortsForUIDs": "tcp:443:9"});
         let config = Config::of(vec![json!({"redirect": {"outbound": outbound, "dns": {"enabled": true}}})]).unwrap();
-        let machine = Machine { proxy_user: 5, resolver_user: Some(6), name_servers: vec![[10, 0, 0, 2].into()] };
+        let machine = Machine { proxy_user: 5, resolver_user: Some(6), name_servers: vec![[10, 0, 0, 2].into()], bridges: Vec::new() };
         let rules = chains(&config, &machine, Family::V4).remove(2).rules;
         assert!(!format!("{rules:?}").contains("fd00"));
         let ([tcp, udp], far) = (Protocol::BOTH, "192.0.2.1");
@@ -250,7 +322,7 @@ mod tests {
     fn every_tcp_redirection_applies_to_syn_packets_only() {
         let redirect = json!({"dns": {"captureAll": true}, "inbound": {"includePorts": "80,443"}, "vnet": {"networks": ["docker0:172.17.0.0/16"]}});
         let config = Config::of(vec![json!({"redirect": redirect})]).unwrap();
-        let machine = Machine { proxy_user: 5, resolver_user: None, name_servers: Vec::new() };
+        let machine = Machine { proxy_user: 5, ..Machine::default() };
         let rules = chains(&config, &machine, Family::V4).into_iter().flat_map(|chain| chain.rules);
         let redirections: Vec<Rule> = rules.filter(|rule| matches!(rule.1, Action::Redirect(_))).collect();
         assert_eq!(redirections.len(), 8);
@@ -263,7 +335,7 @@ mod tests {
     #[test]
     fn only_ports_that_the_proxy_listens_on_are_rejected() {
         let config = Config::of(vec![json!({"redirect": {"inbound": {"enabled": false}, "outbound": {"port": 16001}}})]).unwrap();
-        let machine = Machine { proxy_user: 5, resolver_user: None, name_servers: Vec::new() };
+        let machine = Machine { proxy_user: 5, ..Machine::default() };
         let rules = chains(&config, &machine, Family::V6).pop().unwrap().rules;
         assert_eq!(rules, [Rule(vec![Test::Ports(Protocol::Tcp, Span(16001, 16001)), Test::Syn, Test::NotRedirected], Action::Reset)]);
     }
