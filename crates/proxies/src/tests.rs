@@ -390,6 +390,28 @@ async fn a_proxy_that_left_is_deregistered_also_when_the_store_refuses_at_first(
     eventually("deregistered", LIMIT, || b.dataplane("web").is_none()).await;
 }
 
+#[tokio::test]
+async fn a_proxy_that_died_unseen_is_found_once_others_have_been_connected_for_a_while() {
+    const PATIENCE: Duration = Duration::from_secs(300);
+    let b = Bench::new(Duration::from_secs(3600)).await;
+    b.mesh(json!({})).await;
+    let ours = |name: &str| json!({"dataplane.type": "dataplane", "dataplane.resource": resource(name).to_string(), "version": "ikada-dp-1"});
+    for session in [b.connect_with("dead", &ours("dead")).await, b.connect_with("slow", &ours("slow")).await, b.connect("stock").await] {
+        b.proxies.flush_insights().await;
+        session.closed(&client_left());
+    }
+    b.proxies.flush_insights().await;
+    let (mut absences, start) = (crate::connect::abandoned::Absences::default(), std::time::Instant::now());
+    let mut found = |rounds: u32| absences.abandoned(&b.store.world(), start + PATIENCE * rounds, PATIENCE);
+    assert!(found(0).is_empty() && found(5).is_empty(), "no proxy reaches the control plane");
+    let _alive = b.connect("alive").await;
+    b.proxies.flush_insights().await;
+    assert!(found(6).is_empty(), "the outage does not count");
+    let _slow = b.connect_with("slow", &ours("slow")).await;
+    b.proxies.flush_insights().await;
+    assert!(found(7) == [(b.id("dead"), b.dataplane("dead").unwrap().version)]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_that_comes_back_during_its_deregistration_registers_again() {
     // Time for the third stream to come before the second is taken for gone.

@@ -1,11 +1,11 @@
 //! Cleans up after a proxy has disconnected.
 
-use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
+use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, connect::abandoned::Absences, subscriptions};
 use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, World};
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -108,28 +108,35 @@ impl Proxies {
         });
     }
 
-    /// On the leader: deletes proxies that have been offline for a long time.
+    /// On the leader: deletes proxies that have been offline for a long time, and those that died while their node was down.
     pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
         let leads = self.store.leadership();
         let age = |kind| match kind {
             ProxyKind::Dataplane => (self.options.insights.cleanup_age, "dataplaneCleanupAge"),
             ProxyKind::Ingress | ProxyKind::Egress => (self.options.zone_proxies.cleanup_age, "zoneResourceCleanupAge"),
         };
+        let mut absences = Absences::default();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
             }
             if !*leads.borrow() {
+                absences = Absences::default();
                 continue;
             }
             let world = self.store.world();
             let old: Vec<_> = ProxyKind::ALL.into_iter().flat_map(|kind| offline(&world, kind, age(kind).0)).collect();
-            for (id, version) in old {
+            let abandoned = absences.abandoned(&world, Instant::now(), self.options.insights.idle_timeout);
+            for (is_old, (id, version)) in old.into_iter().map(|proxy| (true, proxy)).chain(abandoned.into_iter().map(|proxy| (false, proxy))) {
                 if stop.is_cancelled() || self.connected(&id).is_some() {
                     continue;
                 }
-                tracing::info!(key = %id.key(), "deleted: offline for longer than runtime.universal.{}", age(id.kind).1);
+                if is_old {
+                    tracing::info!(key = %id.key(), "deleted: offline for longer than runtime.universal.{}", age(id.kind).1);
+                } else {
+                    tracing::info!(proxy = %id, "deregistered: it has not returned since its node stopped");
+                }
                 let op = Op::Delete { key: id.key(), expect: Expect::Version(version) };
                 self.store.propose(Command { id: self.store.new_id(), ops: vec![op] }).await.ok();
             }

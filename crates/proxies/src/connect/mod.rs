@@ -1,5 +1,6 @@
 //! Opens and closes the streams of proxies.
 
+pub(crate) mod abandoned;
 pub(crate) mod disconnect;
 pub(crate) mod first_generation;
 pub(crate) mod metadata;

@@ -267,6 +267,10 @@ impl Proxies {
             }
             return rest;
         }
+        // Kuma keeps the Dataplane of a stock proxy, which during a migration may still be connected to Kuma.
+        if last.registered && state.subscription.version.contains("ikada-dp-") {
+            spec[crate::connect::abandoned::SELF_REGISTERED] = true.into();
+        }
         let mut metadata = state.node_metadata.to_json();
         match &last.certificates.insight() {
             Some(mtls) if id.kind == ProxyKind::Dataplane => spec["mTLS"] = mtls_json(mtls),
