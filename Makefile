@@ -122,9 +122,9 @@ screenshots: test-tools programs ## Run the browser tests, and write a light and
 
 TRIPLE = $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))-unknown-linux-gnu
 .PHONY: packages
-packages: ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", FROM=directory of built programs.
-	$(if $(FROM),@$(MAKE) --no-print-directory gui,packaging/compile.sh $(TRIPLE))
-	@$(PYTHON) packaging --programs $(or $(FROM),$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS))
+packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", FROM=directory of built programs.
+	$(if $(FROM),,PYTHON='$(PYTHON)' packaging/compile.sh $(TRIPLE))
+	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS))
 
 # The tiers of tests. ONLY=text runs the tests whose names contain that text. RECORD=1 updates the times that order the queue.
 

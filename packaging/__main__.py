@@ -53,10 +53,13 @@ def main() -> None:
     parser.add_argument("--arch", choices=ARCHITECTURES, required=True, help="the architecture of the programs")
     parser.add_argument("--formats", nargs="+", choices=FORMATS, default=list(FORMATS), help="the formats to write [all]")
     parser.add_argument("--compression", type=int, choices=range(10), default=9, metavar="LEVEL", help="the level of gzip, from 0 to 9 [9]")
+    parser.add_argument("--any-glibc", action="store_true", help="accept programs that need a later glibc than packaging/glibc-version")
     options = parser.parse_args()
     os.umask(0o022)
     with tempfile.TemporaryDirectory(prefix="ikada-packages-") as work:
         release = Release.of(options.programs.resolve(), ARCHITECTURES[options.arch], Path(work), options.compression)
+        if not options.any_glibc:
+            release.require_old_glibc()
         gui.require_embedded(release)
         crates = dependencies.read(release)
         packages = payload.collect(release, crates)

@@ -1,8 +1,11 @@
 #!/bin/bash
 # Compiles the programs for the packages into target/TRIPLE/dist. The result does not depend on where the clone or cargo's home is.
+# Further arguments go to cargo, in place of the profile and the programs.
 set -euo pipefail
 
 triple=${1:?Usage: packaging/compile.sh x86_64-unknown-linux-gnu}
+shift
+[[ $# -gt 0 ]] || set -- --profile dist -p ikada-cp -p ikada-dp -p ikadactl
 cd "$(dirname "$0")/.."
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
@@ -27,8 +30,11 @@ fi
 if [[ $triple == aarch64-* ]]; then
   # jemalloc fixes the largest page size when it is compiled, and some arm64 kernels use pages of 64 KiB.
   export JEMALLOC_SYS_WITH_LG_PAGE=16
-  [[ $(uname -m) == aarch64 ]] || export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 fi
 
-make --no-print-directory gui
-exec cargo build --locked --profile dist --target "$triple" -p ikada-cp -p ikada-dp -p ikadactl
+# Zig compiles the C code and links, because it has the symbols of old versions of glibc.
+zig=$target/zig
+[[ -x $zig/bin/pip ]] || "${PYTHON:-python3}" -m venv "$zig"
+"$zig/bin/pip" install --quiet --disable-pip-version-check -r packaging/requirements.txt
+export PATH=$zig/bin:$PATH CARGO_ZIGBUILD_CACHE_DIR=$zig/wrappers ZIG_GLOBAL_CACHE_DIR=$zig/cache ZIG_LOCAL_CACHE_DIR=$zig/cache
+exec cargo-zigbuild build --locked --target "$triple.$(<packaging/glibc-version)" "$@"

@@ -17,6 +17,7 @@ OVERRIDES = """\
 SERVICE_OVERRIDES = """\
 # The programs enable their units with systemctl, so deb-systemd-helper does not know the links that must be removed.
 {name}: maintainer-script-calls-systemctl [prerm:*]
+{name}: maintainer-script-calls-systemctl [postinst:*]
 """
 
 
@@ -41,7 +42,8 @@ def documents(release: Release, package: Package) -> Files:
 
 
 def control(release: Release, package: Package, size: int) -> str:
-    depends = [f"libc6 (>= {release.glibc_version(package.name)})", "libgcc-s1"]
+    depends = [f"libc6 (>= {release.glibc_version(package.name)})"]
+    depends += ["libgcc-s1"] if release.needs_library(package.name, "libgcc_s.so.1") else []
     depends += ["systemd"] if package.has_service else []
     depends += {"ikada-cp": [f"ikadactl (= {release.package_version})"]}.get(package.name, [])
     fields = {
@@ -61,13 +63,13 @@ def control(release: Release, package: Package, size: int) -> str:
 
 
 def scripts(package: Package) -> dict[str, str]:
-    def when(action: str, commands: str) -> str:
-        return f'#!/bin/sh\nset -e\n[ "$1" = {action} ] || exit 0\n{commands}'
+    def when(**commands: str) -> str:
+        return "#!/bin/sh\nset -e\n" + "".join(f'if [ "$1" = {action} ]; then\n{text}fi\n' for action, text in commands.items())
 
     return {
-        "postinst": when("configure", package.script("installed") + RELOAD),
-        "prerm": when("remove", package.script("removing")),
-        "postrm": when("remove", RELOAD),
+        "postinst": when(configure=package.script("installed") + RELOAD),
+        "prerm": when(remove=package.script("removing")),
+        "postrm": when(remove=RELOAD, purge=package.script("purged")),
     }
 
 

@@ -86,7 +86,9 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
     packed = add("layer.v1.tar+gzip", archives.compress(release, layer))
     manifest = add("manifest.v1+json", {"schemaVersion": 2, "mediaType": MEDIA_TYPE + "manifest.v1+json", "config": config, "layers": [packed]})
     tag = f"ikada-cp:{release.version}"
-    manifest |= {"platform": platform, "annotations": {"org.opencontainers.image.ref.name": tag}}
+    # containerd stores the image under exactly this name, and Docker looks a short name up in its full form.
+    names = {"org.opencontainers.image.ref.name": tag, "io.containerd.image.name": f"docker.io/library/{tag}"}
+    manifest |= {"platform": platform, "annotations": names}
     image["index.json"] = json.dumps({"schemaVersion": 2, "mediaType": MEDIA_TYPE + "index.v1+json", "manifests": [manifest]}).encode()
     # Docker reads this file, and not the index.
     config_path, layer_path = ("blobs/" + blob["digest"].replace(":", "/") for blob in (config, packed))

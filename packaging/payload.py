@@ -29,9 +29,10 @@ class Package:
         return any(path.startswith(UNITS) for path in self.files)
 
     def script(self, event: str) -> str:
-        """Returns the shell commands for an event, which is `installed` or `removing`."""
-        file = ROOT / "packaging/scripts" / f"{self.name}.{event}.sh"
-        return "".join(line for line in file.read_text().splitlines(keepends=True) if not line.startswith("#!"))
+        """Returns the shell commands for an event, which is `installed`, `removing` or `purged`. Those for every package come first."""
+        files = (ROOT / "packaging/scripts" / f"{owner}.{event}.sh" for owner in ("all", self.name))
+        lines = [line for file in files if file.exists() for line in file.read_text().splitlines(keepends=True) if not line.startswith("#!")]
+        return "".join(lines).replace("@PACKAGE@", self.name)
 
 
 INTRODUCTION = "Ikada is a service mesh for virtual machines. It is compatible with Kuma and\nneeds no database.\n\n"

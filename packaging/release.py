@@ -42,6 +42,10 @@ def output(*command: str | Path, env: dict[str, str] | None = None) -> str:
     return subprocess.run(command, cwd=ROOT, env=env, check=True, capture_output=True, text=True).stdout
 
 
+def numbers(version: str) -> list[int]:
+    return [int(part) for part in version.split(".")]
+
+
 def commit_time() -> int:
     if given := os.environ.get("SOURCE_DATE_EPOCH"):
         return int(given)
@@ -93,5 +97,14 @@ class Release:
 
     def glibc_version(self, program: str) -> str:
         """Returns the oldest glibc that can run a program."""
-        needed = re.findall(r"GLIBC_(\d+)\.(\d+)", output("readelf", "--version-info", "--wide", self.programs / program))
-        return "{}.{}".format(*max((int(major), int(minor)) for major, minor in needed))
+        needed = re.findall(r"GLIBC_(\d+\.\d+)", output("readelf", "--version-info", "--wide", self.programs / program))
+        return str(max(needed, key=numbers))
+
+    def needs_library(self, program: str, library: str) -> bool:
+        return f"[{library}]" in output("readelf", "--dynamic", "--wide", self.programs / program)
+
+    def require_old_glibc(self) -> None:
+        promised = (ROOT / "packaging/glibc-version").read_text().strip()
+        for name in PROGRAMS:
+            if numbers(needed := self.glibc_version(name)) > numbers(promised):
+                raise PackagingError(f"{name} needs glibc {needed}, and the packages must run on {promised}. Build it with packaging/compile.sh.")

@@ -47,7 +47,7 @@ def packages() -> tuple[Need, ...]:
     formats = os.environ.get("FORMATS", "").split() or PACKAGERS
     machine = {"amd64": "x86_64", "arm64": "aarch64"}.get(os.environ.get("ARCH", ""), platform.machine())
     date = () if os.environ.get("SOURCE_DATE_EPOCH") else (GIT,)
-    return (*RUST, NODE, READELF, *date, *cross_compiler(machine), *(PACKAGERS[name] for name in formats if name in PACKAGERS))
+    return (*RUST, VENV[0], NODE, READELF, *date, *cross_compiler(machine), *(PACKAGERS[name] for name in formats if name in PACKAGERS))
 
 
 def table() -> dict[str, Target]:

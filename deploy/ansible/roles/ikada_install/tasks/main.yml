@@ -27,10 +27,11 @@
       loop: "{{ ikada_install_found }}"
 
     # Ansible's apt module takes one file at a time, and ikada-cp needs the ikadactl of its own version.
+    # dnf installs an older file without being asked to.
     - name: Install the packages
       ansible.builtin.command:
         argv: >-
-          {{ ['apt-get' if ikada_install_apt.stat.exists else 'dnf', 'install', '-y']
+          {{ (['apt-get', '--allow-downgrades'] if ikada_install_apt.stat.exists else ['dnf']) + ['install', '-y']
              + ikada_install_found | map('basename') | map('regex_replace', '^', '/var/cache/ikada/') }}
       environment:
         LC_ALL: C
