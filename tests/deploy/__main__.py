@@ -85,7 +85,7 @@ def prepare(options: argparse.Namespace) -> None:
     if "ansible" in options.scenarios:
         automation.install_tools(TARGET / "ansible")
     if set(options.scenarios) - {"formats"}:
-        (options.out / "image").symlink_to(image.build(TARGET / "deploy-image"))
+        (options.out / "image").symlink_to(image.build(TARGET / "deploy-image", "plain"))
 
 
 def isolate(options: argparse.Namespace) -> int:

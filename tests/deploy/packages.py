@@ -16,7 +16,7 @@ def build(programs: Path, out: Path, formats: list[str]) -> None:
     """Packages programs without compression, which would take most of the time."""
     arch = host("dpkg", "--print-architecture").strip()
     chosen = ["--formats", *formats] if formats else []
-    host(sys.executable, ROOT / "packaging", "--programs", programs, "--out", out, "--arch", arch, "--compression", "0", *chosen)
+    host(sys.executable, ROOT / "packaging", "--programs", programs, "--out", out, "--arch", arch, "--compression", "0", "--any-glibc", *chosen)
 
 
 def run_image(archive: Path, work: Path) -> None:
