@@ -1,9 +1,13 @@
 //! Settings that must agree across the nodes of a cluster.
 //!
-//! Every setting under a prefix in [`SHARED`] is compared, so a new security setting is covered without an edit here. A setting with a row in
-//! [`STRICTEST`] also takes its strictest value on every node, while the node runs.
+//! Each row of [`SETTINGS`] says whether the nodes compare it. A setting with a row in [`STRICTEST`] also
+//! takes its strictest value on every node, while the node runs.
 
-use super::{Config, ProxyAuth, access_rows, load::insert, settings::SETTINGS};
+use super::{
+    Config, ProxyAuth, access_rows,
+    load::insert,
+    settings::{SETTINGS, Setting, Sharing},
+};
 use ikada_access::users::AnonymousAccess;
 use ikada_config_types::kds::Exemption;
 use ikada_model::{Mode, access::ADMIN};
@@ -18,28 +22,8 @@ pub const GLOBAL_ADDRESS: &str = "multizone.zone.globalAddress";
 const KDS_AUTH: &str = "multizone.global.kds.auth.type";
 const EXEMPT_ZONES: &str = "multizone.global.kds.auth.exemptZones";
 const SKIP_VERIFY: &str = "multizone.zone.kds.tlsSkipVerify";
-const ENCRYPTION: &str = "store.encryption.keyFile";
-
-const SHARED: &[&str] = &[
-    "access.",
-    "apiServer.authn.",
-    "apiServer.https.requireClientCert",
-    "dnsServer.",
-    "dpServer.authn.",
-    "experimental.",
-    "ipam.",
-    "multizone.global.kds.auth.",
-    "multizone.global.kds.labels.",
-    "multizone.global.kds.maxStoredBytes",
-    "multizone.global.kds.tlsEnabled",
-    "multizone.zone.disableOriginLabelValidation",
-    "multizone.zone.kds.labels.",
-    "store.history.",
-    "store.unsafeDelete",
-    ENCRYPTION,
-    GLOBAL_ADDRESS,
-    SKIP_VERIFY,
-];
+/// The key of the file for encryption at rest.
+pub const ENCRYPTION: &str = "store.encryption.keyFile";
 
 /// How the values of several nodes become one.
 #[derive(Clone, Copy)]
@@ -160,7 +144,9 @@ impl Config {
         let (all, is_global) = (self.effective(), self.mode == Mode::Global);
         let requires_token = !matches!(all["multizone"]["global"]["kds"]["auth"]["type"].as_str(), Some("" | "none"));
         let addresses = &self.multizone.dialing.addresses;
-        let value = |key: &str| match key {
+        let value = |&Setting { key, sharing, .. }: &Setting| match key {
+            // A cluster stores these as its identity, which has its own rules.
+            "mode" | "multizone.zone.name" => None,
             _ if key.starts_with("multizone.global.") && !is_global => None,
             GLOBAL_ADDRESS => (!is_global).then(|| addresses.iter().map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect()),
             // A node without the whole section has no opinion, and must not switch off what the others have.
@@ -170,12 +156,14 @@ impl Config {
             ENCRYPTION => Some(if self.encryption.is_some() { "set" } else { "not set" }.into()),
             _ => {
                 let mut value = all.pointer(&format!("/{}", key.replace('.', "/")))?.clone();
+                if sharing == Sharing::File {
+                    value = if value == "" { "not set" } else { "set" }.into();
+                }
                 value.as_array_mut().into_iter().for_each(|items| items.sort_by_key(Value::to_string));
                 Some(value)
             }
         };
-        let keys = SETTINGS.iter().filter(|s| s.effective && SHARED.iter().any(|prefix| s.key.starts_with(prefix))).map(|s| s.key);
-        keys.filter_map(|key| Some((key.to_owned(), value(key)?))).collect()
+        SETTINGS.iter().filter(|s| s.sharing != Sharing::Local).filter_map(|s| Some((s.key.to_owned(), value(s)?))).collect()
     }
 
     /// This configuration with the strictest of its own values and those of the other nodes.

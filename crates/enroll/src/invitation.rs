@@ -38,9 +38,14 @@ pub struct ClusterSettings {
     pub zone: Option<String>,
     pub tls_names: Vec<String>,
     pub profile: Option<String>,
-    /// The cluster's values of the settings whose strictest value applies on all nodes, where they differ from those of `ikada-cp init`.
-    /// A joining node takes them, or it would lock out the cluster's zones and users.
+    /// The cluster's values of the settings that must agree, where they differ from those of `ikada-cp init`.
     pub shared: BTreeMap<String, serde_json::Value>,
+    /// Whether `shared` covers all those settings. Earlier versions send only some.
+    pub is_complete: bool,
+    /// The paths of a member's keys and certificates, by their settings.
+    pub files: BTreeMap<String, String>,
+    /// What clients trust in those certificates.
+    pub certificates: BTreeMap<String, String>,
 }
 
 /// For the first node of a zone of a global.

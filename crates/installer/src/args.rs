@@ -41,6 +41,7 @@ pub struct Init {
 
 #[derive(Args)]
 #[command(after_help = "It writes /etc/ikada/cp.yaml and cp.env, starts the unit ikada-cp, and waits until the node has caught up.
+The token carries the settings that all nodes must share, but no keys: copy those files first. The command names what is missing or different.
 
 Examples:
   ikada-cp join ikada1-...
@@ -51,6 +52,9 @@ pub struct Join {
     /// Tell nodes, proxies and zones this address of this node [default: the one that reaches the cluster]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub advertise: Option<String>,
+    /// Join although settings that all nodes must share differ from the cluster's
+    #[arg(long)]
+    pub allow_differences: bool,
     #[command(flatten)]
     pub machine: MachineArgs,
 }

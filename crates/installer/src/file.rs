@@ -60,8 +60,8 @@ impl ConfigFile {
             ensure!(present == wanted, "this machine has {key}: {present}, not {wanted:?}: edit {PATH}, or start over with `ikada-cp leave`");
             self.set(key, present)?;
         }
-        for (key, value) in settings.shared.iter().filter(|(key, _)| ikada_config::shared::is_enforced(key)) {
-            self.set_if_missing(key, value.clone())?;
+        for (key, value) in settings.shared.iter().filter_map(|(key, value)| Some((key, ikada_config::joining::as_written(key, value)?))) {
+            self.set_if_missing(key, value)?;
         }
         if let Some(profile) = &settings.profile {
             self.set("raft.profile", json!(profile))?;

@@ -3,6 +3,7 @@
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod agree;
 mod args;
 mod file;
 mod local_api;
@@ -17,6 +18,7 @@ use ikada_enroll::{API_SOCKET, ClusterSettings, Environment, Invitation, Machine
 use local_api::LocalApi;
 use serde_json::{Value, json};
 use std::{
+    collections::BTreeMap,
     io::Write,
     net::{SocketAddr, ToSocketAddrs, UdpSocket},
     process::Command,
@@ -65,15 +67,18 @@ impl Node {
         [DATA, "/var/lib/private/ikada-cp"].iter().any(|data| self.machine.path(data).join("IDENTITY").exists())
     }
 
-    /// The configuration that the node will have. A background process also inherits this command's variables.
+    /// The variables that the node will have. A background process also inherits those of this command.
+    fn variables(&self) -> BTreeMap<String, String> {
+        let inherited = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        inherited.filter(|_| !self.machine.has_systemd()).chain(self.environment.variables()).collect()
+    }
+
+    /// The configuration that the node will have.
     fn config(&self) -> Result<Config> {
         let mut file = tempfile::NamedTempFile::new()?;
         file.write_all(self.file.text()?.as_bytes())?;
-        let inherited = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-        let mut variables: std::collections::BTreeMap<String, String> = inherited.filter(|_| !self.machine.has_systemd()).collect();
-        variables.extend(self.environment.variables());
         let flags = Flags { data_dir: Some(self.machine.path(DATA)), ..Flags::default() };
-        let loaded = Config::load(Some(file.path()), variables, &flags);
+        let loaded = Config::load(Some(file.path()), self.variables(), &flags);
         let named = |e: anyhow::Error| anyhow::anyhow!(format!("{e:#}").replace(&*file.path().to_string_lossy(), file::PATH));
         Ok(loaded.map_err(named).context("the node's configuration would not be valid")?.0)
     }
@@ -98,6 +103,16 @@ impl Node {
             self.environment.set(ADVERTISE, &address)?;
         }
         Ok(())
+    }
+
+    /// Gives a new node the settings of the cluster that it joins.
+    fn adopt(&mut self, settings: &ClusterSettings, advertise: Option<&str>, peers: &[String], allows_differences: bool) -> Result<()> {
+        let missing = self.take_files(settings)?;
+        if !missing.is_empty() && !allows_differences {
+            return self.require_agreement(settings, missing);
+        }
+        self.configure(settings, advertise, peers)?;
+        if allows_differences { Ok(()) } else { self.require_agreement(settings, missing) }
     }
 
     fn keep_comments(&self) -> Result<()> {
@@ -240,7 +255,7 @@ pub async fn join(args: &Join) -> Result<()> {
         // The token may be for another cluster, so it changes no setting.
         node.configure(&ClusterSettings::default(), args.advertise.as_deref(), &[])?;
     } else {
-        node.configure(&invitation.settings, args.advertise.as_deref(), &invitation.peers)?;
+        node.adopt(&invitation.settings, args.advertise.as_deref(), &invitation.peers, args.allow_differences)?;
         for (key, value) in invitation.settings.shared.iter().filter(|(key, value)| node.file.get(key) == Some(*value)) {
             node.machine.say(&format!("This node has {key}: {value}, as its cluster does"));
         }

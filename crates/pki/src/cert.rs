@@ -35,6 +35,8 @@ pub struct CertInfo {
     pub is_self_issued: bool,
     /// Subject as text, e.g. `O=Kuma, OU=Mesh, CN=default`.
     pub subject: String,
+    /// Issuer in the same form.
+    pub issuer: String,
     /// Start of validity.
     pub not_before: SystemTime,
     /// End of validity.
@@ -97,6 +99,7 @@ pub fn parse_certificate(der: &[u8]) -> Result<CertInfo> {
         uris: Vec::new(),
         is_self_issued: cert.issuer() == cert.subject(),
         subject: cert.subject().to_string(),
+        issuer: cert.issuer().to_string(),
         not_before: instant(cert.validity().not_before.timestamp()),
         not_after: instant(cert.validity().not_after.timestamp()),
         serial: cert.raw_serial().iter().map(|b| format!("{b:02x}")).collect(),

@@ -6,10 +6,7 @@ use async_trait::async_trait;
 use ikada_api::{ApprovedEnrollment, Credential, Enroller, cluster::ClusterError};
 use ikada_api_types::enrollment::{Enrollee, Enrollment, EnrollmentRequest};
 use ikada_cluster::ClusterNode;
-use ikada_config::{
-    Config, Flags,
-    shared::{self, SharedValues},
-};
+use ikada_config::Config;
 use ikada_enroll::{ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, Workload, ZoneInvitation, fingerprint};
 use ikada_model::{Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
@@ -64,19 +61,6 @@ fn role(request: &EnrollmentRequest) -> ProxyRole {
     }
 }
 
-/// The values of [`ClusterSettings::shared`].
-fn unusual_settings(config: &Config) -> anyhow::Result<SharedValues> {
-    let mut of_init = vec![("KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none")];
-    if config.mode == Mode::Global {
-        of_init.extend([("KUMA_MODE", "global"), ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "zoneToken")]);
-    }
-    let variables = of_init.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let usual = Config::load(None, variables, &Flags::default())?.0.shared_values();
-    let mut values = config.shared_values();
-    values.retain(|key, value| shared::is_enforced(key) && usual.get(key).is_some_and(|usual| *usual != *value));
-    Ok(values)
-}
-
 impl Enrollments {
     /// The addresses for an invitation, and the CA.
     fn servers(&self, request: &EnrollmentRequest) -> Result<(Vec<String>, String), ClusterError> {
@@ -94,7 +78,10 @@ impl Enrollments {
             zone: Some(config.zone.clone()).filter(|zone| !is_global && zone != "default"),
             tls_names: config.tls_names.clone(),
             profile: Some(config.raft.profile.clone()).filter(|profile| profile == "wan"),
-            shared: unusual_settings(&config).map_err(unavailable)?,
+            shared: config.unusual_values().map_err(unavailable)?,
+            is_complete: true,
+            files: config.shared_files(),
+            certificates: config.shared_certificates().map_err(unavailable)?,
         };
         let cluster = self.cluster.store().cluster_id().to_string();
         Ok((Invitation::Node(NodeInvitation { cluster, peers: made.addresses, join_token: made.token, settings }), made.info.id))
@@ -109,7 +96,9 @@ impl Enrollments {
         let stored: Vec<_> = world.list(Kind::GlobalSecret).filter_map(|secret| Some((secret.name(), secrets::data(secret)?))).collect();
         let key = SigningKey::latest(&KeyScope::Zone, stored.iter().map(|(name, data)| (*name, data.as_slice()))).map_err(unavailable)?;
         let key = key.ok_or_else(|| unavailable("there is no signing key for zone tokens"))?;
-        let token = issue(claims, &key, approved.valid_for, SystemTime::now()).map_err(unavailable)?;
+        let renew_for = if approved.request.renew_for.is_some() { approved.renew_for } else { approved.valid_for };
+        let token = issue(&ZoneClaims { renew_for: Some(renew_for.as_secs()), ..claims.clone() }, &key, approved.valid_for, SystemTime::now())
+            .map_err(unavailable)?;
         let global_id = world.find(Kind::Config, "", CLUSTER_ID).and_then(|r| r.spec.value().get("config")?.as_str().map(str::to_owned));
         let (id, global_id) = (id_of(&token), global_id.ok_or_else(|| unavailable("the global has no id yet"))?);
         Ok((Invitation::Zone(ZoneInvitation { zone: claims.zone.clone(), global_id, addresses, ca_pem, token }), id))
