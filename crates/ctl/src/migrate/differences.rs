@@ -1,6 +1,6 @@
 //! What would behave differently on Ikada, found in the source's resources and settings.
 
-use super::{plan::Plan, side::Side};
+use super::{plan::Plan, settings, side::Side};
 use ikada_admission::{Context, Origin, WriteRequest, import::Import};
 use ikada_ca::mesh_ca;
 use ikada_model::{Kind, Mesh, Mode, Resource, decode};
@@ -8,32 +8,6 @@ use ikada_world::{Command, EntryMeta, World};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-
-/// Settings that change what proxies get, or who may connect.
-const SETTINGS: [&str; 22] = [
-    "access.static",
-    "apiServer.authn.localhostIsAdmin",
-    "apiServer.authn.tokens.validator",
-    "apiServer.authn.type",
-    "bootstrapServer.params.adminPort",
-    "bootstrapServer.params.xdsHost",
-    "dnsServer.CIDR",
-    "dnsServer.domain",
-    "dnsServer.serviceVipEnabled",
-    "dnsServer.serviceVipPort",
-    "dpServer.authn.dpProxy.dpToken.validator",
-    "dpServer.authn.dpProxy.type",
-    "dpServer.authn.zoneProxy.type",
-    "dpServer.authn.zoneProxy.zoneToken.validator",
-    "dpServer.hds.enabled",
-    "experimental.autoReachableServices",
-    "experimental.inboundTagsDisabled",
-    "ipam.knownInternalCIDRs",
-    "ipam.meshExternalService.cidr",
-    "ipam.meshMultiZoneService.cidr",
-    "ipam.meshService.cidr",
-    "multizone.global.kds.auth.type",
-];
 
 /// One way in which Ikada would behave differently.
 #[derive(Debug, Serialize)]
@@ -179,40 +153,9 @@ pub fn unusable_cas(world: &World) -> Vec<String> {
     world.list(Kind::Mesh).filter_map(|mesh| of_mesh(mesh)).collect()
 }
 
-/// An absent value and an empty one mean the same, and Kuma spells some keys with other capitals.
-fn normal(value: &Value) -> Value {
-    match value {
-        Value::Object(fields) => {
-            let kept: serde_json::Map<_, _> = fields.iter().map(|(name, v)| (name.to_lowercase(), normal(v))).filter(|(_, v)| !v.is_null()).collect();
-            if kept.is_empty() { Value::Null } else { kept.into() }
-        }
-        Value::Array(items) if items.is_empty() => Value::Null,
-        Value::String(text) if text.is_empty() => Value::Null,
-        other => other.clone(),
-    }
-}
-
 /// All differences. Resources that differ in the same way share one entry.
 pub fn all(source: &Side, target: &Side, plan: &Plan, world: &World) -> Vec<Difference> {
-    let mut found = Vec::new();
-    for key in SETTINGS.into_iter().filter(|key| source.is_global() || !key.starts_with("multizone.global")) {
-        let (theirs, ours) = (source.setting(key), target.setting(key));
-        if !theirs.is_null() && normal(theirs) != normal(ours) {
-            found.push(Difference {
-                message: format!("The setting is {theirs} on the source and {ours} on the target"),
-                subjects: vec![key.to_owned()],
-            });
-        }
-    }
-    let (clients, file) =
-        if source.is_global() { ("Zones", "multizone.global.kds.tlsCertFile") } else { ("Running proxies", "dpServer.tlsCertFile") };
-    if [file, "general.tlsCertFile"].iter().all(|key| normal(target.setting(key)).is_null()) {
-        let message = format!(
-            "The target issues its own server certificate. {clients} trust only the source's, which the API does not hand out: copy its \
-             certificate and key, and name them in general.tlsCertFile and general.tlsKeyFile"
-        );
-        found.push(Difference { message, subjects: vec!["general.tlsCertFile".to_owned()] });
-    }
+    let mut found = settings::differences(source, target);
     let mut by_message: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for resource in &plan.valid {
         for message in of_resource(world, resource, source.documents.get(&resource.key).unwrap_or(&Value::Null)) {

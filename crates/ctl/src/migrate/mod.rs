@@ -2,6 +2,7 @@
 
 mod differences;
 mod plan;
+mod settings;
 mod side;
 
 use crate::base::{
@@ -59,7 +60,7 @@ pub struct Migrate {
     /// Copy the rest although Ikada cannot store or use some resources
     #[arg(long)]
     skip_invalid: bool,
-    /// Write although proxies or zones are connected to the target
+    /// Write although proxies or zones are connected to the target, or zones would be cut off from it
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -194,6 +195,7 @@ pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
         ),
     ];
     report.obstacles = obstacles.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect();
+    report.obstacles.extend(settings::cut_off_zones(&source, &target).filter(|_| !args.force));
     match args.output.output {
         Format::Table => output::write(report.text().as_bytes())?,
         Format::Json => output::line(&output::pretty_json(&serde_json::to_string(&report)?))?,
