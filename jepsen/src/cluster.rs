@@ -1,6 +1,7 @@
 //! The nodes of a run, and what is done to them.
 
 pub mod restores;
+mod succession;
 
 use crate::{
     bed::{

@@ -161,6 +161,13 @@ pub fn run(options: &Options) -> Result<Report> {
         if !options.topology.zones.is_empty() && rows.iter().all(|(_, verdict, _)| *verdict == Verdict::Valid) {
             rows.push(restored(&mut cluster, &dir, options, &interrupted));
         }
+        let is_sound = rows.iter().all(|(_, verdict, _)| *verdict == Verdict::Valid) && !interrupted.load(Ordering::Relaxed);
+        if options.topology.main.hosts.len() >= 3 && is_sound {
+            rows.push(match cluster.outlive_majority(options.seed, &options.program) {
+                Ok(looked_at) => ("succession".to_owned(), Verdict::Valid, looked_at.to_owned()),
+                Err(e) => ("succession".to_owned(), Verdict::Invalid(vec![format!("{e:#}")]), "old nodes after a recovery".to_owned()),
+            });
+        }
     }
     cluster.look_after();
     let mut findings = std::mem::take(&mut cluster.deaths);

@@ -93,6 +93,26 @@ pub mod standing_response {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LineageRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LineageResponse {
+    /// Set in a copy and its successors.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// When the cluster took the place of all others, in milliseconds since 1970.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    /// The predecessors that a recovery has replaced.
+    #[prost(string, repeated, tag = "3")]
+    pub recovered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The clusters that were restored while this one had a quorum.
+    #[prost(string, repeated, tag = "4")]
+    pub overruled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since when this node has been in contact with a quorum, in milliseconds since 1970. It is 0 if it is not.
+    #[prost(uint64, tag = "5")]
+    pub quorum_since: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {
     /// Do some work that is measured: round trips to all members.
     #[prost(bool, tag = "1")]
@@ -407,6 +427,31 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("ikada.cluster.v1.Cluster", "Standing"));
             self.inner.unary(req, path, codec).await
         }
+        /// The place of this node's cluster among those that have had its data.
+        pub async fn lineage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LineageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LineageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ikada.cluster.v1.Cluster/Lineage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ikada.cluster.v1.Cluster", "Lineage"));
+            self.inner.unary(req, path, codec).await
+        }
         /// What a member knows of itself.
         pub async fn status(
             &mut self,
@@ -522,6 +567,14 @@ pub mod cluster_server {
             request: tonic::Request<super::StandingRequest>,
         ) -> std::result::Result<
             tonic::Response<super::StandingResponse>,
+            tonic::Status,
+        >;
+        /// The place of this node's cluster among those that have had its data.
+        async fn lineage(
+            &self,
+            request: tonic::Request<super::LineageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LineageResponse>,
             tonic::Status,
         >;
         /// What a member knows of itself.
@@ -693,6 +746,49 @@ pub mod cluster_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StandingSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ikada.cluster.v1.Cluster/Lineage" => {
+                    #[allow(non_camel_case_types)]
+                    struct LineageSvc<T: Cluster>(pub Arc<T>);
+                    impl<T: Cluster> tonic::server::UnaryService<super::LineageRequest>
+                    for LineageSvc<T> {
+                        type Response = super::LineageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LineageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::lineage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LineageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -48,6 +48,32 @@ pub struct ClusterStatus {
     pub members: Vec<MemberInfo>,
     /// What an operator should look at, one line each; empty when all is well.
     pub warnings: Vec<String>,
+    /// Nodes of clusters that this one has replaced, and that still run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<AbandonedNode>,
+}
+
+/// A running node of a cluster that a recovery or a restore has replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AbandonedNode {
+    /// The id of its cluster.
+    pub cluster: String,
+    /// `host:port` of its peer listener.
+    pub address: String,
+    /// Whether its cluster has a quorum. Earlier versions do not tell.
+    pub has_quorum: Option<bool>,
+}
+
+impl std::fmt::Display for AbandonedNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "a node of the replaced cluster {} still runs at {}, and can give old policies to proxies. Stop it and move its data directory away. If \
+             this cluster is only a test, create it again with --copy",
+            self.cluster, self.address
+        )
+    }
 }
 
 /// Summary of a cluster's state.

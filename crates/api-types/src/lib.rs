@@ -13,6 +13,7 @@ pub mod common;
 pub mod effective;
 pub mod enrollment;
 pub mod explain;
+pub mod generation;
 pub mod history;
 pub mod import;
 pub mod insights;

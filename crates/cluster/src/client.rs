@@ -3,7 +3,10 @@
 use crate::{
     ClusterError,
     proto::cluster_client::ClusterClient,
-    proto::{AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, Relayed, StandingRequest, StandingResponse, StatusRequest},
+    proto::{
+        AdminRequest, AdminResponse, JoinRequest, JoinResponse, LineageRequest, LineageResponse, NodeStatus, Places, Relayed, StandingRequest,
+        StandingResponse, StatusRequest,
+    },
 };
 use hyper_util::rt::TokioIo;
 use ikada_raft::connection::{Io, Net};
@@ -69,6 +72,9 @@ impl Peer {
     }
     pub(crate) async fn standing(&mut self, within: Duration) -> Result<StandingResponse, Status> {
         Ok(self.client.standing(timed(StandingRequest {}, within)).await?.into_inner())
+    }
+    pub(crate) async fn lineage(&mut self) -> Result<LineageResponse, Status> {
+        Ok(self.client.lineage(LineageRequest {}).await?.into_inner())
     }
     pub(crate) async fn meet(&mut self, places: Places, within: Duration) -> Result<Places, Status> {
         Ok(self.client.meet(timed(places, within)).await?.into_inner())

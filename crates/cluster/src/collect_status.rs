@@ -134,7 +134,9 @@ pub(crate) async fn cluster_status(shared: &Arc<NodeContext>, warnings: Vec<Stri
     let claimed = answers.values().filter_map(claims).max();
     let known = status.leader.filter(|_| shared.store.contact().is_recent());
     let leader = claimed.map(|(_, node)| node).or(known);
-    summarize(&status, leader, &answers, shared.now(), [shared.capability_warnings(), warnings].concat())
+    let abandoned = shared.succession.abandoned.lock().clone();
+    let warnings = [abandoned.iter().map(ToString::to_string).collect(), shared.capability_warnings(), warnings].concat();
+    ClusterStatus { abandoned, ..summarize(&status, leader, &answers, shared.now(), warnings) }
 }
 
 /// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their alarm.
@@ -239,7 +241,16 @@ fn summarize(
     warnings.extend(further_warnings);
     let unwritable = answers.iter().filter_map(|(id, answer)| Some((*id, unwritable(answer)?))).collect();
     let health = health(&members, leader, &unwritable, warnings.len());
-    ClusterStatus { cluster: status.cluster.to_string(), node: status.node, leader, term: status.term, health, members, warnings }
+    ClusterStatus {
+        cluster: status.cluster.to_string(),
+        node: status.node,
+        leader,
+        term: status.term,
+        health,
+        members,
+        warnings,
+        abandoned: Vec::new(),
+    }
 }
 
 /// `unwritable`: members that take no entries, and why.

@@ -7,6 +7,7 @@ use crate::{
     limit::LogLimit,
     moved::Moved,
     proto::{AdminRequest, AdminResponse},
+    succession::Succession,
     tls::{Tls, TlsNet, system_time},
 };
 use ikada_model::Timestamp;
@@ -64,6 +65,8 @@ pub(crate) struct NodeContext {
     pub told: Vec<String>,
     /// Members that are elsewhere than the membership says.
     pub moved: Moved,
+    /// What it has observed of its quorum and its predecessors.
+    pub succession: Succession,
     /// One change of the cluster at a time on this node.
     pub turn: Mutex<()>,
     /// Joins that this node looks at or passes on at a time.

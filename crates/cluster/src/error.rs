@@ -55,7 +55,7 @@ pub enum StartError {
     /// It would make a cluster, and belongs to one that is there.
     #[error("{0}")]
     Expected(String),
-    /// This node was removed from its cluster.
+    /// This node was removed from its cluster, or its cluster was replaced.
     #[error("{0}")]
     Removed(String),
 }

@@ -8,6 +8,7 @@
 //! | `join`, `token` | joining with a token |
 //! | `expected` | detects that a node with an empty disk belongs to an existing cluster |
 //! | `admin`, `autopilot`, `whereabouts` | membership changes on the leader, and a node's check of its own membership |
+//! | `succession` | stops the nodes of a cluster that a recovery or a restore has replaced |
 //! | `places` | finds members whose address has changed |
 //! | `capabilities` | keeps the record of what each member can read current |
 //! | `compare` | checks that all nodes have the same state |
@@ -40,6 +41,7 @@ mod records;
 mod relay;
 mod service;
 mod stored_settings;
+mod succession;
 mod tls;
 mod token;
 mod tune;
@@ -53,7 +55,9 @@ mod proto;
 
 pub use context::Relay;
 pub use error::{ClusterError, StartError};
-pub use ikada_api_types::cluster_status::{ClusterStatus, Health, Measured, MemberInfo, NewToken, NodeRole, TokenInfo, TuneReport, TunedSetting};
+pub use ikada_api_types::cluster_status::{
+    AbandonedNode, ClusterStatus, Health, Measured, MemberInfo, NewToken, NodeRole, TokenInfo, TuneReport, TunedSetting,
+};
 pub use node::{ClusterNode, start};
 pub use options::{CERTIFICATE_LIFE, DEFAULT_PEER_PORT, Join, Options};
 pub use relay::RelayedAnswer;

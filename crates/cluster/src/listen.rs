@@ -3,7 +3,7 @@
 //! | client | bound |
 //! |---|---|
 //! | connects and says nothing, or garbage | the handshake ends after 5 s; 256 handshakes at a time, 64 from one address; more are closed at once |
-//! | shakes hands without a certificate | may call `Join` alone; 32 at a time, 8 from one address, for 60 s |
+//! | shakes hands without a certificate | may call `Join` and `Lineage` alone; 32 at a time, 8 from one address, for 60 s |
 //! | shows a certificate of another CA | the handshake fails |
 //! | shows the certificate of a removed node | hears so for 10 s at most |
 //! | a member | 16 connections at a time; a further one ends the oldest |

@@ -1,7 +1,7 @@
 //! [`ClusterNode`]: one member of a cluster.
 
 use crate::{
-    ClusterError, ClusterStatus, NewToken, Options, StartError, TokenInfo, TuneReport, applied_settings, collect_status,
+    AbandonedNode, ClusterError, ClusterStatus, NewToken, Options, StartError, TokenInfo, TuneReport, applied_settings, collect_status,
     context::{MAX_JOINS, NodeContext},
     expected::refuse_second_cluster,
     identity::PeerDir,
@@ -11,10 +11,12 @@ use crate::{
     moved::Moved,
     options::{address_fault, name_fault},
     proto::{AdminRequest, CreateToken, ListTokens, Promote, Remove, RevokeToken, Token, TransferLeader, admin_request::Call},
+    succession::{FIRST_CALL, Succession},
     tls::{Tls, TlsNet},
     tune,
     wire::Accept,
 };
+use ikada_api_types::generation::Generation;
 use ikada_model::Timestamp;
 use ikada_raft::{ClusterId, Profile, RaftStore, Settings, Start};
 use ikada_store::DataDir;
@@ -121,6 +123,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         started,
         told: o.join.map(|join| join.addresses).unwrap_or_default(),
         moved: Moved::default(),
+        succession: Succession::default(),
         turn: Mutex::new(()),
         joins: Semaphore::new(MAX_JOINS),
         calls: parking_lot::Mutex::default(),
@@ -139,6 +142,11 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
     }
     shared.announce_as_leader().await;
     node.run(socket);
+    if existing && let Some(why) = shared.look_for_successor(true, FIRST_CALL).await {
+        shared.end(&why, &node.stop).await;
+        node.shutdown().await.ok();
+        return Err(StartError::Removed(why));
+    }
     tracing::info!(cluster = %shared.cluster(), node = shared.node(), listen = %listening, advertise = shared.advertise, "serving peers");
     Ok(Arc::new(node))
 }
@@ -164,6 +172,7 @@ impl ClusterNode {
         self.tasks.spawn(shared.clone().run_autopilot(stop()));
         self.tasks.spawn(shared.clone().run_tuned(stop()));
         self.tasks.spawn(shared.clone().run_standing(stop(), stop()));
+        self.tasks.spawn(shared.clone().run_succession(stop()));
         self.tasks.spawn(shared.clone().run_places(stop()));
         self.tasks.spawn(shared.clone().run_compare(stop()));
         self.tasks.spawn(shared.clone().run_capabilities(stop()));
@@ -179,7 +188,17 @@ impl ClusterNode {
         self.listening
     }
 
-    /// Becomes `Some` when this node was removed from the cluster: one line with the way out. The store is closed then; the process should
+    /// The place of this cluster among those that have had its data. It is `None` until the node has a certificate.
+    pub fn generation(&self) -> Option<Generation> {
+        self.shared.generation()
+    }
+
+    /// The nodes of replaced clusters that answered the latest calls.
+    pub fn abandoned(&self) -> Vec<AbandonedNode> {
+        self.shared.succession.abandoned.lock().clone()
+    }
+
+    /// Becomes `Some` when this node was removed, or its cluster replaced: one line with the way out. The store is closed then; the process should
     /// say so and end.
     pub fn ended(&self) -> watch::Receiver<Option<String>> {
         self.shared.ended.subscribe()

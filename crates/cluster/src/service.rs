@@ -6,7 +6,8 @@ use crate::{
     collect_status,
     context::NodeContext,
     proto::{
-        AdminRequest, AdminResponse, JoinRequest, JoinResponse, NodeStatus, Places, Relayed, StandingRequest, StandingResponse, StatusRequest,
+        AdminRequest, AdminResponse, JoinRequest, JoinResponse, LineageRequest, LineageResponse, NodeStatus, Places, Relayed, StandingRequest,
+        StandingResponse, StatusRequest,
         cluster_server::{Cluster, ClusterServer},
         standing_response::Standing,
     },
@@ -97,6 +98,10 @@ impl Cluster for Service {
             Caller::Anonymous => return Err(Status::unauthenticated("this needs the certificate of a node")),
         };
         Ok(Response::new(StandingResponse { standing: Some(self.shared.standing_of(node).await) }))
+    }
+
+    async fn lineage(&self, _request: Request<LineageRequest>) -> Result<Response<LineageResponse>, Status> {
+        Ok(Response::new(self.shared.own_lineage()))
     }
 
     async fn meet(&self, request: Request<Places>) -> Result<Response<Places>, Status> {

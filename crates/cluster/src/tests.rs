@@ -7,6 +7,7 @@ mod disks;
 mod hostile;
 mod join;
 mod moved;
+mod succession;
 
 use crate::{
     ClusterNode, ClusterStatus, Join, NewToken, Options, StartError, Tcp, Wire,

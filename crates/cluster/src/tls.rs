@@ -115,7 +115,7 @@ impl Tls {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.alpn_protocols = vec![b"h2".to_vec()];
-        let verifier = Arc::new(Verifier { provider: provider.clone(), trust: Trust::Ca(roots), cluster: c.name.cluster });
+        let verifier = Arc::new(Verifier { provider: provider.clone(), trust: Trust::Ca(roots), cluster: Some(c.name.cluster) });
         let client = client_config(provider, time, verifier)?.with_client_auth_cert(chain, c.key.clone_key()).map_err(|e| e.to_string())?;
         self.current.store(Some(Arc::new(Material {
             name: c.name,
@@ -187,7 +187,8 @@ enum Trust {
 struct Verifier {
     provider: Arc<CryptoProvider>,
     trust: Trust,
-    cluster: ClusterId,
+    /// `None` allows every cluster of the CA.
+    cluster: Option<ClusterId>,
 }
 
 fn other(text: impl Into<String>) -> rustls::Error {
@@ -230,7 +231,7 @@ impl ServerCertVerifier for Verifier {
             e => e,
         })?;
         let name = NodeName::of_certificate(end_entity).map_err(other)?;
-        if name.cluster != self.cluster {
+        if self.cluster.is_some_and(|cluster| name.cluster != cluster) {
             return Err(other(format!("it is a node of another cluster ({})", name.cluster)));
         }
         Ok(ServerCertVerified::assertion())
@@ -290,16 +291,17 @@ async fn handshake(wire: &dyn Wire, client: Arc<ClientConfig>, address: &str, ca
     }
 }
 
-/// Connects without a certificate of its own to a node of the cluster whose CA has this hash.
+/// Connects without a certificate of its own to a node of the cluster whose CA has this hash. Without `cluster`, its predecessors and
+/// successors count too.
 pub(crate) async fn connect_pinned(
     wire: &dyn Wire,
     clock: Arc<dyn Clock>,
-    cluster: ClusterId,
+    cluster: impl Into<Option<ClusterId>>,
     ca_hash: [u8; 32],
     address: &str,
 ) -> io::Result<Shown> {
     let provider = provider();
-    let verifier = Arc::new(Verifier { provider: provider.clone(), trust: Trust::Pinned(ca_hash), cluster });
+    let verifier = Arc::new(Verifier { provider: provider.clone(), trust: Trust::Pinned(ca_hash), cluster: cluster.into() });
     let client = client_config(provider, Arc::new(Time(clock)), verifier).map_err(invalid)?.with_no_client_auth();
     handshake(wire, Arc::new(finished(client)), address, Called::Host).await
 }

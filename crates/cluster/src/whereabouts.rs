@@ -134,7 +134,7 @@ impl NodeContext {
         None
     }
 
-    async fn end(&self, why: &str, closing: &CancellationToken) {
+    pub(crate) async fn end(&self, why: &str, closing: &CancellationToken) {
         if let Err(e) = self.dir.set_removed(self.identity(), why) {
             tracing::warn!("{e}");
         }

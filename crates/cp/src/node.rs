@@ -56,7 +56,7 @@ fn hostname() -> String {
     nix::unistd::gethostname().ok().and_then(|h| h.into_string().ok()).filter(|h| !h.is_empty()).unwrap_or_else(|| "localhost".into())
 }
 
-/// This node was removed from its cluster: starting it again cannot help.
+/// This node was removed, or its cluster was replaced: starting it again cannot help.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Removed(String);

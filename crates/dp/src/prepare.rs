@@ -94,7 +94,11 @@ fn start_relay(
     let rerouted = control_plane::reroute(&bootstrap.yaml, socket)?;
     let endpoint = |url: &str| reqwest::Url::parse(url).ok().map(|url| (url.host_str().map(str::to_owned), url.port_or_known_default()));
     // With bootstrapServer.params.xdsHost or xdsPort, the control plane names another address for xDS than the one that was dialled.
-    let nodes = if endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url) { Nodes::new(args) } else { Nodes::fixed(vec![rerouted.server]) };
+    let nodes = if endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url) {
+        Nodes::new(args)
+    } else {
+        Nodes::fixed(vec![rerouted.server]).remembering(args)
+    };
     let relay = Relay::new(nodes, token, &rerouted.ca_pem)?;
     services.tasks.spawn(relay.clone().serve(listen_privately(socket)?));
     services.tasks.spawn(check_in::run(relay, name.to_owned()));

@@ -14,9 +14,11 @@
 
 mod encrypted;
 mod format;
+mod lineage;
 mod recover;
 
 pub use encrypted::{decrypt_backup, encrypt_backup};
+pub use lineage::{Lineage, Predecessor};
 pub use recover::{Recovered, Remains, recover, remains};
 
 use crate::{
@@ -32,6 +34,7 @@ use format::{Reader, Writer};
 use ikada_model::Timestamp;
 use ikada_store::{ClusterId, FileLog, FileLogOptions, HardState, Identity, LogStore, Mark, NewDir, SnapshotStore, StoreError};
 use ikada_world::{ProposeError, RESTORE_GAP, Replicator, World};
+use lineage::Source;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -181,11 +184,11 @@ impl Archive {
 }
 
 /// Reads and checks a whole archive.
-fn read(input: &mut dyn Read) -> Result<(Contents, Mark, World), ArchiveError> {
+fn read(input: &mut dyn Read) -> Result<(Contents, Mark, World, Membership), ArchiveError> {
     let (mut reader, description) = Reader::new(input)?;
     let bad = |e: &dyn std::fmt::Display| ArchiveError::Damaged { at: 0, what: e.to_string() };
     let (described, meta) = record::decode_archive(&description).map_err(|e| bad(&e))?;
-    let (revision, status_revision, _) = record::decode_meta(&meta.meta).map_err(|e| bad(&e))?;
+    let (revision, status_revision, members) = record::decode_meta(&meta.meta).map_err(|e| bad(&e))?;
     let mut builder = WorldBuilder::default();
     while let Some(bytes) = reader.next_record()? {
         builder.push(&bytes).map_err(|e| bad(&e))?;
@@ -196,7 +199,7 @@ fn read(input: &mut dyn Read) -> Result<(Contents, Mark, World), ArchiveError> {
         return Err(bad(&format!("it has {} resources and announces {}", world.len(), described.resources)));
     }
     let record::Description { identity: Identity { cluster, node }, time, program, resources } = described;
-    Ok((Contents { cluster, node, index: at.index, time, program, resources }, at, world))
+    Ok((Contents { cluster, node, index: at.index, time, program, resources }, at, world, members))
 }
 
 /// Reads a whole archive, checks every byte of it, and says what it is.
@@ -212,10 +215,10 @@ pub fn inspect(archive: &mut dyn Read) -> Result<Contents, ArchiveError> {
 /// makes anew.
 pub fn restore(archive: &mut dyn Read, options: &Options) -> Result<Restored, ArchiveError> {
     let node = first_node(options)?;
-    let (from, at, world) = read(archive)?;
+    let (from, at, world, members) = read(archive)?;
     let identity = new_identity(options);
     let dir = NewDir::begin(options.disk.clone(), &options.data_dir, identity, options.keyring(), "restore")?;
-    let index = fill(dir, &world, at, node, options)?;
+    let index = fill(dir, &world, at, &Source { cluster: from.cluster, members: &members, is_recovered: false }, node, options)?;
     Ok(Restored { cluster: identity.cluster, index, from })
 }
 
@@ -241,12 +244,13 @@ fn far_above(index: u64, now: Timestamp) -> Option<u64> {
 ///
 /// Log before snapshot: a log that begins after an entry nobody has is refused at start, a snapshot without a log as well; but neither is
 /// seen before [`NewDir::finish`].
-fn fill(dir: NewDir, world: &World, last: Mark, node: NodeRecord, options: &Options) -> Result<u64, ArchiveError> {
+fn fill(dir: NewDir, world: &World, last: Mark, source: &Source<'_>, node: NodeRecord, options: &Options) -> Result<u64, ArchiveError> {
     let refused = |e: &dyn std::fmt::Display| ArchiveError::Refused(e.to_string());
     let end = || refused(&"its positions are at the end of their range");
     let term = last.term.checked_add(1).filter(|term| *term < u64::MAX / 2).ok_or_else(end)?;
-    let at = Mark { index: far_above(last.index, options.clock.now()).ok_or_else(end)?, term };
-    let world = world.clone().restored_at(at.index);
+    let now = options.clock.now();
+    let at = Mark { index: far_above(last.index, now).ok_or_else(end)?, term };
+    let world = lineage::begin(world.clone().restored_at(at.index), dir.identity().cluster, source, options.is_copy, now);
     let nodes = BTreeMap::from([(dir.identity().node, node)]);
     let configuration = Configuration::new(vec![BTreeSet::from([dir.identity().node])], nodes).map_err(|e| refused(&e))?;
     let membership = Membership::new(Some(log_id(at)), configuration);
@@ -280,6 +284,9 @@ fn replay(log: &dyn LogStore, position: &mut Position) -> Result<u64, ArchiveErr
         for found in records {
             let at = found.mark;
             let entry = record::entry(found).map_err(|e| ArchiveError::Refused(format!("entry {at} of the log cannot be read: {e}")))?;
+            if let openraft::EntryPayload::Membership(members) = &entry.payload {
+                position.membership = Membership::new(Some(log_id(at)), members.clone());
+            }
             record::apply(&mut world, &entry).map_err(|e| ArchiveError::Refused(format!("entry {at} of the log cannot be read: {e}")))?;
             uncommitted += u64::from(at.index > committed);
             position.last = Some(log_id(at));

@@ -42,7 +42,7 @@ mod timings;
 mod types;
 
 pub use archive::{Archive, ArchiveError, Contents, Recovered, Remains, Restored, Saved, inspect, recover, remains, restore};
-pub use archive::{decrypt_backup, encrypt_backup};
+pub use archive::{Lineage, Predecessor, decrypt_backup, encrypt_backup};
 pub use capabilities::Joining;
 pub use encryption::Encryption;
 pub use ikada_store::{ClusterId, Keyring, Keys, KeysError};

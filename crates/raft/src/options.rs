@@ -46,6 +46,8 @@ pub struct Options {
     pub profile: Profile,
     /// What a new data directory becomes.
     pub start: Start,
+    /// Whether a restore or a recovery makes a copy for tests, which does not replace the cluster that the data is from.
+    pub is_copy: bool,
     /// How peers are reached.
     pub net: Arc<dyn Net>,
     /// Keys with which everything on the disk is encrypted, the first one for what is written; `None` = nothing is.
@@ -68,6 +70,7 @@ impl Options {
             randomness: Arc::new(OsRandomness),
             profile: Profile::Lan,
             start: Start::Create { address: String::new(), name: String::new() },
+            is_copy: false,
             net: Arc::new(NoNet),
             encryption: None,
             history: Retention::default(),

@@ -62,6 +62,13 @@ impl World {
         self.index = index;
     }
 
+    /// Stores a resource without a log entry. It is for a world that becomes the first snapshot of a new cluster.
+    pub fn with_resource(mut self, resource: Resource) -> World {
+        let before = self.get(&resource.key).cloned();
+        self.store(before.as_ref(), Arc::new(resource));
+        self
+    }
+
     fn check(&self, key: &Key, expect: Expect) -> Result<Option<Arc<Resource>>, Rejection> {
         let current = self.get(key).cloned();
         let reason = match (expect, &current) {

@@ -9,6 +9,7 @@ use crate::{
 use anyhow::Result;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
+use ikada_enroll::check_in::CA_PATH;
 use std::sync::{Arc, atomic::Ordering};
 use tokio::net::TcpListener;
 
@@ -36,15 +37,19 @@ impl Node {
             identity.clone(),
             self.agreement.clone(),
         ));
-        let is_open = services.is_open.clone();
+        let (is_open, cluster) = (services.is_open.clone(), self.cluster.clone());
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let measured = DpRequest::begin(&metrics, &request);
+            let generation = (request.uri().path() == CA_PATH).then(|| cluster.generation()).flatten();
             async move {
-                let response = match server {
+                let mut response = match server {
                     Some(server) => server.handle(request).await,
                     None => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET),
                 };
+                if let Some(value) = generation.and_then(|generation| generation.header().parse().ok()) {
+                    response.headers_mut().insert(ikada_api_types::generation::HEADER, value);
+                }
                 if let Some(measured) = measured {
                     measured.finish(&response);
                 }

@@ -140,6 +140,7 @@ pub async fn save(client: &Client, idle_timeout: Duration, file: &Path, overwrit
 fn options(data_dir: &Path, node: &Node) -> anyhow::Result<Options> {
     let mut options = Options::new(data_dir);
     options.start = Start::Create { address: node.advertise.clone(), name: node.name.clone() };
+    options.is_copy = node.copy;
     options.encryption = keys(node.encryption_key_file.as_deref())?;
     Ok(options)
 }

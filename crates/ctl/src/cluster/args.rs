@@ -84,6 +84,7 @@ Examples:
     #[command(
         after_help = "The last resort: use it when more than half of the voters will never come back. The node's snapshot and whole log become a new cluster
 of this node alone. Acknowledged writes that this node never received are lost; the old data is kept.
+Old nodes that return stop by themselves when they find the new cluster at the address of one of their members.
 
   1. Stop ikada-cp on every node that is left.
   2. On each of them: ikadactl cluster recover --data-dir DIR. It changes nothing and shows the last entry of the node's log. Choose the node whose
@@ -198,6 +199,9 @@ pub struct Node {
     /// Key file for encryption at rest, if the control plane uses one (store.encryption.keyFile)
     #[arg(long, value_name = "FILE", env = "IKADA_STORE_ENCRYPTION_KEY_FILE")]
     pub encryption_key_file: Option<PathBuf>,
+    /// Make a copy for tests or staging; otherwise the new cluster replaces the one that the data is from
+    #[arg(long)]
+    pub copy: bool,
 }
 
 /// `cluster snapshot …`.
@@ -244,6 +248,7 @@ The directory must belong to the user that ikada-cp runs as.
 
 Examples:
   ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/ikada-cp
+  ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/staging --copy
   sudo -u ikada ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/ikada-cp --advertise cp-1.example.org:5690"
     )]
     Restore {

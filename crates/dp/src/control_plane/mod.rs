@@ -4,6 +4,7 @@
 //! and `relay` forwards each stream to a node that works, with the current token. `check_in` learns of new nodes and renews the token.
 
 pub mod check_in;
+mod generations;
 mod nodes;
 mod relay;
 mod reroute;

@@ -1,5 +1,6 @@
 //! The addresses of the control plane: those that were configured, and those that its nodes have reported.
 
+use super::generations::Generations;
 use crate::{cli::Run, input::read_file, workdir::write_secret};
 use parking_lot::Mutex;
 use reqwest::Url;
@@ -26,6 +27,7 @@ struct Known {
 
 pub struct Nodes {
     known: Mutex<Known>,
+    pub(super) generations: Generations,
     follows: bool,
     file: Option<PathBuf>,
     /// Each proxy starts with a random node, which spreads the proxies over the cluster.
@@ -35,7 +37,7 @@ pub struct Nodes {
 impl Nodes {
     pub fn new(args: &Run) -> Nodes {
         let file = args.state_dir.as_ref().filter(|_| args.follow_nodes).map(|dir| dir.join("nodes.json"));
-        Nodes::with(addresses(&args.cp_address), args.follow_nodes, file)
+        Nodes::with(addresses(&args.cp_address), args.follow_nodes, file).remembering(args)
     }
 
     /// Exactly these addresses.
@@ -43,10 +45,21 @@ impl Nodes {
         Nodes::with(configured, false, None)
     }
 
+    /// Saves which cluster the proxy has reached in its state directory, or else in its work directory.
+    pub fn remembering(self, args: &Run) -> Nodes {
+        Nodes { generations: Generations::load(args.state_dir.as_deref().or(args.work_dir.as_deref())), ..self }
+    }
+
     fn with(configured: Vec<String>, follows: bool, file: Option<PathBuf>) -> Nodes {
         let saved = file.as_ref().and_then(|file| serde_json::from_str::<Known>(&read_file(file, "list of nodes").ok()?).ok());
         let known = saved.filter(|saved| saved.configured == configured).unwrap_or(Known { configured, reported: Vec::new() });
-        Nodes { known: Mutex::new(known), follows, file, offset: usize::from(RandomState::new().hash_one(0) as u16) }
+        Nodes {
+            known: Mutex::new(known),
+            generations: Generations::default(),
+            follows,
+            file,
+            offset: usize::from(RandomState::new().hash_one(0) as u16),
+        }
     }
 
     pub fn follows(&self) -> bool {

@@ -12,6 +12,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, header::AUTHORIZATIO
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{body::Incoming, client::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use ikada_api_types::generation::{self, Generation};
 use ikada_enroll::check_in::CA_PATH;
 use ikada_pki::tls::{Trust, client_config};
 use rustls::pki_types::ServerName;
@@ -169,7 +170,11 @@ impl Relay {
         tokio::spawn(connection);
         // A node that has not caught up answers every request with 503. Kuma and earlier versions answer this one with 404.
         let probe = Request::get(uri(authority, CA_PATH)?).body(body(Vec::new()))?;
-        ensure!(sender.send_request(probe).await?.status() != StatusCode::SERVICE_UNAVAILABLE, "the node is not ready");
+        let answer = sender.send_request(probe).await?;
+        ensure!(answer.status() != StatusCode::SERVICE_UNAVAILABLE, "the node is not ready");
+        if let Some(offered) = answer.headers().get(generation::HEADER).and_then(|value| Generation::from_header(value.as_bytes())) {
+            self.nodes.generations.admit(offered)?;
+        }
         Ok(sender)
     }
 }

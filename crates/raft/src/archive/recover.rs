@@ -1,6 +1,6 @@
 //! The way out of a lost majority.
 
-use super::{ArchiveError, READ_BYTES, fill, first_node, new_identity, position_of, replay};
+use super::{ArchiveError, READ_BYTES, Source, fill, first_node, new_identity, position_of, replay};
 use crate::{
     open::{contradicts, read_newest},
     options::Options,
@@ -60,7 +60,7 @@ pub fn remains(options: &Options) -> Result<Remains, ArchiveError> {
 }
 
 /// Makes what `options.data_dir` has, the newest snapshot and the whole log, a new cluster of this node alone. For when a majority of the
-/// voters is lost for good: stop the others first, they must not come back. Blocking.
+/// voters is lost for good: stop the others first. Blocking.
 ///
 /// Entries that this node did not know to be committed are taken as well: among them may be some that were acknowledged (the leader knows
 /// first), and some that were not, whose writers were told that the outcome is unknown. Acknowledged entries that never reached this node
@@ -107,7 +107,8 @@ fn finish(
     options: &Options,
 ) -> Result<Recovered, ArchiveError> {
     let cluster = new.identity().cluster;
-    let index = fill(new, &position.world, position_of(position), node, options)?;
+    let source = Source { cluster: former.cluster, members: &position.membership, is_recovered: true };
+    let index = fill(new, &position.world, position_of(position), &source, node, options)?;
     Ok(Recovered { cluster, index, resources: position.world.len() as u64, uncommitted: *uncommitted, former, kept })
 }
 

@@ -49,7 +49,7 @@ async fn fill_store(store: &RaftStore, count: usize) -> Vec<Applied> {
 
 /// Everything of a world that a copy must have.
 fn facts(world: &World) -> (String, String) {
-    let resources: Vec<_> = world.resource_records().collect();
+    let resources: Vec<_> = world.resource_records().filter(|record| !format!("{record:?}").contains("ikada-cluster-lineage")).collect();
     let outcomes: Vec<_> = world.outcome_records().collect();
     (format!("{resources:?}"), format!("{outcomes:?}"))
 }
@@ -128,6 +128,31 @@ async fn a_copy_has_everything_and_is_a_cluster_of_its_own() {
     let join = Options { start: Start::Join { cluster: restored.cluster, node: 5 }, ..options(&disk, "/c") };
     assert!(restore(&mut archive.as_slice(), &join).unwrap_err().to_string().contains("cannot join"));
     assert!(names(&disk, "/c").is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_generation_is_later_than_its_predecessors_also_when_the_clock_goes_back() {
+    let disk = ScriptedDisk::new(1);
+    let (archive, ..) = filled(&disk, "/a", 3).await;
+    let lineage = async |dir: &str| {
+        let store = RaftStore::open(options(&disk, dir)).await.unwrap();
+        let found = Lineage::read(&store.world(), store.cluster_id());
+        store.shutdown().await.unwrap();
+        drop(store);
+        disk.process_exit();
+        found
+    };
+    let restored = restore(&mut archive.as_slice(), &options(&disk, "/b")).unwrap();
+    let second = lineage("/b").await;
+    recover(&Options { clock: Arc::new(TestClock(AtomicI64::new(0))), ..options(&disk, "/b") }).unwrap();
+    let third = lineage("/b").await;
+    assert_eq!([lineage("/a").await.since, second.since, third.since], [0, 1_700_000_000_000, 1_700_000_000_001]);
+    let known: Vec<_> = third.predecessors.iter().map(|p| (p.cluster.clone(), p.addresses.concat(), p.is_recovered)).collect();
+    let expected = [(restored.from.cluster, false), (restored.cluster, true)].map(|(id, how)| (id.to_string(), "h1:5690".to_owned(), how));
+    assert_eq!(known, expected);
+    recover(&Options { is_copy: true, ..options(&disk, "/b") }).unwrap();
+    let copy = lineage("/b").await;
+    assert!(copy.name.is_some() && copy.predecessors.is_empty(), "{copy:?}");
 }
 
 fn names(disk: &ScriptedDisk, dir: &str) -> Vec<String> {

@@ -1,0 +1,66 @@
+//! The place of a cluster among those that have had the same data.
+
+use serde::{Deserialize, Serialize};
+
+/// The header in which a node sends its [`Generation`] to sidecars and to KDS peers.
+pub const HEADER: &str = "ikada-generation";
+/// The lineage of a copy is this prefix and the id of the copy's first cluster.
+pub const COPY_PREFIX: &str = "copy-";
+const MAX_ID: usize = 64;
+
+/// A recovery or a restore creates a new cluster in the same lineage. The one with the latest `since` is the successor of all others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Generation {
+    /// The name of the lineage.
+    pub lineage: String,
+    /// The id of the Raft cluster.
+    pub cluster: String,
+    /// When the cluster took the place of its predecessors, in milliseconds since 1970. It is 0 for the first one.
+    pub since: u64,
+    /// Whether `cluster recover` created it.
+    pub is_recovery: bool,
+}
+
+impl Generation {
+    /// Whether `other` has taken the place of this cluster.
+    pub fn is_replaced_by(&self, other: &Generation) -> bool {
+        self.lineage == other.lineage && self.cluster != other.cluster && self.since < other.since
+    }
+
+    /// The id of the first cluster of this lineage, if that was made with `--copy`.
+    pub fn copy(&self) -> Option<&str> {
+        self.lineage.strip_prefix(COPY_PREFIX)
+    }
+
+    /// The value of [`HEADER`].
+    pub fn header(&self) -> String {
+        format!("{}/{}/{}/{}", self.lineage, self.cluster, self.since, self.is_recovery)
+    }
+
+    /// Reads the value of [`HEADER`]. Later versions may append parts.
+    pub fn from_header(value: &[u8]) -> Option<Generation> {
+        let mut parts = std::str::from_utf8(value).ok()?.split('/');
+        let is_id = |id: &&str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        let (lineage, cluster) = (parts.next().filter(is_id)?.to_owned(), parts.next().filter(is_id)?.to_owned());
+        Some(Generation { lineage, cluster, since: parts.next()?.parse().ok()?, is_recovery: parts.next()?.parse().ok()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_later_cluster_of_the_same_lineage_replaces_one() {
+        let read = |text: &str| Generation::from_header(text.as_bytes());
+        let second = read("l/b/5/true/more").unwrap();
+        assert_eq!(second.header(), "l/b/5/true");
+        for (other, replaces) in [("l/c/6/false", true), ("l/a/0/false", false), ("l/b/6/true", false), ("m/c/6/true", false)] {
+            assert_eq!(second.is_replaced_by(&read(other).unwrap()), replaces, "{other}");
+        }
+        for odd in ["", "l/b/5", "l//5/true", "l/b/-1/true", "l/b\n/5/true", &format!("{}/b/5/true", "l".repeat(65))] {
+            assert_eq!(read(odd), None, "{odd}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The record of the clusters that a restored or recovered one has replaced. It is in the first snapshot, so no node ever runs without it.
+
+use crate::types::Membership;
+use ikada_api_types::generation::COPY_PREFIX;
+use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
+use ikada_store::ClusterId;
+use ikada_world::{Expect, Op, Put, World};
+use serde::{Deserialize, Serialize};
+
+/// The most predecessors, and the most overruled clusters, that are kept.
+const MAX_CLUSTERS: usize = 16;
+
+/// A cluster whose data this one has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Predecessor {
+    /// Its id.
+    pub cluster: String,
+    /// The peer addresses of its members.
+    pub addresses: Vec<String>,
+    /// When it was replaced, in milliseconds since 1970.
+    pub until: u64,
+    /// Whether a recovery replaced it, and not a restore.
+    pub is_recovered: bool,
+}
+
+/// Where a cluster comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Lineage {
+    cluster: String,
+    /// The name of a lineage that began with a copy. Any other is named after its CA.
+    pub name: Option<String>,
+    /// When this cluster took the place of all others, in milliseconds since 1970. It is above that of each predecessor, whatever the clocks say.
+    pub since: u64,
+    /// Oldest first.
+    pub predecessors: Vec<Predecessor>,
+    /// Clusters that were restored while this one had a quorum, and that do not replace it.
+    pub overruled: Vec<String>,
+}
+
+fn key() -> Key {
+    Key::new(Kind::Config, "", "ikada-cluster-lineage")
+}
+
+fn push_bounded<T>(list: &mut Vec<T>, item: T) {
+    list.push(item);
+    list.drain(..list.len().saturating_sub(MAX_CLUSTERS));
+}
+
+fn after(since: u64, now: Timestamp) -> u64 {
+    u64::try_from(now.0 / 1_000_000).unwrap_or(0).max(since.saturating_add(1))
+}
+
+impl Lineage {
+    /// The lineage of the cluster that has this world.
+    pub fn read(world: &World, cluster: ClusterId) -> Lineage {
+        let cluster = cluster.to_string();
+        match world.get(&key()).and_then(|stored| Lineage::deserialize(stored.spec.value()).ok()) {
+            Some(own) if own.cluster == cluster => own,
+            // An earlier version has restored the data, and left the record of the predecessor.
+            Some(former) => Lineage { cluster, since: former.since.saturating_add(1), ..former },
+            None => Lineage { cluster, ..Lineage::default() },
+        }
+    }
+
+    /// The write by which a running cluster stays the successor, although `other` was restored at the time `since`.
+    pub fn overrule(world: &World, cluster: ClusterId, other: ClusterId, since: u64, now: Timestamp) -> Op {
+        let mut own = Lineage::read(world, cluster);
+        own.since = after(own.since.max(since), now);
+        push_bounded(&mut own.overruled, other.to_string());
+        let expect = world.get(&key()).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
+        Op::Put(Put { expect, ..Put::new(key(), Labels::new(), own.spec()) })
+    }
+
+    fn spec(&self) -> Json {
+        Json::from_value(&serde_json::to_value(self).unwrap_or_default())
+    }
+}
+
+/// The cluster that a new one is made of.
+pub(super) struct Source<'a> {
+    pub cluster: ClusterId,
+    pub members: &'a Membership,
+    pub is_recovered: bool,
+}
+
+/// Adds the record of the new cluster to its first world.
+pub(super) fn begin(world: World, cluster: ClusterId, source: &Source<'_>, is_copy: bool, now: Timestamp) -> World {
+    let mut lineage = Lineage { cluster: cluster.to_string(), ..Lineage::read(&world, source.cluster) };
+    lineage.since = after(lineage.since, now);
+    if is_copy {
+        lineage = Lineage { cluster: lineage.cluster, name: Some(format!("{COPY_PREFIX}{cluster}")), ..Lineage::default() };
+    } else {
+        let addresses = source.members.membership().nodes().map(|(_, node)| node.address.clone()).filter(|address| !address.is_empty()).collect();
+        let predecessor = Predecessor { cluster: source.cluster.to_string(), addresses, until: lineage.since, is_recovered: source.is_recovered };
+        push_bounded(&mut lineage.predecessors, predecessor);
+    }
+    let mut record = Resource::new(key(), lineage.spec());
+    (record.version, record.creation_time, record.modification_time) = (world.index(), now, now);
+    world.with_resource(record)
+}
