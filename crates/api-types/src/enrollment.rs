@@ -47,7 +47,7 @@ pub struct EnrollmentRequest {
     pub uses: Option<u32>,
     /// How long the token is valid. The default is `1h`, and `8760h` for a zone, which keeps using it.
     pub valid_for: Option<String>,
-    /// The lifetime of the token that a proxy gets when it joins, and of each renewal. The default is `720h`.
+    /// The lifetime of the token that a proxy gets when it joins, and of each renewal. The default is `720h`, and `validFor` for a zone.
     pub renew_for: Option<String>,
     /// The URLs that a proxy or zone dials instead of those of the nodes, such as that of a load balancer.
     pub addresses: Vec<String>,

@@ -46,6 +46,9 @@ pub struct ZoneTokenRequest {
     pub zone: String,
     /// Who may use the token: any of `cp`, `ingress` and `egress`. It must be given.
     pub scope: Option<Vec<String>>,
+    /// Lets the zone renew the token for the same lifetime, again and again. The scope must be `cp` alone.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "std::ops::Not::not")]
+    pub renewable: bool,
     /// The token's lifetime, such as `720h`. The default is ten years.
     #[serde(deserialize_with = "nullable")]
     pub valid_for: String,

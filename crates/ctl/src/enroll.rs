@@ -58,7 +58,7 @@ pub struct Enroll {
     /// Let the token expire after this long [default: 1h, and 8760h for a zone, which keeps using it]
     #[arg(long, value_name = "DURATION")]
     valid_for: Option<String>,
-    /// Give each proxy a token with this lifetime, which it renews by itself [default: 720h]
+    /// Give each proxy or zone a token with this lifetime, which it renews by itself [default: 720h; for a zone, --valid-for]
     #[arg(long, value_name = "DURATION")]
     renew_for: Option<String>,
     /// Make proxies or zones dial these URLs instead of the nodes, such as a load balancer's; general.tlsNames must have their hosts

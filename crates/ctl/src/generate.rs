@@ -36,13 +36,21 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
                 DataplaneClaims { name: name.clone(), mesh: mesh.clone(), tags, proxy_type: proxy_type.clone(), workload: workload.clone(), labels };
             token(root, life, "/tokens/dataplane", body, &claims).await
         }
-        What::ZoneToken { zone, scope, life } => {
+        What::ZoneToken { zone, scope, renewable, life } => {
             let scope: Vec<String> = Items::all(scope).map(str::to_owned).collect();
             for unknown in scope.iter().filter(|s| !["cp", "ingress", "egress"].contains(&s.as_str())) {
                 output::warn(&format!("--scope: {unknown:?} is not a scope; the scopes are cp, ingress and egress"));
             }
-            let claims = ZoneClaims { zone: zone.clone(), scope: scope.clone() };
-            token(root, life, "/tokens/zone", ZoneTokenRequest { zone: zone.clone(), scope: Some(scope), valid_for: valid_for(life) }, &claims).await
+            anyhow::ensure!(!renewable || scope == ["cp"], "--renewable needs --scope cp");
+            let claims = ZoneClaims { zone: zone.clone(), scope: scope.clone(), renew_for: renewable.then_some(life.valid_for.as_secs()) };
+            token(
+                root,
+                life,
+                "/tokens/zone",
+                ZoneTokenRequest { zone: zone.clone(), scope: Some(scope), renewable: *renewable, valid_for: valid_for(life) },
+                &claims,
+            )
+            .await
         }
         What::UserToken { name, group, life } => {
             group.iter().filter_map(|g| g.split_note("--group")).for_each(|note| output::warn(&note));

@@ -259,6 +259,9 @@ impl Intake {
             }
             claim.lineage.clone_from(&self.end.lineage);
         }
+        if let Some(generation) = self.end.generation.as_ref().filter(|generation| self.sender().is_none() || generation.is_recovery) {
+            claim.generation = Some(generation.clone());
+        }
         Ok(self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim.write(world, self.sender())]).collect())
     }
 

@@ -5,13 +5,17 @@ use crate::{
     CLUSTER_ID,
     holds::{self, HoldReason},
 };
-pub use ikada_api_types::zone::{GlobalAccess, ProbeResult};
+pub use ikada_api_types::{
+    generation::{self, Generation},
+    zone::{GlobalAccess, ProbeResult},
+};
 use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::LazyLock;
 
 const MEMBERSHIP: &str = "ikada-sync-membership";
+const RENEWED_TOKEN: &str = "ikada-sync-token";
 const DATA_OWNER: &str = "ikada-sync-lineage";
 /// GlobalSecrets that each cluster has for itself, by how their names begin.
 const PRIVATE_PREFIXES: [&str; 2] = ["user-token-signing-key", "zone-token-signing-key"];
@@ -43,6 +47,10 @@ pub struct Peer {
     /// Of a zone: the clusters that its name belongs to. Empty for zones that name no lineage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<String>,
+    /// Clusters that this generation has replaced are refused. A global notes only the recoveries of a zone, because the restore of a zone may be a
+    /// test that happened to connect while the zone was away.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<Generation>,
     /// Of a global: its `kuma-cluster-id`, which a backup keeps.
     pub deployment: String,
     /// The id of another global that has answered in its place, and of which nothing is taken.
@@ -102,6 +110,50 @@ impl Peer {
             self.lineage.iter().any(|id| id == cluster || lineage.contains(id))
         }
     }
+}
+
+/// Why the other side of a KDS connection is refused although it has the right data.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Superseded {
+    /// A later cluster of its lineage has synced with this one.
+    #[error(
+        "the cluster {cluster} was replaced by the cluster {successor}. Stop its nodes; to use it again, run `ikadactl cluster recover` on one of them"
+    )]
+    Replaced {
+        /// The refused cluster.
+        cluster: String,
+        /// The cluster that has synced.
+        successor: String,
+    },
+    /// It was restored with `--copy`.
+    #[error("this zone is a copy, and its name belongs to the original on this global. Run `ikadactl zone leave` in the copy")]
+    Copy,
+}
+
+impl Peer {
+    /// Checks the generation of a zone, if `own` is that of the global, and otherwise that of the global.
+    ///
+    /// # Errors
+    /// The other side must not sync.
+    pub fn check_generation(&self, offered: &Generation, own: Option<&Generation>) -> Result<(), Superseded> {
+        // A frozen zone has not accepted the successor's state, so the operator may still undo the restore.
+        let is_undecided = own.is_none() && self.hold.is_some_and(HoldReason::freezes);
+        if let Some(known) = self.generation.as_ref().filter(|known| offered.is_replaced_by(known) && !is_undecided) {
+            return Err(Superseded::Replaced { cluster: offered.cluster.clone(), successor: known.cluster.clone() });
+        }
+        let is_foreign_copy = offered.copy().is_some_and(|first| !self.lineage.iter().any(|id| id == first));
+        if is_foreign_copy && own.is_some_and(|own| own.copy().is_none()) { Err(Superseded::Copy) } else { Ok(()) }
+    }
+}
+
+/// The token that the global has last given this zone in exchange for an older one.
+pub fn renewed_token(world: &World) -> Option<String> {
+    Some(world.find(Kind::Config, "", RENEWED_TOKEN)?.spec.value()["token"].as_str()?.to_owned())
+}
+
+/// Stores the [`renewed_token`].
+pub fn write_renewed_token(token: &str) -> Op {
+    Op::Put(put(Key::new(Kind::Config, "", RENEWED_TOKEN), &serde_json::json!({"token": token})))
 }
 
 impl DataOwner {
@@ -186,7 +238,7 @@ pub fn join(access: GlobalAccess) -> Vec<Op> {
 pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) -> Vec<Op> {
     match Peer::read(world, None).filter(|known| !deployment.is_empty() && known.deployment == deployment) {
         Some(known) => {
-            let unlinked = Peer { session: String::new(), heard_by: String::new(), ..known };
+            let unlinked = Peer { session: String::new(), heard_by: String::new(), generation: None, ..known };
             vec![write_membership(&Membership::Joined(access)), unlinked.write(world, None)]
         }
         // The former record is gone by then.

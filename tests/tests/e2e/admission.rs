@@ -77,7 +77,17 @@ fn sync(resource: &Value, kind: Kind) -> Answer {
     let end = |name: &str| {
         let introduction = Introduction { instance: name.to_owned(), version: json!({"version": "2.14.3"}), config: String::new() };
         let (zone, cluster, session) = ("east".to_owned(), name.to_owned(), name.to_owned());
-        End { direction, zone, cluster, lineage: Vec::new(), session, introduction, max_message: 1 << 20, capabilities: Default::default() }
+        End {
+            direction,
+            zone,
+            cluster,
+            lineage: Vec::new(),
+            generation: None,
+            session,
+            introduction,
+            max_message: 1 << 20,
+            capabilities: Default::default(),
+        }
     };
     let (mut sender, mut receiver) = (Protocol::Kuma.sender(end("sender")), Protocol::Kuma.receiver(end("receiver")));
     loop {

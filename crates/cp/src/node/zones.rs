@@ -16,11 +16,13 @@ use async_trait::async_trait;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use ikada_access::audit::{Activity, Actor, Outcome, Record, Token};
 use ikada_api::{GlobalProber, ProbeError};
 use ikada_config::{Config, KdsServer};
 use ikada_kds::{AdminStreams, Global, Introduction, Observer, Options, ZoneTokens};
-use ikada_model::Mode;
+use ikada_model::{Mode, kinds::access::Access};
 use ikada_proxies::Proxies;
+use ikada_world::Replicator;
 use ikada_zone_state::zones::{GlobalAccess, ProbeResult};
 use serde_json::json;
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
@@ -32,9 +34,16 @@ const GRACE: Duration = Duration::from_secs(2);
 /// The zones of a node that the leader has not heard for so long count as offline.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn zone_tokens(server: &KdsServer) -> ZoneTokens {
+fn zone_tokens(config: &Config, server: &KdsServer) -> ZoneTokens {
+    let longest_renewal = config.multizone.zone_token_issuer.then(|| config.access_control.token_lifetimes.renew_for.shorten(Duration::MAX));
     let public_keys = server.token_keys.fixed.iter().map(|key| (key.kid.clone(), key.pem.clone())).collect();
-    ZoneTokens { required: server.requires_token, exemptions: server.exemptions.clone(), use_secrets: server.token_keys.secrets, public_keys }
+    ZoneTokens {
+        required: server.requires_token,
+        exemptions: server.exemptions.clone(),
+        use_secrets: server.token_keys.secrets,
+        public_keys,
+        longest_renewal,
+    }
 }
 
 #[async_trait]
@@ -54,10 +63,11 @@ impl Node {
     }
 
     fn sync_options(&self, observer: Observer, admin: Option<Arc<dyn AdminStreams>>) -> Options {
-        let (c, agreement) = (&self.config, self.agreement.clone());
+        let (c, agreement, cluster) = (&self.config, self.agreement.clone(), self.cluster.clone());
         Options {
             store: self.store.clone(),
             cluster: self.store.cluster_id().to_string(),
+            generation: Arc::new(move || cluster.generation()),
             introduction: self.introduction(self.agreement.instance()),
             max_message: c.multizone.max_message,
             max_stored: Arc::new(move || agreement.current().multizone.max_stored),
@@ -121,6 +131,16 @@ impl Node {
         }
     }
 
+    fn audit_renewals(&self) -> ikada_kds::RenewalObserver {
+        let (audit, store) = (self.audit.clone(), self.store.clone());
+        Box::new(move |token, address| {
+            let Some(audit) = &audit else { return };
+            let (user, address) = (Some(Actor { name: "mesh-system:zone", groups: &[] }), address.to_canonical().to_string());
+            let issued = Record::new(Activity::Access(Access::GenerateZoneToken), Outcome::Allowed);
+            audit.record(&store.world(), Record { user, address: &address, reason: "a token was renewed", token: Token::of(token), ..issued });
+        })
+    }
+
     fn take_zones(
         &self,
         listener: TcpListener,
@@ -130,8 +150,8 @@ impl Node {
         diagnostics: &Diagnostics,
     ) -> Result<Arc<Global>> {
         let tasks = &diagnostics.debug.tasks;
-        let tokens = self.watched(zone_tokens(server), |c| c.multizone.server.as_ref().map(zone_tokens));
-        let (global, instances) = (Global::new(options, tokens, self.stop.clone()), Instances(self.store.clone()));
+        let tokens = self.watched(zone_tokens(&self.config, server), |c| Some(zone_tokens(c, c.multizone.server.as_ref()?)));
+        let (global, instances) = (Global::new(options, tokens, self.audit_renewals(), self.stop.clone()), Instances(self.store.clone()));
         self.tracker.spawn(tasks.named("sync of zones", global.clone().run(move |world| instances.living(world, NODE_TIMEOUT))));
 
         let identity = server.tls_rules.as_ref().map(|_| outside.certificates.of(server.tls.as_ref())).transpose()?;

@@ -57,6 +57,9 @@ pub enum What {
         /// What the token is for: cp, ingress, egress
         #[arg(long, value_name = "SCOPE[,SCOPE]", default_value = "ingress,egress", value_parser = ikada_cli::items)]
         scope: Vec<Items>,
+        /// Let the zone renew the token by itself, for the same lifetime; it needs --scope cp
+        #[arg(long)]
+        renewable: bool,
         #[command(flatten)]
         life: Life,
     },

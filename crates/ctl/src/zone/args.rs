@@ -101,7 +101,7 @@ pub struct RestoreGlobal {
     after_help = "The command needs administrator access to the zone (--address, --context) and the global. The zone first tests the address, CA and
 token. If that fails, nothing is changed. Meshes that the global lacks move there with their CAs and signing keys. The command lists what it
 would replace or delete, and asks for confirmation. No restart is needed. An address (multizone.zone.globalAddress), CA or token in the zone's
-configuration overrides the one that the join stores. The command is safe to repeat, and repeating it renews the token.
+configuration overrides the one that the join stores. The command is safe to repeat. The zone renews the token of an Ikada global by itself.
 
 Examples:
   ikadactl zone join --context west --global prod --dry-run

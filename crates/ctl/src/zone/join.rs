@@ -137,15 +137,15 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
 }
 
 /// `config` is the zone's.
-fn notes_on_access(args: &Join, addresses: &[String], config: &Value) -> Vec<String> {
+fn notes_on_access(token: &str, addresses: &[String], config: &Value) -> Vec<String> {
     let mut notes = Vec::new();
     match (config["multizone"]["zone"]["globalAddress"].as_str().unwrap_or(""), addresses) {
         ("", [only]) => notes.push(format!("the zone will know only {only}: if the global has several nodes, name all with --sync-address")),
         ("", _) => {}
         (configured, _) => notes.push(format!("the zone connects to {configured}: its configuration wins, also with a CA or a token")),
     }
-    if args.zone_token_file.is_none() {
-        notes.push(format!("the token that the zone gets ends in {} days: join again to renew it", args.valid_for.as_secs() / 86_400));
+    if ikada_pki::token::unverified_validity(token).is_some() {
+        notes.push("the zone's token does not renew itself: join again before it expires".to_owned());
     }
     notes
 }
@@ -169,7 +169,12 @@ async fn token(args: &Join, name: &str, global: &Client) -> Result<String> {
     if let Some(file) = &args.zone_token_file {
         return read(file);
     }
-    let wanted = ZoneTokenRequest { zone: name.to_owned(), scope: Some(vec!["cp".to_owned()]), valid_for: format!("{}s", args.valid_for.as_secs()) };
+    let wanted = ZoneTokenRequest {
+        zone: name.to_owned(),
+        scope: Some(vec!["cp".to_owned()]),
+        valid_for: format!("{}s", args.valid_for.as_secs()),
+        renewable: true,
+    };
     Ok(global.post("/tokens/zone", &wanted).await?.ok().context("the global makes no token: give --zone-token-file")?.body)
 }
 
@@ -208,9 +213,9 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         bail!("the CA of mesh {:?} is being rotated: finish that first (`ikadactl ca --help`)", rotation.mesh);
     }
     let global_id = get::<ServerInfo>(global, "/").await?.cluster_id;
-    let notes = notes_on_access(args, &addresses, &get::<Value>(zone, "/config").await?);
     // A token is only signed, and not stored: making one changes nothing.
     let access = GlobalAccess { addresses, ca_pem: ca, skip_verify: api.skip_verify, token: token(args, name, global).await? };
+    let notes = notes_on_access(&access.token, &access.addresses, &get::<Value>(zone, "/config").await?);
     let unchanged = || match notes.iter().find(|note| note.contains("its configuration wins")) {
         Some(note) => format!("nothing was changed ({note})"),
         None => "nothing was changed".to_owned(),

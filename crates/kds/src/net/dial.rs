@@ -3,7 +3,7 @@
 use super::{
     activity::{Activity, Metered},
     diagnosis,
-    stream::{BATCHES, CLUSTER, HEALTH_CHECK, LINEAGE, Messages, OUTGOING, Raw},
+    stream::{BATCHES, CLUSTER, HEALTH_CHECK, LINEAGE, Messages, OUTGOING, PROBE, RENEWED_TOKEN, Raw},
     tokens,
 };
 use crate::{
@@ -19,7 +19,8 @@ use ikada_config_types::kds::{Dialing, GlobalAddress, UnreadableFile, parse_addr
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
-use ikada_zone_state::zones::{self, GlobalAccess, Membership};
+use ikada_zone_state::zones::{self, Generation, GlobalAccess, Membership, generation};
+use parking_lot::Mutex;
 use std::{fmt, io, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
@@ -43,7 +44,7 @@ pub(super) fn access(dialing: &Dialing, world: &World) -> Result<GlobalAccess, L
         Some(Membership::Joined(access)) => access,
         _ => GlobalAccess::default(),
     };
-    Ok(dialing.over(joined)?)
+    Ok(tokens::with_renewed(dialing.over(joined)?, world))
 }
 
 impl From<UnreadableFile> for LinkError {
@@ -75,13 +76,16 @@ async fn closed_early(address: &str, detail: &str) -> LinkError {
     diagnosis::of_early_close(&shortened(detail))
 }
 
-fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
+fn metadata(end: &End, generation: Option<Generation>, token: &str) -> Result<MetadataMap, LinkError> {
     let lineage = end.lineage.join(",");
     let bearer = format!("Bearer {token}");
     let version = end.introduction.version["version"].as_str().unwrap_or_default();
     let own = [("client-id", end.zone.as_str()), ("kds-version", "v3"), ("version", version), (CLUSTER, &end.cluster), (LINEAGE, &lineage)];
     let features = ["zone-ping-health", HASH_SUFFIX].map(|feature| ("features", feature));
     let mut all = MetadataMap::new();
+    if let Some(value) = generation.and_then(|generation| generation.header().parse().ok()) {
+        all.insert(generation::HEADER, value);
+    }
     for (name, value) in own.into_iter().chain(features).chain((!token.is_empty()).then_some(("authorization", bearer.as_str()))) {
         all.append(name, value.parse().map_err(|_| "the token must be one line of text")?);
     }
@@ -92,7 +96,10 @@ fn metadata(end: &End, token: &str) -> Result<MetadataMap, LinkError> {
 pub(super) struct Connection {
     channel: Channel,
     grpc: Grpc<Channel>,
-    metadata: MetadataMap,
+    /// The token in it changes when it is renewed.
+    metadata: Arc<Mutex<MetadataMap>>,
+    /// What the global has announced in its health check.
+    pub generation: Option<Generation>,
     address: Arc<str>,
     pub activity: Activity,
 }
@@ -104,7 +111,7 @@ fn common_protocol(headers: &tonic::metadata::MetadataMap) -> Protocol {
 }
 
 impl Connection {
-    pub async fn open(address: &str, access: &GlobalAccess, end: &End) -> Result<Connection, LinkError> {
+    pub async fn open(address: &str, access: &GlobalAccess, end: &End, own: Option<Generation>) -> Result<Connection, LinkError> {
         let GlobalAddress { is_secure, host, port } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
@@ -124,7 +131,8 @@ impl Connection {
         };
         let gzip = CompressionEncoding::Gzip;
         let grpc = Grpc::new(channel.clone()).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
-        Ok(Connection { channel, grpc, metadata: metadata(end, &access.token)?, address: address.into(), activity })
+        let metadata = Arc::new(Mutex::new(metadata(end, own, &access.token)?));
+        Ok(Connection { channel, grpc, metadata, generation: None, address: address.into(), activity })
     }
 
     /// Adds what the address itself suggests about a failure.
@@ -140,7 +148,8 @@ impl Connection {
         if std::error::Error::source(&status).is_some() {
             return closed_early(&self.address, status.message()).await;
         }
-        let zone = self.metadata.get("client-id").and_then(|zone| zone.to_str().ok()).unwrap_or_default();
+        let metadata = self.metadata.lock().clone();
+        let zone = metadata.get("client-id").and_then(|zone| zone.to_str().ok()).unwrap_or_default();
         match status.code() {
             Code::Unauthenticated => LinkError(tokens::with_advice(&shortened(status.message()), zone)),
             _ => status.into(),
@@ -155,16 +164,35 @@ impl Connection {
 
     async fn request<T>(&mut self, message: T) -> Result<Request<T>, Status> {
         self.grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
-        Ok(Request::from_parts(self.metadata.clone(), Default::default(), message))
+        Ok(Request::from_parts(self.metadata.lock().clone(), Default::default(), message))
     }
 
     /// What the global speaks, and its answer.
-    pub async fn check_health(self) -> Result<(Protocol, Bytes), Status> {
-        match self.call(HEALTH_CHECK).await {
-            Ok(answer) => Ok((common_protocol(answer.metadata()), answer.into_inner())),
+    pub async fn check_health(&mut self) -> Result<(Protocol, Bytes), Status> {
+        match self.clone().call(HEALTH_CHECK).await {
+            Ok(answer) => {
+                self.generation = answer.metadata().get(generation::HEADER).and_then(|value| Generation::from_header(value.as_bytes()));
+                Ok((common_protocol(answer.metadata()), answer.into_inner()))
+            }
             // Kuma makes the Zone when a stream opens, and may not take a health check before.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::NotFound) => Ok((Protocol::Kuma, Bytes::new())),
             Err(status) => Err(status),
+        }
+    }
+
+    /// Asks the global for a renewed token.
+    pub async fn renew_token(mut self) -> Result<String, LinkError> {
+        let mut request = self.request(Bytes::new()).await?;
+        request.metadata_mut().insert(RENEWED_TOKEN, tonic::metadata::MetadataValue::from_static("wanted"));
+        let answer = self.grpc.unary(request, PathAndQuery::from_static(PROBE), Raw).await?;
+        let token = answer.metadata().get(RENEWED_TOKEN).and_then(|token| token.to_str().ok());
+        Ok(token.ok_or("this node of the global runs a version that renews no tokens")?.to_owned())
+    }
+
+    /// Sends this token in all further calls.
+    pub fn use_token(&self, token: &str) {
+        if let Ok(value) = format!("Bearer {token}").parse() {
+            self.metadata.lock().insert("authorization", value);
         }
     }
 
@@ -175,7 +203,7 @@ impl Connection {
         // The call is made without tonic's client, which would decompress and buffer the responses outside the memory budget.
         let mut request = http::Request::new(tonic::body::Body::new(body));
         (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (http::Method::POST, Uri::from_static(path), http::Version::HTTP_2);
-        *request.headers_mut() = self.metadata.clone().into_headers();
+        *request.headers_mut() = self.metadata.lock().clone().into_headers();
         for (name, value) in [("te", "trailers"), ("content-type", "application/grpc"), ("grpc-encoding", "gzip"), ("grpc-accept-encoding", "gzip")] {
             request.headers_mut().insert(name, http::HeaderValue::from_static(value));
         }

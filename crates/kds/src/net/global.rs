@@ -6,7 +6,9 @@ use super::{
     receiving::receive,
     rejections::Rejections,
     sending::{Caller, Sending},
-    stream::{AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NOT_A_METHOD, OUTGOING, PROBE, Pipe, Raw, Wire},
+    stream::{
+        AdminRpc, BATCHES, CLUSTER, DEPLOYMENT, HEALTH_CHECK, LINEAGE, Messages, NOT_A_METHOD, OUTGOING, PROBE, Pipe, RENEWED_TOKEN, Raw, Wire,
+    },
     tokens::{self, ZoneTokens},
 };
 use crate::{
@@ -21,7 +23,10 @@ use http::HeaderMap;
 use http_body_util::BodyExt;
 use ikada_model::{Kind, ident};
 use ikada_world::World;
-use ikada_zone_state::{history::MAX_LINEAGE, zones::Peer};
+use ikada_zone_state::{
+    history::MAX_LINEAGE,
+    zones::{Generation, Peer, generation},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -81,13 +86,18 @@ struct Call {
     caller: Caller,
     source: IpAddr,
     token: Option<String>,
+    generation: Option<Generation>,
     opened: SystemTime,
     turn: Arc<ZoneCalls>,
 }
 
+/// Is told each renewed token, and the address that asked for it.
+pub type RenewalObserver = Box<dyn Fn(&str, IpAddr) + Send + Sync>;
+
 /// Takes zones.
 pub struct Global {
     node: Node,
+    on_renewal: RenewalObserver,
     tokens: watch::Receiver<ZoneTokens>,
     rejections: Rejections,
     turns: Mutex<HashMap<String, Weak<ZoneCalls>>>,
@@ -109,10 +119,11 @@ fn former_name(world: &World, zone: &str, cluster: &str) -> Option<String> {
 
 impl Global {
     /// It needs [`Global::run`] beside it. All streams end with `stop`.
-    pub fn new(options: Options, tokens: watch::Receiver<ZoneTokens>, stop: CancellationToken) -> Arc<Global> {
+    pub fn new(options: Options, tokens: watch::Receiver<ZoneTokens>, on_renewal: RenewalObserver, stop: CancellationToken) -> Arc<Global> {
         let node = Node::new(options, Direction::ToZone, "");
         Arc::new(Global {
             node,
+            on_renewal,
             tokens,
             rejections: Rejections::default(),
             turns: Mutex::default(),
@@ -204,11 +215,15 @@ impl Global {
         if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES {
             return Err(Status::resource_exhausted(format!("the global has {MAX_ZONES} zones: delete one, or create this one by hand")));
         }
+        let generation = headers.get(generation::HEADER).and_then(|value| Generation::from_header(value.as_bytes()));
+        if let Some(((known, offered), own)) = Peer::read(&world, Some(zone)).zip(generation.as_ref()).zip((self.node.options.generation)()) {
+            known.check_generation(offered, Some(&own)).map_err(|why| Status::already_exists(why.to_string()))?;
+        }
         let cluster = shortened(text(CLUSTER).unwrap_or_default());
         let lineage = text(LINEAGE).unwrap_or_default().split(',').filter(|id| !id.is_empty() && !cluster.is_empty());
         let lineage = lineage.take(MAX_LINEAGE).map(shortened).collect();
         let caller = Caller { cluster, lineage, address: address.to_string(), has_token: token.is_some() };
-        Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), opened, turn: self.turn(zone)? })
+        Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), generation, opened, turn: self.turn(zone)? })
     }
 
     /// Makes the Zone, and notes the call in its insight, unless another cluster has that name.
@@ -243,6 +258,15 @@ impl Global {
             ))),
             _ => Ok(()),
         }
+    }
+
+    fn renew_token(&self, call: &Call) -> Result<String, Status> {
+        let (deciding, token) = (tokens::deciding(&self.node.options.store.world()), call.token.as_deref().unwrap_or_default());
+        let renewed = self.tokens.borrow().renew(&deciding, &call.zone, token, call.opened).map_err(Status::failed_precondition)?;
+        // A stolen token shows here as a second address for one zone.
+        tracing::info!(zone = call.zone, address = call.caller.address, "renewed a zone's token");
+        (self.on_renewal)(&renewed, call.source);
+        Ok(renewed)
     }
 
     /// Logs a rejected call. If a known zone of that name is offline, its insight gets the reason.
@@ -290,6 +314,10 @@ impl Global {
                 return status.into_http();
             }
         };
+        let renewed = match (is_probe && head.headers.contains_key(RENEWED_TOKEN)).then(|| self.renew_token(&call)).transpose() {
+            Ok(renewed) => renewed,
+            Err(status) => return status.into_http(),
+        };
         let activity = call.turn.activity.clone();
         let body = Body::new(body.map_frame(move |frame| {
             activity.record(frame.data_ref().map_or(0, Bytes::len));
@@ -307,6 +335,12 @@ impl Global {
                 response.metadata_mut().insert("features", MetadataValue::from_static(BATCHES));
                 if let Ok(id) = rules::deployment(&self.node.options.store.world()).parse() {
                     response.metadata_mut().insert(DEPLOYMENT, id);
+                }
+                let own = (self.node.options.generation)().map(|own| own.header());
+                for (name, value) in [(generation::HEADER, &own), (RENEWED_TOKEN, &renewed)] {
+                    if let Some(value) = value.as_ref().and_then(|value| value.parse().ok()) {
+                        response.metadata_mut().insert(name, value);
+                    }
                 }
                 ready(Ok(response))
             };
@@ -352,7 +386,7 @@ impl Global {
                 status
             }
             Method::Sync(protocol, direction) => {
-                let end = End { lineage: call.caller.lineage.clone(), ..node.end(direction, zone) };
+                let end = End { lineage: call.caller.lineage.clone(), generation: call.generation.clone(), ..node.end(direction, zone) };
                 let status = self.supervise(call, receive(node, end, protocol, wire(protocol, pipe), || (), || ())).await;
                 tracing::info!(zone, "no more resources are accepted from a zone: {}", status.message());
                 status

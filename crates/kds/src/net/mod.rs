@@ -15,7 +15,7 @@ mod tokens;
 mod traces;
 mod zone;
 
-pub use global::Global;
+pub use global::{Global, RenewalObserver};
 pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;

@@ -11,7 +11,10 @@ use ikada_model::Kind;
 pub(super) use ikada_model::now;
 use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Command, Op, ProposeError, Replicator};
-use ikada_zone_state::history::{self, Histories};
+use ikada_zone_state::{
+    history::{self, Histories},
+    zones::Generation,
+};
 use parking_lot::Mutex;
 use std::{
     sync::Arc,
@@ -38,6 +41,8 @@ pub struct Options {
     pub store: Arc<dyn Replicator>,
     /// Id of its cluster.
     pub cluster: String,
+    /// The place of that cluster among those that have had its data.
+    pub generation: Arc<dyn Fn() -> Option<Generation> + Send + Sync>,
     /// This process.
     pub introduction: Introduction,
     /// Bytes of a message, unpacked.
@@ -118,7 +123,7 @@ impl Node {
         let own = (self.direction == Direction::ToGlobal).then(|| Histories::read(&self.options.store.world())).flatten();
         let lineage = own.map(|histories| histories.lineage).unwrap_or_default();
         let (session, capabilities) = (uuid::Uuid::new_v4().to_string(), self.options.store.member_capabilities().common());
-        End { direction, zone: zone.to_owned(), cluster, lineage, session, introduction, max_message, capabilities }
+        End { direction, zone: zone.to_owned(), cluster, lineage, generation: None, session, introduction, max_message, capabilities }
     }
 
     pub fn observe(&self, zone: &str, event: Event) {

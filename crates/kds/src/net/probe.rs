@@ -5,6 +5,7 @@ use super::{
     dial::Connection,
     node::{Node, Options},
     stream::{DEPLOYMENT, HEALTH_CHECK, NOT_A_METHOD, PROBE},
+    tokens,
 };
 use crate::{
     machine::{End, LinkError},
@@ -31,8 +32,8 @@ pub async fn probe(
     offered: GlobalAccess,
     may_register: bool,
 ) -> Result<Vec<ProbeResult>, LinkError> {
+    let access = &tokens::with_renewed(dialing.over(offered)?, &options.store.world());
     let end = &Node::new(options, Direction::ToGlobal, zone).end(Direction::ToGlobal, zone);
-    let access = &dialing.over(offered)?;
     if access.addresses.len() > MAX_ADDRESSES {
         return Err(LinkError(format!("a global has at most {MAX_ADDRESSES} addresses")));
     }
@@ -48,7 +49,7 @@ pub async fn probe(
 }
 
 async fn test(address: &str, access: &GlobalAccess, end: &End, may_register: bool) -> Result<ProbeResult, LinkError> {
-    let connection = Connection::open(address, access, end).await?;
+    let connection = Connection::open(address, access, end, None).await?;
     let status = match connection.clone().call(PROBE).await {
         Ok(answer) => {
             let id = answer.metadata().get(DEPLOYMENT).and_then(|id| id.to_str().ok());

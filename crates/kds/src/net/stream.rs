@@ -27,6 +27,8 @@ pub(super) const HEALTH_CHECK: &str = "/kuma.mesh.v1alpha1.GlobalKDSService/Heal
 pub(super) const PROBE: &str = "/kuma.mesh.v1alpha1.KDSSyncService/IkadaProbe";
 /// The header of the answer to [`PROBE`] with the global's `kuma-cluster-id`.
 pub(super) const DEPLOYMENT: &str = "ikada-global-id";
+/// A zone sets this header in a [`PROBE`] to ask for a renewed token, and the answer has the token in it.
+pub(super) const RENEWED_TOKEN: &str = "ikada-renewed-token";
 /// The global's answer to an unknown method. Zones recognize earlier versions by this text.
 pub(super) const NOT_A_METHOD: &str = "this port is for the sync of zones";
 /// In the header `features`: the protocol between two Ikadas is spoken.

@@ -1,11 +1,12 @@
 //! Tokens by which zones prove their names.
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ikada_config_types::kds::Exemption;
 use ikada_model::{Kind, Resource};
-use ikada_pki::token::{KeyScope, Revocations, VerificationKeys, ZoneClaims, validate};
+use ikada_pki::token::{
+    CLOCK_SKEW, KeyScope, Revocations, SigningKey, Validated, VerificationKeys, ZoneClaims, issue_with_id, unverified_claims, validate,
+};
 use ikada_world::{World, secrets};
-use serde_json::Value;
+use ikada_zone_state::zones::{self, GlobalAccess};
 use std::{
     net::IpAddr,
     sync::Arc,
@@ -26,6 +27,8 @@ pub struct ZoneTokens {
     pub use_secrets: bool,
     /// Public keys of the configuration: id and PEM.
     pub public_keys: Vec<(String, String)>,
+    /// The longest life of a renewed token. It is `None` on a global that issues no tokens.
+    pub longest_renewal: Option<Duration>,
 }
 
 /// The secrets that decide about tokens.
@@ -78,14 +81,26 @@ impl ZoneTokens {
         opened: SystemTime,
     ) -> Result<(), String> {
         let checked = match token {
-            Some(token) => self.check_token(deciding, zone, token, opened),
+            Some(token) => self.check_token(deciding, zone, token, opened).map(drop),
             None => self.check_without_token(zone, source),
         };
         // The reason may quote the token's own fields, and must leave room for the advice.
         checked.map_err(|reason| with_advice(&reason.chars().take(300).collect::<String>(), zone))
     }
 
-    fn check_token(&self, deciding: &[Arc<Resource>], zone: &str, token: &str, opened: SystemTime) -> Result<(), String> {
+    /// Signs a valid token again, with the same id and claims, so that one revocation ends all its versions.
+    pub(super) fn renew(&self, deciding: &[Arc<Resource>], zone: &str, token: &str, now: SystemTime) -> Result<String, String> {
+        let Validated { id, claims, .. } = self.check_token(deciding, zone, token, now)?;
+        let life = claims.renew_for.filter(|_| !id.is_empty()).ok_or("the token was not issued as renewable")?;
+        let longest =
+            self.longest_renewal.filter(|_| self.use_secrets).ok_or("this global issues no zone tokens: see enableIssuer and useSecrets")?;
+        let stored: Vec<(&str, Vec<u8>)> = deciding.iter().filter_map(|r| Some((r.name(), secrets::data(r)?))).collect();
+        let key = SigningKey::latest(&KeyScope::Zone, stored.iter().map(|(name, data)| (*name, data.as_slice()))).map_err(|e| e.to_string())?;
+        let key = key.ok_or("there is no signing key for zone tokens")?;
+        issue_with_id(&claims, &key, id, Duration::from_secs(life).min(longest), now).map_err(|e| e.to_string())
+    }
+
+    fn check_token(&self, deciding: &[Arc<Resource>], zone: &str, token: &str, opened: SystemTime) -> Result<Validated<ZoneClaims>, String> {
         let stored: Vec<(&str, Vec<u8>)> = deciding.iter().filter_map(|r| Some((r.name(), secrets::data(r)?))).collect();
         let counting = stored.iter().filter(|_| self.use_secrets).map(|(name, data)| (*name, data.as_slice()));
         let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, counting);
@@ -94,20 +109,46 @@ impl ZoneTokens {
         }
         let mut revoked = Revocations::default();
         stored.iter().filter(|(name, _)| *name == KeyScope::Zone.revocations_name()).for_each(|(_, data)| revoked.add(data));
-        let claims = validate::<ZoneClaims>(token, &keys, &revoked, opened).map_err(|e| e.to_string())?.claims;
+        let validated = validate::<ZoneClaims>(token, &keys, &revoked, opened).map_err(|e| e.to_string())?;
+        let claims = &validated.claims;
         if !claims.scope.iter().any(|scope| scope == "cp") {
             return Err(format!("token cannot be used to authenticate zone entity (cp is out of token's scope: [{}])", claims.scope.join(" ")));
         }
         if claims.zone != zone {
             return Err(format!("zone from requestor: {zone} is different than in token: {}", claims.zone));
         }
-        Ok(())
+        Ok(validated)
     }
+}
+
+/// Whether `renewed` is a later version of `token`. Only the global checks signatures.
+pub(super) fn is_renewal(renewed: &str, token: &str) -> bool {
+    let both = unverified_claims(renewed).zip(unverified_claims(token));
+    both.is_some_and(|(new, old)| old["jti"].is_string() && new["jti"] == old["jti"] && new["iat"].as_u64() > old["iat"].as_u64())
+}
+
+/// Replaces the token by its stored renewal. A token with another id is the operator's, and wins.
+pub(super) fn with_renewed(access: GlobalAccess, world: &World) -> GlobalAccess {
+    // A limit of the global can make a renewal end before the original does.
+    let end = |token: &str| unverified_claims(token).and_then(|claims| claims["exp"].as_i64());
+    let is_usable = |renewed: &str| end(renewed) > Some(ikada_model::now().seconds()) || end(renewed) > end(&access.token);
+    match zones::renewed_token(world).filter(|renewed| is_renewal(renewed, &access.token) && is_usable(renewed)) {
+        Some(token) => GlobalAccess { token, ..access },
+        None => access,
+    }
+}
+
+/// A tenth of the life of a renewable token, once that has passed. A zone can therefore be away for most of its token's life.
+pub(super) fn renewal_interval(token: &str, now: u64) -> Option<Duration> {
+    let claims = unverified_claims(token).filter(|claims| claims["RenewFor"].is_u64())?;
+    let issued = claims["iat"].as_u64()?.saturating_add(CLOCK_SKEW.as_secs());
+    let interval = (claims["exp"].as_u64()?.saturating_sub(issued) / 10).max(1);
+    (now.saturating_sub(issued) >= interval).then_some(Duration::from_secs(interval))
 }
 
 /// When a token ends, in seconds since 1970, if that is soon or past. Its signature is not looked at.
 pub(super) fn ends_soon(token: &str, now: u64) -> Option<u64> {
-    let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()?;
+    let claims = unverified_claims(token)?;
     let end = claims["exp"].as_u64()?;
     let life = end.saturating_sub(claims["iat"].as_u64().unwrap_or(0));
     (end.saturating_sub(now) <= NOTICE.as_secs().min(life / 4)).then_some(end)
@@ -116,11 +157,14 @@ pub(super) fn ends_soon(token: &str, now: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+    use ikada_model::Key;
+    use ikada_pki::token::{generate_signing_key, issue};
 
     #[test]
     fn an_exemption_holds_for_one_name_from_its_networks_only() {
         let exemptions = ["kube=10.8.0.0/16", " kube = fd00::/8", "edge=192.0.2.7"].map(|text| text.parse().unwrap()).into();
-        let tokens = ZoneTokens { required: true, exemptions, use_secrets: true, public_keys: Vec::new() };
+        let tokens = ZoneTokens { required: true, exemptions, use_secrets: true, public_keys: Vec::new(), longest_renewal: None };
         let check = |zone, source: &str, token| tokens.check(&[], (zone, source.parse().unwrap()), token, SystemTime::now());
         for (zone, source) in [("kube", "10.8.255.1"), ("kube", "::ffff:10.8.0.1"), ("kube", "fd12::1"), ("edge", "192.0.2.7")] {
             assert_eq!(check(zone, source, None), Ok(()), "{zone} at {source}");
@@ -131,6 +175,37 @@ mod tests {
         assert!(check("kube", "10.8.0.1", Some("forged")).is_err(), "a token that is sent is always checked");
         for invalid in ["kube", "kube=", "=10.0.0.0/8", "*=10.0.0.0/8", "kube=10.0.0.0/33", "kube=example.org"] {
             assert!(invalid.parse::<Exemption>().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn only_a_valid_renewable_token_is_renewed_and_one_revocation_ends_all_versions() {
+        let (pem, start) = (generate_signing_key().unwrap(), SystemTime::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let secret = |name: &str, data: &str| Arc::new(Resource::new(Key::new(Kind::GlobalSecret, "", name), secrets::spec(data.as_bytes())));
+        let keys = [secret("zone-token-signing-key-1", &pem)];
+        let token = |renew_for| {
+            let claims = ZoneClaims { zone: "west".to_owned(), scope: vec!["cp".to_owned()], renew_for };
+            issue(&claims, &SigningKey::parse("1", pem.as_bytes()).unwrap(), Duration::from_secs(100), start).unwrap()
+        };
+        let longest_renewal = Some(Duration::from_secs(500));
+        let tokens = ZoneTokens { required: true, exemptions: Vec::new(), use_secrets: true, public_keys: Vec::new(), longest_renewal };
+        let (first, source) = (token(Some(9000)), ("west", IpAddr::from([127, 0, 0, 1])));
+        let second = tokens.renew(&keys, "west", &first, at(50)).unwrap();
+        assert!(is_renewal(&second, &first) && !is_renewal(&first, &second) && !is_renewal(&second, &token(Some(9000))));
+        assert_eq!([540, 560].map(|seconds| tokens.check(&keys, source, Some(&second), at(seconds)).is_ok()), [true, false]);
+        let seconds = |seconds| at(seconds).duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+        assert_eq!([9, 10].map(|after| renewal_interval(&first, seconds(after)).is_some()), [false, true]);
+
+        let revoked = [keys[0].clone(), secret("zone-token-revocations", unverified_claims(&first).unwrap()["jti"].as_str().unwrap())];
+        for (refusal, reason) in [
+            (tokens.renew(&keys, "west", &first, at(101)), "expired"),
+            (tokens.renew(&keys, "east", &first, at(50)), "different"),
+            (tokens.renew(&keys, "west", &token(None), at(50)), "not issued as renewable"),
+            (tokens.renew(&revoked, "west", &second, at(60)), "revoked"),
+            (ZoneTokens { longest_renewal: None, ..tokens.clone() }.renew(&keys, "west", &first, at(50)), "enableIssuer"),
+        ] {
+            assert!(refusal.as_ref().is_err_and(|why| why.contains(reason)), "{reason}: {refusal:?}");
         }
     }
 

@@ -156,6 +156,7 @@ mod tests {
             zone,
             cluster,
             lineage: Vec::new(),
+            generation: None,
             session,
             introduction: Introduction::default(),
             max_message: 1 << 20,

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     insight::{self, Insight},
-    machine::LinkError,
+    machine::{End, LinkError},
     protocol::Protocol,
     rules::Direction,
 };
@@ -216,11 +216,16 @@ impl Zone<'_> {
 
     async fn connect(&self, address: &str, access: &GlobalAccess) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
-        let connection = Connection::open(address, access, &self.node.end(Direction::ToGlobal, self.name)).await?;
-        match connection.clone().check_health().await {
-            Ok(health) => Ok((connection, health)),
-            Err(status) => Err(connection.explain(status).await),
+        let (end, own) = (self.node.end(Direction::ToGlobal, self.name), (self.node.options.generation)());
+        let mut connection = Connection::open(address, access, &end, own).await?;
+        let health = match connection.check_health().await {
+            Ok(health) => health,
+            Err(status) => return Err(connection.explain(status).await),
+        };
+        if let Some((known, offered)) = Peer::read(&self.node.options.store.world(), None).zip(connection.generation.as_ref()) {
+            known.check_generation(offered, None).map_err(|why| LinkError(why.to_string()))?;
         }
+        Ok((connection, health))
     }
 
     /// All streams of a connection, until one of those of sync ends.
@@ -244,11 +249,12 @@ impl Zone<'_> {
                 (never, ..) = admin => Ok(never),
             }
         };
+        let end = End { generation: connection.generation.clone(), ..node.end(Direction::ToZone, self.name) };
         let Err(why) = tokio::select! {
-            ended = receive(node, node.end(Direction::ToZone, self.name), protocol, wire(Direction::ToZone), || known.notify_one(), complete) => ended,
+            ended = receive(node, end, protocol, wire(Direction::ToZone), || known.notify_one(), complete) => ended,
             ended = giving => ended,
             ended = check_health(connection, health), if protocol == Protocol::Kuma => ended,
-            ended = self.watch_token(&access.token), if !access.token.is_empty() => ended,
+            ended = self.watch_token(connection, access.token.clone()), if !access.token.is_empty() => ended,
         };
         sending.close(&why).await;
         why
@@ -267,16 +273,38 @@ impl Zone<'_> {
         std::future::pending().await
     }
 
-    /// Warns before the token ends, and ends the link when there is another one: so a wrong one shows while the operator looks.
-    async fn watch_token(&self, token: &str) -> Result<Infallible, LinkError> {
-        let (mut ticks, mut warned) = (ticks(), None::<Instant>);
+    /// Exchanges the token for one with a later end, and stores that in the cluster for all nodes.
+    async fn renew_token(&self, connection: &Connection, token: &str) -> Result<String, LinkError> {
+        let renewed = timeout(CONNECT[1], connection.clone().renew_token()).await.map_err(|_| diagnosis::NO_ANSWER)??;
+        if !tokens::is_renewal(&renewed, token) {
+            return Err("the global's token is not newer than the present one: compare the clocks".into());
+        }
+        self.node.propose(vec![zones::write_renewed_token(&renewed)]).await?;
+        connection.use_token(&renewed);
+        tracing::info!("renewed the zone's token");
+        Ok(renewed)
+    }
+
+    /// Renews the token or warns before it ends. It ends the link when there is another one: so a wrong one shows while the operator looks.
+    async fn watch_token(&self, connection: &Connection, mut token: String) -> Result<Infallible, LinkError> {
+        let (mut ticks, mut warned, mut failed) = (ticks(), None::<Instant>, None::<Instant>);
         loop {
             ticks.tick().await;
             ticks.reset_after(PAUSES[1]);
-            if self.access().is_ok_and(|access| !access.token.is_empty() && access.token != token) {
+            if self.access().is_ok_and(|access| !access.token.is_empty() && access.token != token && !tokens::is_renewal(&token, &access.token)) {
                 return Err("there is a new token".into());
             }
-            if let Some(end) = tokens::ends_soon(token, now().seconds().unsigned_abs()).filter(|_| warned.is_none_or(|at| at.elapsed() > REMINDER)) {
+            let is_due = |interval: Duration| failed.is_none_or(|at| at.elapsed() > interval.min(REMINDER));
+            if tokens::renewal_interval(&token, now().seconds().unsigned_abs()).is_some_and(is_due) {
+                match self.renew_token(connection, &token).await {
+                    Ok(renewed) => (token, failed) = (renewed, None),
+                    Err(why) => {
+                        tracing::warn!("cannot renew the zone's token, trying again: {why}");
+                        failed = Some(Instant::now());
+                    }
+                }
+            }
+            if let Some(end) = tokens::ends_soon(&token, now().seconds().unsigned_abs()).filter(|_| warned.is_none_or(|at| at.elapsed() > REMINDER)) {
                 let end = Timestamp::from_millis(end.saturating_mul(1000));
                 tracing::warn!(
                     "{}",

@@ -136,6 +136,7 @@ impl Site {
             zone: zone.to_owned(),
             cluster,
             lineage: Vec::new(),
+            generation: None,
             session,
             introduction,
             max_message: self.max_message,

@@ -53,6 +53,9 @@ pub struct ZoneClaims {
     /// `ingress`, `egress`, `cp`.
     #[serde(deserialize_with = "nullable")]
     pub scope: Vec<String>,
+    /// Makes the token of a zone's control plane renewable. It is the lifetime of each renewed token, in seconds. Kuma ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renew_for: Option<u64>,
 }
 
 impl Claims for UserClaims {}

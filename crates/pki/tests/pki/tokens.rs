@@ -59,7 +59,7 @@ fn round_trip<C: Claims + PartialEq + Debug>(scope: KeyScope, claims: C) -> Valu
 fn three_kinds_round_trip_with_gos_field_names() {
     let body = round_trip(KeyScope::User, UserClaims { name: "mesh-system:admin".into(), groups: vec!["mesh-system:admin".into()] });
     assert_eq!((&body["Name"], &body["Groups"]), (&json!("mesh-system:admin"), &json!(["mesh-system:admin"])));
-    let body = round_trip(KeyScope::Zone, ZoneClaims { zone: "east".into(), scope: vec!["egress".into()] });
+    let body = round_trip(KeyScope::Zone, ZoneClaims { zone: "east".into(), scope: vec!["egress".into()], renew_for: None });
     assert_eq!((&body["Zone"], &body["Scope"]), (&json!("east"), &json!(["egress"])));
     let tags = BTreeMap::from([("kuma.io/service".to_owned(), vec!["web".to_owned()])]);
     let claims =
@@ -309,7 +309,7 @@ fn dataplane_checks_in_order() {
 
 #[test]
 fn zone_checks() {
-    let claims = ZoneClaims { zone: "east".into(), scope: vec!["ingress".into()] };
+    let claims = ZoneClaims { zone: "east".into(), scope: vec!["ingress".into()], renew_for: None };
     assert_eq!(check_zone(&claims, ZoneProxy::Ingress, "east"), Ok(()));
     assert!(check_zone(&claims, ZoneProxy::Egress, "east").unwrap_err().to_string().contains("out of token's scope"));
     assert!(check_zone(&claims, ZoneProxy::Ingress, "west").unwrap_err().to_string().contains("different than in token: east"));

@@ -45,7 +45,7 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
         ("port", r.port.is_some(), &[Sidecar, Ingress, Egress]),
         ("protocol", r.protocol.is_some(), &[Sidecar]),
         ("uses", r.uses.is_some(), &[Node]),
-        ("renewFor", r.renew_for.is_some(), &[Sidecar, Gateway, Ingress, Egress]),
+        ("renewFor", r.renew_for.is_some(), &[Sidecar, Gateway, Ingress, Egress, Zone]),
         ("addresses", !r.addresses.is_empty(), &[Sidecar, Gateway, Ingress, Egress, Zone]),
     ];
     for (field, is_set, types) in applicable {
@@ -81,7 +81,7 @@ fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
 }
 
 fn credential(request: &EnrollmentRequest, own_zone: &str) -> Credential {
-    let zone = |zone: &str, scope: &str| Credential::Zone(ZoneClaims { zone: zone.to_owned(), scope: vec![scope.to_owned()] });
+    let zone = |zone: &str, scope: &str| Credential::Zone(ZoneClaims { zone: zone.to_owned(), scope: vec![scope.to_owned()], renew_for: None });
     match request.enrollee {
         Enrollee::Node => Credential::Node,
         Enrollee::Zone => zone(&request.name, "cp"),

@@ -83,10 +83,12 @@ pub async fn zone(call: Call, body: Unparsed<Json<ZoneTokenRequest>>) -> Result<
     let mut found = Vec::new();
     if rq.scope.is_none() {
         found.push(Parameter::new("scope", "cannot be empty"));
+    } else if rq.renewable && rq.scope.as_ref().is_some_and(|scope| *scope != ["cp"]) {
+        found.push(Parameter::new("renewable", "needs the scope cp alone"));
     }
     let life = life(&call, &rq.valid_for, &mut found);
     refuse_if(found)?;
-    let claims = ZoneClaims { zone: rq.zone, scope: rq.scope.unwrap_or_default() };
+    let claims = ZoneClaims { zone: rq.zone, scope: rq.scope.unwrap_or_default(), renew_for: rq.renewable.then_some(life.as_secs()) };
     sign(&call, Action::ZoneToken { zone: &claims.zone, scope: &claims.scope }, call.state.options.zone_token_issuer, &KeyScope::Zone, &claims, life)
         .await
 }
