@@ -265,7 +265,7 @@ impl RaftStore {
             // A new leader, or a little later: the one that is known may be starting or about to be replaced.
             let pause = tokio::time::timeout(RETRY, changed(&mut leader));
             if tokio::time::timeout_at(deadline, pause).await.is_err() {
-                return Err(if unknown { ProposeError::Unknown } else { ProposeError::Unavailable(why) });
+                return Err(if unknown { ProposeError::Unknown } else { self.unavailable(why) });
             }
         }
     }

@@ -15,6 +15,7 @@ use crate::{
     types::{NodeRecord, TypeConfig},
 };
 use ikada_store::ClusterId;
+use ikada_world::{ProposeError, Replicator};
 use openraft::{Instant, ServerState, async_runtime::watch::WatchReceiver};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -276,6 +277,31 @@ impl RaftStore {
             unwritable,
             alarms,
         }
+    }
+
+    /// The error of a read or a write that has reached its deadline. It names the missing voters if they are the cause, and is `otherwise` if not.
+    pub(crate) fn unavailable(&self, otherwise: String) -> ProposeError {
+        let status = self.status();
+        let voters = || status.members.iter().filter(|m| m.voter);
+        let is_silent = |m: &&MemberStatus| match m.progress {
+            _ if m.member.id == status.node => false,
+            Some(progress) => progress.last_ack.is_none_or(|ago| ago >= self.deadline),
+            None => self.peers.is_unreachable(m.member.id),
+        };
+        let (count, missing) = (voters().count(), Vec::from_iter(voters().filter(is_silent).map(|m| m.member.to_string())));
+        let needed = format!("{} of {count} voters must reach each other", count / 2 + 1);
+        ProposeError::Unavailable(if count > 0 && count - missing.len() <= count / 2 {
+            format!("there is no quorum: {needed}, and there is no answer from {}", missing.join(" or "))
+        } else if count > 1 && !self.contact().is_recent() {
+            format!("there is no leader with a quorum: {needed}, and `ikadactl cluster status` shows who does not answer")
+        } else {
+            otherwise
+        })
+    }
+
+    /// Whether this node's last attempt to connect to a member has failed.
+    pub fn is_unreachable(&self, node: u64) -> bool {
+        self.peers.is_unreachable(node)
     }
 
     /// Where a member is: where it was [found](RaftStore::found), if that was later than the membership's address.

@@ -65,7 +65,7 @@ impl RaftMetrics {
     /// Makes them known.
     pub fn register(&self, all: &mut Registry) {
         all.register("raft_term", "Term of Raft", self.term.clone());
-        all.register("raft_leader", "Id of the leader; 0 = none is known", self.leader.clone());
+        all.register("raft_leader", "Id of the leader, or 0 while this node is not in contact with one that leads a quorum", self.leader.clone());
         all.register("raft_role", "1 for what this node is: leader, follower, candidate or learner", self.role.clone());
         all.register("raft_voters", "Voters", self.voters.clone());
         all.register("raft_learners", "Learners", self.learners.clone());
@@ -82,12 +82,14 @@ impl RaftMetrics {
         all.register("raft_peer_round_trip_seconds", "Round trips to a member in the last minutes, by quantile", self.round_trip.clone());
     }
 
-    /// Takes over what the store says.
-    pub fn observe(&self, s: &RaftStatus, timings: &Timings) {
+    /// Takes over what the store says. `leader` is the one at present, whereas the status has the last that was known.
+    pub fn observe(&self, s: &RaftStatus, leader: Option<u64>, timings: &Timings) {
         self.term.set(s.term);
-        self.leader.set(s.leader.unwrap_or(0));
+        self.leader.set(leader.unwrap_or(0));
+        // A leader without a quorum waits for votes, as a candidate does.
+        let own = if s.role == Role::Leader && leader.is_none() { Role::Candidate } else { s.role };
         for (role, name) in [(Role::Leader, "leader"), (Role::Follower, "follower"), (Role::Candidate, "candidate"), (Role::Learner, "learner")] {
-            self.role.get_or_create(&RoleLabel { role: name }).set(u64::from(s.role == role));
+            self.role.get_or_create(&RoleLabel { role: name }).set(u64::from(own == role));
         }
         let voters = s.members.iter().filter(|m| m.voter).count() as u64;
         self.voters.set(voters);

@@ -95,7 +95,7 @@ impl Reads {
                 Box::pin(async move {
                     let read = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|e| match e {
                         RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => "this node is not the leader".to_owned(),
-                        RaftError::APIError(e) => e.to_string(),
+                        RaftError::APIError(_) => "the leader cannot reach a quorum".to_owned(),
                         RaftError::Fatal(e) => e.to_string(),
                     })?;
                     Ok(read.read_log_id().index())
@@ -121,7 +121,8 @@ impl Reads {
                     match said.result {
                         Some(Said::Index(index)) => Ok(index),
                         Some(Said::NotLeader(_)) => Err(format!("node {leader} is no longer the leader")),
-                        Some(Said::Unavailable(why)) => Err(why),
+                        // Earlier releases give the library's dump of the membership as their reason.
+                        Some(Said::Unavailable(_)) => Err(format!("node {leader}, the leader, cannot confirm that it has a quorum")),
                         None => Err(format!("node {leader} sent an invalid response")),
                     }
                 })
@@ -145,7 +146,7 @@ impl Reads {
                 biased;
                 round = self.index(store.identity.node) => round,
                 () = changed(&mut leader) => Err("the leader changed".to_owned()),
-                () = tokio::time::sleep_until(deadline) => return Err(ProposeError::Unavailable(why)),
+                () = tokio::time::sleep_until(deadline) => return Err(store.unavailable(why)),
             };
             match round {
                 Ok(index) => {
@@ -161,7 +162,7 @@ impl Reads {
             }
             let pause = tokio::time::timeout(RETRY, changed(&mut leader));
             if tokio::time::timeout_at(deadline, pause).await.is_err() {
-                return Err(ProposeError::Unavailable(why));
+                return Err(store.unavailable(why));
             }
         }
     }

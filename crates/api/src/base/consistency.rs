@@ -4,7 +4,7 @@ use crate::base::{error::ApiError, headers::REVISION, interest::Interest, list::
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use ikada_model::duration::GoDuration;
-use ikada_world::{Contact, World};
+use ikada_world::{Contact, ProposeError, World};
 use std::{sync::Arc, time::Duration};
 
 /// Header that chooses the read level.
@@ -17,6 +17,9 @@ pub const KNOWN_LEADER: &str = "ikada-known-leader";
 pub const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 /// The longest that a request waits; longer ones are cut to it.
 pub const MAX_WAIT: Duration = Duration::from_secs(300);
+
+/// The way out of a read that needs a quorum.
+const STALE_READS: &str = "This node still answers from its own state: use `ikadactl --read stale`, or the header `Ikada-Read: stale`";
 
 /// Read level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +82,10 @@ impl Reading {
     /// 503 when the level cannot be kept.
     pub async fn fresh(&self, state: &ApiState, title: &str) -> Result<Arc<World>, ApiError> {
         if self.level() == Level::Linearizable {
-            return state.replicator.linearizable().await.map_err(|e| ApiError::from_store(title, &e));
+            return state.replicator.linearizable().await.map_err(|e| match e {
+                ProposeError::Unavailable(why) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, format!("{why}. {STALE_READS}")),
+                e => ApiError::from_store(title, &e),
+            });
         }
         self.check(state)?;
         Ok(state.replicator.world())

@@ -12,7 +12,7 @@ use ikada_store::Identity;
 use ikada_world::Capabilities;
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     future::Future,
     pin::Pin,
@@ -127,6 +127,8 @@ pub(crate) struct Peers {
     /// Where nodes were found that are not where the membership says.
     found: Mutex<BTreeMap<u64, String>>,
     slots: Mutex<Slots>,
+    /// The nodes to which the last attempt to connect has failed.
+    unreachable: Mutex<BTreeSet<u64>>,
     stop: CancellationToken,
 }
 
@@ -140,6 +142,7 @@ impl Peers {
             addresses: Mutex::default(),
             found: Mutex::default(),
             slots: Mutex::default(),
+            unreachable: Mutex::default(),
             stop: CancellationToken::new(),
         })
     }
@@ -218,6 +221,11 @@ impl Peers {
         }
     }
 
+    /// Whether the last attempt to connect to a node has failed.
+    pub(crate) fn is_unreachable(&self, node: u64) -> bool {
+        self.unreachable.lock().contains(&node)
+    }
+
     /// Ends all connections for good.
     pub(crate) fn close(&self) {
         self.stop.cancel();
@@ -253,10 +261,12 @@ impl Peers {
         let made = self.stop.run_until_cancelled(self.connect(node, lane)).await;
         match made.unwrap_or_else(|| Err(STOPPING.to_owned())) {
             Ok(conn) => {
+                self.unreachable.lock().remove(&node);
                 *slot = Slot { conn: Some(conn.clone()), ..Slot::default() };
                 Ok(conn)
             }
             Err(e) => {
+                self.unreachable.lock().insert(node);
                 let pause = FIRST_PAUSE.saturating_mul(1 << slot.failures.min(8)).min(LAST_PAUSE);
                 slot.failures = slot.failures.saturating_add(1);
                 // From its beginning: an attempt that met silence has paused enough.
