@@ -3,14 +3,12 @@
 use ikada_model::{Kind, kinds};
 use serde_json::{Map, Value};
 
-/// Keeps `lastError` and `warnings` of a proxy's insight, within limits. Kuma's message lacks them, but a global must be able to show them.
+/// Keeps `lastError`, `staleAddress` and `warnings` of a proxy's insight, within limits. Kuma's message lacks them, but a global must be able to show them.
 fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     const MAX_TEXT: usize = 4096;
     const MAX_WARNINGS: usize = 20;
     let shortened = |text: &Value| text.as_str().map(|text| Value::from(&text[..text.floor_char_boundary(MAX_TEXT)]));
-    if let Some(error) = shortened(&insight["lastError"]) {
-        canonical.insert("lastError".to_owned(), error);
-    }
+    canonical.extend(["lastError", "staleAddress"].into_iter().filter_map(|field| Some((field.to_owned(), shortened(&insight[field])?))));
     let warnings: Vec<Value> = insight["warnings"].as_array().into_iter().flatten().filter_map(shortened).take(MAX_WARNINGS).collect();
     if !warnings.is_empty() {
         canonical.insert("warnings".to_owned(), warnings.into());
@@ -41,7 +39,7 @@ mod tests {
     #[test]
     fn the_problems_of_a_proxy_reach_the_global_within_limits() {
         let sync = |insight: Value| canonical(Kind::DataplaneInsight, &insight).unwrap();
-        let insight = json!({"lastError": "cannot bind", "warnings": ["Envoy is too old"]});
+        let insight = json!({"lastError": "cannot bind", "staleAddress": "192.0.2.1", "warnings": ["Envoy is too old"]});
         assert_eq!(sync(insight.clone()), insight);
         assert_eq!(sync(json!({"lastError": 7, "warnings": [{}], "other": "x"})), json!({}));
         let long = sync(json!({"lastError": "€".repeat(5000), "warnings": vec!["w"; 100]}));

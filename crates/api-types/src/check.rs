@@ -42,7 +42,7 @@ pub enum Topic {
     Backups,
     /// Zones are connected and in sync.
     Zones,
-    /// Every connected proxy has accepted its configuration.
+    /// Every proxy is connected and has its configuration, and every service has a ready proxy.
     Proxies,
     /// Every policy has an effect.
     Policies,
@@ -77,6 +77,9 @@ impl fmt::Display for Topic {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
+    /// What kind of problem it is, such as `no-quorum`. It ends in `-unknown` if something could not be checked. Earlier releases leave it empty.
+    #[serde(default)]
+    pub id: String,
     /// The check that found it.
     pub topic: Topic,
     /// How urgent it is.
@@ -87,13 +90,6 @@ pub struct Finding {
     pub message: String,
     /// What to do about it.
     pub fix: String,
-}
-
-impl Topic {
-    /// A finding of this topic.
-    pub fn finding(self, severity: Severity, subject: impl ToString, message: impl Into<String>, fix: impl Into<String>) -> Finding {
-        Finding { topic: self, severity, subject: subject.to_string(), message: message.into(), fix: fix.into() }
-    }
 }
 
 /// The result of one check.

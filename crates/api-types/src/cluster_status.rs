@@ -83,7 +83,7 @@ impl std::fmt::Display for AbandonedNode {
 pub struct Health {
     /// There is a leader, and every member is reachable, without alarm and up to date.
     pub healthy: bool,
-    /// Writes are accepted: there is a leader, and a majority of voters answers and has room for them.
+    /// Writes are accepted: a quorum acknowledges the leader, and has room for them.
     pub writable: bool,
     /// Number of voters.
     pub voters: usize,
@@ -111,7 +111,7 @@ pub struct MemberInfo {
     pub voter: bool,
     /// Gets a vote when it is up to date and the number of voters stays odd.
     pub wants_vote: bool,
-    /// It answered within the deadline.
+    /// It answered in time, or it is slow and still answers the leader.
     pub reachable: bool,
     /// Why it did not.
     pub error: Option<String>,

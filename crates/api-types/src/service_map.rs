@@ -1,6 +1,6 @@
 //! The services of a mesh, and the calls between them.
 
-use crate::{batch::ResourceId, explain::Verdict};
+use crate::{batch::ResourceId, explain::Verdict, health::HealthStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,9 @@ pub struct MapNode {
     pub remote: bool,
     /// Its proxies.
     pub proxies: NodeProxies,
+    /// The health of its proxies, whatever its calls do. It is absent for external services and for those whose proxies are not known here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthStatus>,
     /// The name of one of its Dataplanes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<String>,

@@ -2,7 +2,10 @@
 
 use crate::validity::Validity;
 use ikada_admission::{SERVICES, WarningKind, stored_warnings};
-use ikada_api_types::check::{Finding, Severity::Critical, Topic};
+use ikada_api_types::{
+    cause::Cause,
+    check::{Finding, Severity::Critical},
+};
 use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
 use ikada_model::{Key, Kind, Mesh, Mode, Timestamp, kinds::mesh_identity::MeshIdentity, pem};
 use ikada_world::{World, secrets};
@@ -11,7 +14,7 @@ fn of_chain(subject: &Key, text: &str, now: Timestamp, fix: &str) -> Vec<Finding
     let chain = ikada_pki::parse_chain(&pem::certificates(text)).unwrap_or_default();
     let finding = |certificate: &ikada_pki::CertInfo| {
         let (severity, what) = Validity::of_certificate(certificate).problem(now)?;
-        Some(Topic::Certificates.finding(severity, subject, format!("the CA certificate {:?} {what}", certificate.subject), fix))
+        Some(Cause::CaExpiring.finding(severity, subject, format!("the CA certificate {:?} {what}", certificate.subject), fix))
     };
     chain.iter().filter_map(finding).collect()
 }
@@ -26,7 +29,7 @@ pub(super) fn findings(world: &World, mode: Mode, now: Timestamp) -> Vec<Finding
         });
         if let Err(why) = usable {
             let fix = "Store the CA's certificate and key in the Secrets that the mesh's backend names.";
-            all.push(Topic::Certificates.finding(Critical, &mesh.key, format!("its CA cannot issue certificates: {why}"), fix));
+            all.push(Cause::CaUnusable.finding(Critical, &mesh.key, format!("its CA cannot issue certificates: {why}"), fix));
         }
     }
     for identity in world.list(Kind::MeshIdentity) {
@@ -43,13 +46,13 @@ pub(super) fn findings(world: &World, mode: Mode, now: Timestamp) -> Vec<Finding
     }
     if let Some((key, (severity, what))) = text("admin-user-token").and_then(|(key, token)| Some((key, Validity::of_token(&token)?.problem(now)?))) {
         let fix = "Run `ikadactl generate user-token --group mesh-system:admin` for each administrator, then delete this secret.";
-        all.push(Topic::Tokens.finding(severity, key, format!("the token {what}"), fix));
+        all.push(Cause::AdminTokenExpiring.finding(severity, key, format!("the token {what}"), fix));
     }
     // A global has no egress, and lacks the Secrets of its zones.
     for service in SERVICES.into_iter().filter(|_| mode != Mode::Global).flat_map(|kind| world.list(kind)) {
         let fix = "Store the certificate and key that its `tls` section names.";
         let flaws = stored_warnings(world, mode, service).into_iter().filter(|warning| warning.kind == WarningKind::Certificate);
-        all.extend(flaws.map(|flaw| Topic::Certificates.finding(Critical, &service.key, flaw.message, fix)));
+        all.extend(flaws.map(|flaw| Cause::ClientCertificateUnusable.finding(Critical, &service.key, flaw.message, fix)));
     }
     all
 }

@@ -5,6 +5,7 @@
 
 mod certificates;
 mod cluster;
+mod derived;
 mod node;
 mod policies;
 mod proxies;
@@ -14,25 +15,31 @@ mod validity;
 mod zones;
 
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
-pub use node::{BackupFacts, NodeFacts, NodeReport, OpenPort};
+pub use derived::of_controllers;
+pub use node::{BackupFacts, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use validity::Validity;
 
-use ikada_api_types::check::{CheckReport, Finding, Severity, Topic};
+use ikada_api_types::{
+    cause::Cause,
+    check::{CheckReport, Finding, Severity, Topic},
+};
+use ikada_health::Survey;
 use ikada_model::{Mode, Timestamp};
 use ikada_world::World;
 
 /// One finding for each line that describes a setting on which the members differ.
 pub fn of_settings(differences: Vec<String>) -> Vec<Finding> {
     let fix = "Give the setting the same value on all nodes, and restart those that you changed.";
-    differences.into_iter().map(|line| Topic::Settings.finding(Severity::Warning, "cluster", line, fix)).collect()
+    differences.into_iter().map(|line| Cause::SettingsDiffer.finding(Severity::Warning, "cluster", line, fix)).collect()
 }
 
 /// The findings about certificates, zones, proxies and policies. It reads every policy and every insight, so call it off the async runtime.
-pub fn of_state(world: &World, mode: Mode, zone: &str, now: Timestamp) -> Vec<Finding> {
+pub fn of_state(world: &World, mode: Mode, zone: &str, survey: &Survey, now: Timestamp) -> Vec<Finding> {
     let all = [
         certificates::findings(world, mode, now),
         zones::findings(world, mode, zone, now),
-        proxies::findings(world, now),
+        proxies::findings(world, survey, now),
+        of_controllers(world, mode, now).into_iter().map(|(_, finding)| finding).collect(),
         policies::findings(world, mode),
     ];
     all.concat()
@@ -42,5 +49,9 @@ pub fn of_state(world: &World, mode: Mode, zone: &str, now: Timestamp) -> Vec<Fi
 pub fn report(findings: &[Finding], is_stale: bool, now: Timestamp) -> CheckReport {
     let mut report = CheckReport::new(now.to_string(), is_stale);
     Topic::ALL.into_iter().for_each(|topic| report.add(topic, findings));
+    for topic in [Topic::Zones, Topic::Proxies, Topic::Policies].into_iter().filter(|_| is_stale) {
+        let (message, fix) = ("it has no quorum, so its state may be old", "Restore the quorum, or check another node with --address.");
+        report.add(topic, &[Finding { topic, ..Cause::StateUnknown.finding(Severity::Warning, "this node", message, fix) }]);
+    }
     report
 }

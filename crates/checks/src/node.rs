@@ -1,20 +1,30 @@
 //! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups, and the tokens of its proxies.
 
 use crate::validity::{Validity, span};
-use ikada_api_types::check::{
-    CheckReport, Finding,
-    Severity::{self, Critical, Warning},
-    Topic,
+use ikada_api_types::{
+    cause::Cause,
+    check::{
+        CheckReport, Finding,
+        Severity::{self, Critical, Warning},
+    },
 };
-use ikada_model::{Key, Timestamp};
+use ikada_model::{Key, Timestamp, pem};
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
+    net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 /// The median time of a log sync above which the disk is slow.
 const SLOW_SYNC: Duration = Duration::from_millis(50);
+
+/// The rejections of the DP server's certificate within a minute that are a finding. A proxy keeps trying, and a person with curl does not.
+const MIN_REJECTIONS: usize = 3;
+
+pub(super) const TRUSTED_CERTIFICATE: &str = "Give general.tlsCertFile and general.tlsKeyFile on each node a certificate that the proxies trust, as \
+                                              on the nodes to which they can connect, and restart the nodes that you changed.";
 
 /// What a node has measured about itself.
 #[derive(Default)]
@@ -31,6 +41,10 @@ pub struct NodeFacts {
     pub open_ports: Vec<OpenPort>,
     /// The certificate that each server presents, by the name of the server.
     pub certificates: Vec<(&'static str, Validity)>,
+    /// What a proxy must trust in order to accept the DP server's certificate, in PEM.
+    pub trust_anchor: Option<String>,
+    /// The clients that have rejected that certificate in the last minute, once for each attempt.
+    pub rejected_by: Vec<IpAddr>,
     /// The token with which the zone connects to its global.
     pub zone_token: Option<String>,
     /// The tokens of the connected proxies.
@@ -63,6 +77,9 @@ pub struct OpenPort {
 pub struct NodeReport {
     pub time: Timestamp,
     pub has_backups: bool,
+    /// Identifies the issuer of the DP server's certificate. Earlier releases do not report it.
+    #[serde(default)]
+    pub issuer: Option<String>,
     pub findings: Vec<Finding>,
 }
 
@@ -70,7 +87,7 @@ pub(super) fn disk(path: &Path, (free, total): (u64, u64)) -> Option<Finding> {
     let severity = if free < (total / 50).min(256 << 20) { Critical } else { Warning };
     let message = format!("the disk of {} has {} of {} MiB free", path.display(), free >> 20, total >> 20);
     let fix = "Free space or enlarge the disk. A node with a full disk accepts no writes.";
-    (free < (total / 10).min(2 << 30)).then(|| Topic::Disks.finding(severity, "", message, fix))
+    (free < (total / 10).min(2 << 30)).then(|| Cause::DiskFull.finding(severity, "", message, fix))
 }
 
 pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
@@ -82,7 +99,7 @@ pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
         None => return None,
     };
     let fix = format!("Check that {} is mounted, has room, and can be written by ikada-cp. The node retries by itself.", backups.directory.display());
-    Some(Topic::Backups.finding(if is_old { Critical } else { Warning }, "", message, fix))
+    Some(Cause::BackupFailed.finding(if is_old { Critical } else { Warning }, "", message, fix))
 }
 
 impl NodeFacts {
@@ -91,29 +108,44 @@ impl NodeFacts {
         let mut findings = Vec::from_iter(self.disk_space.and_then(|space| disk(&self.data_dir, space)));
         if self.syncs >= 100 && self.median_sync > SLOW_SYNC {
             let message = format!("half of the log's syncs take more than {} ms", self.median_sync.as_millis());
-            findings.push(Topic::Disks.finding(Warning, "", message, "Move the data directory to a faster disk, or run `ikadactl cluster tune`."));
+            findings.push(Cause::DiskSlow.finding(Warning, "", message, "Move the data directory to a faster disk, or run `ikadactl cluster tune`."));
         }
         findings.extend(self.backups.as_ref().and_then(backup));
         for port in self.open_ports {
-            findings.push(Topic::Ports.finding(Warning, "", port.exposure, format!("In the configuration, {}, and restart the node.", port.fix)));
+            findings.push(Cause::OpenPort.finding(Warning, "", port.exposure, format!("In the configuration, {}, and restart the node.", port.fix)));
         }
         findings.extend(self.certificates.into_iter().filter_map(|(server, validity)| certificate(server, validity, now)));
         findings.extend(self.zone_token.and_then(|token| zone_token(&token, now)));
         findings.extend(proxy_tokens(self.proxy_tokens, now));
-        NodeReport { time: now, has_backups: self.backups.is_some(), findings }
+        findings.extend(of_rejections(&self.rejected_by));
+        NodeReport { time: now, has_backups: self.backups.is_some(), issuer: self.trust_anchor.as_deref().and_then(issuer), findings }
     }
+}
+
+/// The finding about the clients that have rejected the DP server's certificate in the last minute, if they keep doing so.
+pub fn of_rejections(clients: &[IpAddr]) -> Option<Finding> {
+    let named: Vec<String> = BTreeSet::from_iter(clients).into_iter().take(5).map(IpAddr::to_string).collect();
+    let message = format!("proxies do not trust the certificate of its DP server: it was rejected in the last minute by {}", named.join(", "));
+    let fix = format!("{TRUSTED_CERTIFICATE} If only a few proxies reject it, correct their --ca-cert-file.");
+    (clients.len() >= MIN_REJECTIONS).then(|| Cause::CertificateRejected.finding(Warning, "", message, fix))
+}
+
+/// Chains without their root cannot be told apart, so they all get one name.
+fn issuer(anchor: &str) -> Option<String> {
+    let root = ikada_pki::parse_chain(&pem::certificates(anchor)).ok()?.pop()?;
+    Some(if root.is_self_issued { format!("{:?} (serial {})", root.subject, root.serial) } else { "a CA that is not in the file".to_owned() })
 }
 
 fn certificate(server: &str, validity: Validity, now: Timestamp) -> Option<Finding> {
     let (severity, what) = validity.problem(now)?;
     let fix = "Replace the file in tlsCertFile and restart the node. If the node issues its own certificate, check its clock and its log.";
-    Some(Topic::Certificates.finding(severity, "", format!("the certificate of {server} {what}"), fix))
+    Some(Cause::ServerCertificateExpiring.finding(severity, "", format!("the certificate of {server} {what}"), fix))
 }
 
 fn zone_token(token: &str, now: Timestamp) -> Option<Finding> {
     let (severity, what) = Validity::of_token(token)?.problem(now)?;
     let fix = "Run `ikadactl generate zone-token --scope cp` on the global, and give this zone the new token.";
-    Some(Topic::Tokens.finding(severity, "", format!("the zone's token for the global {what}"), fix))
+    Some(Cause::ZoneTokenExpiring.finding(severity, "", format!("the zone's token for the global {what}"), fix))
 }
 
 fn proxy_tokens(mut tokens: Vec<(Key, Validity)>, now: Timestamp) -> Vec<Finding> {
@@ -121,7 +153,7 @@ fn proxy_tokens(mut tokens: Vec<(Key, Validity)>, now: Timestamp) -> Vec<Finding
     let problems = tokens.into_iter().filter_map(|(proxy, validity)| Some((proxy, validity.problem(now)?)));
     let fix = "Generate a new token, and restart the proxy with it. A proxy cannot reconnect with an expired token.";
     let finding = |(proxy, (severity, what)): (Key, (Severity, String))| {
-        Topic::Tokens.finding(severity, proxy, format!("the token it connected with {what}"), fix)
+        Cause::ProxyTokenExpiring.finding(severity, proxy, format!("the token it connected with {what}"), fix)
     };
     problems.take(50 * CheckReport::LISTED).map(finding).collect()
 }

@@ -1,13 +1,12 @@
-//! Policies, and parts of resources, that have no effect, and what the controllers could not derive.
+//! Policies, and parts of resources, that have no effect.
 
 use ikada_admission::{WarningKind, stored_warnings};
-use ikada_api_types::check::{
-    Finding,
-    Severity::{Critical, Warning},
-    Topic,
+use ikada_api_types::{
+    cause::Cause,
+    check::{Finding, Severity::Warning},
 };
-use ikada_model::{Key, Kind, Mode, Resource, kinds, labels};
-use ikada_policy::{derived, effect::Idle, no_effect};
+use ikada_model::{Kind, Mode, Resource, kinds, labels};
+use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
 use std::time::{Duration, Instant};
 
@@ -35,19 +34,16 @@ fn is_intended(resource: &Resource, mode: Mode) -> bool {
 }
 
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
-    let of_controllers = derived::problems(world).map(|(mesh, problem)| {
-        Topic::Policies.finding(if problem.stops { Critical } else { Warning }, Key::new(Kind::Mesh, "", mesh), problem.message, problem.fix)
-    });
-    let (mut all, start) = (Vec::from_iter(of_controllers), Instant::now());
+    let (mut all, start) = (Vec::new(), Instant::now());
     let checked =
         Kind::all().filter(|kind| kind.descriptor().policy.is_some() || no_effect::is_checked(*kind) || kinds::spec_of(*kind).inert.is_some());
     for resource in checked.flat_map(|kind| world.list(kind)).filter(|resource| is_intended(resource, mode)) {
         if start.elapsed() > TIME_LIMIT {
             let message = format!("the search for policies without effect stopped at {} after {} s", resource.key, TIME_LIMIT.as_secs());
-            all.insert(0, Topic::Policies.finding(Warning, "cluster", message, "Run `ikadactl inspect idle-policies` for each mesh."));
+            all.insert(0, Cause::PoliciesUnknown.finding(Warning, "cluster", message, "Run `ikadactl inspect idle-policies` for each mesh."));
             break;
         }
-        let mut add = |message: String, fix: &str| all.push(Topic::Policies.finding(Warning, &resource.key, message, fix));
+        let mut add = |message: String, fix: &str| all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix));
         let warnings = stored_warnings(world, mode, resource);
         if let Some(why) = kinds::spec_of(resource.kind()).inert {
             add(why.to_owned(), "Delete it, or replace it with a supported kind.");

@@ -109,28 +109,47 @@ fn zones_that_are_offline_frozen_or_incomplete_are_found() {
 }
 
 #[test]
-fn only_connected_proxies_have_findings() {
+fn an_offline_proxy_is_reported_without_its_earlier_faults() {
     let of = |subscription: Value| {
         let certificate = json!({"lastCertificateRegeneration": days_later(-2), "certificateExpirationTime": days_later(-1)});
         let insight = json!({"subscriptions": [subscription], "lastError": "port in use", "mTLS": certificate});
-        proxies::findings(&world(&[(Kind::DataplaneInsight, "m", "web", insight)]), now())
+        let gateway = json!({"networking": {"gateway": {"tags": {"kuma.io/service": "edge"}}}});
+        let world = world(&[(Kind::Mesh, "", "m", json!({})), (Kind::Dataplane, "m", "web", gateway), (Kind::DataplaneInsight, "m", "web", insight)]);
+        let vantage = ikada_health::Vantage { zone: Some("east".to_owned()), is_current: true, has_insights: true, instances: None };
+        proxies::findings(&world, &Survey::of(&world, vantage), now())
     };
-    assert_findings(&of(json!({"disconnectTime": now()})), &[]);
+    let expected = [(Severity::Critical, "none of its 1 proxies"), (Severity::Critical, "0 of 1"), (Severity::Warning, "not connected")];
+    assert_findings(&of(json!({"connectTime": now(), "disconnectTime": now()})), &expected.map(|(severity, text)| (Topic::Proxies, severity, text)));
     let expected = [
         (Topic::Proxies, Severity::Critical, "port in use"),
         (Topic::Versions, Severity::Warning, "2.9.0"),
         (Topic::Certificates, Severity::Critical, "expired"),
     ];
-    assert_findings(&of(json!({"version": {"kumaDp": {"version": "2.9.0"}}})), &expected);
+    assert_findings(&of(json!({"connectTime": now(), "version": {"kumaDp": {"version": "2.9.0"}}})), &expected);
 }
 
 #[test]
 fn a_report_lists_the_worst_findings_and_counts_the_rest() {
-    let mut findings = vec![Topic::Disks.finding(Severity::Warning, "", "", ""); 30];
-    findings.push(Topic::Disks.finding(Severity::Critical, "", "", ""));
+    let mut findings = vec![Cause::DiskFull.finding(Severity::Warning, "", "", ""); 30];
+    findings.push(Cause::DiskFull.finding(Severity::Critical, "", "", ""));
     let mut report = CheckReport::new(String::new(), false);
     [Topic::Zones, Topic::Disks].into_iter().for_each(|topic| report.add(topic, &findings));
     assert_eq!((report.status, report.checks[0].findings[0].severity, report.checks[0].omitted), (Severity::Critical, Severity::Critical, 11));
     report.ignore(&[Topic::Disks]);
     assert_eq!((report.status, report.checks.len()), (Severity::Ok, 1));
+}
+
+#[test]
+fn a_service_that_waits_too_long_for_its_virtual_ip_is_found() {
+    let world = world(&[(Kind::Mesh, "", "m", json!({})), (Kind::MeshExternalService, "m", "db", json!({}))]);
+    let of = |mode, time| Vec::from_iter(of_controllers(&world, mode, time).into_iter().map(|(_, finding)| finding));
+    assert_findings(&of(ZONE, Timestamp(0)), &[]);
+    assert_findings(&of(Mode::Global, days_later(1)), &[]);
+    assert_findings(&of(ZONE, days_later(1)), &[(Topic::Policies, Severity::Critical, "no virtual IP")]);
+}
+
+#[test]
+fn a_node_without_quorum_calls_nothing_of_its_state_ok() {
+    let unknown = report(&[], true, now()).checks.into_iter().filter(|check| check.status == Severity::Warning).map(|check| check.topic);
+    assert_eq!(Vec::from_iter(unknown), [Topic::Zones, Topic::Proxies, Topic::Policies]);
 }

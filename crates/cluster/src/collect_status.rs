@@ -1,11 +1,12 @@
 //! The status of the cluster, gathered from all members.
 
 use crate::{
-    ClusterStatus, Health, MemberInfo, NodeRole,
+    ClusterStatus, MemberInfo, NodeRole,
     context::{MAX_VOTERS, NodeContext, no_majority},
     proto::{Digest, NodeStatus, Percentiles, Progress, RoundTrip},
 };
 use futures::future::join_all;
+use ikada_health::cluster::{self, Commits};
 use ikada_model::Timestamp;
 use ikada_raft::{MAX_PROMOTION_LAG, Member, RaftStatus, Role};
 use ikada_store::FORMAT_VERSION;
@@ -17,8 +18,11 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// How long a member may take to say how it is.
+/// How long a member may take to say how it is. With a slower profile it gets as long as Raft gives it, up to the maximum.
 const ANSWER: Duration = Duration::from_secs(1);
+const MAX_ANSWER: Duration = Duration::from_secs(10);
+/// The error of a member that may only be slow begins with this.
+const TIMED_OUT: &str = "no answer within";
 /// Calls of which a round trip is measured, so many that one that was late is not the 99th percentile; and the most time for them.
 const MEASURED_CALLS: usize = 200;
 const MEASURE: Duration = Duration::from_secs(8);
@@ -105,9 +109,16 @@ async fn round_trips(shared: &Arc<NodeContext>) -> Vec<RoundTrip> {
 /// What a member answered, and the round trip to it.
 pub(crate) type Answer = Result<(NodeStatus, Option<Duration>), String>;
 
+impl NodeContext {
+    /// How long another member may take to answer a question about itself, with the connection.
+    pub(crate) fn answer_timeout(&self) -> Duration {
+        self.settings.election.1.clamp(ANSWER, MAX_ANSWER)
+    }
+}
+
 /// Asks every member, all at once.
 pub(crate) async fn ask_all(shared: &Arc<NodeContext>, status: &RaftStatus, measure: bool) -> BTreeMap<u64, Answer> {
-    let within = if measure { MEASURE + ANSWER } else { ANSWER };
+    let within = if measure { MEASURE + ANSWER } else { shared.answer_timeout() };
     let asked = status.members.iter().map(|m| &m.member).map(|m| async move {
         if m.id == shared.node() {
             return (m.id, Ok((own_status(shared, measure).await, None)));
@@ -115,11 +126,11 @@ pub(crate) async fn ask_all(shared: &Arc<NodeContext>, status: &RaftStatus, meas
         let call = async {
             let mut peer = shared.call(&m.address, m.id).await.map_err(|e| e.to_string())?;
             // Twice: the first call also settles the connection.
-            peer.status(false, within).await.map_err(|e| e.message().to_owned())?;
-            let (status, took) = peer.status(measure, within).await.map_err(|e| e.message().to_owned())?;
+            peer.status(false, 2 * within).await.map_err(|e| e.message().to_owned())?;
+            let (status, took) = peer.status(measure, 2 * within).await.map_err(|e| e.message().to_owned())?;
             Ok((status, Some(took)))
         };
-        let answer = timeout(within, call).await.unwrap_or_else(|_| Err(format!("no answer within {} s", within.as_secs())));
+        let answer = timeout(within, call).await.unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())));
         (m.id, answer)
     });
     join_all(asked).await.into_iter().collect()
@@ -132,11 +143,36 @@ pub(crate) async fn cluster_status(shared: &Arc<NodeContext>, warnings: Vec<Stri
     // Where nobody tells this node who leads, a member that answered may know better.
     let claims = |a: &Answer| a.as_ref().ok().filter(|(s, _)| s.role == NodeRole::Leader.as_str()).map(|(s, _)| (s.term, s.node));
     let claimed = answers.values().filter_map(claims).max();
-    let known = status.leader.filter(|_| shared.store.contact().is_recent());
-    let leader = claimed.map(|(_, node)| node).or(known);
+    let lease = shared.settings.election.1;
+    let leader = match (claimed, cluster::leader(&shared.store.contact())) {
+        (Some((_, node)), _) => Some(node).filter(|node| has_quorum(&status, *node, &answers, lease)),
+        // The leader is too slow for the probe. A linearizable read succeeds only if a quorum follows it.
+        (None, Some(node)) => timeout(2 * lease, shared.store.linearizable()).await.is_ok_and(|read| read.is_ok()).then_some(node),
+        (None, None) => None,
+    };
     let abandoned = shared.succession.abandoned.lock().clone();
     let warnings = [abandoned.iter().map(ToString::to_string).collect(), shared.capability_warnings(), warnings].concat();
-    ClusterStatus { abandoned, ..summarize(&status, leader, &answers, shared.now(), warnings) }
+    ClusterStatus { abandoned, ..summarize(&status, (leader, lease), &answers, shared.now(), warnings) }
+}
+
+/// How long ago a member answered the Raft messages of a leader, as that leader has told.
+fn last_ack(answers: &BTreeMap<u64, Answer>, leader: u64, member: u64) -> Option<Duration> {
+    let (of_leader, _) = answers.get(&leader)?.as_ref().ok()?;
+    of_leader.progress.iter().find(|progress| progress.node == member)?.last_ack_ms.map(Duration::from_millis)
+}
+
+/// Whether a quorum has acknowledged a node that calls itself the leader, within the lease.
+fn has_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, lease: Duration) -> bool {
+    let follows = |id: u64| match (answers.get(&id), last_ack(answers, leader, id)) {
+        // The leader itself cannot connect to it any more, which is newer than its last ACK.
+        (Some(Err(error)), _) if leader == status.node && !error.starts_with(TIMED_OUT) => false,
+        (_, Some(ago)) => ago <= lease,
+        // The leader was elected a moment ago.
+        (Some(Ok((said, _))), None) => said.leader == leader,
+        (_, None) => false,
+    };
+    let voters = || status.members.iter().filter(|m| m.voter);
+    voters().filter(|m| follows(m.member.id)).count() > voters().count() / 2
 }
 
 /// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their alarm.
@@ -146,10 +182,10 @@ fn unwritable(answer: &Answer) -> Option<&str> {
     Some(s.unwritable.as_str()).filter(|why| !why.is_empty()).or_else(|| full().map(String::as_str))
 }
 
-/// Puts together what the members said.
+/// Puts together what the members said. The leader is one that has a quorum.
 fn summarize(
     status: &RaftStatus,
-    leader: Option<u64>,
+    (leader, lease): (Option<u64>, Duration),
     answers: &BTreeMap<u64, Answer>,
     now: Timestamp,
     further_warnings: Vec<String>,
@@ -161,10 +197,18 @@ fn summarize(
         .map(|m| {
             let id = m.member.id;
             let answer = answers.get(&id).and_then(|a| a.as_ref().ok());
-            let error = answers.get(&id).and_then(|a| a.as_ref().err()).cloned();
+            let is_heard = leader.is_some_and(|leader| leader == id || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease));
+            let is_slow = |error: &&String| is_heard && error.starts_with(TIMED_OUT);
+            let error = answers.get(&id).and_then(|a| a.as_ref().err()).filter(|error| !is_slow(error)).cloned();
             let progress = of_leader.and_then(|l| l.progress.iter().find(|p| p.node == id));
             let said = answer.and_then(|(s, _)| role(&s.role));
-            let assumed = if m.voter { NodeRole::Follower } else { NodeRole::Learner };
+            let assumed = if leader == Some(id) {
+                NodeRole::Leader
+            } else if m.voter {
+                NodeRole::Follower
+            } else {
+                NodeRole::Learner
+            };
             MemberInfo {
                 id,
                 name: m.member.name.clone(),
@@ -172,7 +216,7 @@ fn summarize(
                 role: said.unwrap_or(assumed),
                 voter: m.voter,
                 wants_vote: m.member.wants_vote,
-                reachable: answer.is_some(),
+                reachable: error.is_none(),
                 error,
                 round_trip_ms: answer.and_then(|(_, took)| *took).map(|took| took.as_secs_f64() * 1000.0),
                 lag: of_leader.and_then(|l| Some(l.last_log.saturating_sub(progress?.matched?))),
@@ -214,6 +258,9 @@ fn summarize(
         } else if let Some(e) = m.error.as_ref().filter(|_| !m.reachable) {
             warnings.push(format!("{} does not answer: {e}", label(m)));
         }
+        if m.reachable && m.version.is_none() {
+            warnings.push(format!("{} follows Raft, but was too slow to report its status", label(m)));
+        }
         warnings.extend(m.alarms.iter().map(|alarm| format!("{}: {alarm}", label(m))));
         if expired(m.id) {
             warnings.push(format!("the certificate of {} has expired: check its clock and its disk", label(m)));
@@ -240,7 +287,7 @@ fn summarize(
     }
     warnings.extend(further_warnings);
     let unwritable = answers.iter().filter_map(|(id, answer)| Some((*id, unwritable(answer)?))).collect();
-    let health = health(&members, leader, &unwritable, warnings.len());
+    let health = cluster::health(&members, &Commits { leader, unwritable, max_lag: MAX_PROMOTION_LAG }, warnings.len());
     ClusterStatus {
         cluster: status.cluster.to_string(),
         node: status.node,
@@ -251,36 +298,6 @@ fn summarize(
         warnings,
         abandoned: Vec::new(),
     }
-}
-
-/// `unwritable`: members that take no entries, and why.
-fn health(members: &[MemberInfo], leader: Option<u64>, unwritable: &BTreeMap<u64, &str>, warnings: usize) -> Health {
-    let voters = members.iter().filter(|m| m.voter).count();
-    let reachable_voters = members.iter().filter(|m| m.voter && m.reachable).count();
-    let majority = voters / 2 + 1;
-    let taking = members.iter().filter(|m| m.voter && m.reachable && !unwritable.contains_key(&m.id)).count();
-    let led = leader.is_some_and(|l| members.iter().any(|m| m.id == l && m.reachable));
-    let leads_in_vain = leader.and_then(|l| Some((l, unwritable.get(&l)?)));
-    let writable = led && leads_in_vain.is_none() && taking >= majority;
-    let tolerates = if writable { taking.saturating_sub(majority) } else { 0 };
-    let whole = members.iter().all(|m| m.reachable && m.alarms.is_empty() && m.lag.is_none_or(|lag| lag <= MAX_PROMOTION_LAG));
-    let healthy = writable && whole;
-    let looks = match warnings {
-        0 => String::new(),
-        1 => "; see the warning".to_owned(),
-        n => format!("; see {n} warnings"),
-    };
-    let votes = format!("{reachable_voters} of {voters} voters answer");
-    let summary = match (writable, healthy) {
-        (false, _) if led && reachable_voters >= majority => match leads_in_vain {
-            Some((leader, why)) => format!("writes are not accepted: node {leader}, the leader: {why}"),
-            None => format!("writes are not accepted: only {taking} of {voters} voters can take them{looks}"),
-        },
-        (false, _) => format!("writes are not accepted: {votes}{looks}"),
-        (true, true) => format!("healthy: {votes}, {tolerates} more may fail{looks}"),
-        (true, false) => format!("degraded: {votes}, {tolerates} more may fail{looks}"),
-    };
-    Health { healthy, writable, voters, reachable_voters, tolerates, summary }
 }
 
 #[cfg(test)]
@@ -335,14 +352,28 @@ mod tests {
     #[test]
     fn a_dead_voter_is_seen_and_counted() {
         let answers = BTreeMap::from([(1, answer(1, true)), (2, answer(2, false)), (3, Err("refused".to_owned()))]);
-        let s = summarize(&status(&[1, 2, 3], &[]), Some(1), &answers, Timestamp(0), Vec::new());
+        let s = summarize(&status(&[1, 2, 3], &[]), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new());
         let h = &s.health;
         assert_eq!((h.healthy, h.writable, h.voters, h.reachable_voters, h.tolerates), (false, true, 3, 2, 0));
         assert_eq!((s.members[1].lag, s.members[1].last_contact_ms, s.members[0].last_contact_ms), (Some(2), Some(5), None));
         assert_eq!(s.warnings, ["node 3 (n3, h3:1) does not answer: refused"]);
         let answers = BTreeMap::from([(1, answer(1, false)), (2, Err(String::new())), (3, Err(String::new()))]);
-        let s = summarize(&status(&[1, 2, 3], &[]), None, &answers, Timestamp(0), Vec::new());
+        let s = summarize(&status(&[1, 2, 3], &[]), (None, ANSWER), &answers, Timestamp(0), Vec::new());
         assert!(!s.health.writable && s.warnings[0].contains("recover") && s.health.summary.contains("1 of 3"), "{s:?}");
+    }
+
+    #[test]
+    fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
+        let of = |error: &str, last_ack_ms| {
+            let (mut leader, _) = answer(1, true).unwrap();
+            leader.progress.iter_mut().filter(|progress| progress.node != 1).for_each(|progress| progress.last_ack_ms = Some(last_ack_ms));
+            let (status, answers) =
+                (status(&[1, 2, 3], &[]), BTreeMap::from([(1, Ok((leader, None))), (2, Err(error.into())), (3, Err(error.into()))]));
+            let leader = has_quorum(&status, 1, &answers, ANSWER).then_some(1);
+            let health = summarize(&status, (leader, ANSWER), &answers, Timestamp(0), Vec::new()).health;
+            (health.writable, health.healthy)
+        };
+        assert_eq!([of(TIMED_OUT, 900), of(TIMED_OUT, 1100), of("refused", 900)], [(true, true), (false, false), (false, false)]);
     }
 
     #[test]
@@ -356,7 +387,7 @@ mod tests {
         };
         let health = |answers: [Answer; 3]| {
             let answers = (1..).zip(answers).collect();
-            summarize(&status(&[1, 2, 3], &[]), Some(1), &answers, Timestamp(0), Vec::new()).health
+            summarize(&status(&[1, 2, 3], &[]), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new()).health
         };
         for new in [true, false] {
             let full_leader = health([unable(1, true, new), answer(2, false), answer(3, false)]);
@@ -370,16 +401,16 @@ mod tests {
 
     #[test]
     fn what_to_do_is_said() {
-        let s = summarize(&status(&[], &[]), None, &BTreeMap::new(), Timestamp(0), Vec::new());
+        let s = summarize(&status(&[], &[]), (None, ANSWER), &BTreeMap::new(), Timestamp(0), Vec::new());
         assert!(!s.health.writable && s.warnings.len() == 1 && s.warnings[0].contains("advertises"), "{s:?}");
         let answers = BTreeMap::from([(1, answer(1, true)), (2, answer(2, false)), (3, Err("x".to_owned()))]);
-        let s = summarize(&status(&[1], &[2, 3]), Some(1), &answers, Timestamp(0), Vec::new());
+        let s = summarize(&status(&[1], &[2, 3]), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new());
         assert!(s.warnings.iter().any(|w| w.contains("node 2") && w.contains("one more node")), "{:?}", s.warnings);
         assert!(s.warnings.iter().any(|w| w.contains("node 3") && w.contains("remove 3")), "{:?}", s.warnings);
         let mut two = status(&[1, 2], &[]);
         two.members[0].member.address = "h2:1".to_owned();
         let answers = BTreeMap::from([(1, Err("x".to_owned())), (2, answer(2, true))]);
-        let s = summarize(&two, Some(2), &answers, Timestamp(0), Vec::new());
+        let s = summarize(&two, (Some(2), ANSWER), &answers, Timestamp(0), Vec::new());
         assert!(s.warnings.iter().any(|w| w.contains("replaced by node 2")), "{:?}", s.warnings);
         assert!(s.warnings.iter().any(|w| w.contains("2 voters tolerate no more")), "{:?}", s.warnings);
     }

@@ -24,6 +24,11 @@ impl ClusterNode {
         self.shared.relays.send_modify(|relays| relays.push(relay));
     }
 
+    /// How long another member may take to answer, by the timing of Raft.
+    pub fn answer_timeout(&self) -> Duration {
+        self.shared.answer_timeout()
+    }
+
     /// Asks all other members at once, and returns the answers that come in time, by node id.
     pub async fn ask_each(&self, question: &[u8], within: Duration) -> BTreeMap<u64, RelayedAnswer> {
         let others = self.shared.store.status().members.into_iter().map(|m| m.member).filter(|m| m.id != self.shared.node());

@@ -67,6 +67,7 @@ pub fn offers<'w>(world: &'w World, mesh: &str, domain: &str, problems: &mut Vec
             message: format!("{left_out} crossMesh listeners of {} get no virtual IP: those of the mesh exceed {share} bytes", gateway.key),
             fix: "Use fewer crossMesh listeners or fewer tags. Each listener counts the tags of its MeshGateway.".to_owned(),
             stops: false,
+            lacks_vips: false,
         }));
         all.extend(fitting.into_iter().map(|entrance| Offer { gateway, entrance }));
     }
@@ -139,6 +140,7 @@ pub fn admit(world: &World, mesh: &Resource, domain: &str, mut offers: Vec<Offer
                  \"false\" ignores its gateways."
             ),
             stops: false,
+            lacks_vips: false,
         }));
     }
     admitted

@@ -188,6 +188,7 @@ fn fit(services: Vec<AvailableService>, published: &[AvailableService], mut room
                 message: "other zones do not learn of all its legacy services: their tags exceed the mesh's share of the ZoneIngress".to_owned(),
                 fix: "Tell other zones fewer tags with experimental.ingressTagFilters, or use MeshServices.".to_owned(),
                 stops: true,
+                lacks_vips: false,
             };
             let known = problems.entry(mesh.to_owned()).or_default();
             known.extend(Some(problem).filter(|problem| !known.contains(problem)));

@@ -143,12 +143,21 @@ impl LegacyVips {
         let is_complete = table.len() == wanted;
         allocator.forget_departed(table.len(), |key| table.contains_key(&*key.name));
         plan.effort.exhaustions = allocator.take_exhaustions();
+        if !is_complete {
+            plan.problems.insert(0, lack_of_vips(format!("{} has none left for {} names", self.cidr, wanted - table.len())));
+        }
         table.append(&mut admitted.contested);
         plan.problems.append(&mut admitted.problems);
         plan.ops = stored.replace(world, name, &table);
         *settled = (plan.ops.is_empty() && is_complete).then_some(Settled { versions, claims: hashes });
         Some(plan)
     }
+}
+
+/// The problem that some legacy services cannot be called by transparent proxies.
+pub fn lack_of_vips(why: String) -> Problem {
+    let fix = "Give dnsServer.CIDR a wide IPv4 range, such as 240.0.0.0/4, on all nodes, and restart them.".to_owned();
+    Problem { message: format!("legacy services get no virtual IP: {why}"), fix, stops: false, lacks_vips: true }
 }
 
 fn describe(key: &str) -> String {
@@ -176,6 +185,7 @@ fn add(table: &mut Entries, sizes: &mut HashMap<String, usize>, claims: Vec<Clai
                         ),
                         fix: format!("Give {} fewer ports or tags.", port.origin),
                         stops: false,
+                        lacks_vips: false,
                     });
                 }
             }

@@ -297,7 +297,11 @@ impl Memory {
             let is_legacy = |r: &&Arc<Resource>| r.view::<Mesh>().is_none_or(|m| m.mesh_services.mode != MeshServicesMode::Exclusive);
             problems.run(Stage::LegacyVips, limits, &mut plan, || match self.legacy.as_mut().zip(resource.filter(is_legacy)) {
                 Some((legacy, resource)) => legacy.plan(world, resource, touched, &options.zone),
-                None => Some(Plan::default()),
+                None => {
+                    let unusable = options.legacy_cidr.as_ref().filter(|_| resource.is_some_and(|r| is_legacy(&r)));
+                    let problems = Vec::from_iter(unusable.map(|cidr| legacy_vips::lack_of_vips(format!("{cidr:?} is not an IPv4 CIDR"))));
+                    Some(Plan { problems, ..Plan::default() })
+                }
             });
             problems.run(Stage::ServiceInsight, limits, &mut plan, || Some(Plan { ops: legacy::plan_insight(world, resource?), ..Plan::default() }));
         }

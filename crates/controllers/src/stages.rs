@@ -50,6 +50,7 @@ impl Stage {
                 message: format!("{} are not updated: deriving them needs {limit}", self.results()),
                 fix: format!("Delete or narrow {causes}. Until then, what was derived before stays in use."),
                 stops: true,
+                lacks_vips: false,
             }
         })
     }
@@ -106,6 +107,7 @@ fn too_large(op: &Op) -> Problem {
         message: format!("{} is not updated: the new version exceeds {MAX_RESOURCE_BYTES} bytes", op.key()),
         fix: "Narrow its selector, or remove some of what it lists.".to_owned(),
         stops: true,
+        lacks_vips: false,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Diagnostics port.
 
 use crate::{
-    cluster::{Agreement, Readiness},
+    cluster::{Agreement, Monitor, Readiness},
     listen::{LocalClient, Peer, Reply, reply},
 };
 use http::{HeaderMap, Request, StatusCode, header, request::Parts};
@@ -50,6 +50,8 @@ pub struct Diagnostics {
     instance: OnceLock<(Arc<Config>, String)>,
     /// Once the node follows the settings of its cluster.
     agreement: OnceLock<Arc<Agreement>>,
+    /// Once the ports are open.
+    monitor: OnceLock<Arc<Monitor>>,
     /// Once proxies may connect.
     proxies: OnceLock<Arc<Proxies>>,
 }
@@ -90,6 +92,7 @@ impl Diagnostics {
             store: OnceLock::new(),
             instance: OnceLock::new(),
             agreement: OnceLock::new(),
+            monitor: OnceLock::new(),
             proxies: OnceLock::new(),
         })
     }
@@ -104,6 +107,10 @@ impl Diagnostics {
     /// The node follows the settings of its cluster.
     pub fn agreed(&self, agreement: Arc<Agreement>) {
         self.agreement.set(agreement).ok();
+    }
+    /// The node computes its health.
+    pub fn monitored(&self, monitor: Arc<Monitor>) {
+        self.monitor.set(monitor).ok();
     }
     /// Proxies may connect.
     pub fn serving(&self, proxies: Arc<Proxies>) {
@@ -122,7 +129,8 @@ impl Diagnostics {
         }
         let Readiness { waits_for, alarms } = self.readiness.borrow().clone();
         let status = if waits_for.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let alarms = alarms.iter().map(|alarm| format!("alarm: {alarm}"));
+        let alarms =
+            alarms.into_iter().chain(self.monitor.get().into_iter().flat_map(|monitor| monitor.alarms())).map(|alarm| format!("alarm: {alarm}"));
         reply(status, TEXT, waits_for.into_iter().chain(alarms).map(|line| line + "\n").collect::<String>())
     }
 
@@ -130,8 +138,12 @@ impl Diagnostics {
     pub fn read_metrics(&self, encode: fn(&Metrics) -> String) -> String {
         let _turn = self.reading_metrics.lock();
         if let Some(store) = self.store.get() {
-            self.raft_metrics.observe(&store.status(), &store.timings());
-            self.metrics.leads(*store.leadership().borrow());
+            let leader = ikada_health::cluster::leader(&store.contact());
+            self.raft_metrics.observe(&store.status(), leader, &store.timings());
+            self.metrics.leads(*store.leadership().borrow() && leader.is_some());
+        }
+        if let Some(monitor) = self.monitor.get() {
+            monitor.observe();
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
             let world = store.world();
@@ -172,7 +184,15 @@ impl Diagnostics {
         match request.uri.path() {
             "/healthy" => reply(StatusCode::OK, TEXT, ""),
             "/ready" => self.ready(),
-            "/metrics" => self.scrape(&request.headers),
+            "/metrics" => {
+                if let Some(monitor) = self.monitor.get() {
+                    monitor.ask_leader().await;
+                }
+                // A scrape goes through all proxies.
+                let headers = request.headers.clone();
+                let scraped = tokio::task::spawn_blocking(move || self.scrape(&headers)).await;
+                scraped.unwrap_or_else(|e| reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{e}\n")))
+            }
             "/propagation" => self.propagation(request.uri.query().unwrap_or("")).await,
             path => match path.strip_prefix("/debug/pprof").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
                 Some(rest) => {

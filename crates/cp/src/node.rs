@@ -15,7 +15,7 @@ mod zones;
 
 use crate::{
     RunArgs, bundle,
-    cluster::{self, Agreement, Readiness, Reporter},
+    cluster::{self, Agreement, Monitor, Readiness, Reporter},
     diagnostics::Diagnostics,
     envoy_admin::EnvoyAdmin,
     listen,
@@ -187,6 +187,7 @@ struct Services<'a> {
     api_only: bool,
     proxies: Arc<Proxies>,
     envoys: Arc<EnvoyAdmin>,
+    monitor: Arc<Monitor>,
     reporter: Arc<Reporter>,
     /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up would give them an older state.
     is_open: Arc<AtomicBool>,
@@ -272,12 +273,15 @@ impl Node {
 
         // The ports answer before the node is ready, because an operator has to see why it is not.
         let prepared = CancellationToken::new();
+        let monitor = Monitor::start(self.cluster.clone(), self.agreement.clone(), diagnostics.metrics.clone());
+        diagnostics.monitored(monitor.clone());
         let services = Services {
             outside,
             diagnostics,
             api_only: args.api_only,
             envoys: self.envoy_admin(&proxies),
-            reporter: self.run_checks_and_backups(diagnostics, &proxies, prepared.clone()),
+            reporter: self.run_checks_and_backups(diagnostics, &proxies, monitor.clone(), prepared.clone()),
+            monitor,
             proxies,
             is_open: Arc::default(),
         };

@@ -6,7 +6,10 @@ use crate::base::{
     config, output,
 };
 use clap::Args;
-use ikada_api_types::check::{CheckReport, Finding, Severity, Topic};
+use ikada_api_types::{
+    cause::Cause,
+    check::{CheckReport, Finding, Severity, Topic},
+};
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
 use std::{fmt::Write, process::ExitCode};
@@ -46,7 +49,7 @@ fn topic(name: &str) -> Result<Topic, UnknownTopic> {
 
 fn unavailable(subject: &str, message: String, fix: &str) -> CheckReport {
     let mut report = CheckReport::new(ikada_model::now().to_string(), false);
-    report.add(Topic::Api, &[Topic::Api.finding(Severity::Critical, subject, message, fix)]);
+    report.add(Topic::Api, &[Cause::ApiUnreachable.finding(Severity::Critical, subject, message, fix)]);
     report
 }
 
@@ -71,7 +74,7 @@ pub async fn report(root: &Root) -> Result<CheckReport, CheckReport> {
     if let Ok(time) = Timestamp::parse(&report.time).map(Timestamp::seconds) {
         let offset = (time - time.clamp(asked.seconds(), answered.max(asked.seconds()))).abs();
         let message = format!("its clock differs from the node's by {offset} s");
-        let finding = Topic::Clocks.finding(Severity::Warning, "this machine", message, "Synchronise both clocks with NTP.");
+        let finding = Cause::ClockOffset.finding(Severity::Warning, "this machine", message, "Synchronise both clocks with NTP.");
         report.add(Topic::Clocks, &Vec::from_iter((offset > MAX_CLOCK_OFFSET).then_some(finding)));
     }
     report.add(Topic::Tokens, &Vec::from_iter(own_token(root, answered)));
@@ -83,7 +86,7 @@ fn own_token(root: &Root, now: i64) -> Option<Finding> {
     let left = until.saturating_sub(now);
     let message = format!("the token of this command expires at {}", Timestamp(until.saturating_mul(1_000_000_000)));
     let is_ending = left < (until.saturating_sub(from) / 6).min(30 * 86_400);
-    is_ending.then(|| Topic::Tokens.finding(Severity::Warning, "this machine", message, "Replace it: `ikadactl generate user-token`."))
+    is_ending.then(|| Cause::AdminTokenExpiring.finding(Severity::Warning, "this machine", message, "Replace it: `ikadactl generate user-token`."))
 }
 
 fn word(severity: Severity) -> &'static str {

@@ -5,6 +5,7 @@
 mod backups;
 mod components;
 mod grpc;
+mod health;
 mod http;
 mod line;
 mod lost_lines;
@@ -101,6 +102,8 @@ pub struct Metrics {
     pub backups: BackupMetrics,
     /// Whether zones are connected.
     pub zones: zones::ZoneMetrics,
+    /// The health of the cluster, its proxies and its services.
+    pub health: health::HealthMetrics,
     /// The REST API.
     pub api_server: HttpMetrics,
     /// The HTTP requests of the DP server.
@@ -198,6 +201,7 @@ impl Metrics {
             meshes: Mutex::default(),
             backups: BackupMetrics::new(&mut registry),
             zones: zones::ZoneMetrics::new(&mut registry),
+            health: health::HealthMetrics::new(&mut registry),
             api_server: HttpMetrics::new(&mut registry, "api_server"),
             dp_server: HttpMetrics::new(&mut registry, "dp_server"),
             mads_server: HttpMetrics::new(&mut registry, "mads_server"),
@@ -210,7 +214,7 @@ impl Metrics {
         };
         registry.register("cp_info", "1, with labels that say which program this is", m.info.clone());
         registry.register("ikada_cluster_differing_settings", "Settings that must agree and differ between members", m.differing_settings.clone());
-        registry.register("leader", "1 on the node that leads", m.leader.clone());
+        registry.register("leader", "1 on the node that leads a quorum", m.leader.clone());
         registry.register("xds_generation", "Milliseconds to generate the configuration of one proxy", m.generation.clone());
         registry.register("xds_generation_errors", "Configurations that could not be generated", m.generation_errors.clone());
         // The library adds _total.

@@ -1,14 +1,14 @@
 //! The state of each zone's KDS connection. It is read from the replicated ZoneInsights, so every node reports it, also for a zone that is down.
 
 use super::MOST_LABELS;
-use ikada_model::{Kind, Mode, Timestamp};
+use ikada_health::zone::ZoneHealth;
+use ikada_model::{Kind, Mode};
 use ikada_world::World;
 use ikada_zone_state::zones;
 use prometheus_client::{
     metrics::{family::Family, gauge::Gauge},
     registry::Registry,
 };
-use serde_json::Value;
 
 /// The values of the label `reason`, with the fields of `sync` that count them.
 const UNSYNCED: [(&str, &str); 3] = [("refused", "refusedCount"), ("refused_by_peer", "refusedCountByPeer"), ("not_sent", "notSentCount")];
@@ -44,19 +44,14 @@ impl ZoneMetrics {
         self.frozen.clear();
         self.unsynced.clear();
         for name in names {
-            let insight = world.find(Kind::ZoneInsight, "", name).map_or(&Value::Null, |insight| insight.spec.value());
-            let last = insight["subscriptions"].as_array().and_then(|all| all.last());
-            let is_connected = has_quorum && last.is_some_and(|last| last["disconnectTime"].is_null());
-            let zone = [("zone_name", name.to_owned())];
-            self.connected.get_or_create(&zone).set(is_connected.into());
-            let sync = &insight["sync"];
-            let is_frozen = sync["held"]["frozen"] == true || sync["heldByPeer"]["frozen"] == true || sync["withheld"].is_string();
-            self.frozen.get_or_create(&zone).set(is_frozen.into());
-            if let Some(at) = last.and_then(|last| Timestamp::parse(last["disconnectTime"].as_str()?).ok()) {
+            let (health, zone) = (ZoneHealth::of(world, name), [("zone_name", name.to_owned())]);
+            self.connected.get_or_create(&zone).set((has_quorum && health.is_connected).into());
+            self.frozen.get_or_create(&zone).set(health.is_frozen.into());
+            if let Some(at) = health.disconnected_at {
                 self.disconnected_at.get_or_create(&zone).set(at.seconds());
             }
             for (reason, field) in UNSYNCED {
-                let count = sync[field].as_u64().map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
+                let count = health.sync[field].as_u64().map_or(0, |count| i64::try_from(count).unwrap_or(i64::MAX));
                 self.unsynced.get_or_create(&[("zone_name", name.to_owned()), ("reason", reason.to_owned())]).set(count);
             }
         }

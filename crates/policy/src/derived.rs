@@ -89,6 +89,9 @@ pub struct Problem {
     pub fix: String,
     /// Whether derived resources no longer follow changes.
     pub stops: bool,
+    /// Whether services get no virtual IP.
+    #[serde(default)]
+    pub lacks_vips: bool,
 }
 
 fn problems_in(config: &Resource) -> Vec<Problem> {

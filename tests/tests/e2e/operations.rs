@@ -53,6 +53,15 @@ async fn a_node_without_quorum_is_checked_and_backed_up() {
     check_shows(&cluster.nodes[0], 1, "quorum", "does not answer").await;
     check_shows(&cluster.nodes[2], 3, "api", "another node").await;
     cluster.nodes[1].process.kill();
+    let read = String::from_utf8(ctl(Some(&cluster.nodes[0]), &["get", "meshes"]).await.stderr).unwrap();
+    assert!(read.contains("quorum: 2 of 3 voters") && read.contains("--read stale") && !read.contains('{'), "{read}");
+    let url = format!("http://127.0.0.1:{}/metrics", cluster.nodes[0].diagnostics_port);
+    let names_no_leader = || async {
+        let metrics = reqwest::get(&url).await.unwrap().text().await.unwrap();
+        let is_zero = |name: &str| metrics.lines().any(|line| line.starts_with(name) && line.ends_with(" 0"));
+        ["leader{", "raft_leader{", "ikada_cluster_writable{"].into_iter().all(is_zero)
+    };
+    eventually("the metrics name no leader", PATIENCE, names_no_leader).await.unwrap();
     // The survivor restarts too: it never becomes ready, and still writes a scheduled backup after a while.
     let survivor = &mut cluster.nodes[0];
     survivor.process.kill();

@@ -10,6 +10,7 @@ use ikada_api_types::{
     storage::NodeStorage,
     zone::{GlobalAccess, ProbeResult},
 };
+use ikada_health::Survey;
 use ikada_model::Resource;
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use serde_json::Value;
@@ -100,6 +101,8 @@ pub trait GlobalProber: Send + Sync + 'static {
 pub trait Checker: Send + Sync + 'static {
     /// Runs all checks. It works without a quorum.
     async fn check(&self) -> CheckReport;
+    /// The health of all proxies and services. It is shared between callers, and in a large mesh it may be a few seconds old.
+    async fn survey(&self) -> Option<Arc<Survey>>;
     /// The disks and backups of the members that answer.
     async fn storage(&self) -> Vec<NodeStorage>;
 }

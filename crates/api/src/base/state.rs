@@ -9,6 +9,8 @@ use crate::base::{
 };
 use http::Extensions;
 use ikada_access::audit::Audit;
+use ikada_health::{Survey, Vantage};
+use ikada_model::Mode;
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -83,6 +85,18 @@ impl ApiState {
             Arc::make_mut(&mut Arc::make_mut(&mut self).options).mode = mode;
         }
         self
+    }
+    /// The health of all proxies and services, or `None` if computing it has failed.
+    pub(crate) async fn survey(&self) -> Option<Arc<Survey>> {
+        match &self.checker {
+            Some(checker) => checker.survey().await,
+            None => Some(Arc::new(Survey::of(&self.replicator.world(), self.own_vantage()))),
+        }
+    }
+    /// What the store alone says. It knows nothing about the other members' processes.
+    pub(crate) fn own_vantage(&self) -> Vantage {
+        let zone = (self.options.mode != Mode::Global).then(|| self.options.zone.clone());
+        Vantage { zone, is_current: self.replicator.contact().is_recent(), has_insights: true, instances: None }
     }
     /// With a budget for bodies that others share.
     #[must_use]

@@ -1,8 +1,16 @@
 //! Checks and migrations.
 
 use crate::{
-    base::{auth::Action, endpoint::Endpoint, permission::Permission},
-    handlers::{control_plane::check, writes::import},
+    base::{
+        auth::Action,
+        endpoint::{Endpoint, Param},
+        permission::Permission,
+    },
+    handlers::{
+        control_plane::check,
+        inspection::{explain, health},
+        writes::import,
+    },
 };
 
 const ADMIN: Permission = Permission::Do(Action::Cluster);
@@ -11,6 +19,14 @@ pub(super) fn rows() -> Vec<Endpoint> {
     vec![
         Endpoint::get("/_check", ADMIN, check::answer)
             .doc("getCheck", "Checks the cluster, its zones, proxies and policies. Each finding has its fix. It works without a quorum."),
+        Endpoint::get("/meshes/{mesh}/_health", Permission::All(explain::permission), health::of_mesh)
+            .doc("getMeshHealth", "Gets the health of a mesh's services, and its proxies that are not healthy. It works without a quorum."),
+        Endpoint::get("/meshes/{mesh}/_policy-health", Permission::All(explain::permission), health::of_policies)
+            .query(&[
+                Param::text("type", "Checks only the policies of this type, such as `MeshTimeout`."),
+                Param::text("name", "Checks only the policies of this name."),
+            ])
+            .doc("getPolicyHealth", "Lists the policies of a mesh that some of their proxies lack, or that no connected proxy has."),
         Endpoint::get("/cluster/storage", ADMIN, check::storage)
             .doc("listStorage", "Lists the disk and the backups of each member that answers. It works without a quorum."),
         Endpoint::post("/_import", ADMIN, import::answer)

@@ -157,3 +157,24 @@ async fn a_caller_who_may_not_view_statistics_neither_sees_nor_causes_any() {
         assert_eq!(proxies.asked.load(SeqCst) > 0, is_watched_by_an_admin);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_map_the_services_and_the_policies_show_one_health() {
+    let (app, _) = start(ApiOptions::default(), [sidecar("web-1", "web", "default"), sidecar("api-1", "api", "default")]);
+    let timeout = |name: &str, service: &str| {
+        let target = json!({"kind": "MeshSubset", "tags": {"kuma.io/service": service}});
+        put(Kind::MeshTimeout, name, Labels::new(), json!({"targetRef": target, "to": [{"targetRef": {"kind": "Mesh"}, "default": {}}]}))
+    };
+    let mut nack = connected();
+    (nack["lastError"], nack["ackedRevision"]) = ("a port is in use".into(), 0.into());
+    let insight = |name: &str, spec| put(Kind::DataplaneInsight, name, Labels::new(), spec);
+    app.store.apply(vec![timeout("of-web", "web"), timeout("of-api", "api"), insight("web-1", nack), insight("api-1", json!({}))]);
+
+    let states = |items: &Value| Value::from_iter(items.as_array().unwrap().iter().map(|item| json!([item["name"], item["health"]["state"]])));
+    let (health, policies) = (app.get("/meshes/default/_health").await.json(), app.get("/meshes/default/_policy-health").await.json());
+    assert_eq!(states(&health["services"]), json!([["api", "failing"], ["web", "degraded"]]));
+    assert_eq!(states(&app.get(MAP).await.json()["nodes"]), states(&health["services"]));
+    assert_eq!(states(&health["proxies"]), json!([["web-1", "failing"], ["api-1", "offline"]]));
+    assert_eq!(states(&policies["items"]), json!([["of-api", "unknown"], ["of-web", "failing"]]));
+    assert_eq!(app.get("/meshes/missing/_health").await.status, 404);
+}

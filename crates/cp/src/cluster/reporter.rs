@@ -1,15 +1,17 @@
 //! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members. `ikada-checks` computes the findings.
 
-use super::agreement::Agreement;
+use super::{agreement::Agreement, monitor::Monitor};
 use crate::tls::Identity;
 use async_trait::async_trait;
 use ikada_api_types::{
-    check::{CheckReport, Severity, Topic},
+    cause::Cause,
+    check::{CheckReport, Severity},
     storage::{NodeBackups, NodeStorage},
 };
 use ikada_backup::{Backups, disk_space};
 use ikada_checks::{BackupFacts, ClusterFacts, MemberReport, NodeFacts, NodeReport, OpenPort, Validity};
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
+use ikada_health::Survey;
 use ikada_model::now;
 use ikada_proxies::Proxies;
 use ikada_raft::MAX_PROMOTION_LAG;
@@ -22,7 +24,7 @@ use std::{sync::Arc, time::Duration};
 const CHECK: &[u8] = b"\0check";
 /// Older versions do not answer this question.
 const STORAGE: &[u8] = b"\0storage";
-/// How long a member may take to answer.
+/// How long a member may take to answer, at least.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports on this node to the other members, and on the whole cluster to the API.
@@ -30,6 +32,7 @@ pub struct Reporter {
     cluster: Arc<ClusterNode>,
     agreement: Arc<Agreement>,
     proxies: Arc<Proxies>,
+    monitor: Arc<Monitor>,
     backups: Option<Arc<Backups>>,
     /// The certificates that this node's servers present, by the name of the server.
     servers: Mutex<Vec<(&'static str, Identity)>>,
@@ -38,9 +41,19 @@ pub struct Reporter {
 }
 
 impl Reporter {
+    /// The name of the server whose certificate proxies must trust.
+    pub const DP_SERVER: &str = "the DP server";
+
     /// Starts to answer the other members.
-    pub fn start(cluster: Arc<ClusterNode>, agreement: Arc<Agreement>, proxies: Arc<Proxies>, backups: Option<Arc<Backups>>) -> Arc<Reporter> {
-        let reporter = Arc::new(Reporter { cluster, agreement, proxies, backups, servers: Mutex::default(), running: tokio::sync::Mutex::default() });
+    pub fn start(
+        cluster: Arc<ClusterNode>,
+        agreement: Arc<Agreement>,
+        proxies: Arc<Proxies>,
+        monitor: Arc<Monitor>,
+        backups: Option<Arc<Backups>>,
+    ) -> Arc<Reporter> {
+        let reporter =
+            Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers: Mutex::default(), running: tokio::sync::Mutex::default() });
         reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
     }
@@ -48,6 +61,10 @@ impl Reporter {
     /// Includes the certificate of a server in the checks.
     pub fn watch_certificate(&self, server: &'static str, identity: Identity) {
         self.servers.lock().push((server, identity));
+    }
+
+    fn answer_timeout(&self) -> Duration {
+        self.cluster.answer_timeout().max(ANSWER_TIMEOUT)
     }
 
     fn own_report(&self) -> NodeReport {
@@ -59,6 +76,7 @@ impl Reporter {
         });
         let validity = |identity: &Identity| Some(Validity::of_certificate(identity.current()?.info.as_ref()?));
         let certificates = self.servers.lock().iter().filter_map(|(server, identity)| Some((*server, validity(identity)?))).collect();
+        let for_proxies = self.servers.lock().iter().find(|(server, _)| *server == Self::DP_SERVER).and_then(|(_, identity)| identity.current());
         let facts = NodeFacts {
             data_dir: config.data_dir.clone(),
             disk_space: disk_space(&config.data_dir).ok(),
@@ -67,6 +85,8 @@ impl Reporter {
             backups,
             open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
             certificates,
+            trust_anchor: for_proxies.map(|certificate| certificate.anchor_pem.clone()),
+            rejected_by: self.monitor.rejections.recent(),
             zone_token: self.zone_token(),
             proxy_tokens: self.proxies.token_validities().into_iter().map(|(proxy, (from, until))| (proxy, Validity { from, until })).collect(),
         };
@@ -131,24 +151,35 @@ impl Relay for Reporter {
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
         let _running = self.running.lock().await;
-        let (status, answers) = tokio::join!(self.cluster.status(), self.cluster.ask_each(CHECK, ANSWER_TIMEOUT));
-        let mut findings = Vec::new();
-        if let Ok(status) = status {
-            let others = answers.iter().filter_map(|(id, answer)| Some((*id, member_report(answer)?))).collect();
-            findings = ikada_checks::of_cluster(ClusterFacts { status, max_lag: MAX_PROMOTION_LAG, own: self.own_report(), others }, now());
-        }
+        let (status, answers, survey) = tokio::join!(self.cluster.status(), self.cluster.ask_each(CHECK, self.answer_timeout()), self.survey());
+        let mut findings = match status {
+            Ok(status) => {
+                let others = answers.iter().filter_map(|(id, answer)| Some((*id, member_report(answer)?))).collect();
+                ikada_checks::of_cluster(ClusterFacts { status, max_lag: MAX_PROMOTION_LAG, own: self.own_report(), others }, now())
+            }
+            Err(e) => vec![Cause::NodeUnknown.finding(Severity::Warning, "cluster", format!("no member was checked: {e}"), "Run the check again.")],
+        };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
 
-        let store = self.cluster.store();
-        let (world, config, is_stale) = (store.world(), self.agreement.current(), !store.contact().is_recent());
-        let of_state = tokio::task::spawn_blocking(move || ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, now()));
-        let panicked = |e| Topic::Policies.finding(Severity::Critical, "cluster", format!("the check failed: {e}"), "Report this with the log.");
-        findings.extend(of_state.await.unwrap_or_else(|e| vec![panicked(e)]));
+        let (world, config) = (self.cluster.store().world(), self.agreement.current());
+        let is_stale = survey.as_ref().is_some_and(|survey| !survey.vantage.is_current);
+        let of_state = move || survey.map(|survey| ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, &survey, now()));
+        let failed = || {
+            let message = "checking certificates, zones, proxies and policies has failed";
+            vec![Cause::PoliciesUnknown.finding(Severity::Critical, "cluster", message, "Report this with the node's log.")]
+        };
+        findings.extend(tokio::task::spawn_blocking(of_state).await.ok().flatten().unwrap_or_else(failed));
         ikada_checks::report(&findings, is_stale, now())
     }
 
+    async fn survey(&self) -> Option<Arc<Survey>> {
+        self.monitor.ask_leader().await;
+        let monitor = self.monitor.clone();
+        tokio::task::spawn_blocking(move || monitor.survey()).await.ok()
+    }
+
     async fn storage(&self) -> Vec<NodeStorage> {
-        let answers = self.cluster.ask_each(STORAGE, ANSWER_TIMEOUT).await;
+        let answers = self.cluster.ask_each(STORAGE, self.answer_timeout()).await;
         let mut all: Vec<NodeStorage> = answers.values().filter_map(|answer| serde_json::from_slice(&answer.content).ok()).collect();
         all.push(self.own_storage());
         all.sort_by_key(|node| node.id);

@@ -3,11 +3,13 @@
 mod batched;
 mod heads;
 mod local_client;
+mod rejections;
 mod small_frames;
 mod timeouts;
 
 pub use ikada_connection_limiter::ConnectionLimiter;
 pub use local_client::{LocalClient, is_proxy_process};
+pub use rejections::Rejections;
 pub use timeouts::Timeouts;
 
 #[cfg(feature = "jemalloc")]
@@ -107,6 +109,8 @@ pub struct Options {
     pub name: &'static str,
     /// TLS; ALPN decides between HTTP/1.1 and HTTP/2. Without TLS only HTTP/1.1 is spoken.
     pub tls: Option<Arc<ServerConfig>>,
+    /// Where to record the clients that reject the certificate.
+    pub rejections: Option<Arc<Rejections>>,
     /// Only HTTP/2 is spoken, also without TLS.
     pub is_grpc: bool,
     /// How long a client may take for the whole head of a request. With HTTP/2 that is for its first one, and never less than for the handshake.
@@ -216,7 +220,7 @@ async fn connection<F, Fut>(
         let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), permit.clone(), options.head));
         return Box::pin(http1(io, service(false, false), idle, stop)).await;
     };
-    let Some(stream) = Box::pin(handshake(stream, address, options.name, tls.clone(), handshakes)).await else { return };
+    let Some(stream) = Box::pin(handshake(stream, address, options, tls.clone(), handshakes)).await else { return };
     if !options.is_grpc && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         let io = TokioIo::new(Heads::new(WriteTimeout::new(stream, options.timeouts), permit.clone(), options.head));
         return Box::pin(http1(io, service(true, false), idle, stop)).await;
@@ -274,7 +278,7 @@ fn keep_alive(stream: &TcpStream) {
 async fn handshake(
     stream: TcpStream,
     address: SocketAddr,
-    name: &str,
+    options: &Options,
     tls: Arc<ServerConfig>,
     handshakes: Arc<Semaphore>,
 ) -> Option<Box<TlsStream<TcpStream>>> {
@@ -293,7 +297,10 @@ async fn handshake(
             Some(Box::new(stream))
         }
         Err(e) => {
-            tracing::debug!(listener = name, peer = %address, error = %e, "TLS handshake failed");
+            tracing::debug!(listener = options.name, peer = %address, error = %e, "TLS handshake failed");
+            if let Some(rejections) = &options.rejections {
+                rejections.record(address.ip(), &e);
+            }
             None
         }
     }

@@ -14,6 +14,7 @@ async fn listener(connections: usize, head: Duration) -> (SocketAddr, Cancellati
     let options = Options {
         name: "test",
         tls: None,
+        rejections: None,
         is_grpc: false,
         head,
         timeouts: None,

@@ -34,6 +34,7 @@ impl Node {
         let options = |name, tls| listen::Options {
             name,
             tls,
+            rejections: None,
             is_grpc: false,
             head: c.read_header_timeout,
             timeouts: Some(listen::Timeouts { idle: c.idle_timeout, write: c.write_timeout }),

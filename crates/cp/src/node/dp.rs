@@ -2,6 +2,7 @@
 
 use super::{NOT_YET, Node, Services, outside::shown};
 use crate::{
+    cluster::Reporter,
     dp_server::DpServer,
     listen::{self, ConnectionLimiter, reply},
     telemetry::DpRequest,
@@ -19,7 +20,7 @@ impl Node {
         let (c, metrics) = (&self.config, services.diagnostics.metrics.clone());
         let Some((listener, dp)) = listener.zip(c.dp.as_ref()) else { return Ok(()) };
         let identity = services.outside.certificates.of(dp.tls.as_ref())?;
-        services.reporter.watch_certificate("the DP server", identity.clone());
+        services.reporter.watch_certificate(Reporter::DP_SERVER, identity.clone());
         let xds = ikada_xds::Options {
             identifier: self.agreement.instance().to_owned(),
             nack_backoff: dp.nack_backoff,
@@ -59,6 +60,7 @@ impl Node {
         let options = listen::Options {
             name: "dp-server",
             tls: Some(identity.server(&dp.tls_rules)?),
+            rejections: Some(services.monitor.rejections.clone()),
             is_grpc: false,
             head: dp.read_header_timeout,
             timeouts: None,

@@ -49,6 +49,7 @@ impl Node {
         let options = listen::Options {
             name: "mads",
             tls,
+            rejections: None,
             is_grpc: false,
             head: HEAD_TIMEOUT,
             timeouts: Some(TIMEOUTS),

@@ -157,6 +157,7 @@ impl Outside {
         let options = listen::Options {
             name: "diagnostics",
             tls: server,
+            rejections: None,
             is_grpc: false,
             head: Duration::from_secs(1),
             timeouts: None,

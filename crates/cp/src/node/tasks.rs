@@ -3,7 +3,7 @@
 
 use super::{Node, outside::Outside};
 use crate::{
-    cluster::{Instances, Rebalancer, Reporter},
+    cluster::{Instances, Monitor, Rebalancer, Reporter},
     diagnostics::Diagnostics,
     listen::ConnectionLimiter,
 };
@@ -60,13 +60,19 @@ impl Node {
     }
 
     /// Every node writes its own backups and answers checks, also while it waits for its cluster. `serving` is cancelled when that wait ends.
-    pub(super) fn run_checks_and_backups(&self, diagnostics: &Diagnostics, proxies: &Arc<Proxies>, serving: CancellationToken) -> Arc<Reporter> {
+    pub(super) fn run_checks_and_backups(
+        &self,
+        diagnostics: &Diagnostics,
+        proxies: &Arc<Proxies>,
+        monitor: Arc<Monitor>,
+        serving: CancellationToken,
+    ) -> Arc<Reporter> {
         let (keys, metrics) = (self.config.encryption.clone(), diagnostics.metrics.backups.clone());
         let backups = self.config.backup.clone().map(|settings| Backups::new(settings, self.store.clone(), keys, metrics));
         if let Some(backups) = &backups {
             self.tracker.spawn(diagnostics.debug.tasks.named("backups", backups.clone().run(serving, self.stop.clone())));
         }
-        Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), backups)
+        Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), monitor, backups)
     }
 
     /// Earlier versions stored most legacy policies without an effect, so they may have been forgotten. Each mesh that has some gets one line.

@@ -258,6 +258,7 @@ impl Proxies {
             }
         }
         let Some(last) = streams.last() else { return spec };
+        let acked_revision = last.sync.lock().acked_revision();
         let state = last.state.lock();
         if newest != *state.subscription.id {
             // Another node serves the proxy now, so its fields stay.
@@ -284,6 +285,9 @@ impl Proxies {
         if let Some(error) = state.error.as_ref().or(state.subscription.last_error()).or(name_conflict) {
             // Kuma lacks this field. Readers of an insight ignore unknown fields.
             spec["lastError"] = error.clone().into();
+            if let Some(revision) = acked_revision {
+                spec["ackedRevision"] = revision.into();
+            }
         }
         if !state.warnings.is_empty() {
             spec["warnings"] = state.warnings.clone().into();

@@ -220,6 +220,10 @@ impl State {
     pub(crate) fn was_in_sync(&self) -> bool {
         !self.periods.is_empty()
     }
+    /// The last revision that the proxy had, if it is behind now.
+    pub(crate) fn acked_revision(&self) -> Option<u64> {
+        self.periods.back().map(|period| period.until).filter(|until| *until != u64::MAX)
+    }
     /// When the proxy got in sync with a revision.
     fn at(&self, revision: u64, commits: &Commits) -> Option<Instant> {
         let period = self.periods.iter().find(|p| p.until >= revision)?;

@@ -7,6 +7,7 @@ pub mod effective;
 pub mod envoy_admin;
 pub mod explain;
 pub mod gateway_policies;
+pub mod health;
 pub mod inspect;
 pub mod proxy_config;
 pub mod rules;

@@ -37,6 +37,7 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
         Kind::ZoneInsight => properties["sync"] = schemas.of::<ZoneSync>(),
         Kind::DataplaneInsight | Kind::ZoneIngressInsight | Kind::ZoneEgressInsight => {
             properties["lastError"] = json!({"type": "string", "description": "Why the proxy does not have its current configuration."});
+            properties["ackedRevision"] = json!({"type": "integer", "description": "With lastError, the last revision that the proxy had."});
             properties["warnings"] = json!({"type": "array", "items": {"type": "string"}, "description": "What is amiss in its configuration."});
         }
         _ => {}

@@ -5,6 +5,7 @@ use crate::base::{
     call::Call,
     error::{ApiError, Parameter, title},
 };
+use ikada_health::{ProxyHealth, Vantage};
 use ikada_model::{
     Dataplane, DataplaneInsight, Kind, MeshService, Resource,
     labels::{ORIGIN, TAG_SERVICE},
@@ -13,11 +14,10 @@ use ikada_policy::select::selected_gateway;
 use ikada_traffic::insights::{State, state_of};
 use ikada_world::World;
 
-#[derive(Clone, Copy)]
 enum Status {
     Is(State),
-    /// It is connected, and does not have its current configuration.
-    Failing,
+    /// It is connected, and lacks its current configuration, has a stale address or shares its name.
+    Failing(Vantage),
 }
 
 /// Which proxies of a list are wanted. The default accepts every resource.
@@ -43,7 +43,7 @@ impl<'a> ProxyFilter<'a> {
             Some("online") => Some(Status::Is(State::Online)),
             Some("degraded") => Some(Status::Is(State::PartiallyDegraded)),
             Some("offline") => Some(Status::Is(State::Offline)),
-            Some("failing") => Some(Status::Failing),
+            Some("failing") => Some(Status::Failing(call.state.own_vantage())),
             Some(_) => return Err(invalid("status", "must be online, degraded, offline or failing")),
         };
         let mut mesh_service = None;
@@ -86,7 +86,7 @@ impl<'a> ProxyFilter<'a> {
             && self.gateway.is_none_or(|name| {
                 dataplane.is_builtin_gateway() && selected_gateway(world, proxy, dataplane).is_some_and(|gateway| gateway.name() == name)
             })
-            && self.status.is_none_or(|status| has_status(world, proxy, dataplane, status))
+            && self.status.as_ref().is_none_or(|status| has_status(world, proxy, dataplane, status))
     }
 }
 
@@ -98,15 +98,14 @@ fn selects(service: &Resource, proxy: &Resource) -> bool {
     by_name.is_some_and(|reference| reference.name == proxy.display_name()) || spec.selector.inbounds(proxy).is_some()
 }
 
-fn has_status(world: &World, proxy: &Resource, dataplane: &Dataplane, status: Status) -> bool {
-    let stored = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name());
-    let insight = stored.and_then(|insight| insight.view::<DataplaneInsight>());
+fn has_status(world: &World, proxy: &Resource, dataplane: &Dataplane, status: &Status) -> bool {
     match status {
-        Status::Is(state) => state_of(dataplane, insight) == state,
-        Status::Failing => {
-            // The search of the text spares parsing the insights of healthy proxies.
-            let has_error = |insight: &Resource| insight.spec.text().contains("\"lastError\"") && insight.spec.parsed()["lastError"].is_string();
-            insight.is_some_and(DataplaneInsight::is_online) && stored.is_some_and(|insight| has_error(insight))
+        Status::Is(state) => {
+            let insight = world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name()).and_then(|insight| insight.view::<DataplaneInsight>());
+            state_of(dataplane, insight) == *state
+        }
+        Status::Failing(vantage) => {
+            matches!(vantage.last_report(world, proxy), ProxyHealth::Rejects { .. } | ProxyHealth::DuplicateName(_) | ProxyHealth::StaleAddress(_))
         }
     }
 }

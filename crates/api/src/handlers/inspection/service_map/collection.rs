@@ -3,8 +3,9 @@
 use super::{readings::Readings, verdicts::Verdicts};
 use crate::base::{error::ApiError, state::ApiState};
 use http::StatusCode;
-use ikada_api_types::service_map::{MapStatistics, ServiceMap, ZoneCoverage};
-use ikada_model::{DataplaneInsight, Kind, Mode, now};
+use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCoverage};
+use ikada_health::{Survey, zone::ZoneHealth};
+use ikada_model::{Mode, now};
 use ikada_traffic::{Directory, Graph, Proxy};
 use ikada_world::World;
 use parking_lot::Mutex;
@@ -134,13 +135,9 @@ struct Collection {
     is_online: Vec<bool>,
     /// Whether each zone is connected to the global.
     zones: BTreeMap<String, bool>,
+    survey: Option<Arc<Survey>>,
     readings: Readings,
     verdicts: Verdicts,
-}
-
-fn is_connected(world: &World, zone: &str) -> bool {
-    let insight = world.find(Kind::ZoneInsight, "", zone).map(|insight| insight.spec.parsed()).unwrap_or_default();
-    insight["subscriptions"].as_array().into_iter().flatten().any(|s| s["connectTime"].is_string() && s["disconnectTime"].is_null())
 }
 
 impl Collection {
@@ -153,6 +150,7 @@ impl Collection {
             revision: None,
             is_online: Vec::new(),
             zones: BTreeMap::new(),
+            survey: None,
             readings: Readings::default(),
             verdicts: Verdicts::default(),
         }
@@ -164,6 +162,7 @@ impl Collection {
         loop {
             let (started, wants_statistics) = (Instant::now(), maps.wants_statistics(&self.mesh)?);
             let (is_first, publish) = (self.revision.is_none(), sender.clone());
+            self.survey = Some(self.state.survey().await?);
             let prepare = move |collection: &mut Collection| {
                 collection.refresh(wants_statistics);
                 if is_first {
@@ -207,13 +206,10 @@ impl Collection {
         if self.revision.replace(world.revision()) != Some(world.revision()) {
             self.directory = Arc::new(Directory::of(world, &self.mesh, (!is_global).then_some(options.zone.as_str())));
         }
-        let is_online = |proxy: &Proxy| {
-            let insight = world.find(Kind::DataplaneInsight, &self.mesh, proxy.resource.name());
-            insight.and_then(|insight| insight.view::<DataplaneInsight>()).is_some_and(DataplaneInsight::is_online)
-        };
+        let is_online = |proxy: &Proxy| self.survey.as_ref().is_some_and(|survey| survey.vantage.last_report(world, &proxy.resource).is_connected());
         self.is_online = self.directory.proxies.iter().map(is_online).collect();
         let names: HashSet<&str> = self.directory.proxies.iter().map(|proxy| self.zone_of(proxy)).collect();
-        let zones = names.into_iter().map(|name| (name.to_owned(), !is_global || is_connected(world, name))).collect();
+        let zones = names.into_iter().map(|name| (name.to_owned(), !is_global || ZoneHealth::of(world, name).is_connected)).collect();
         self.zones = zones;
         if wants_statistics {
             let is_readable = |(proxy, is_online): (&Proxy, &bool)| *is_online && self.zones[self.zone_of(proxy)];
@@ -233,6 +229,10 @@ impl Collection {
             self.verdicts.update(explainer, self.world.clone(), self.directory.clone(), &graph, turns);
         }
         self.verdicts.annotate(&self.directory, &mut graph);
+        let services = self.survey.as_ref().and_then(|survey| survey.meshes.get(&self.mesh));
+        for node in graph.nodes.iter_mut().filter(|node| matches!(node.kind, NodeKind::Service | NodeKind::Gateway)) {
+            node.health = services.and_then(|mesh| mesh.service(&node.zone, &node.name)).map(|service| service.health.clone());
+        }
         ServiceMap {
             time: now().0 / 1_000_000,
             statistics: if self.readings.rounds() < 2 { MapStatistics::Starting } else { MapStatistics::Live },

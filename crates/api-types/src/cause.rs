@@ -1,0 +1,114 @@
+//! Every kind of finding that `ikadactl check` can report.
+
+use crate::check::{Finding, Severity, Topic};
+
+macro_rules! causes {
+    ($($topic:ident { $($cause:ident = $id:literal,)* })*) => {
+        /// The kind of a finding.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Cause { $($($cause,)*)* }
+
+        impl Cause {
+            /// All causes, in the order of their topics.
+            pub const ALL: &'static [Cause] = &[$($(Cause::$cause,)*)*];
+
+            /// The `id` of its findings. One that ends in `-unknown` says that something could not be checked.
+            pub fn id(self) -> &'static str {
+                match self { $($(Cause::$cause => $id,)*)* }
+            }
+
+            /// The check that reports it.
+            pub fn topic(self) -> Topic {
+                match self { $($(Cause::$cause => Topic::$topic,)*)* }
+            }
+        }
+    };
+}
+
+causes! {
+    Api {
+        ApiUnreachable = "api-unreachable",
+    }
+    Quorum {
+        NoQuorum = "no-quorum",
+        WritesStopped = "writes-stopped",
+        EvenVoters = "even-voters",
+        MemberDown = "member-down",
+        MemberBehind = "member-behind",
+        OtherCluster = "other-cluster",
+    }
+    Disks {
+        StoreAlarm = "store-alarm",
+        DiskFull = "disk-full",
+        DiskSlow = "disk-slow",
+    }
+    Clocks {
+        ClockOffset = "clock-offset",
+    }
+    Versions {
+        NodeUnknown = "node-unknown",
+        NodeVersions = "node-versions",
+        EnvoyVersion = "envoy-version",
+        SidecarVersion = "sidecar-version",
+        ZoneVersion = "zone-version",
+    }
+    Settings {
+        SettingsDiffer = "settings-differ",
+    }
+    Certificates {
+        PeerCertificateExpired = "peer-certificate-expired",
+        ServerCertificateExpiring = "server-certificate-expiring",
+        CaExpiring = "ca-expiring",
+        CaUnusable = "ca-unusable",
+        ClientCertificateUnusable = "client-certificate-unusable",
+        ProxyCertificateExpiring = "proxy-certificate-expiring",
+        CertificateRejected = "certificate-rejected",
+        CertificateIssuersDiffer = "certificate-issuers-differ",
+    }
+    Tokens {
+        AdminTokenExpiring = "admin-token-expiring",
+        ZoneTokenExpiring = "zone-token-expiring",
+        ProxyTokenExpiring = "proxy-token-expiring",
+    }
+    Ports {
+        OpenPort = "open-port",
+    }
+    Backups {
+        NoBackups = "no-backups",
+        BackupFailed = "backup-failed",
+    }
+    Zones {
+        ZoneNotJoined = "zone-not-joined",
+        ZoneDisconnected = "zone-disconnected",
+        ZoneBehind = "zone-behind",
+        ZoneHeld = "zone-held",
+        ZoneWithheld = "zone-withheld",
+        ZoneUnsynced = "zone-unsynced",
+        ZoneDuplicateName = "zone-duplicate-name",
+    }
+    Proxies {
+        ProxiesOffline = "proxies-offline",
+        ProxyOffline = "proxy-offline",
+        ProxyRejects = "proxy-rejects",
+        ProxyAddressStale = "proxy-address-stale",
+        ProxyDuplicateName = "proxy-duplicate-name",
+        ProxyNotReady = "proxy-not-ready",
+        ProxiesUnknown = "proxies-unknown",
+        ServiceDown = "service-down",
+    }
+    Policies {
+        VipsExhausted = "vips-exhausted",
+        DerivationStopped = "derivation-stopped",
+        DerivationIncomplete = "derivation-incomplete",
+        PolicyNoEffect = "policy-no-effect",
+        PoliciesUnknown = "policies-unknown",
+        StateUnknown = "state-unknown",
+    }
+}
+
+impl Cause {
+    /// A finding with this cause.
+    pub fn finding(self, severity: Severity, subject: impl ToString, message: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding { id: self.id().to_owned(), topic: self.topic(), severity, subject: subject.to_string(), message: message.into(), fix: fix.into() }
+    }
+}

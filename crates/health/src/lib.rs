@@ -1,0 +1,16 @@
+//! Defines the health of a cluster, a zone, a proxy, a service and a policy. `ikadactl check`, the API, the GUI and the metrics only present it.
+//!
+//! It computes from Raft's own state, from connections and from NACKs, and does no I/O. What a node cannot know is unknown, and never healthy.
+//! A [`Vantage`] says what the node can know, and a [`Survey`] has the result for all proxies and services.
+
+pub mod cluster;
+pub mod policy;
+mod proxy;
+mod service;
+mod survey;
+#[cfg(test)]
+mod tests;
+pub mod zone;
+
+pub use proxy::{Blind, ProxyHealth, Vantage};
+pub use survey::{MeshSurvey, Survey, ZoneProxies};
