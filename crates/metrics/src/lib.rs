@@ -4,6 +4,7 @@
 
 mod backups;
 mod components;
+mod credentials;
 mod grpc;
 mod health;
 mod http;
@@ -19,6 +20,7 @@ mod zones;
 
 pub use backups::BackupMetrics;
 pub use components::Component;
+pub use credentials::Expiry;
 pub use http::{HttpMetrics, HttpRequest};
 pub use line::Line;
 pub use plain::Plain;
@@ -116,6 +118,8 @@ pub struct Metrics {
     pub store: store::StoreMetrics,
     /// The controllers.
     pub components: components::ComponentMetrics,
+    /// When certificates and tokens expire.
+    pub credentials: credentials::CredentialMetrics,
     /// The OTLP export.
     pub otlp: otlp::OtlpMetrics,
     /// Settings in which the members of the cluster differ.
@@ -208,6 +212,7 @@ impl Metrics {
             grpc: grpc::GrpcMetrics::new(&mut registry),
             store: store::StoreMetrics::new(&mut registry),
             components: components::ComponentMetrics::new(&mut registry),
+            credentials: credentials::CredentialMetrics::new(&mut registry),
             otlp: otlp::OtlpMetrics::new(&mut registry),
             differing_settings: Gauge::default(),
             registry: Registry::default(),

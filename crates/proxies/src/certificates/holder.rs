@@ -158,6 +158,13 @@ impl Holder {
     pub fn expiration(&self) -> Option<Timestamp> {
         self.state.lock().insight.as_ref()?.expiration
     }
+
+    /// When the certificate was issued and when it expires, in seconds since 1970.
+    pub fn validity(&self) -> Option<(i64, i64)> {
+        let state = self.state.lock();
+        let insight = state.insight.as_ref()?;
+        Some((insight.last_regeneration?.seconds(), insight.expiration?.seconds()))
+    }
 }
 
 #[cfg(test)]

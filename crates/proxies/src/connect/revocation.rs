@@ -40,6 +40,11 @@ impl Proxies {
         self.all().iter().filter_map(|proxy| Some((proxy.id.key(), proxy.token_validity?))).collect()
     }
 
+    /// The connected proxies that have a certificate, each with the start and the end of its life in seconds since 1970.
+    pub fn certificate_validities(&self) -> Vec<(ikada_model::Key, (i64, i64))> {
+        self.all().iter().filter_map(|proxy| Some((proxy.id.key(), proxy.certificates.validity()?))).collect()
+    }
+
     pub(crate) fn enforce_all_grants(&self) {
         self.all().iter().for_each(|proxy| self.enforce_grant(proxy));
         self.health.end_streams_where(|id, grant| self.check_grant(id, grant).err());
