@@ -8,6 +8,7 @@ use crate::{
 use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use ikada_enroll::check_in;
+use ikada_model::ProxyId;
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_request_budget::read_body;
@@ -22,6 +23,13 @@ pub fn ca(identity: &Identity) -> Reply {
         Some(certificate) => reply(StatusCode::OK, "application/x-pem-file", certificate.anchor_pem.clone()),
         None => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the server has no certificate\n"),
     }
+}
+
+async fn holder(proxies: &Proxies, agreement: &Agreement, proxy: &check_in::ProxyName, token: &str) -> Result<Option<String>, tonic::Status> {
+    let kind = proxy.proxy_type.parse().map_err(|_| tonic::Status::invalid_argument("there is no such type of proxy"))?;
+    let id = ProxyId { kind, mesh: proxy.mesh.as_str().into(), name: proxy.name.as_str().into() };
+    // The subscriptions of a node's earlier process stay open for some minutes.
+    proxies.holder(&id, token, |instance| agreement.is_current_instance(instance)).await
 }
 
 pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<Incoming>) -> Reply {
@@ -39,6 +47,17 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     let request = match read_body(&proxies.load(), &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
         Ok(received) => serde_json::from_slice::<check_in::Request>(&received.bytes),
         Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
+    };
+    let holder = match request.as_ref().ok().and_then(|request| request.holder_of.as_ref()) {
+        Some(proxy) => holder(proxies, agreement, proxy, token.unwrap_or_default()).await,
+        None => Ok(None),
+    };
+    let holder = match holder {
+        Ok(holder) => holder,
+        Err(status) if status.code() == tonic::Code::Unavailable => {
+            return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{}\n", status.message()));
+        }
+        Err(status) => return reply(StatusCode::FORBIDDEN, TEXT, format!("{}\n", status.message())),
     };
     let renewed = match request {
         Ok(request) => {
@@ -60,6 +79,6 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         let from = peer.map(|peer| peer.ip().to_canonical().to_string());
         tracing::info!(proxy = claims["Name"].as_str(), id = claims["jti"].as_str(), from, "renewed a proxy's token");
     }
-    let response = check_in::Response { nodes: agreement.client_urls(), token };
+    let response = check_in::Response { nodes: agreement.client_urls(), token, holder };
     reply(StatusCode::OK, "application/json", serde_json::json!(response).to_string())
 }

@@ -14,6 +14,19 @@ pub const RENEW_FOR: &str = "RenewFor";
 pub struct Request {
     /// Asks for a renewed token for the proxy with this name.
     pub renew_as: Option<String>,
+    /// Asks who is connected under the name of this proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holder_of: Option<ProxyName>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ProxyName {
+    /// `dataplane`, `ingress` or `egress`.
+    pub proxy_type: String,
+    /// It is empty for an ingress or an egress.
+    pub mesh: String,
+    pub name: String,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -23,4 +36,43 @@ pub struct Response {
     pub nodes: Vec<String>,
     /// The renewed token. It has the id of the old one, so one revocation covers both.
     pub token: Option<String>,
+    /// The address of the proxy that is connected under the name that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holder: Option<String>,
+}
+
+/// Stands between the name of a proxy and the eight hexadecimal digits that tell its clones apart.
+const CLONE: &str = "-clone-";
+
+/// The name of the proxy that this one is a clone of, or else the name itself.
+pub fn original_name(name: &str) -> &str {
+    let is_suffix = |text: &str| text.len() == 8 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    name.rsplit_once(CLONE).filter(|(original, suffix)| !original.is_empty() && is_suffix(suffix)).map_or(name, |(original, _)| original)
+}
+
+/// The name of a clone of the proxy `name`. `machine` is any text that tells the clone's machine from others.
+pub fn clone_name(name: &str, machine: &str) -> String {
+    let [a, b, c, d, ..] = ikada_pki::sha256(machine.as_bytes());
+    format!("{}{CLONE}{:08x}", original_name(name), u32::from_be_bytes([a, b, c, d]))
+}
+
+/// Whether a token of the proxy `bound` may be renewed for `name`: its own name, or that of a clone. A clone never gets its original's.
+pub fn may_renew_as(bound: &str, name: &str) -> bool {
+    bound == name || (original_name(name) != name && original_name(name) == original_name(bound))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_reaches_only_the_clones_of_its_proxy() {
+        let (first, second) = (clone_name("db-1", "a"), clone_name(&clone_name("db-1", "a"), "b"));
+        assert!(first != second && first.len() == second.len() && original_name(&second) == "db-1");
+        assert!(may_renew_as("db-1", "db-1") && may_renew_as("db-1", &first) && may_renew_as(&first, &second));
+        for name in ["db-2", "db-1-clone-1", "db-1-clone-0123456g", "db-1-0123abcd", &clone_name("db", "a"), &clone_name("db-10", "a")] {
+            assert!(!may_renew_as("db-1", name), "{name}");
+        }
+        assert!(!may_renew_as(&first, "db-1"));
+    }
 }

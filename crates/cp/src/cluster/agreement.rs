@@ -154,6 +154,12 @@ impl Agreement {
         published.chain(self.record.client_url.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
+    /// Whether this is the id of the latest process of a member.
+    pub fn is_current_instance(&self, instance: &str) -> bool {
+        let world = self.store.world();
+        self.members(&world).iter().any(|member| super::instances::instance(&world, member.id).as_deref() == Some(instance))
+    }
+
     /// Whether the cluster has the record of this process.
     pub fn is_published(&self) -> bool {
         Record::read(&self.store.world(), self.store.node_id()).is_some_and(|record| record.instance == self.record.instance)

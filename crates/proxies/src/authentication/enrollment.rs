@@ -2,12 +2,12 @@
 //!
 //! Only a token with the claim `RenewFor` is renewed, so every other token still expires when its issuer said. A renewal keeps the token's id
 //! and claims. One revocation therefore ends the enrollment token, every token that was exchanged for it, and every stolen copy. The first
-//! renewal also binds the token to one proxy's name.
+//! renewal also binds the token to one proxy's name, and to the names of that proxy's clones.
 
 use super::{AuthError, zone_proxy_keys::ZoneProxyKey};
 use crate::{Proxies, secret_data};
 use ikada_access::lifetimes::Limit;
-use ikada_enroll::check_in::RENEW_FOR;
+use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
 use ikada_model::{Kind, ident::name_error};
 use ikada_pki::token::{Claims, KeyScope, SigningKey, issue_with_id, key_id, unverified_claims};
 use ikada_world::{ProposeError, World};
@@ -68,7 +68,7 @@ struct AnyClaims(Map<String, Value>);
 impl Claims for AnyClaims {}
 
 /// The name that a verified token of an enrolled proxy is bound to.
-pub(super) fn bound_name(token: &str) -> Option<String> {
+pub(crate) fn bound_name(token: &str) -> Option<String> {
     let claims = unverified_claims(token).filter(|claims| claims.get(RENEW_FOR).is_some())?;
     claims[NAME].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
 }
@@ -126,7 +126,7 @@ impl Proxies {
         verified.map_err(RenewalRejection::Invalid)?;
         let id = claims["jti"].as_str().filter(|id| !id.is_empty()).map(str::to_owned);
         let (id, life) = id.zip(claims[RENEW_FOR].as_u64()).ok_or(RenewalRejection::NotEnrolled)?;
-        if name_error(name).is_some() || bound_name(token).is_some_and(|bound| bound != name) {
+        if name_error(name).is_some() || bound_name(token).is_some_and(|bound| !may_renew_as(&bound, name)) {
             return Err(RenewalRejection::OtherName.into());
         }
         let mut claims = claims.as_object().cloned().unwrap_or_default();

@@ -14,6 +14,7 @@ mod tokens;
 mod zone_proxy_keys;
 
 pub(crate) use audit::AUTHOR;
+pub(crate) use enrollment::bound_name;
 pub use enrollment::{EnrollmentError, RenewalRejection, SigningError};
 pub use error::AuthError;
 pub(crate) use error::unauthenticated;

@@ -203,6 +203,10 @@ impl Proxies {
         if what == Changed::Others && self.regenerate_endpoints(inputs, proxy) {
             return None;
         }
+        // The stored Dataplane is then that of another machine.
+        if self.end_if_replaced(&inputs.world, proxy) {
+            return None;
+        }
         let _span = tracing::debug_span!(target: TRACE, "generate", revision = inputs.world.index(), proxy = %proxy.id).entered();
         let start = Instant::now();
         let mut outcome = Outcome::failed(proxy.metadata().admin_port != 0);

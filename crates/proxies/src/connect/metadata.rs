@@ -24,7 +24,8 @@ pub struct NodeMetadata {
     dataplane: Option<Box<str>>,
 }
 
-const DATAPLANE: &str = "dataplane.resource";
+/// The key of the Dataplane that a proxy sends.
+pub const DATAPLANE: &str = "dataplane.resource";
 
 impl NodeMetadata {
     /// The form that generation reads, without the Dataplane.

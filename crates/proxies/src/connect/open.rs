@@ -5,7 +5,7 @@ use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     authentication::{Grant, check_exists},
     certificates::Holder,
-    connect::{disconnect::deregistered, session::ProxySession},
+    connect::{disconnect::deregistered, name_conflict, session::ProxySession},
     health,
     progress::{insight::Subscription, sync},
     stopping,
@@ -18,7 +18,7 @@ use ikada_model::{
     decode::{self, DecodeError},
     now,
 };
-use ikada_world::{ProposeError, Put, Reason, World};
+use ikada_world::{Command, Op, ProposeError, Put, Reason, World};
 use ikada_xds::{Source, StreamOpen};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -91,11 +91,12 @@ impl Source for ProxySource {
         if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
             self.0.check_name(&id, text, open.peer).inspect_err(refused)?;
         }
-        if let Some(resource) = &sent {
-            self.0.register(&id, resource).await.inspect_err(refused)?;
+        let mut subscription = Subscription::new(&self.0.options.instance_id, &node_metadata);
+        if let Some((resource, text)) = sent.as_ref().zip(metadata.dataplane_resource.as_deref()) {
+            self.0.register(&id, resource, text, &mut subscription).await.inspect_err(refused)?;
             self.0.audit_registration(&id, credential, peer);
         }
-        let session = self.0.admit(id.clone(), open, node_metadata, (sent.is_some(), principal.grant));
+        let session = self.0.admit(id.clone(), open, (node_metadata, subscription), (sent.is_some(), principal.grant));
         if sent.is_some()
             && self.0.store.world().get(&id.key()).is_none()
             && let Some(proxy) = self.0.connected(&id)
@@ -171,13 +172,17 @@ impl Proxies {
         Ok(Some(put).filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
     }
 
-    /// Stores the resource that a proxy has sent.
-    async fn register(self: &Arc<Self>, id: &ProxyId, sent: &Resource) -> Result<(), Status> {
+    /// Stores the resource that a proxy has sent as `text`.
+    async fn register(self: &Arc<Self>, id: &ProxyId, sent: &Resource, text: &str, subscription: &mut Subscription) -> Result<(), Status> {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
             let Some(put) = self.registration(&world, id, sent).await? else { return Ok(()) };
             let mut abandoned = Abandoned(Some((self.clone(), id.clone())));
-            let done = self.connect.registrations.put(&self.store, put).await;
+            let has_insights = self.options.insights.subscription_limit > 0;
+            let done = match has_insights.then(|| name_conflict::claim(&world, id, &put, text, subscription)).flatten() {
+                Some(claim) => self.store.propose(Command { id: self.store.new_id(), ops: vec![Op::Put(put), claim] }).await.map(drop),
+                None => self.connect.registrations.put(&self.store, put).await,
+            };
             if !matches!(done, Err(ProposeError::Unknown)) {
                 abandoned.0 = None;
             }
@@ -196,8 +201,13 @@ impl Proxies {
     }
 
     /// Puts the stream into the table, and closes an older stream of the same proxy.
-    fn admit(self: &Arc<Self>, id: ProxyId, open: StreamOpen, node_metadata: Value, (registered, grant): (bool, Grant)) -> ProxySession {
-        let subscription = Subscription::new(&self.options.instance_id, &node_metadata);
+    fn admit(
+        self: &Arc<Self>,
+        id: ProxyId,
+        open: StreamOpen,
+        (node_metadata, subscription): (Value, Subscription),
+        (registered, grant): (bool, Grant),
+    ) -> ProxySession {
         let node_metadata = self.connect.metadata.keep(node_metadata);
         let shared_metadata = node_metadata.shared().clone();
         let state = State {

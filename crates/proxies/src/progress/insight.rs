@@ -2,7 +2,7 @@
 //!
 //! Each stream keeps its state in memory, and one command writes the insights of many proxies.
 
-use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, subscriptions};
+use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, connect::name_conflict, subscriptions};
 use ikada_ca::rotation::EGRESS_RECEIPTS;
 use ikada_model::{Json, Labels, ProxyKind, Timestamp, now};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
@@ -101,6 +101,20 @@ impl Subscription {
             last_nack: None,
             unanswered: None,
         }
+    }
+    /// When the stream began.
+    pub fn connected(&self) -> Timestamp {
+        self.connected
+    }
+    /// Becomes the newest subscription of an insight, also if the clock that dated the `newest` one so far is ahead, and closes the others.
+    pub fn succeed(&mut self, insight: &mut Value, newest: Option<Timestamp>) {
+        /// This much later, the time differs also as text.
+        const MILLISECOND: i64 = 1_000_000;
+        self.connected = self.connected.max(newest.map_or(Timestamp::ZERO, |newest| Timestamp(newest.0.saturating_add(MILLISECOND))));
+        close_subscriptions(insight, now(), |_| true);
+        let mut list = insight["subscriptions"].as_array().cloned().unwrap_or_default();
+        insert_by_time(&mut list, self.to_json(), self.connected);
+        insight["subscriptions"] = list.into();
     }
     /// Counts an event.
     pub fn count(&mut self, url: &str, event: Event) {
@@ -281,8 +295,15 @@ impl Proxies {
         if !metadata.is_null() {
             spec["metadata"] = metadata;
         }
-        let name_conflict = state.name_conflict.as_ref().map(|n| &n.text);
-        if let Some(error) = state.error.as_ref().or(state.subscription.last_error()).or(name_conflict) {
+        if let Some(source) = last.peer {
+            let registered = || world.get(&id.key())?.spec.parsed().pointer("/networking/address")?.as_str()?.parse().ok();
+            super::source::record(&mut spec, &stored, source, registered);
+        }
+        if let Some(conflict) = &state.name_conflict {
+            spec[name_conflict::FIELD] = json!(conflict);
+        }
+        let conflict = state.name_conflict.as_ref().map(|conflict| conflict.text(id));
+        if let Some(error) = state.error.as_ref().or(state.subscription.last_error()).or(conflict.as_ref()) {
             // Kuma lacks this field. Readers of an insight ignore unknown fields.
             spec["lastError"] = error.clone().into();
             if let Some(revision) = acked_revision {
@@ -470,10 +491,11 @@ impl Proxies {
 
     /// Writes an insight again after another node has taken this one for dead and closed its subscription. If the insight has an open subscription,
     /// that one is newer or is closed soon.
-    pub(crate) fn reopen_insight(&self, change: &Change) {
+    pub(crate) fn reopen_insight(self: &Arc<Self>, change: &Change) {
         let Some(after) = change.after.as_ref() else { return };
         let Some(id) = ProxyId::of(&after.key) else { return };
         let Some(proxy) = self.connected(&id) else { return };
+        self.follow_name(&proxy, after);
         if subscriptions(after).iter().any(|s| s.disconnect_time.is_none()) {
             return;
         }

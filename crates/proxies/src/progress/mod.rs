@@ -4,6 +4,7 @@ pub(crate) mod changes;
 pub(crate) mod insight;
 pub(crate) mod report;
 mod rollout;
+mod source;
 pub(crate) mod sync;
 mod traces;
 

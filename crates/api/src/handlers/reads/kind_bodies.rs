@@ -39,6 +39,10 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
             properties["lastError"] = json!({"type": "string", "description": "Why the proxy does not have its current configuration."});
             properties["ackedRevision"] = json!({"type": "integer", "description": "With lastError, the last revision that the proxy had."});
             properties["warnings"] = json!({"type": "array", "items": {"type": "string"}, "description": "What is amiss in its configuration."});
+            properties["sourceAddress"] = json!({"type": "string", "description": "The IP address from which the proxy connects."});
+            properties["staleAddress"] = json!({"type": "string", "description": "Its registered address, if it no longer connects from that."});
+            properties["nameConflict"] = json!({"type": "object", "description": "Another proxy with this name is turned away.",
+                "properties": {"address": {"type": "string"}, "otherAddress": {"type": "string"}, "lastSeen": {"type": "string"}}});
         }
         _ => {}
     }
