@@ -97,6 +97,8 @@ impl Streamer {
         use std::os::unix::fs::PermissionsExt;
         let failed = || format!("cannot create the access log pipe {}", path.display());
         let create = || {
+            // The pipe of an earlier Envoy may still be there.
+            let _ = std::fs::remove_file(path);
             nix::unistd::mkfifo(path, Mode::from_bits_truncate(0o666))?;
             // The umask may have taken bits.
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;

@@ -184,7 +184,7 @@ pub struct Bootstrap {
     pub origin: Origin,
 }
 
-/// What a [`Bootstrap`] is made from. The check before a hot restart saves it for the new program.
+/// What a [`Bootstrap`] is made from.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Origin {
     pub url: String,

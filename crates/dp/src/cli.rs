@@ -98,7 +98,7 @@ pub struct Run {
     /// Ask the control plane for its current nodes, and connect to those directly
     #[arg(long, env = "IKADA_CONTROL_PLANE_FOLLOW_NODES", switch = false)]
     pub follow_nodes: bool,
-    /// Save the renewed token and the list of nodes in this directory
+    /// Save the renewed token, the list of nodes and what identifies the machine in this directory
     #[arg(long, env = "IKADA_DATAPLANE_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
     /// Allow `ikada-dp reload` and SIGHUP to replace ikada-dp and Envoy without closing connections; needs --work-dir
@@ -107,6 +107,8 @@ pub struct Run {
     /// After a hot restart, keep the previous Envoy and its connections for this long
     #[arg(long, env = "IKADA_DATAPLANE_HOT_RESTART_LINGER", default_value = "1h", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub hot_restart_linger: Duration,
+    #[arg(long, hide = true, default_value = "/etc/machine-id")]
+    pub machine_id_file: PathBuf,
     #[arg(long, hide = true, value_enum)]
     pub reload_step: Option<ReloadStep>,
     /// Verify the control plane with the CA in this PEM file, or with its self-signed certificate
@@ -163,7 +165,7 @@ pub struct Run {
     /// Serve /ready on this loopback port; each proxy on a machine needs its own
     #[arg(long, env = "KUMA_READINESS_PORT", default_value_t = 9902, value_parser = clap::value_parser!(u16).range(1..))]
     pub readiness_port: u16,
-    /// Kill Envoy and exit if its admin API does not respond for this long; 0s disables the check
+    /// Kill Envoy and exit if it neither answers on its admin API nor works for this long; 0s disables the check
     #[arg(long, env = "IKADA_DATAPLANE_ENVOY_HANG_TIMEOUT", default_value = "2m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub envoy_hang_timeout: Duration,
     /// Run as a transparent proxy on the default ports; install the rules first with `ikada-dp install transparent-proxy`
@@ -309,7 +311,7 @@ pub struct Reload {
     /// The work directory of the proxy
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_WORK_DIR", value_name = "DIR")]
     pub work_dir: PathBuf,
-    /// Fail if the new Envoy is not ready after this long
+    /// Keep the old Envoy and fail if the new one is not ready after this long
     #[arg(long, default_value = "5m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub timeout: Duration,
 }

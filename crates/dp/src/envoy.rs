@@ -3,18 +3,30 @@
 use crate::{envoy_output, handover};
 use anyhow::{Context, anyhow, bail};
 use nix::{
-    sys::signal::{Signal, killpg},
+    sys::{
+        signal::{Signal, killpg},
+        wait::{WaitPidFlag, WaitStatus, waitpid},
+    },
     unistd::Pid,
 };
 use serde::Serialize;
 use std::{
     ffi::OsStr,
+    fs, io,
+    os::{
+        fd::OwnedFd,
+        unix::{
+            fs::FileExt,
+            process::{CommandExt, ExitStatusExt},
+        },
+    },
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
     time::Duration,
 };
 use tokio::{
-    process::{Child, Command},
+    process::Command,
+    signal::unix::{SignalKind, signal},
     sync::oneshot,
 };
 
@@ -67,7 +79,7 @@ pub fn find(binary: &Path) -> anyhow::Result<PathBuf> {
 
 fn is_executable(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
-    std::fs::metadata(path).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
+    fs::metadata(path).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
 }
 
 async fn ask(binary: &Path, args: &[&OsStr]) -> anyhow::Result<std::process::Output> {
@@ -139,9 +151,35 @@ impl HotRestart<'_> {
         pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect()
     }
 
+    /// The socket on which the Envoy of an epoch acts as a `parent` or as a `child`. Envoy uses three sets of sockets in turn.
+    pub fn socket(&self, role: &str, epoch: u32) -> PathBuf {
+        self.work_dir.join(format!("hot_{role}_{}", self.base_id() * 10 + epoch % 3))
+    }
+
+    fn shared_memory(&self) -> PathBuf {
+        format!("/dev/shm/envoy_shared_memory_{}", self.base_id() * 10).into()
+    }
+
+    /// An Envoy that dies while it initializes leaves a flag in the shared memory, which makes every later one exit. The memory begins with its
+    /// size and ends with the flags. Call this only while no Envoy is initializing.
+    pub fn forget_failed_start(&self) -> anyhow::Result<()> {
+        const WORD: usize = size_of::<u64>();
+        let clear = || {
+            let (file, mut word) = (fs::OpenOptions::new().read(true).write(true).open(self.shared_memory())?, [0; WORD]);
+            file.read_exact_at(&mut word, 0)?;
+            let size = file.metadata()?.len();
+            if u64::from_ne_bytes(word) == size {
+                file.read_exact_at(&mut word, size - WORD as u64)?;
+                file.write_all_at(&(u64::from_ne_bytes(word) & !1).to_ne_bytes(), size - WORD as u64)?;
+            }
+            io::Result::Ok(())
+        };
+        clear().with_context(|| format!("cannot use Envoy's shared memory {}", self.shared_memory().display()))
+    }
+
     /// Envoy leaves its shared memory behind.
     pub fn clean_up(&self) {
-        let _ = std::fs::remove_file(format!("/dev/shm/envoy_shared_memory_{}", self.base_id() * 10));
+        let _ = fs::remove_file(self.shared_memory());
     }
 }
 
@@ -150,8 +188,6 @@ impl HotRestart<'_> {
 pub struct Launch<'a> {
     /// Binary.
     pub binary: &'a Path,
-    /// Bootstrap file.
-    pub config: &'a Path,
     /// `--drain-time-s`.
     pub drain_time: Duration,
     /// 0: as many workers as the CPU set allows.
@@ -160,21 +196,19 @@ pub struct Launch<'a> {
     pub log_level: &'a str,
     /// `--component-log-level`.
     pub component_log_level: Option<&'a str>,
-    /// `None` disables hot restarts.
-    pub hot_restart: Option<HotRestart<'a>>,
 }
 
 impl Launch<'_> {
-    fn arguments(&self) -> Vec<String> {
+    fn arguments(&self, config: &Path, hot_restart: Option<&HotRestart<'_>>) -> Vec<String> {
         let mut args = vec![
             "--config-path".to_owned(),
-            self.config.display().to_string(),
+            config.display().to_string(),
             "--drain-time-s".to_owned(),
             self.drain_time.as_secs().to_string(),
             "--drain-strategy".to_owned(),
             "immediate".to_owned(),
         ];
-        args.extend(self.hot_restart.as_ref().map_or_else(|| vec!["--disable-hot-restart".to_owned()], HotRestart::arguments));
+        args.extend(hot_restart.map_or_else(|| vec!["--disable-hot-restart".to_owned()], HotRestart::arguments));
         // Only Envoy can tell a line break within a message from the end of the message.
         args.extend(["--log-format-escaped", "--log-level", self.log_level].map(str::to_owned));
         if let Some(levels) = self.component_log_level.filter(|l| !l.is_empty()) {
@@ -192,29 +226,23 @@ impl Launch<'_> {
     ///
     /// # Errors
     /// The binary cannot be run.
-    pub fn start(&self) -> anyhow::Result<Envoy> {
-        let mut command = Command::new(self.binary);
-        command.args(self.arguments()).stdin(Stdio::null()).process_group(0).kill_on_drop(true);
-        let forward_to = |sink: &'static ikada_log::Sink, name: &str| {
-            if let Some(of_previous_envoy) = handover::release(name) {
-                envoy_output::forward_from(of_previous_envoy.into(), sink)?;
-            }
-            envoy_output::forward_to(sink, name).context("cannot create a pipe for Envoy's output")
-        };
-        let ((stdout, stdout_done), (stderr, stderr_done)) = (forward_to(ikada_log::stdout(), "stdout")?, forward_to(ikada_log::stderr(), "stderr")?);
-        command.stdout(stdout).stderr(stderr);
+    pub fn start(&self, config: &Path, hot_restart: Option<&HotRestart<'_>>) -> anyhow::Result<Envoy> {
+        let mut command = std::process::Command::new(self.binary);
+        command.args(self.arguments(config, hot_restart)).stdin(Stdio::null()).process_group(0);
+        let pipe = || io::pipe().context("cannot create a pipe for Envoy's output");
+        let (stdout, stderr) = (pipe()?, pipe()?);
+        command.stdout(stdout.1).stderr(stderr.1);
         #[cfg(target_os = "linux")]
         bind_to_parent(&mut command);
-        let child = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?;
-        let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw).context("Envoy exited immediately")?;
-        Ok(Envoy { child, group, output: [stdout_done, stderr_done] })
+        let pid = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?.id();
+        Envoy::new(Pid::from_raw(pid.try_into()?), [Some(stdout.0.into()), Some(stderr.0.into())])
     }
 }
 
 /// Kills the child when this thread ends, however it does: an Envoy without its launcher would never be drained.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
-fn bind_to_parent(command: &mut Command) {
+fn bind_to_parent(command: &mut std::process::Command) {
     let parent = nix::unistd::getpid();
     let hook = move || {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
@@ -228,14 +256,31 @@ fn bind_to_parent(command: &mut Command) {
     }
 }
 
-/// A running Envoy.
+/// The names under which the next program finds the pipes of Envoy's output.
+const OUTPUTS: [&str; 2] = ["stdout", "stderr"];
+
+/// A running Envoy. It is known by its process id, because an earlier program of this process may have started it.
 pub struct Envoy {
-    child: Child,
     group: Pid,
-    output: [oneshot::Receiver<()>; 2],
+    status: Option<ExitStatus>,
+    pipes: [Option<OwnedFd>; 2],
+    output: Vec<oneshot::Receiver<()>>,
 }
 
 impl Envoy {
+    fn new(group: Pid, pipes: [Option<OwnedFd>; 2]) -> anyhow::Result<Envoy> {
+        let forward = |(pipe, sink): (&Option<OwnedFd>, _)| pipe.as_ref().map(|pipe| envoy_output::forward_from(pipe.try_clone()?.into(), sink));
+        let output = pipes.iter().zip([ikada_log::stdout(), ikada_log::stderr()]).filter_map(forward).collect::<io::Result<_>>();
+        Ok(Envoy { group, status: None, output: output.context("cannot forward Envoy's output")?, pipes })
+    }
+    /// The Envoy that the previous program has left.
+    pub fn adopt(pid: Pid) -> anyhow::Result<Envoy> {
+        Envoy::new(pid, OUTPUTS.map(handover::release))
+    }
+    /// Has the next program forward this Envoy's output.
+    pub fn keep_output(&mut self) {
+        OUTPUTS.into_iter().zip(&mut self.pipes).for_each(|(name, pipe)| pipe.take().into_iter().for_each(|pipe| handover::keep(name, pipe)));
+    }
     pub fn pid(&self) -> Pid {
         self.group
     }
@@ -250,7 +295,22 @@ impl Envoy {
     /// # Errors
     /// The system cannot tell.
     pub async fn wait(&mut self) -> anyhow::Result<ExitStatus> {
-        self.child.wait().await.context("cannot wait for Envoy")
+        let mut exits = signal(SignalKind::child()).context("cannot wait for Envoy")?;
+        loop {
+            if let Some(status) = self.status {
+                return Ok(status);
+            }
+            match waitpid(self.group, Some(WaitPidFlag::WNOHANG)).context("cannot wait for Envoy")? {
+                WaitStatus::Exited(_, code) => self.status = Some(ExitStatus::from_raw(code << 8)),
+                WaitStatus::Signaled(_, signal, _) => self.status = Some(ExitStatus::from_raw(signal as i32)),
+                _ => _ = exits.recv().await,
+            }
+        }
+    }
+    /// Ends it at once, with whatever it has started.
+    pub async fn kill(&mut self) {
+        self.signal(Signal::SIGKILL);
+        let _ = tokio::time::timeout(STOP_TIMEOUT, self.wait()).await;
     }
     /// Waits until the last output of an Envoy that has exited is forwarded. It usually says why Envoy exited.
     pub async fn finish_output(self) {
@@ -262,7 +322,7 @@ impl Envoy {
     /// The system cannot tell whether it ended.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.signal(Signal::SIGTERM);
-        if tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.wait()).await.is_err() {
             tracing::warn!("Envoy did not exit after SIGTERM and is being killed");
             self.signal(Signal::SIGKILL);
         }
@@ -289,21 +349,15 @@ mod tests {
 
     #[test]
     fn command_lines() {
-        let mut launch = Launch {
-            binary: Path::new("envoy"),
-            config: Path::new("/w/bootstrap.yaml"),
-            drain_time: Duration::from_secs(30),
-            concurrency: 0,
-            log_level: "info",
-            component_log_level: None,
-            hot_restart: None,
-        };
+        let mut launch =
+            Launch { binary: Path::new("envoy"), drain_time: Duration::from_secs(30), concurrency: 0, log_level: "info", component_log_level: None };
+        let config = Path::new("/w/bootstrap.yaml");
         let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy immediate \
                       --disable-hot-restart --log-format-escaped --log-level info";
-        assert_eq!(launch.arguments().join(" "), format!("{common} --cpuset-threads"));
+        assert_eq!(launch.arguments(config, None).join(" "), format!("{common} --cpuset-threads"));
         launch.concurrency = 3;
         launch.component_log_level = Some("rbac:debug");
-        assert_eq!(launch.arguments().join(" "), format!("{common} --component-log-level rbac:debug --concurrency 3"));
+        assert_eq!(launch.arguments(config, None).join(" "), format!("{common} --component-log-level rbac:debug --concurrency 3"));
     }
 
     #[test]

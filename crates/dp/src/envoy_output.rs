@@ -2,19 +2,13 @@
 //! requests unchanged, so they could otherwise send commands to a terminal. A log destination that fails or stalls does not reach Envoy either.
 
 use ikada_model::escape::{escape_json, push_escaped};
-use std::io::{self, BufRead, BufReader, PipeReader, PipeWriter, Read};
+use std::io::{self, BufRead, BufReader, PipeReader, Read};
 use tokio::sync::oneshot;
 
 /// A longer line is forwarded in pieces, and shorter ones in batches of about this many bytes.
 const PIECE: usize = 256 << 10;
 
-/// Starts a thread that forwards what is written to the returned pipe. The receiver completes when the pipe is closed and empty.
-/// The program of a hot restart finds the pipe under `name`.
-pub fn forward_to(sink: &'static ikada_log::Sink, name: &str) -> io::Result<(PipeWriter, oneshot::Receiver<()>)> {
-    let (reader, writer) = io::pipe()?;
-    Ok((writer, forward_from(crate::handover::descriptor(name, || Ok(reader))?, sink)?))
-}
-
+/// Starts a thread that forwards what is written to the pipe. The receiver completes when the pipe is closed and empty.
 pub fn forward_from(reader: PipeReader, sink: &'static ikada_log::Sink) -> io::Result<oneshot::Receiver<()>> {
     let (finish, finished) = oneshot::channel();
     std::thread::Builder::new().name("envoy-output".to_owned()).spawn(move || {

@@ -4,19 +4,20 @@
 //! 2. The running process starts the new program with `--reload-step=check`. That fetches a bootstrap configuration and has the new Envoy
 //!    validate it. If it fails, nothing changes.
 //! 3. The running process executes the new program with `--reload-step=resume`. It keeps its process id, its children, and its sockets.
-//! 4. The new program starts an Envoy with the next restart epoch. That takes over the listeners, and stops the old Envoy after
-//!    `--hot-restart-linger`. Nobody else may stop the old one: the new Envoy aborts if its predecessor does not answer.
+//! 4. The new program starts an Envoy with the next restart epoch. If its `takeover` fails, the new program goes on with the old Envoy.
+//!    Otherwise the new Envoy stops the old one after `--hot-restart-linger`. Nobody else may: it aborts if its predecessor does not answer.
 
 use crate::{
     cli::{Reload, ReloadStep},
     input::read_file,
+    plan::Plan,
     workdir::write_secret,
 };
 use anyhow::{Context, bail, ensure};
 use nix::{
     fcntl::{FcntlArg, FdFlag, fcntl},
     sys::{
-        signal::{SigSet, Signal, kill},
+        signal::{SigSet, Signal, kill, killpg},
         wait::{WaitPidFlag, WaitStatus, waitpid},
     },
     unistd::Pid,
@@ -26,21 +27,28 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     ffi::{CString, OsString},
-    fs, io,
+    fs,
+    io::{self, Write},
     os::{
         fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd},
-        unix::ffi::OsStringExt,
+        unix::{ffi::OsStringExt, fs::PermissionsExt},
     },
     path::{Path, PathBuf},
     process::Stdio,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 const STATE_FILE: &str = "handover.json";
 const OUTCOME_FILE: &str = "reload.outcome";
+/// It has the time at which `ikada-dp reload` gives up.
+const DEADLINE_FILE: &str = "reload.deadline";
 const PID_FILE: &str = "ikada-dp.pid";
 const STEP_FLAG: &str = "--reload-step=";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time for a reload that no command waits for.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+/// After its deadline, `ikada-dp reload` waits this long for the proxy to return to the old Envoy.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Duplicates of the descriptors that the next program gets, by name. It is `None` without `--hot-restart`.
 static KEPT: Mutex<Option<BTreeMap<String, OwnedFd>>> = Mutex::new(None);
@@ -56,6 +64,14 @@ pub struct State {
     /// The process ids of earlier Envoys.
     pub predecessors: Vec<i32>,
     descriptors: BTreeMap<String, RawFd>,
+    /// The plan of the Envoy that serves. A program that cannot read it does without.
+    serving: serde_json::Value,
+}
+
+impl State {
+    pub fn serving(&self) -> Option<Plan> {
+        Plan::deserialize(&self.serving).ok()
+    }
 }
 
 /// Returns the descriptor that the previous program had under this name, or else opens one. The next program gets it too.
@@ -68,6 +84,13 @@ pub fn descriptor<T: AsFd + From<OwnedFd>>(name: &str, open: impl FnOnce() -> io
     let opened = open()?;
     kept.insert(name.to_owned(), opened.as_fd().try_clone_to_owned()?);
     Ok(opened)
+}
+
+/// Passes a descriptor on to the next program.
+pub fn keep(name: &str, descriptor: OwnedFd) {
+    if let Some(kept) = KEPT.lock().as_mut() {
+        kept.insert(name.to_owned(), descriptor);
+    }
 }
 
 /// Takes a descriptor back, so that the next program does not get it.
@@ -109,8 +132,18 @@ impl Handover {
         Ok(Handover { dir: dir.to_owned(), program: called_as.map_or_else(std::env::current_exe, Ok)?, state })
     }
 
-    pub fn is_resumed(&self) -> bool {
-        self.state.epoch > 0
+    /// The new Envoy has failed, so its predecessor is the present one again.
+    pub fn step_back(&mut self) {
+        self.state.epoch = self.state.epoch.saturating_sub(1);
+        self.state.predecessors.pop();
+    }
+
+    /// The present Envoy has stopped, and the next one has no predecessors.
+    pub fn start_over(&mut self) {
+        self.state.epoch = 0;
+        for pid in self.state.predecessors.drain(..).map(Pid::from_raw).filter(|pid| is_running(*pid)) {
+            let _ = killpg(pid, Signal::SIGKILL);
+        }
     }
 
     /// Tells `ikada-dp reload` which process to signal.
@@ -118,8 +151,11 @@ impl Handover {
         write_secret(&self.dir.join(PID_FILE), std::process::id().to_string().as_bytes())
     }
 
-    /// Tells `ikada-dp reload` the outcome. An empty text means success.
-    pub fn report(dir: &Path, error: &str) {
+    /// Tells `ikada-dp reload` the outcome. An empty file means success.
+    pub fn report(dir: &Path, outcome: anyhow::Result<()>) {
+        let error =
+            outcome.err().map(|error| format!("{error:#}")).inspect(|error| tracing::error!("nothing was reloaded: {error}")).unwrap_or_default();
+        let _ = fs::remove_file(dir.join(DEADLINE_FILE));
         if let Err(e) = write_secret(&dir.join(OUTCOME_FILE), error.as_bytes()) {
             tracing::warn!("cannot report the outcome of the reload: {e:#}");
         }
@@ -130,30 +166,32 @@ impl Handover {
         own.chain([format!("{STEP_FLAG}{step}").into()])
     }
 
-    fn write_state(&self, envoy: Pid) -> anyhow::Result<()> {
-        let is_child = |pid: &i32| waitpid(Pid::from_raw(*pid), Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive);
+    fn write_state(&self, envoy: Pid, serving: &Plan) -> anyhow::Result<()> {
         let state = State {
             epoch: self.state.epoch + 1,
             hot_restart_version: self.state.hot_restart_version.clone(),
-            predecessors: self.state.predecessors.iter().copied().filter(is_child).chain([envoy.as_raw()]).collect(),
+            predecessors: self.state.predecessors.iter().copied().filter(|pid| is_running(Pid::from_raw(*pid))).chain([envoy.as_raw()]).collect(),
             descriptors: KEPT.lock().iter().flatten().map(|(name, fd)| (name.clone(), fd.as_raw_fd())).collect(),
+            serving: serde_json::to_value(serving)?,
         };
         write_secret(&self.dir.join(STATE_FILE), &serde_json::to_vec(&state)?)
     }
 
     /// Has the new program try everything that can fail. Then replaces this process, and returns only if that did not happen.
-    pub async fn reload(&self, envoy: Pid) -> anyhow::Result<std::convert::Infallible> {
-        self.write_state(envoy)?;
+    pub async fn reload(&self, envoy: Pid, serving: &Plan) -> anyhow::Result<std::convert::Infallible> {
+        self.write_state(envoy, serving)?;
         let mut check = tokio::process::Command::new(&self.program);
         check.args(Handover::arguments("check")).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
-        let output = tokio::time::timeout(CHECK_TIMEOUT, check.output()).await.context("the new program did not finish its check")?;
+        let output = tokio::time::timeout(CHECK_TIMEOUT.min(time_left(&self.dir)), check.output())
+            .await
+            .context("the new program did not finish its check")?;
         let output = output.with_context(|| format!("cannot run {}", self.program.display()))?;
         if !output.status.success() {
             let log = String::from_utf8_lossy(&output.stderr);
             let reason = log.split_once("Error: ").map_or(&*log, |(_, reason)| reason).trim();
             bail!("{}", if reason.is_empty() { format!("the new program failed its check ({})", output.status) } else { reason.to_owned() });
         }
-        self.write_state(envoy)?;
+        self.write_state(envoy, serving)?;
         let arguments = [self.program.clone().into_os_string()].into_iter().chain(Handover::arguments("resume"));
         let arguments = arguments.map(|arg| CString::new(arg.into_vec())).collect::<Result<Vec<_>, _>>()?;
         tracing::info!(program = %self.program.display(), "handing over to the new program");
@@ -177,12 +215,31 @@ impl Drop for Handover {
     }
 }
 
+/// Whether a child of this process still runs. If it has exited, this collects it.
+pub fn is_running(child: Pid) -> bool {
+    waitpid(child, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive)
+}
+
+/// How long the present reload may still take.
+pub fn time_left(dir: &Path) -> Duration {
+    let deadline = fs::read(dir.join(DEADLINE_FILE)).ok().and_then(|text| serde_json::from_slice::<SystemTime>(&text).ok());
+    deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline.duration_since(SystemTime::now()).unwrap_or_default())
+}
+
+/// The command may run as another user than the proxy, who must be able to read the file.
+fn write_deadline(dir: &Path, timeout: Duration) -> anyhow::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(&serde_json::to_vec(&SystemTime::now().checked_add(timeout))?)?;
+    file.as_file().set_permissions(PermissionsExt::from_mode(0o644))?;
+    Ok(file.persist(dir.join(DEADLINE_FILE)).map(drop)?)
+}
+
 /// Collects the exit status of earlier Envoys, which would otherwise stay as zombies.
 pub async fn reap(mut predecessors: Vec<i32>) {
     while !predecessors.is_empty() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         predecessors.retain(|pid| {
-            let is_running = waitpid(Pid::from_raw(*pid), Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive);
+            let is_running = is_running(Pid::from_raw(*pid));
             if !is_running {
                 tracing::info!(pid, "the previous Envoy has exited");
             }
@@ -199,6 +256,7 @@ pub async fn request(args: &Reload) -> anyhow::Result<()> {
     let pid = fs::read_to_string(dir.join(PID_FILE)).ok().and_then(|pid| pid.parse::<i32>().ok()).filter(|pid| *pid > 0);
     let pid = pid.context("the proxy is still starting, or runs without --hot-restart: restart it instead")?;
     let _ = fs::remove_file(dir.join(OUTCOME_FILE));
+    write_deadline(dir, args.timeout).with_context(|| format!("cannot write to the work directory {}", dir.display()))?;
     kill(Pid::from_raw(pid), Signal::SIGHUP).with_context(|| format!("cannot signal process {pid}"))?;
     let start = Instant::now();
     loop {
@@ -208,6 +266,6 @@ pub async fn request(args: &Reload) -> anyhow::Result<()> {
             return Ok(());
         }
         ensure!(is_running(), "the proxy exited during the reload: see its log");
-        ensure!(start.elapsed() < args.timeout, "the new Envoy is not ready after {:?}; the old one serves until it is", args.timeout);
+        ensure!(start.elapsed() < args.timeout.saturating_add(RETURN_TIMEOUT), "the proxy has not reported the outcome of the reload: see its log");
     }
 }

@@ -70,6 +70,11 @@ pub fn addresses() -> Vec<IpAddr> {
         .collect()
 }
 
+/// Whether this is an address of the machine.
+pub fn has_address(ip: IpAddr) -> bool {
+    ip.is_loopback() || addresses().contains(&ip)
+}
+
 /// The host's name, in lower case.
 pub fn name() -> anyhow::Result<String> {
     Ok(nix::unistd::gethostname().context("the host's name cannot be read")?.to_string_lossy().trim_end_matches('.').to_lowercase())

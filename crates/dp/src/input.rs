@@ -11,6 +11,7 @@ use std::{
     io::{self, Write},
     os::unix::fs::{MetadataExt, fchown},
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 /// Largest file, in bytes.
@@ -43,12 +44,14 @@ pub fn read_file(path: &Path, what: &str) -> anyhow::Result<String> {
     read(path, what, runtime_directory())
 }
 
-/// The same, where `-` is standard input.
+/// The same, where `-` is standard input. That is read once, and remembered for the next Envoy.
 pub fn read_file_or_stdin(path: &Path, what: &str) -> anyhow::Result<String> {
     if path != Path::new("-") {
         return read_file(path, what);
     }
-    read_bounded(std::io::stdin().lock(), &format!("the {what} on standard input"), MAX_INPUT).map_err(anyhow::Error::msg)
+    static INPUT: OnceLock<Result<String, String>> = OnceLock::new();
+    let read = || read_bounded(std::io::stdin().lock(), &format!("the {what} on standard input"), MAX_INPUT);
+    INPUT.get_or_init(read).clone().map_err(anyhow::Error::msg)
 }
 
 /// `ikada-dp copy-inputs`. A file that cannot be read gets no copy, and `run` then reports it.

@@ -1,58 +1,41 @@
-//! Everything that `ikada-dp run` does before it starts Envoy.
+//! Starts what an Envoy needs beside it: DNS, the relay, readiness and reporting.
 
 use crate::{
     admin::AdminAddress,
-    bootstrap::{self, Bootstrap, Request},
-    cli::{ReloadStep, Run},
+    bootstrap::Bootstrap,
+    cli::Run,
     control_plane::{self, Nodes, Relay, check_in},
     envoy, handover,
     input::read_file,
     net::listen_at,
+    plan::Plan,
     proxy::Proxy,
-    readiness,
+    readiness::{self, Readiness},
     services::Services,
     token::{Lifetime, Token},
     workdir::WorkDir,
 };
-use anyhow::{Context, ensure};
-use ikada_cli::ServerTrust;
+use anyhow::ensure;
 use ikada_model::ProxyKind;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    sync::Arc,
+    time::Instant,
 };
 
-/// The answer that the check before a hot restart got from the control plane.
-const CHECKED_BOOTSTRAP: &str = "checked-bootstrap.json";
-/// The check waits this long for the control plane.
-const CHECK_RETRIES: Duration = Duration::from_secs(10);
+/// The plan that the check before a hot restart has made.
+const CHECKED_PLAN: &str = "checked-plan.json";
 
 pub struct Prepared {
+    pub plan: Plan,
     pub services: Services,
-    pub bootstrap: Bootstrap,
-    pub listener: tokio::net::TcpListener,
-    /// The file that Envoy starts with.
-    pub config: PathBuf,
-}
-
-async fn read_proxy(args: &Run) -> anyhow::Result<Proxy> {
-    let args = args.clone();
-    tokio::task::spawn_blocking(move || Proxy::read(&args)).await.context("cannot read the dataplane definition")?
-}
-
-async fn fetch(args: &Run, proxy: &Proxy, token: Option<&Token>, binary: &Path, dir: &WorkDir) -> anyhow::Result<Bootstrap> {
-    let version = envoy::version(binary).await?;
-    if let Some(warning) = version.warning() {
-        tracing::warn!("{warning}");
-    }
-    let ca_pem = match (&args.ca_cert_file, &args.ca_cert) {
-        (Some(path), _) => Some(read_file(path, "CA certificate")?),
-        (None, pem) => pem.clone().filter(|p| !p.trim().is_empty()),
-    };
-    let request = Request::new(args, proxy, token, version, ca_pem.as_deref(), dir.path());
-    bootstrap::fetch(args, &Nodes::new(args), &ServerTrust { ca_pem, skip_verify: args.skip_verify }, &request).await
+    pub readiness: Arc<Readiness>,
+    pub admin: Option<AdminAddress>,
+    pub token: Option<Token>,
+    /// The bootstrap configuration that Envoy starts with.
+    pub config: String,
 }
 
 /// Each Envoy has its own socket. The previous one of a hot restart must not reconnect, or the two would replace each other's xDS stream.
@@ -64,13 +47,14 @@ fn relay_socket(dir: &WorkDir, epoch: u32) -> PathBuf {
 pub async fn check_reload(args: &Run, binary: &Path, dir: &WorkDir, state: &handover::State) -> anyhow::Result<()> {
     let (running, new) = (&state.hot_restart_version, envoy::hot_restart_version(binary).await?);
     ensure!(*running == new, "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: restart the proxy instead");
-    let args = &Run { retry_max_duration: CHECK_RETRIES, ..args.clone() };
-    let proxy = read_proxy(args).await?;
-    proxy.check_user()?;
-    let bootstrap = fetch(args, &proxy, Token::load(args, dir)?.as_ref(), binary, dir).await?;
-    let rerouted = control_plane::reroute(&bootstrap.yaml, &relay_socket(dir, state.epoch))?;
+    let plan = Plan::make_next(args, binary, dir, state.serving().as_ref()).await?;
+    let rerouted = control_plane::reroute(&plan.bootstrap()?.yaml, &relay_socket(dir, state.epoch))?;
     envoy::validate(binary, &dir.write_secret("checked-bootstrap.yaml", rerouted.config.as_bytes())?).await?;
-    dir.write_secret(CHECKED_BOOTSTRAP, &serde_json::to_vec(&bootstrap.origin)?).map(drop)
+    dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?).map(drop)
+}
+
+pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {
+    Ok(serde_json::from_str(&read_file(&dir.path().join(CHECKED_PLAN), "plan of the reload")?)?)
 }
 
 /// Whoever connects to the relay acts with the proxy's token, so the socket gets its name only when nobody else can connect.
@@ -105,38 +89,35 @@ fn start_relay(
     Ok(rerouted.config)
 }
 
-/// `epoch` counts the hot restarts so far.
-pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32) -> anyhow::Result<Prepared> {
-    let proxy = read_proxy(args).await?;
+/// `epoch` counts the hot restarts so far. Without a plan, this waits for the control plane and makes one.
+pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan: Option<Plan>) -> anyhow::Result<Prepared> {
+    let mut proxy = Proxy::read(args, plan.as_ref().map(|plan| plan.identity.clone())).await?;
     let hint = proxy.check_user()?;
     let give_hint = || hint.iter().for_each(|hint| tracing::warn!("{hint}"));
     give_hint();
-    if let Some(state) = &args.state_dir {
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(state);
-        created.with_context(|| format!("cannot create the state directory {}", state.display()))?;
-    }
-    let (identity, mut services) = (&proxy.identity, Services::start(args, &proxy, dir));
-    let (token, start) = (Token::load(args, dir)?, Instant::now());
-    let bootstrap = match args.reload_step {
-        Some(ReloadStep::Resume) => {
-            if let Some(oldest) = epoch.checked_sub(2) {
-                let _ = std::fs::remove_file(relay_socket(dir, oldest));
-            }
-            services.tasks.spawn(control_plane::park(listen_privately(&relay_socket(dir, epoch.saturating_sub(1)))?));
-            bootstrap::read(serde_json::from_str(&read_file(&dir.path().join(CHECKED_BOOTSTRAP), "bootstrap configuration")?)?)?
-        }
-        _ => fetch(args, &proxy, token.as_ref(), binary, dir).await.inspect_err(|_| give_hint())?,
+    let (mut services, start) = (Services::start(args, &proxy, dir), Instant::now());
+    let plan = match plan {
+        Some(plan) => plan,
+        None => Plan::make(args, proxy.clone(), binary, dir, None).await.inspect_err(|_| give_hint())?,
     };
+    proxy.identity = plan.identity.clone();
+    let (identity, bootstrap, token) = (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
+    // Until a takeover has succeeded, two earlier Envoys may be alive.
+    for earlier in epoch.saturating_sub(2)..epoch {
+        services.tasks.spawn(control_plane::park(listen_privately(&relay_socket(dir, earlier))?));
+    }
+    if let Some(gone) = epoch.checked_sub(3) {
+        let _ = std::fs::remove_file(relay_socket(dir, gone));
+    }
     let is_renewable = token.as_ref().is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
     let needs_relay = is_renewable || args.hot_restart || args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
     if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {
         services.tasks.spawn(token.follow());
     }
     let config = match needs_relay {
-        true => start_relay(args, &identity.name, token, &bootstrap, &relay_socket(dir, epoch), &mut services)?,
+        true => start_relay(args, &identity.name, token.clone(), &bootstrap, &relay_socket(dir, epoch), &mut services)?,
         false => bootstrap.yaml.clone(),
     };
-    let config = dir.write_secret("bootstrap.yaml", config.as_bytes())?;
     let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
     let listener = readiness::bind(readiness_address(&bootstrap, address, args.readiness_port)).await?;
     tracing::info!(
@@ -145,14 +126,16 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32) -> an
         work_dir = %dir.path().display(),
         readiness = %listener.local_addr().map(|a| a.to_string()).unwrap_or_default(),
         ms = start.elapsed().as_millis() as u64,
-        "got the bootstrap configuration from {}, starting {}",
+        "got the bootstrap configuration from {} for {}",
         bootstrap.origin.url,
         binary.display()
     );
     if args.proxy_type == ProxyKind::Dataplane {
         services.start_reporting(args, &proxy, &bootstrap, dir)?;
     }
-    Ok(Prepared { services, bootstrap, listener, config })
+    let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
+    services.tasks.spawn(readiness::serve(listener, readiness.clone()));
+    Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config })
 }
 
 /// Beside a TCP admin; with the admin on a socket on loopback, of the proxy's address family.

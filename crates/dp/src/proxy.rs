@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use ikada_model::ProxyKind;
 use std::{path::PathBuf, sync::Arc};
 
+#[derive(Clone)]
 pub struct Proxy {
     pub identity: Identity,
     /// Where the flags, and not the Dataplane, say that traffic is redirected.
@@ -26,8 +27,14 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Blocks: it may read standard input and resolve a name.
-    pub fn read(args: &Run) -> anyhow::Result<Proxy> {
+    /// The definition is read only if the `identity` is not known.
+    pub async fn read(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
+        let args = args.clone();
+        // This may read standard input and resolve a name.
+        tokio::task::spawn_blocking(move || Proxy::read_blocking(&args, identity)).await.context("cannot read the dataplane definition")?
+    }
+
+    fn read_blocking(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
         args.unused.warn();
         let from_stdin = args.transparent_proxy_config.iter().chain(&args.dataplane_file).filter(|path| path.as_os_str() == "-");
         ensure!(from_stdin.count() <= 1, "only one file can be read from standard input");
@@ -40,7 +47,7 @@ impl Proxy {
             tracing::warn!("DNS is redirected to port {}, where ikada-dp does not serve DNS: check --dns-enabled and --dns-proxy-port", dns.port);
         }
         Ok(Proxy {
-            identity: resource::identity(args)?,
+            identity: identity.map_or_else(|| resource::identity(args), Ok)?,
             redirect,
             dns_port,
             otel: (is_sidecar && args.otel_pipe).then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),

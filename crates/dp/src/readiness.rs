@@ -42,8 +42,9 @@ pub struct Readiness {
     /// Envoy has applied a listener update in full.
     has_listeners: AtomicBool,
     terminating: AtomicBool,
-    /// The previous Envoy still serves, while the one of a hot restart starts.
-    is_handing_over: AtomicBool,
+    is_inherited: AtomicBool,
+    /// The serving Envoy may have given the TCP port of its admin API to a successor. It counts as ready for as long as it runs.
+    is_admin_lost: AtomicBool,
 }
 
 impl Readiness {
@@ -55,25 +56,20 @@ impl Readiness {
             envoy_ready: OnceLock::new(),
             has_listeners: AtomicBool::new(false),
             terminating: AtomicBool::new(false),
-            is_handing_over: AtomicBool::new(false),
+            is_inherited: AtomicBool::new(false),
+            is_admin_lost: AtomicBool::new(false),
         })
     }
     /// From now on the answer is 503 `TERMINATING`.
     pub fn terminate(&self) {
         self.terminating.store(true, Ordering::Relaxed);
-        self.set_handing_over(false);
     }
-    pub fn set_handing_over(&self, is_handing_over: bool) {
-        self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
+    /// The proxy was ready under the previous program. What keeps a new proxy from being ready does not apply to it.
+    pub fn inherit(&self) {
+        self.is_inherited.store(true, Ordering::Relaxed);
     }
-    pub fn is_handing_over(&self) -> bool {
-        self.is_handing_over.load(Ordering::Relaxed)
-    }
-    /// Whether the Envoy of this restart epoch has taken over the admin API.
-    pub async fn has_epoch(&self, epoch: u32) -> bool {
-        let Some(admin) = &self.admin else { return true };
-        let Ok(answer) = admin::fetch(admin, http::Request::get("/server_info"), ENVOY_TIMEOUT).await else { return false };
-        serde_json::from_slice::<serde_json::Value>(answer.body()).is_ok_and(|info| info["command_line_options"]["restart_epoch"] == epoch)
+    pub fn set_admin_lost(&self, is_lost: bool) {
+        self.is_admin_lost.store(is_lost, Ordering::Relaxed);
     }
     fn waits_for_records(&self) -> bool {
         self.envoy_ready.get_or_init(Instant::now).elapsed() < RECORDS_TIMEOUT
@@ -97,8 +93,9 @@ impl Readiness {
         if self.terminating.load(Ordering::Relaxed) {
             return (StatusCode::SERVICE_UNAVAILABLE, "TERMINATING");
         }
-        let Some(admin) = &self.admin else { return (StatusCode::OK, "READY") };
+        let Some(admin) = self.admin.as_ref().filter(|_| !self.is_admin_lost.load(Ordering::Relaxed)) else { return (StatusCode::OK, "READY") };
         match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
+            Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => (StatusCode::OK, "READY"),
             Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED),
             Ok(status) if status == StatusCode::OK && !self.waits_for_records() => (StatusCode::OK, "READY"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
@@ -128,7 +125,6 @@ pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>) {
 
 async fn answer(uri: http::Uri, readiness: Arc<Readiness>) -> Response<Full<Bytes>> {
     let (status, text) = match uri.path() {
-        "/ready" if readiness.is_handing_over() => (StatusCode::OK, "READY"),
         "/ready" => readiness.state().await,
         _ => (StatusCode::NOT_FOUND, "404 page not found\n"),
     };

@@ -4,11 +4,13 @@ use crate::{cli::Run, host, input::read_file_or_stdin};
 use anyhow::{Context, anyhow, bail};
 use ikada_cli::{Pairs, render, text_field, variables};
 use ikada_model::{DecodeError, Kind, ProxyKind, blame, decode, ident, yaml::documents};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{net::IpAddr, path::Path};
 
 /// Who the proxy is.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Identity {
     /// Name.
     pub name: String,
@@ -18,6 +20,44 @@ pub struct Identity {
     pub resource: Option<Value>,
     /// `networking.address` of the resource.
     pub address: Option<String>,
+    /// The name is the host's, and follows it.
+    pub has_hosts_name: bool,
+    /// The address is the host's, and follows it.
+    pub has_hosts_address: bool,
+    /// The machine may be a copy of one that is switched off.
+    pub may_be_copy: bool,
+}
+
+const ADVERTISED_ADDRESS: &str = "/networking/advertisedAddress";
+
+impl Identity {
+    fn set(&mut self, pointer: &str, text: &str) {
+        if let Some(field) = self.resource.as_mut().and_then(|resource| resource.pointer_mut(pointer)) {
+            *field = text.into();
+        }
+    }
+
+    pub fn rename(&mut self, name: &str) {
+        name.clone_into(&mut self.name);
+        self.set("/name", name);
+    }
+
+    /// Replaces a fixed address by the host's, also where it is advertised.
+    pub fn follow_address(&mut self, address: &str) {
+        if self.advertised_address() == self.address.as_deref() {
+            self.advertise(address);
+        }
+        (self.address, self.has_hosts_address) = (Some(address.to_owned()), true);
+        self.set("/networking/address", address);
+    }
+
+    pub fn advertised_address(&self) -> Option<&str> {
+        self.resource.as_ref()?.pointer(ADVERTISED_ADDRESS)?.as_str()
+    }
+
+    pub fn advertise(&mut self, address: &str) {
+        self.set(ADVERTISED_ADDRESS, address);
+    }
 }
 
 /// Reads the resource, or takes name and mesh from the flags.
@@ -55,7 +95,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
                 ProxyKind::Dataplane => args.mesh.clone().filter(|m| !m.is_empty()).unwrap_or_else(|| "default".to_owned()),
                 _ => String::new(),
             };
-            Ok(Identity { name, mesh, resource: None, address: None })
+            Ok(Identity { name, mesh, ..Identity::default() })
         }
     }
 }
@@ -89,6 +129,8 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_addre
     if given != kind.name() {
         bail!("invalid proxy type: the definition's type is {given:?}, a proxy of type {:?} needs {:?}", proxy_type.as_str(), kind.name());
     }
+    let has_hosts_name = !fields.contains_key("name");
+    let has_hosts_address = fields.get("networking").is_some_and(|networking| networking.get("address").is_none());
     fill_from_host(fields, host_address)?;
     let name = text_of(fields, "name")?;
     let mut mesh = String::new();
@@ -109,7 +151,7 @@ fn from_definition(text: &str, vars: &[Pairs], proxy_type: ProxyKind, host_addre
         return Err(invalid(&wrong));
     }
     let address = resource.pointer("/networking/address").and_then(Value::as_str).map(str::to_owned);
-    Ok(Identity { name, mesh, resource: Some(resource), address })
+    Ok(Identity { name, mesh, resource: Some(resource), address, has_hosts_name, has_hosts_address, may_be_copy: false })
 }
 
 /// Only keys that are left out are filled: an empty one is a variable that somebody forgot to give.

@@ -50,21 +50,24 @@ impl Services {
 
     fn start_dns(&mut self, args: &Run, proxy: &Proxy, port: u16) {
         let redirect = proxy.redirect.as_ref().map(|config| &config.redirect);
-        let serves_guests = |ip: &IpAddr| redirect.is_some_and(|r| r.vnet.networks.0.iter().any(|guests| guests.network.contains(ip)));
-        let others = host::addresses().into_iter().filter(|ip| *ip == Ipv6Addr::LOCALHOST || serves_guests(ip));
-        let addresses = [Ipv4Addr::LOCALHOST.into()].into_iter().chain(others).map(|ip| SocketAddr::new(ip, port)).collect();
+        // The bridge of a guest network may be created after the proxy has started.
+        let guests: Vec<_> = redirect.iter().flat_map(|r| &r.vnet.networks.0).map(|guests| guests.network).collect();
+        let addresses = move || {
+            let others = host::addresses().into_iter().filter(|ip| *ip == Ipv6Addr::LOCALHOST || guests.iter().any(|network| network.contains(ip)));
+            [IpAddr::from(Ipv4Addr::LOCALHOST)].into_iter().chain(others).map(|ip| SocketAddr::new(ip, port)).collect::<Vec<_>>()
+        };
         let upstream = Upstream::new(args.dns.dns_upstream.clone(), redirect.map_or(RESOLV_CONF.into(), |r| r.dns.resolv_config_path.clone()));
         let records = self.source.follow("/dns", &mut self.tasks);
         let mut first = records.clone();
         self.needed_records = proxy.is_transparent().then(|| records.clone());
-        let server = dns::Server::new(addresses, records, upstream, self.dns_counters.clone(), args.dns.dns_enable_logging);
+        let server = dns::Server::new(Vec::new(), records, upstream, self.dns_counters.clone(), args.dns.dns_enable_logging);
         let (is_transparent, is_resumed) = (proxy.is_transparent(), args.reload_step.is_some());
         self.tasks.spawn(async move {
             // After a hot restart the previous Envoy has the names, and queries wait in the inherited socket meanwhile.
             if is_resumed {
                 let _ = tokio::time::timeout(RESUME_TIMEOUT, first.wait_for(Option::is_some)).await;
             }
-            server.run(is_transparent).await;
+            server.run(is_transparent, addresses).await;
         });
     }
 

@@ -12,7 +12,7 @@ use crate::{
     workdir::{WorkDir, write_secret},
 };
 use anyhow::{Context, ensure};
-use ikada_enroll::check_in::RENEW_FOR;
+use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
 use ikada_pki::token::unverified_claims;
 use parking_lot::Mutex;
 use std::{
@@ -54,10 +54,20 @@ pub fn id(token: &str) -> Option<String> {
     Some(unverified_claims(token)?["jti"].as_str()?.to_owned())
 }
 
+/// The name that the token is bound to.
+pub fn name(token: &str) -> Option<String> {
+    Some(unverified_claims(token)?["Name"].as_str().filter(|name| !name.is_empty())?.to_owned())
+}
+
 /// Returns `renewed` if it is a renewal of `token`, and otherwise `token`.
 pub fn newest(token: String, renewed: Option<String>) -> String {
     let expires = |token: &str| Lifetime::of_renewable(token).map(|lifetime| lifetime.expires);
-    renewed.filter(|renewed| id(renewed) == id(&token) && expires(renewed) > expires(&token)).unwrap_or(token)
+    // A clone's token replaces that of its original, whenever that ends.
+    let is_newer = |renewed: &str| match name(&token).zip(name(renewed)).filter(|(old, new)| old != new) {
+        Some((old, new)) => may_renew_as(&old, &new),
+        None => expires(renewed) > expires(&token),
+    };
+    renewed.filter(|renewed| id(renewed) == id(&token) && is_newer(renewed)).unwrap_or(token)
 }
 
 #[derive(Clone)]

@@ -410,17 +410,23 @@ fn a_new_proxy_is_not_ready_until_envoy_accepts_its_listeners() {
 }
 
 #[test]
-fn an_envoy_that_hangs_is_killed() {
+fn a_silent_envoy_is_killed_only_when_it_stops_working() {
     let envoy = ikada_testkit::envoy();
     let scratch = tempfile::tempdir().unwrap();
     let wrapper = fake_envoy(scratch.path(), true);
-    fs::write(&wrapper, fs::read_to_string(&wrapper).unwrap().replace("sleep 60", &format!("'{}' \"$@\"", envoy.display()))).unwrap();
+    // A child of Envoy uses some CPU for as long as the script exists.
+    let work = "while [ -e \"$0\" ]; do i=0; while [ $i -lt 5000 ]; do i=$((i+1)); done; sleep 0.1; done &";
+    let script = fs::read_to_string(&wrapper).unwrap().replace("exec sleep 60", &format!("{work}\nexec '{}' \"$@\"", envoy.display()));
+    fs::write(&wrapper, script).unwrap();
     let (cp, port) = (control_plane(free(), vec![Box::new(ok)]), free_port().to_string());
     let mut dp =
         Launcher::start(scratch.path(), &cp, &["--binary-path", wrapper.to_str().unwrap(), "--readiness-port", &port, "--envoy-hang-timeout=4s"]);
     dp.wait_for_line("the proxy is ready");
     let (pid, _) = started(scratch.path());
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGSTOP).unwrap();
+    dp.wait_for_line("Envoy has been busy for 4s");
+    assert!(runs(pid));
+    fs::remove_file(&wrapper).unwrap();
     dp.wait_for_line("Envoy was killed");
     assert_eq!(dp.exit_code(), 1);
     eventually("the end of Envoy", || (!runs(pid)).then_some(()));

@@ -1,5 +1,7 @@
 //! One command per machine. Each machine is a root directory with its own ports, and its services are background processes.
 
+mod machine_life;
+
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_pki::token::unverified_claims;
@@ -199,43 +201,6 @@ async fn request_on(connection: &mut TcpStream) -> Result<()> {
         ensure!(tokio::time::timeout(TIMEOUT, connection.read_buf(&mut answer)).await?? > 0, "the connection was closed");
     }
     Ok(())
-}
-
-#[tokio::test]
-async fn a_hot_restart_keeps_connections_and_a_failed_one_changes_nothing() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let mesh = Mesh::start(dir.path(), "").await?;
-    let mut connection = TcpStream::connect(("127.0.0.1", mesh.port)).await?;
-    request_on(&mut connection).await?;
-    let reloads = async {
-        let link = mesh.server.root.join("envoy");
-        fs::remove_file(&link)?;
-        symlink("/bin/true", &link)?;
-        mesh.server.fails("ikada-dp reload --work-dir run/ikada-dp-web", "runs as before").await;
-        fs::remove_file(&link)?;
-        symlink(envoy(), &link)?;
-        for (host, service) in [(&mesh.server, "web"), (&mesh.client, "app")] {
-            host.run(&format!("ikada-dp reload --work-dir run/ikada-dp-{service}")).await?;
-            let pid = host.read(&format!("run/ikada-dp@{service}.service.pid"));
-            let pid = pid.lines().next().context("no process id")?;
-            assert!(fs::read_to_string(format!("/proc/{pid}/cmdline"))?.contains("--reload-step=resume"), "ikada-dp was not replaced");
-        }
-        anyhow::Ok(())
-    };
-    let requests = async {
-        loop {
-            assert_eq!(get(mesh.port, "/").await.expect("a new connection during the hot restart").app, "web");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::select! {
-        reloaded = reloads => reloaded?,
-        () = requests => {}
-    }
-    // Only the new Envoy gets this change, so new connections show that it serves them.
-    mesh.node.run("ikadactl delete meshtrafficpermission allow-mesh").await?;
-    mesh.until_requests(false).await?;
-    request_on(&mut connection).await
 }
 
 #[tokio::test]

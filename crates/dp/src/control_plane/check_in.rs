@@ -39,7 +39,7 @@ pub async fn run(relay: Arc<Relay>, name: String) {
 
 async fn call(relay: &Relay, renew_as: Option<String>) -> anyhow::Result<()> {
     let wants_token = renew_as.is_some();
-    let body = relay::body(serde_json::to_vec(&check_in::Request { renew_as })?);
+    let body = relay::body(serde_json::to_vec(&check_in::Request { renew_as, ..Default::default() })?);
     let (head, body) = relay.send(Request::post(check_in::PATH).body(body)?).await?.into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {

@@ -12,6 +12,7 @@ pub use upstream::Upstream;
 
 use crate::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
 use hickory_proto::op::{Message, ResponseCode};
+use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
     sync::{
@@ -23,6 +24,7 @@ use std::{
 use tokio::{
     net::{TcpListener, TcpStream, UdpSocket},
     sync::Semaphore,
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use upstream::{Transport, read_message, write_message};
@@ -36,6 +38,9 @@ const IDLE: Duration = Duration::from_secs(10);
 /// Pause before a taken port is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// Interfaces come and go, so their addresses are read again after this.
+const ADDRESS_AGE: Duration = Duration::from_secs(3);
+
 /// Questions by who answered them.
 #[derive(Debug, Default)]
 pub struct Counters {
@@ -46,7 +51,7 @@ pub struct Counters {
 
 /// What all sockets share.
 pub struct Server {
-    addresses: Vec<SocketAddr>,
+    addresses: Mutex<Vec<SocketAddr>>,
     records: Latest<Records>,
     upstream: Upstream,
     counters: Arc<Counters>,
@@ -62,13 +67,26 @@ impl Server {
         counters: Arc<Counters>,
         logs_questions: bool,
     ) -> Arc<Server> {
-        Arc::new(Server { addresses, records, upstream, counters, logs_questions, handed_on: Semaphore::new(MAX_HANDED_ON) })
+        Arc::new(Server { addresses: Mutex::new(addresses), records, upstream, counters, logs_questions, handed_on: Semaphore::new(MAX_HANDED_ON) })
     }
 
-    /// Serves until dropped. Unless `at_once`, no port is taken before there are records, which only a proxy with virtual addresses gets.
-    pub async fn run(self: Arc<Self>, at_once: bool) {
-        if at_once || self.records.clone().wait_for(Option::is_some).await.is_ok() {
-            futures::future::join_all(self.addresses.iter().map(|address| self.listen(*address, at_once))).await;
+    /// Serves each address that is ever `wanted`, until dropped. Unless `at_once`, no port is taken before there are records, which only a proxy
+    /// with virtual addresses gets.
+    pub async fn run(self: Arc<Self>, at_once: bool, wanted: impl Fn() -> Vec<SocketAddr>) {
+        if !at_once && self.records.clone().wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+        let mut listeners = JoinSet::new();
+        loop {
+            for address in wanted() {
+                let mut known = self.addresses.lock();
+                if !known.contains(&address) {
+                    known.push(address);
+                    let server = self.clone();
+                    listeners.spawn(async move { server.listen(address, at_once).await });
+                }
+            }
+            sleep(ADDRESS_AGE).await;
         }
     }
 
@@ -140,7 +158,7 @@ impl Server {
         let _slot = self.handed_on.try_acquire().ok()?;
         let mut servers = self.upstream.servers();
         // On port 53 this server may be in the machine's list.
-        servers.retain(|server| !self.addresses.contains(server));
+        servers.retain(|server| !self.addresses.lock().contains(server));
         self.upstream.ask(&servers, question, transport).await
     }
 }

@@ -124,3 +124,17 @@ proptest! {
         prop_assert!(answer.is_none_or(|answer| answer[..2] == bytes[..2] && !records::is_question(&answer)));
     }
 }
+
+#[tokio::test]
+async fn an_address_that_appears_later_is_served() {
+    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let looks = AtomicU64::new(0);
+    let wanted = move || Vec::from_iter((looks.fetch_add(1, Ordering::Relaxed) > 0).then_some(free));
+    tokio::spawn(server(json!([]), &[]).run(true, wanted));
+    let connects = async {
+        while TcpStream::connect(free).await.is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), connects).await.unwrap();
+}

@@ -1,67 +1,125 @@
-//! Exchanges an enrollment token for the control plane's CA and the proxy's own token.
+//! Gets the control plane's CA and the proxy's own token. What an earlier join has stored is kept only if the control plane still accepts it.
 
-use crate::control_plane::check_in::MAX_RESPONSE;
+use crate::{
+    control_plane::call::{self, Rejected},
+    token,
+};
 use anyhow::{Context, bail, ensure};
 use ikada_cli::{ServerTrust, http_client};
 use ikada_enroll::{ProxyInvitation, check_in, fingerprint};
-use ikada_http_client::read_body;
-use reqwest::{RequestBuilder, StatusCode};
-use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
+use ikada_pki::token::unverified_validity;
+use std::time::SystemTime;
 
 pub struct Credentials {
     pub ca_pem: String,
-    pub token: String,
+    /// `None`: the stored token is good.
+    pub token: Option<String>,
 }
 
-/// The control plane has rejected the token, and its other nodes would too.
+/// What an earlier join and the proxy have left on the machine.
+#[derive(Default)]
+pub struct Stored {
+    pub ca_pem: Option<String>,
+    pub token: Option<String>,
+    pub renewed: Option<String>,
+}
+
 #[derive(Debug, thiserror::Error)]
-#[error("the control plane rejected the token ({0}): create a new one with `ikadactl enroll`")]
-struct Rejected(String);
-
-async fn send(request: RequestBuilder) -> anyhow::Result<String> {
-    let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
-    let text = String::from_utf8_lossy(&read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?).into_owned();
-    match response.status() {
-        StatusCode::OK => Ok(text),
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => bail!(Rejected(text.trim().to_owned())),
-        status => bail!("it returned {status}: {}", text.trim()),
-    }
-}
+#[error("its CA is not the one that the token names, so it is another control plane or needs --ca-cert-file")]
+struct OtherCa;
 
 /// The CA arrives over a connection that is not verified. Only its hash makes it trusted, and the token is sent only after that.
 async fn fetch_ca(url: &str, hash: &str) -> anyhow::Result<String> {
-    let client = http_client(url, &ServerTrust { ca_pem: None, skip_verify: true }, TIMEOUT)?;
-    let pem = send(client.get(format!("{url}{}", check_in::CA_PATH))).await?;
-    ensure!(fingerprint(&pem) == hash, "its CA is not the one that the token names, so it is another control plane or needs --ca-cert-file");
+    let client = http_client(url, &ServerTrust { ca_pem: None, skip_verify: true }, call::TIMEOUT)?;
+    let pem = call::send(client.get(format!("{url}{}", check_in::CA_PATH))).await?;
+    ensure!(fingerprint(&pem) == hash, OtherCa);
     Ok(pem)
 }
 
-async fn with_node(url: &str, invitation: &ProxyInvitation, name: &str, ca_pem: Option<&str>) -> anyhow::Result<Credentials> {
-    ensure!(url.starts_with("https://"), "the address does not begin with https://");
-    let ca_pem = match ca_pem {
-        Some(given) => given.to_owned(),
-        None => fetch_ca(url, &invitation.ca_hash).await?,
-    };
-    let client = http_client(url, &ServerTrust { ca_pem: Some(ca_pem.clone()), skip_verify: false }, TIMEOUT)?;
-    let request = client.post(format!("{url}{}", check_in::PATH)).header("authorization", &invitation.token);
-    let text = send(request.json(&check_in::Request { renew_as: Some(name.to_owned()) })).await.map_err(|e| {
-        let is_wrong_name = format!("{e:#}").contains("not valid for name");
-        if is_wrong_name { e.context(crate::bootstrap::WRONG_NAME) } else { e }
-    })?;
-    let token = serde_json::from_str::<check_in::Response>(&text)?.token.context("it returned no token")?;
-    Ok(Credentials { ca_pem, token })
+/// The tokens to try, in order.
+struct Candidates<'a> {
+    /// The one that the proxy would start with.
+    current: Option<String>,
+    /// Other stored ones, for when a file is damaged, and last the enrollment token.
+    others: Vec<String>,
+    name: &'a str,
 }
 
-/// Tries each node once.
-pub async fn exchange(invitation: &ProxyInvitation, name: &str, ca_pem: Option<&str>) -> anyhow::Result<Credentials> {
-    let mut reasons = String::new();
+impl<'a> Candidates<'a> {
+    fn new(invitation: &ProxyInvitation, name: &'a str, stored: &Stored) -> Candidates<'a> {
+        let is_own = |token: &String| {
+            let has_name = token::name(token).is_some_and(|bound| bound == name || check_in::original_name(&bound) == name);
+            has_name && token::id(token) == token::id(&invitation.token) && token.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let [joined, renewed] = [&stored.token, &stored.renewed].map(|token| token.as_ref().map(|token| token.trim().to_owned()));
+        let current = joined.clone().filter(is_own).map(|joined| token::newest(joined, renewed.clone())).filter(is_own);
+        let others = [joined, renewed].into_iter().flatten().filter(|token| is_own(token) && Some(token) != current.as_ref());
+        Candidates { others: others.chain([invitation.token.clone()]).collect(), current, name }
+    }
+
+    async fn try_with(&self, url: &str, ca_pem: &str) -> anyhow::Result<Credentials> {
+        let trust = ServerTrust { ca_pem: Some(ca_pem.to_owned()), skip_verify: false };
+        let mut outcome = Err(anyhow::anyhow!("there is no token"));
+        for token in self.current.iter().chain(&self.others) {
+            // A clone keeps its name.
+            let renew_as = token::name(token).or_else(|| Some(self.name.to_owned()));
+            outcome = call::check_in(url, &trust, token, &check_in::Request { renew_as, ..Default::default() }).await.and_then(|response| {
+                let renewed = response.token.context("it returned no token")?;
+                Ok(Credentials { ca_pem: ca_pem.to_owned(), token: (Some(token) != self.current.as_ref()).then_some(renewed) })
+            });
+            if !outcome.as_ref().is_err_and(|e| e.is::<Rejected>()) {
+                break;
+            }
+        }
+        outcome.map_err(|e| if format!("{e:#}").contains("not valid for name") { e.context(crate::bootstrap::WRONG_NAME) } else { e })
+    }
+}
+
+async fn with_node(url: &str, hash: &str, tokens: &Candidates<'_>, given_ca: Option<&str>, stored_ca: Option<&str>) -> anyhow::Result<Credentials> {
+    ensure!(url.starts_with("https://"), "the address does not begin with https://");
+    if let Some(given) = given_ca {
+        return tokens.try_with(url, given).await;
+    }
+    // The stored CA may be one that an earlier join of this enrollment was given.
+    if let Some(stored) = stored_ca.filter(|_| tokens.current.is_some()) {
+        let outcome = tokens.try_with(url, stored).await;
+        if !outcome.as_ref().is_err_and(|e| !e.is::<Rejected>()) {
+            return outcome;
+        }
+    }
+    tokens.try_with(url, &fetch_ca(url, hash).await?).await
+}
+
+fn is_unexpired(token: &str) -> bool {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    unverified_validity(token).is_some_and(|(_, end)| u64::try_from(end).is_ok_and(|end| end > now))
+}
+
+/// Tries each node once. If none answers, stored credentials that look right are kept, so that a machine can boot before its control plane.
+/// `warn` is then told why.
+pub async fn exchange(
+    invitation: &ProxyInvitation,
+    name: &str,
+    given_ca: Option<&str>,
+    stored: &Stored,
+    warn: impl Fn(&str),
+) -> anyhow::Result<Credentials> {
+    let (tokens, mut reasons, mut is_other_cluster) = (Candidates::new(invitation, name, stored), String::new(), false);
     for url in &invitation.addresses {
-        match with_node(url, invitation, name, ca_pem).await {
-            Err(e) if !e.is::<Rejected>() => reasons += &format!("\n* {url}: {e:#}"),
+        match with_node(url, &invitation.ca_hash, &tokens, given_ca, stored.ca_pem.as_deref()).await {
+            Err(e) if !e.is::<Rejected>() => {
+                is_other_cluster |= e.is::<OtherCa>();
+                reasons += &format!("\n* {url}: {e:#}");
+            }
             result => return result,
         }
     }
-    bail!("no node of the control plane could be used{reasons}")
+    let ca_pem = given_ca.or(stored.ca_pem.as_deref()).filter(|pem| ikada_pki::certificates_der(pem).is_ok_and(|all| !all.is_empty()));
+    match ca_pem.filter(|_| !is_other_cluster && tokens.current.as_deref().is_some_and(is_unexpired)) {
+        Some(ca_pem) => {
+            warn(&format!("Warning: the stored token is kept unverified, because no node could be asked:{}", reasons.replace("\n*", "")));
+            Ok(Credentials { ca_pem: ca_pem.to_owned(), token: None })
+        }
+        None => bail!("no node of the control plane could be used{reasons}"),
+    }
 }

@@ -7,14 +7,14 @@ mod transparent;
 
 use crate::{
     admin::{self, AdminAddress},
-    envoy, host,
+    clone, envoy, host,
     input::read_file,
     token,
 };
 use anyhow::{Context, bail, ensure};
 use args::{Join, Leave};
-use exchange::Credentials;
-use ikada_enroll::{Environment, Invitation, Machine, ProxyInvitation, to_yaml};
+use exchange::{Credentials, Stored};
+use ikada_enroll::{Environment, Invitation, Machine, check_in::original_name, to_yaml};
 use ikada_model::ident::name_error;
 use std::{
     collections::BTreeMap,
@@ -57,14 +57,35 @@ impl Instance<'_> {
         Ok(())
     }
 
-    /// The credentials that an earlier join got for the same enrollment token, which may have expired since.
-    fn credentials(&self, invitation: &ProxyInvitation, name: &str) -> anyhow::Result<Option<Credentials>> {
-        let is_same = |token: &String| {
-            let claims = ikada_pki::token::unverified_claims(token).unwrap_or_default();
-            token::id(token) == token::id(&invitation.token) && claims["Name"] == name
+    fn state_file(&self, name: &str) -> String {
+        format!("/var/lib/ikada-dp/{}/{name}", self.name)
+    }
+
+    /// A file that cannot be read counts as missing.
+    fn stored(&self) -> Stored {
+        let [ca_pem, token, renewed] =
+            [self.file("ca.pem"), self.file("token"), self.state_file(token::RENEWED_FILE)].map(|file| self.machine.read(&file).ok().flatten());
+        Stored { ca_pem, token, renewed }
+    }
+
+    /// Writes what has changed of the credentials, also over a file that is damaged.
+    fn store(&self, credentials: &Credentials) -> anyhow::Result<()> {
+        let write = |extension: &str, content: &str, mode: u32| {
+            if self.machine.read(&self.file(extension)).is_err() {
+                self.machine.remove(&self.file(extension))?;
+            }
+            self.machine.configure(&self.unit(), &self.file(extension), content, mode)
         };
-        let token = self.machine.read(&self.file("token"))?.filter(is_same);
-        Ok(token.zip(self.machine.read(&self.file("ca.pem"))?).map(|(token, ca_pem)| Credentials { ca_pem, token }))
+        write("ca.pem", &credentials.ca_pem, 0o644)?;
+        if let Some(token) = &credentials.token {
+            // The proxy might prefer the renewed token that was not accepted. It must not write that again either.
+            if self.machine.path(&self.state_file(token::RENEWED_FILE)).exists() {
+                self.machine.stop(&self.unit())?;
+                self.machine.remove(&self.state_file(token::RENEWED_FILE))?;
+            }
+            write("token", token, 0o600)?;
+        }
+        Ok(())
     }
 
     /// What the unit runs, for a machine without systemd.
@@ -74,6 +95,10 @@ impl Instance<'_> {
         command.arg("--dataplane-file").arg(path(self.file("yaml"))).arg("--dataplane-token-file").arg(path(self.file("token")));
         command.arg("--work-dir").arg(path(format!("/run/ikada-dp-{}", self.name)));
         command.arg("--state-dir").arg(path(format!("/var/lib/ikada-dp/{}", self.name)));
+        let machine_id = self.machine.path("/etc/machine-id");
+        if machine_id.exists() {
+            command.arg("--machine-id-file").arg(machine_id);
+        }
         Ok(command)
     }
 
@@ -184,10 +209,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
     }
     let given_ca = args.ca_cert_file.as_deref().map(|file| read_file(file, "CA certificate")).transpose()?;
-    let credentials = match instance.credentials(&invitation, &name)? {
-        Some(known) => Credentials { ca_pem: given_ca.unwrap_or(known.ca_pem), ..known },
-        None => exchange::exchange(&invitation, &name, given_ca.as_deref()).await?,
-    };
+    let credentials = exchange::exchange(&invitation, &name, given_ca.as_deref(), &instance.stored(), |warning| machine.say(warning)).await?;
 
     let unit = instance.unit();
     machine.create_users(USERS, "")?;
@@ -198,8 +220,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         machine.write(&instance.file("yaml.orig"), &previous, 0o600)?;
     }
     machine.configure(&unit, &instance.file("yaml"), &text, 0o644)?;
-    machine.configure(&unit, &instance.file("ca.pem"), &credentials.ca_pem, 0o644)?;
-    machine.configure(&unit, &instance.file("token"), &credentials.token, 0o600)?;
+    instance.store(&credentials)?;
     let start = async {
         if let Some(configuration) = &redirection {
             transparent::set_up(machine, configuration)?;
@@ -208,7 +229,9 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         instance.wait_until_ready(readiness_port).await
     };
     start.await.with_context(|| format!("the proxy is set up but not ready (join again, or undo it with `ikada-dp leave {}`)", instance.name))?;
-    let id = token::id(&credentials.token).unwrap_or_default();
+    let id = token::id(&invitation.token).unwrap_or_default();
+    let recorded = machine.read(&instance.state_file(clone::RECORD_FILE)).ok().flatten().and_then(|text| clone::recorded_name(&text));
+    let name = recorded.filter(|recorded| original_name(recorded) == name).unwrap_or(name);
     machine.finish(&format!("The proxy {name} at {address} is ready. Its token has the id {id}."));
     Ok(())
 }

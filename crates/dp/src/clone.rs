@@ -1,0 +1,204 @@
+//! Gives a copy of an enrolled machine a name of its own.
+//!
+//! The state directory records the machine that the proxy has run on. A copy has the record, but another machine id, host name or address. So has
+//! a machine that was only renamed or readdressed. Where the record cannot tell these apart, the control plane does: the original of a copy stays
+//! connected.
+
+use crate::{
+    cli::Run,
+    control_plane::{
+        Nodes,
+        call::{self, Rejected},
+    },
+    host,
+    logging::ThrottledWarning,
+    resource::Identity,
+    token::{self, Lifetime, Token},
+    workdir::write_secret,
+};
+use anyhow::{Context, bail};
+use ikada_enroll::check_in::{ProxyName, Request, Response, clone_name, original_name};
+use serde::{Deserialize, Serialize};
+use std::{
+    fs,
+    net::IpAddr,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+/// The record's file in the state directory.
+pub const RECORD_FILE: &str = "machine.json";
+/// A proxy that stays connected for this long is alive. The control plane notices a dead machine in half that time.
+const PROOF_OF_LIFE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Facts {
+    /// A hash, because the id itself is confidential. It is empty if the machine has none.
+    machine_id: String,
+    host_name: String,
+    address: String,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Record {
+    name: String,
+    machine: Facts,
+    /// The `advertisedAddress` of a zone ingress, if that was the machine's own address. It follows the machine.
+    advertised_address: Option<String>,
+}
+
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Same,
+    Copy,
+    Unknown,
+}
+
+impl Facts {
+    fn compare(&self, now: &Facts) -> Verdict {
+        let has_other_id = !self.machine_id.is_empty() && !now.machine_id.is_empty() && self.machine_id != now.machine_id;
+        match (self.host_name != now.host_name, self.address != now.address) {
+            _ if has_other_id => Verdict::Copy,
+            (true, true) => Verdict::Copy,
+            (false, false) => Verdict::Same,
+            _ => Verdict::Unknown,
+        }
+    }
+
+    async fn read(args: &Run, identity: &Identity) -> anyhow::Result<Facts> {
+        let mut address = identity.address.clone().unwrap_or_default();
+        // A fixed address says nothing about a machine that does not have it.
+        if address.parse::<IpAddr>().is_ok_and(|ip| !host::has_address(ip)) {
+            let (urls, timeout) = (args.cp_address.clone(), args.retry_max_duration);
+            address = tokio::task::spawn_blocking(move || host::address_towards(&urls, timeout)).await?.map_or(address, |ip| ip.to_string());
+        }
+        let id = fs::read_to_string(&args.machine_id_file).unwrap_or_default();
+        let machine_id =
+            if ["", "uninitialized"].contains(&id.trim()) { String::new() } else { ikada_enroll::fingerprint(&format!("ikada-dp {id}")) };
+        Ok(Facts { machine_id, host_name: host::name()?, address })
+    }
+}
+
+fn read_record(file: &Path) -> Option<Record> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
+}
+
+/// The name of the proxy that this text of a record is about.
+pub fn recorded_name(text: &str) -> Option<String> {
+    Some(serde_json::from_str::<Record>(text).ok()?.name)
+}
+
+/// Tries all nodes until one answers, or `--retry-max-duration` is over.
+async fn ask(args: &Run, token: &Token, request: &Request) -> anyhow::Result<Response> {
+    let (trust, start, warning) = (crate::plan::trust(args)?, Instant::now(), ThrottledWarning::default());
+    loop {
+        let mut reasons = Vec::new();
+        for url in Nodes::new(args).in_order(0) {
+            match call::check_in(&url, &trust, &token.current(), request).await {
+                Err(e) if !e.is::<Rejected>() => reasons.push(format!("{url}: {e:#}")),
+                result => return result,
+            }
+        }
+        if start.elapsed() > args.retry_max_duration {
+            bail!("{}", reasons.join("; "));
+        }
+        warning.log(format_args!("waiting for the control plane: {}", reasons.join("; ")));
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// The address of the proxy that is connected under this one's name, unless that is one of its `own`.
+pub async fn other_holder(args: &Run, identity: &Identity, token: &Token, own: &[&str]) -> anyhow::Result<Option<String>> {
+    let proxy = ProxyName { proxy_type: args.proxy_type.as_str().to_owned(), mesh: identity.mesh.clone(), name: identity.name.clone() };
+    let response = ask(args, token, &Request { holder_of: Some(proxy), ..Default::default() }).await;
+    Ok(response.context("cannot learn whether another machine has this proxy's name")?.holder.filter(|holder| !own.contains(&holder.as_str())))
+}
+
+async fn is_taken(args: &Run, identity: &Identity, token: &Token, own: &[&str]) -> anyhow::Result<bool> {
+    let mut since = None;
+    while let Some(holder) = other_holder(args, identity, token, own).await? {
+        let since = since.get_or_insert_with(|| {
+            tracing::info!("a proxy at {holder} has the name {}; waiting to see whether that was this machine", identity.name);
+            Instant::now()
+        });
+        if since.elapsed() > PROOF_OF_LIFE {
+            return Ok(true);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(false)
+}
+
+/// Gives an enrolled proxy the name that is its own, and a token for that. `serving` is what the running proxy has registered. Returns whether
+/// the machine may still turn out to be a copy, whose original is switched off.
+pub async fn settle(args: &Run, identity: &mut Identity, token: Option<&Token>, serving: Option<&Identity>) -> anyhow::Result<bool> {
+    let Some((dir, token)) = args.state_dir.as_ref().zip(token) else { return Ok(false) };
+    let bound = token::name(&token.current()).filter(|_| Lifetime::of_renewable(&token.current()).is_some() && identity.resource.is_some());
+    let is_own = |name: &str| name == identity.name || original_name(name) == identity.name;
+    let Some(bound) = bound.filter(|bound| is_own(bound)) else { return Ok(false) };
+    let (file, now) = (dir.join(RECORD_FILE), Facts::read(args, identity).await?);
+    let stored = read_record(&file).filter(|record| is_own(&record.name));
+    let mut record = stored.clone().unwrap_or_else(|| Record { name: bound.clone(), machine: now.clone(), advertised_address: None });
+    let defined = identity.name.clone();
+    identity.rename(&record.name);
+
+    let served = serving.and_then(|serving| serving.address.as_deref());
+    let verdict = match serving {
+        None => record.machine.compare(&now),
+        // A running proxy was not copied, so only a doubt from its start remains.
+        Some(serving) if serving.may_be_copy => Verdict::Unknown,
+        Some(_) => Verdict::Same,
+    };
+    let own: Vec<&str> = [now.address.as_str()].into_iter().chain(served).collect();
+    let is_copy = verdict == Verdict::Copy || (verdict == Verdict::Unknown && is_taken(args, identity, token, &own).await?);
+    if is_copy {
+        let name = clone_name(&record.name, &format!("{} {now:?}", record.name));
+        tracing::info!("this machine is a clone of that of {}, so its proxy is called {name}", record.name);
+        identity.rename(&name);
+        record.name = name;
+    }
+    let may_be_copy = verdict == Verdict::Unknown && !is_copy;
+    if !may_be_copy {
+        record.machine = now.clone();
+    }
+    if record.name != defined && identity.address.as_ref() != Some(&now.address) {
+        // The fixed address is the original's.
+        identity.follow_address(&now.address);
+    }
+    match identity.advertised_address().filter(|_| identity.has_hosts_address).map(str::to_owned) {
+        Some(advertised) if advertised == now.address => record.advertised_address = Some(advertised),
+        Some(advertised) if Some(&advertised) == record.advertised_address.as_ref() => identity.advertise(&now.address),
+        _ => {}
+    }
+    if stored.as_ref() != Some(&record) {
+        let saved = write_secret(&file, &serde_json::to_vec(&record)?);
+        saved.unwrap_or_else(|e| tracing::warn!("a copy of this machine may not be recognized: {e:#}"));
+    }
+    if bound != record.name {
+        let response = ask(args, token, &Request { renew_as: Some(record.name.clone()), ..Default::default() }).await;
+        let renewed = response.and_then(|response| response.token.context("it returned no token"));
+        token.renew(renewed.with_context(|| format!("this clone of {defined} cannot get a token of its own"))?)?;
+    }
+    Ok(may_be_copy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_changed_name_or_address_proves_nothing() {
+        let facts = |[machine_id, host_name, address]: [&str; 3]| Facts {
+            machine_id: machine_id.into(),
+            host_name: host_name.into(),
+            address: address.into(),
+        };
+        let compare = |now| facts(["a", "db", "10.0.0.1"]).compare(&facts(now));
+        assert_eq!([compare(["a", "db", "10.0.0.1"]), compare(["", "db", "10.0.0.1"])], [Verdict::Same, Verdict::Same]);
+        assert_eq!([compare(["b", "db", "10.0.0.1"]), compare(["a", "db2", "10.0.0.2"])], [Verdict::Copy, Verdict::Copy]);
+        assert_eq!([compare(["a", "db2", "10.0.0.1"]), compare(["a", "db", "10.0.0.2"])], [Verdict::Unknown, Verdict::Unknown]);
+    }
+}

@@ -1,0 +1,77 @@
+//! Decides as whom an Envoy starts, and fetches its bootstrap configuration. None of this disturbs an Envoy that is serving.
+
+use crate::{
+    bootstrap::{self, Bootstrap, Origin, Request},
+    cli::Run,
+    clone,
+    control_plane::Nodes,
+    envoy, host,
+    input::read_file,
+    proxy::Proxy,
+    resource::Identity,
+    token::{self, Token},
+    workdir::WorkDir,
+};
+use anyhow::Context;
+use ikada_cli::ServerTrust;
+use serde::{Deserialize, Serialize};
+use std::{os::unix::fs::DirBuilderExt, path::Path, time::Duration};
+
+/// A proxy that is serving waits this long for the control plane.
+const RETRIES: Duration = Duration::from_secs(10);
+
+/// What an Envoy is started from. One program passes it to the next across a reload, so fields may only be added.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    pub identity: Identity,
+    pub has_ipv6: bool,
+    origin: Origin,
+}
+
+pub fn trust(args: &Run) -> anyhow::Result<ServerTrust> {
+    let ca_pem = match (&args.ca_cert_file, &args.ca_cert) {
+        (Some(path), _) => Some(read_file(path, "CA certificate")?),
+        (None, pem) => pem.clone().filter(|p| !p.trim().is_empty()),
+    };
+    Ok(ServerTrust { ca_pem, skip_verify: args.skip_verify })
+}
+
+impl Plan {
+    /// `serving` is the plan of the Envoy that this one is to replace.
+    pub async fn make(args: &Run, mut proxy: Proxy, binary: &Path, dir: &WorkDir, serving: Option<&Plan>) -> anyhow::Result<Plan> {
+        if let Some(state) = &args.state_dir {
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(state);
+            created.with_context(|| format!("cannot create the state directory {}", state.display()))?;
+        }
+        let (token, serving) = (Token::load(args, dir)?, serving.map(|plan| &plan.identity));
+        let version = envoy::version(binary).await?;
+        if let Some(warning) = version.warning() {
+            tracing::warn!("{warning}");
+        }
+        // A token for one name would not be accepted for a new host name.
+        if let Some(bound) = token.as_ref().and_then(|token| token::name(&token.current())).filter(|_| proxy.identity.has_hosts_name) {
+            proxy.identity.has_hosts_name = false;
+            if serving.is_some_and(|serving| serving.name == bound) {
+                proxy.identity.rename(&bound);
+            }
+        }
+        proxy.identity.may_be_copy = clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
+        let (trust, has_ipv6) = (trust(args)?, host::has_ipv6());
+        let request = Request::new(args, &proxy, token.as_ref(), version, trust.ca_pem.as_deref(), dir.path());
+        let bootstrap = bootstrap::fetch(args, &Nodes::new(args), &trust, &request).await?;
+        Ok(Plan { identity: proxy.identity, has_ipv6, origin: bootstrap.origin })
+    }
+
+    /// Reads the files and the machine again, beside a proxy that is serving.
+    pub async fn make_next(args: &Run, binary: &Path, dir: &WorkDir, serving: Option<&Plan>) -> anyhow::Result<Plan> {
+        let args = &Run { retry_max_duration: RETRIES, ..args.clone() };
+        let proxy = Proxy::read(args, None).await?;
+        proxy.check_user()?;
+        Plan::make(args, proxy, binary, dir, serving).await
+    }
+
+    pub fn bootstrap(&self) -> anyhow::Result<Bootstrap> {
+        bootstrap::read(self.origin.clone())
+    }
+}

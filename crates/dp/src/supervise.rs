@@ -1,0 +1,156 @@
+//! Watches a serving Envoy, the signals and the machine, and drains Envoy on a stop.
+
+use crate::{
+    admin::{self, AdminAddress},
+    cli::Run,
+    envoy::Envoy,
+    handover::Handover,
+    machine::{self, Change},
+    plan::Plan,
+    prepare::Prepared,
+    readiness::Readiness,
+    run::notify,
+    signals::{ExitSignals, Signals},
+    watchdog,
+    workdir::WorkDir,
+};
+use anyhow::{anyhow, bail, ensure};
+use futures::future::{FutureExt, LocalBoxFuture, OptionFuture};
+use nix::{sys::signal::Signal, unistd::Pid};
+use sd_notify::NotifyState;
+use std::{os::unix::process::ExitStatusExt, path::Path, process::ExitStatus, time::Duration};
+
+/// Longest wait for Envoy's admin to take an order.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that systemd is asked to allow for a stop, besides the drain time.
+const STOP_MARGIN: Duration = Duration::from_secs(15);
+/// A change of the machine that could not be followed is tried again after this long.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Why the supervision has ended.
+pub enum End {
+    /// A signal asks for a stop. After SIGUSR2 the connections have had their time already.
+    Stop {
+        is_drained: bool,
+    },
+    Exited(ExitStatus),
+    /// The machine has changed, and no hot restart is possible.
+    Restart(Box<Plan>),
+}
+
+/// What does not change while one Envoy serves.
+pub struct Supervision<'a> {
+    pub args: &'a Run,
+    pub binary: &'a Path,
+    pub dir: &'a WorkDir,
+    pub handover: Option<&'a Handover>,
+    pub prepared: &'a Prepared,
+}
+
+async fn order(admin: Option<&AdminAddress>, path: &str) {
+    let Some(admin) = admin else { return };
+    match admin::call(admin, http::Method::POST, path, ADMIN_TIMEOUT).await {
+        Ok(status) if status.is_success() => {}
+        Ok(status) => tracing::warn!("Envoy's admin API returned {status} for {path}"),
+        Err(e) => tracing::warn!("Envoy's admin API did not respond to {path}: {e:#}"),
+    }
+}
+
+impl Supervision<'_> {
+    /// Whether the next program can read all files again.
+    fn can_reload(&self) -> bool {
+        self.handover.is_some() && !self.args.dataplane_file.iter().chain(&self.args.transparent_proxy_config).any(|path| path.as_os_str() == "-")
+    }
+
+    /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy off gets the plan for a restart.
+    async fn replace(&self, envoy: Pid, change: Option<Change>) -> anyhow::Result<Plan> {
+        let is_ready = self.prepared.readiness.state().await.1 == "READY";
+        if let Some(handover) = self.handover.filter(|_| is_ready && (change.is_none() || self.can_reload())) {
+            tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
+            let Err(error) = handover.reload(envoy, &self.prepared.plan).await;
+            return Err(error);
+        }
+        if !change.is_some_and(|change| change.is_outage()) {
+            return Err(anyhow!("Envoy is not ready, so it cannot hand over its listeners"));
+        }
+        Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await
+    }
+
+    /// Changes of the machine are followed only after `pause`.
+    pub async fn run(&self, envoy: &mut Envoy, signals: &mut Signals, pause: Duration) -> anyhow::Result<End> {
+        let (Signals { exit, user1, user2, hangup }, args, pid) = (signals, self.args, envoy.pid());
+        let admin = &self.prepared.admin;
+        let mut hang = std::pin::pin!(watchdog::hang(admin.as_ref(), pid, args.envoy_hang_timeout));
+        let watch = |pause| machine::change(args, self.prepared, pause, !self.can_reload()).boxed_local();
+        let (mut changed, mut is_drained) = (watch(pause), false);
+        let mut replacing = None::<LocalBoxFuture<'_, anyhow::Result<Plan>>>;
+        loop {
+            let mut reason = None;
+            tokio::select! {
+                // A signal to the whole unit stops Envoy too, and that is not a failure.
+                biased;
+                () = exit.received() => return Ok(End::Stop { is_drained }),
+                status = envoy.wait() => return status.map(End::Exited),
+                () = &mut hang => {
+                    envoy.signal(Signal::SIGKILL);
+                    bail!("Envoy was killed: its admin API has not responded for {:?} (--envoy-hang-timeout)", args.envoy_hang_timeout);
+                }
+                // Envoy reopens its log files.
+                _ = user1.recv() => envoy.signal(Signal::SIGUSR1),
+                _ = user2.recv() => {
+                    if !std::mem::replace(&mut is_drained, true) {
+                        tracing::info!("draining the inbound listeners");
+                        order(admin.as_ref(), "/drain_listeners?inboundonly&graceful&skip_exit").await;
+                    }
+                }
+                Some(_) = OptionFuture::from(hangup.as_mut().map(|signal| signal.recv())) => reason = Some(None),
+                // A new Envoy would undo the drain.
+                change = &mut changed, if replacing.is_none() && !is_drained => {
+                    tracing::warn!("the machine has changed, so Envoy is replaced: {change}");
+                    reason = Some(Some(change));
+                }
+                Some(outcome) = OptionFuture::from(replacing.as_mut()) => {
+                    match outcome {
+                        Ok(plan) => return Ok(End::Restart(Box::new(plan))),
+                        Err(error) => Handover::report(self.dir.path(), Err(error)),
+                    }
+                    (replacing, changed) = (None, watch(RETRY));
+                }
+            }
+            if let Some(change) = reason.filter(|_| replacing.is_none()) {
+                replacing = Some(self.replace(pid, change).boxed_local());
+            }
+        }
+    }
+}
+
+/// Takes the proxy out of its service, waits for `drain_time`, and stops Envoy.
+pub async fn stop(
+    envoy: &mut Envoy,
+    exit: &mut ExitSignals,
+    readiness: &Readiness,
+    admin: Option<&AdminAddress>,
+    drain_time: Duration,
+) -> anyhow::Result<()> {
+    readiness.terminate();
+    notify(NotifyState::Stopping);
+    if !drain_time.is_zero() {
+        tracing::info!(seconds = drain_time.as_secs_f64(), "draining connections; a second signal stops the proxy at once");
+        // The drain time may be longer than the unit's TimeoutStopSec.
+        notify(NotifyState::ExtendTimeoutUsec(drain_time.saturating_add(STOP_MARGIN).as_micros().try_into().unwrap_or(u32::MAX)));
+        order(admin, "/healthcheck/fail").await;
+        tokio::select! {
+            () = tokio::time::sleep(drain_time) => {}
+            () = exit.received() => tracing::info!("a second signal ended the drain early"),
+            status = envoy.wait() => {
+                let status = status?;
+                ensure!(status.success() || status.signal() == Some(Signal::SIGTERM as i32), "Envoy exited while draining: {status}");
+                tracing::warn!("Envoy received the stop signal too, so its connections were not drained; set KillMode=mixed in the systemd unit");
+                return Ok(());
+            }
+        }
+    }
+    envoy.stop().await?;
+    tracing::info!("the proxy has stopped");
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! A new Envoy takes the listeners of the one that serves, or fails without a trace.
+//!
+//! Left to itself, a new Envoy closes its predecessor's admin API at once, and tells it to stop accepting after its own first update, even if it
+//! has rejected that. So `ikada-dp` stands between the two:
+//!
+//! 1. `gate` keeps the new Envoy from accepting connections, and `channel` keeps its orders from the old one.
+//! 2. `acceptance` waits until the new Envoy has accepted all that the old one serves. Then the gate opens.
+//! 3. Both accept connections for a few seconds. If the new one survives those, the old one gets its orders.
+
+mod acceptance;
+mod channel;
+mod gate;
+
+use crate::{
+    admin::AdminAddress,
+    envoy::{Envoy, HotRestart, Launch},
+    watchdog,
+    workdir::WorkDir,
+};
+pub use acceptance::Served;
+use channel::Channel;
+use gate::Gate;
+use std::{cell::Cell, path::PathBuf, process::ExitStatus, time::Duration};
+
+#[derive(Debug, thiserror::Error)]
+pub enum TakeoverError {
+    #[error("the new Envoy exited ({0})")]
+    Exited(ExitStatus),
+    #[error("the new Envoy hangs: its admin API has not responded for {0:?} (--envoy-hang-timeout)")]
+    Hangs(Duration),
+    #[error("the new Envoy has rejected {0}")]
+    Rejected(String),
+    #[error("the new Envoy is not ready in time (--timeout): it waits for {0}")]
+    Late(String),
+    #[error("the proxy is stopping")]
+    Stopping,
+    #[error("cannot reach the old Envoy: {0}")]
+    Channel(#[from] std::io::Error),
+    #[error("{0:#}")]
+    Start(#[from] anyhow::Error),
+}
+
+pub struct Takeover<'a> {
+    pub launch: Launch<'a>,
+    pub hot_restart: HotRestart<'a>,
+    pub dir: &'a WorkDir,
+    /// The new Envoy's bootstrap configuration, as JSON.
+    pub config: &'a str,
+    /// Where that puts the admin API.
+    pub admin: Option<&'a AdminAddress>,
+    /// `None` if the old Envoy cannot tell. The new one must then reject nothing.
+    pub served: Option<Served>,
+    pub timeout: Duration,
+    pub hang_timeout: Duration,
+}
+
+impl Takeover<'_> {
+    /// Returns the new Envoy once it alone accepts connections. After an error it is gone, and the old one is as before. The exception is an admin
+    /// API on a TCP port, which the old Envoy has to give up first.
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<Envoy, TakeoverError> {
+        // The new admin socket gets its real name last.
+        let sockets: Option<(PathBuf, &PathBuf)> = match self.admin {
+            Some(AdminAddress::Pipe(real)) => Some((self.dir.socket("kuma-next-admin"), real)),
+            _ => None,
+        };
+        let admin = sockets.as_ref().map(|(next, _)| AdminAddress::Pipe(next.clone())).or_else(|| self.admin.cloned());
+        let gate = Gate::close(self.dir)?;
+        let config = gate.add_to(self.config, sockets.as_ref().map(|(next, _)| next.as_path()))?;
+        let config = self.dir.write_secret("bootstrap.yaml", config.as_bytes())?;
+        let uptime = self.served.as_ref().map_or(Duration::ZERO, Served::uptime);
+        let mut channel = Channel::open(&self.hot_restart, uptime, matches!(self.admin, Some(AdminAddress::Tcp(..))))?;
+        self.hot_restart.forget_failed_start()?;
+        let mut envoy = self.launch.start(&config, Some(&self.hot_restart))?;
+
+        let (pid, awaited) = (envoy.pid(), Cell::new("its admin API".to_owned()));
+        let verify = async {
+            if let Some(admin) = &admin
+                && let Err(rejected) = acceptance::wait(admin, self.hot_restart.epoch, self.served.as_ref(), &awaited).await
+            {
+                return rejected;
+            }
+            awaited.set("the start of its listeners".to_owned());
+            gate.open();
+            std::future::pending().await
+        };
+        let mut outcome = tokio::select! {
+            biased;
+            () = stop => Err(TakeoverError::Stopping),
+            status = envoy.wait() => Err(status.map_or_else(TakeoverError::Start, TakeoverError::Exited)),
+            rejected = verify => Err(TakeoverError::Rejected(rejected)),
+            proven = channel.until_proven() => proven.map_err(TakeoverError::from),
+            () = watchdog::hang(admin.as_ref(), pid, self.hang_timeout) => Err(TakeoverError::Hangs(self.hang_timeout)),
+            () = tokio::time::sleep(self.timeout) => Err(TakeoverError::Late(awaited.take())),
+        };
+        if outcome.is_ok() {
+            outcome = channel.commit(sockets.as_ref().map(|(next, real)| (next.as_path(), real.as_path()))).await.map_err(TakeoverError::from);
+        }
+        let Err(error) = outcome else { return Ok(envoy) };
+        envoy.kill().await;
+        channel.abandon();
+        envoy.finish_output().await;
+        Err(error)
+    }
+}
