@@ -1,6 +1,6 @@
 //! The list of commands. Each command defines its own arguments.
 
-use crate::base::args::Root;
+use crate::base::{args::Root, exit};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 /// Manage an Ikada (or Kuma) control plane.
@@ -13,11 +13,15 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The arguments of this process; ends it with clap's text where they are wrong.
+/// The arguments of this process. If they are wrong, it exits with clap's text.
 pub fn parse() -> Cli {
     let mut command = ikada_cli::environment(Cli::command(), false);
-    let matches = command.get_matches_mut();
-    Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.format(&mut command).exit())
+    let matches = command.try_get_matches_from_mut(std::env::args_os());
+    matches.and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command))).unwrap_or_else(|error| {
+        // The code is the same if the text cannot be written. Clap's own is 2, which some commands use for a result.
+        let _ = error.print();
+        std::process::exit(if error.use_stderr() { exit::USAGE.into() } else { 0 })
+    })
 }
 
 const ROOT_EXAMPLES: &str = "Examples:

@@ -128,7 +128,7 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
     let header = ["REVISION", "TIME", "AUTHOR", "CHANGE", "TYPE", "MESH", "NAME", "MESSAGE"];
     output::write(table::render(&header, &page.items.iter().map(row).collect::<Vec<_>>()).as_bytes())?;
     if let Some(before) = page.next_before {
-        output::note(format_args!("There are older changes: add --before {before}.\n"));
+        output::note(format_args!("There are older changes: run the same command with --before {before}.\n"));
     }
     if page.oldest_revision.is_none() {
         output::warn("there is no history yet: it begins when every member of the cluster is upgraded");

@@ -5,6 +5,7 @@ pub mod batch;
 pub mod client;
 pub mod config;
 pub mod effect;
+pub mod exit;
 pub mod fields;
 pub mod inventory;
 pub mod names;

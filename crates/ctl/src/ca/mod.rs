@@ -28,12 +28,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// The CA of one mesh at a control plane.
 struct MeshCa {
     client: Client,
+    mesh: String,
     path: String,
 }
 
 /// Runs the command.
 pub async fn run(root: &Root, args: &Ca) -> anyhow::Result<()> {
-    let ca = MeshCa { client: Client::new(root)?, path: format!("/meshes/{}/_ca", encode(&args.mesh)) };
+    let ca = MeshCa { client: Client::new(root)?, mesh: args.mesh.clone(), path: format!("/meshes/{}/_ca", encode(&args.mesh)) };
     match &args.command {
         Command::Status(form) => ca.show(form.output).await,
         Command::Start(new) => ca.start(new).await,
@@ -71,7 +72,7 @@ impl MeshCa {
         match format {
             Format::Json => output::line(output::pretty_json(&answer.body).trim_end()),
             Format::Yaml => output::line(output::yaml(&answer.json()?)?.trim_end()),
-            Format::Table => output::line(&described(&answer.decode()?)),
+            Format::Table => output::line(&described(&answer.decode()?, &self.mesh)),
         }
     }
 
@@ -109,8 +110,10 @@ impl MeshCa {
             }
             let why = shown(&answer.decode::<ErrorBody>()?.detail);
             if began.elapsed() >= wait.timeout {
-                let step = command(step);
-                bail!("{why}. Both CAs stay trusted. Continue with `ikadactl ca {step}`; its --skip-offline and --force do not wait for these");
+                let (step, mesh) = (command(step), &self.mesh);
+                bail!(
+                    "{why}. Both CAs stay trusted. Continue with `ikadactl ca {step} --mesh {mesh}`; its --skip-offline and --force do not wait for these"
+                );
             }
             if why != said {
                 output::line(&format!("Waiting: {why}"))?;
@@ -121,21 +124,21 @@ impl MeshCa {
     }
 }
 
-fn described(status: &CaStatus) -> String {
+fn described(status: &CaStatus, mesh: &str) -> String {
     let row = |ca: &CaSummary| {
         let (role, about) = (if ca.issues { "issues" } else { "accepted" }, if ca.error.is_empty() { &ca.subject } else { &ca.error });
         vec![shown(&ca.name), shown(&ca.kind), role.to_owned(), shown(&ca.expires), shown(about)]
     };
     let rows: Vec<_> = status.authorities.iter().map(row).collect();
     let mut lines = vec![table::render(&["NAME", "TYPE", "ROLE", "EXPIRES", "SUBJECT"], &rows)];
-    lines.extend(status.rotation.as_ref().map_or_else(|| vec!["No rotation is under way.".to_owned()], progress));
+    lines.extend(status.rotation.as_ref().map_or_else(|| vec!["No rotation is under way.".to_owned()], |rotation| progress(rotation, mesh)));
     lines.join("\n")
 }
 
-fn progress(rotation: &RotationProgress) -> Vec<String> {
+fn progress(rotation: &RotationProgress, mesh: &str) -> Vec<String> {
     let (done, next) = if rotation.switched { ("switched", "finish") } else { ("started", "switch") };
     let mut lines = vec![
-        format!("Rotation from {} to {}: {done}. Next: ikadactl ca {next}", shown(&rotation.old), shown(&rotation.new)),
+        format!("Rotation from {} to {}: {done}. Next: ikadactl ca {next} --mesh {mesh}", shown(&rotation.old), shown(&rotation.new)),
         format!("  acknowledged: {}", rotation.acknowledged),
     ];
     for (title, group) in [("behind", &rotation.behind), ("offline", &rotation.offline)].into_iter().filter(|(_, group)| group.count != 0) {
