@@ -48,20 +48,53 @@ pub struct PreviewedResource {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Impact {
-    /// The number of proxies whose configuration was compared.
+    /// The number of proxies that the answer covers.
     pub checked: usize,
+    /// The number of proxies whose configuration was generated: one of each group of equal proxies that the change can affect.
+    #[serde(default)]
+    pub evaluated: usize,
     /// The proxies whose configuration changes.
     pub proxies: Vec<AffectedProxy>,
     /// The distinct changes to Envoy resources. Proxies refer to them by their index.
     pub changes: Vec<EnvoyChange>,
     /// The calls whose permission changes.
     pub permissions: Vec<PermissionChange>,
-    /// Why parts of the impact are missing. It is complete if this is empty.
+    /// Whether any permission changes.
+    #[serde(default)]
+    pub permissions_outcome: PermissionsOutcome,
+    /// Why it is unknown whether other permissions change too. The answer is complete if this is empty.
     pub incomplete: Vec<String>,
+}
+
+impl Impact {
+    /// Derives `permissions_outcome` from the other fields.
+    #[must_use]
+    pub fn concluded(self) -> Impact {
+        let permissions_outcome = match (self.incomplete.is_empty(), self.permissions.is_empty()) {
+            (false, _) => PermissionsOutcome::Unknown,
+            (true, true) => PermissionsOutcome::Unchanged,
+            (true, false) => PermissionsOutcome::Changed,
+        };
+        Impact { permissions_outcome, ..self }
+    }
+}
+
+/// What a change does to the permissions as a whole.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum PermissionsOutcome {
+    /// No call is decided differently.
+    Unchanged,
+    /// The calls in `permissions` are decided differently.
+    Changed,
+    /// Other calls than those may be decided differently too, or the impact was skipped.
+    #[default]
+    Unknown,
 }
 
 /// A proxy whose configuration changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct AffectedProxy {
     /// The proxy, by its name in its zone.
     #[serde(flatten)]
@@ -73,6 +106,9 @@ pub struct AffectedProxy {
     /// Why its configuration could no longer be generated. It would keep the one that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The equal proxy whose configuration was generated in its place. The changes have that proxy's name and address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub same_as: Option<String>,
 }
 
 /// What happens to an Envoy resource.
@@ -100,6 +136,29 @@ pub struct EnvoyChange {
     /// The changed fields. They are absent for secrets, if the caller may not view configuration dumps, and beyond the size limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Vec<FieldChange>>,
+    /// What the resource does differently, apart from permissions. It is present if the change deletes a legacy policy, unless there are too
+    /// many routes to compare.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Vec<TrafficChange>>,
+}
+
+/// A setting that traffic meets, and that differs between two versions of an Envoy resource.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TrafficChange {
+    /// The service of the listener or cluster, if it has one.
+    pub service: String,
+    /// One of the affected requests. It is empty if all traffic is affected, and if the caller may not view configuration dumps.
+    pub request: String,
+    /// A JSON Pointer to the setting, within the resource or within the route that the request takes.
+    pub path: String,
+    /// Its old value. It is absent for Envoy's default, and if the caller may not view configuration dumps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<Value>,
+    /// Its new value, under the same conditions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<Value>,
+    /// It concerns only logs, traces, the closing of idle connections, or the normalization of paths.
+    pub minor: bool,
 }
 
 /// A changed field of an Envoy resource.
@@ -145,10 +204,24 @@ pub struct PermissionChange {
     pub before: Verdict,
     /// The verdict after the change.
     pub after: Verdict,
-    /// One of the affected client proxies.
+    /// One of the affected client proxies. It is empty for a client that has no Dataplane here.
     pub client_proxy: String,
     /// One of the affected inbounds of the service, as `proxy:port`.
     pub inbound: String,
+    /// If a verdict depends on the request, one request that is decided differently.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub example: Option<ChangedRequest>,
+}
+
+/// A request whose permission changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ChangedRequest {
+    /// Its method.
+    pub method: String,
+    /// Its path.
+    pub path: String,
+    /// Whether it is allowed after the change.
+    pub allowed: bool,
 }
 
 /// What happens when a client calls a service.

@@ -1,28 +1,26 @@
 //! `convert`: rewrites the legacy policies of a mesh as targetRef policies, and shows what that would change.
 
-mod draft;
-mod plan;
-mod routes;
-#[cfg(test)]
-mod tests;
-
 use crate::base::{
     args::Root,
     batch::{self, WriteFlags},
     client::Client,
     inventory, output,
-    preview::{impact_text, preview},
+    preview::{hide_keys_of, impact_text, preview},
 };
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use ikada_api_types::{batch::BatchRequest, explain::PreviewRequest};
+use ikada_api_types::{
+    batch::BatchRequest,
+    explain::{Impact, PreviewRequest},
+};
+use ikada_explain::convert::{self, Plan};
 use ikada_model::{Kind, Mesh, Resource, rest};
-use plan::{Plan, SUCCESSORS};
+use std::path::PathBuf;
 
 /// `convert`.
 #[derive(Debug, Args)]
-#[command(after_help = "The new policies go to standard output. The report goes to standard error: what stays and why, and how the Envoy
-configuration of each proxy would change. Nothing is written without --apply.
+#[command(after_help = "The new policies go to standard output. The report goes to standard error: what stays and why, and what each proxy
+would do differently. A kind stays if its successors would change traffic. Nothing is written without --apply.
 
 Examples:
   ikadactl convert --mesh shop > policies.yaml
@@ -40,7 +38,13 @@ pub struct Convert {
     /// With --apply, write even if a call would be allowed or denied differently, or if that is not known
     #[arg(long, requires = "apply")]
     accept_permission_changes: bool,
-    /// Only print the new policies and what stays. This also works with a Kuma control plane
+    /// Also convert the kinds whose successors change routes, timeouts, retries or limits
+    #[arg(long)]
+    accept_traffic_changes: bool,
+    /// Also write the report to this file, as JSON
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Only print the new policies and what stays, without comparing traffic. This also works with a Kuma control plane
     #[arg(long, conflicts_with_all = ["apply", "full"])]
     dry_run: bool,
     #[command(flatten)]
@@ -52,23 +56,29 @@ async fn read(client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Resource>> 
     items.iter().map(|item| rest::from_value_verbatim(item).map_err(|why| anyhow!("cannot read a {kind}: {why}"))).collect()
 }
 
-async fn plan(client: &Client, name: &str) -> Result<Plan> {
-    let meshes = read(client, Kind::Mesh, "").await?;
-    let mesh = meshes.iter().find(|mesh| mesh.name() == name).and_then(|mesh| mesh.view::<Mesh>());
-    let mesh = mesh.with_context(|| format!("there is no mesh {name:?}"))?;
-    let mut all = Vec::new();
-    for kind in SUCCESSORS.into_iter().flat_map(|(old, new)| [old, new]).chain([Kind::ExternalService, Kind::VirtualOutbound, Kind::MeshGateway]) {
-        all.extend(read(client, kind, name).await?);
-    }
-    // The inbounds tell whether a route is for HTTP or for TCP.
-    if all.iter().any(|resource| resource.kind() == Kind::TrafficRoute) {
-        all.extend(read(client, Kind::Dataplane, name).await?);
-    }
-    Ok(Plan::of(mesh, &all))
-}
-
 fn report(text: &str) {
     output::note(format_args!("{}\n", output::shown(text)));
+}
+
+/// The plan, and unless `--dry-run` is set, its impact.
+async fn plan(client: &Client, args: &Convert) -> Result<(Plan, Option<Impact>)> {
+    let meshes = read(client, Kind::Mesh, "").await?;
+    let mesh = meshes.iter().find(|mesh| mesh.name() == args.mesh).and_then(|mesh| mesh.view::<Mesh>());
+    let mesh = mesh.with_context(|| format!("there is no mesh {:?}", args.mesh))?;
+    let mut all = Vec::new();
+    for kind in convert::kinds() {
+        all.extend(read(client, kind, &args.mesh).await?);
+    }
+    if args.dry_run {
+        return Ok((Plan::of(mesh, &all), None));
+    }
+    let impact_of = async |batch: BatchRequest| -> Result<Impact> {
+        let mut preview = preview(client, &PreviewRequest { batch: Some(batch), ..Default::default() }).await?;
+        hide_keys_of(&mut preview.impact);
+        Ok(preview.impact)
+    };
+    let (plan, impact) = convert::verified(mesh, &all, args.accept_traffic_changes, impact_of).await?;
+    Ok((plan, Some(impact)))
 }
 
 /// `ikadactl convert`.
@@ -78,18 +88,22 @@ fn report(text: &str) {
 pub async fn run(root: &Root, args: &Convert) -> Result<()> {
     ensure!(args.apply || !args.write.wait, "--wait needs --apply");
     let client = Client::new(root)?;
-    let plan = plan(&client, &args.mesh).await?;
+    let (plan, impact) = plan(&client, args).await?;
     if !args.apply {
         let documents: Vec<String> = plan.created.iter().map(output::resource_yaml).collect::<Result<_>>()?;
         output::write(documents.join("---\n").as_bytes())?;
     }
-    report(&plan.to_string());
-    if args.dry_run || plan.deleted.is_empty() {
+    if let Some(path) = &args.report {
+        std::fs::write(path, serde_json::to_string_pretty(&plan)? + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    report(&if args.full { format!("{plan:#}") } else { plan.to_string() });
+    let Some(impact) = impact else {
+        report("Nothing was compared, so it is unknown whether the traffic stays the same.");
+        return Ok(());
+    };
+    if plan.deleted.is_empty() {
         return Ok(());
     }
-    let message = args.write.message.clone().unwrap_or_else(|| "Convert legacy policies".to_owned());
-    let request = BatchRequest { resources: plan.created, delete: plan.deleted, message, ..Default::default() };
-    let impact = preview(&client, &PreviewRequest { batch: Some(request.clone()), ..Default::default() }).await?.impact;
     report(&impact_text(&impact, args.full)?);
     if !args.apply {
         report("Nothing was written. Add --apply to make this change.");
@@ -98,7 +112,8 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
     ensure!(impact.proxies.iter().all(|proxy| proxy.error.is_none()), "nothing was written, because some proxies could not be configured");
     ensure!(
         args.accept_permission_changes || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
-        "nothing was written, because permissions would change or could not all be compared. Add --accept-permission-changes to write anyway"
+        "nothing was written, because permissions would change, or that is unknown. Add --accept-permission-changes to write anyway"
     );
-    batch::write(&client, "/_batch", &request, false, &args.write).await
+    let message = args.write.message.clone().unwrap_or_else(|| "Convert legacy policies".to_owned());
+    batch::write(&client, "/_batch", &BatchRequest { message, ..plan.batch() }, false, &args.write).await
 }

@@ -5,9 +5,10 @@ use crate::{
     base::{
         args::{Format, Root},
         client::{self, Client},
+        exit,
         fields::hide_keys,
         output::{self, warn},
-        preview::{impact_text, preview},
+        preview::{hide_keys_of, impact_text, preview},
     },
 };
 use clap::Args;
@@ -24,6 +25,7 @@ use std::process::ExitCode;
 /// `diff`.
 #[derive(Debug, Args)]
 #[command(after_help = "Nothing is written, but you need the permission to make the change.
+The exit code is 3 if it is unknown which permissions would change.
 
 Examples:
   ikadactl diff -f policies/
@@ -88,11 +90,10 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
     }
     let mut preview = preview(&Client::new(root)?, &request).await?;
     // The output often goes into the log of a CI job.
-    let resources = preview.resources.iter_mut().flat_map(|resource| [&mut resource.before, &mut resource.after]);
-    let fields = preview.impact.changes.iter_mut().flat_map(|change| change.fields.iter_mut().flatten());
-    for value in resources.chain(fields.flat_map(|field| [&mut field.before, &mut field.after])).flatten() {
+    for value in preview.resources.iter_mut().flat_map(|resource| [&mut resource.before, &mut resource.after]).flatten() {
         hide_keys(value);
     }
+    hide_keys_of(&mut preview.impact);
     let changed: Vec<_> = preview.resources.iter().filter(|r| !matches!(r.item.outcome, ItemOutcome::Unchanged | ItemOutcome::Skipped)).collect();
     preview.resources.iter().for_each(|r| r.item.warnings.iter().for_each(|text| warn(&format!("{}: {text}", r.item.id))));
     let text = match args.output {
@@ -102,11 +103,16 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         Format::Table => {
             let resources = changed.iter().map(|resource| resource_diff(resource)).collect::<anyhow::Result<String>>()?;
             let impact = if args.no_impact { String::new() } else { impact_text(&preview.impact, args.full)? };
-            output::shown(&(resources + &impact))
+            let scope = args.proxy.as_ref().map(|text| format!("Only the proxies whose names contain {text:?} were compared.\n"));
+            output::shown(&(resources + &impact + &scope.unwrap_or_default()))
         }
     };
     output::write(text.as_bytes())?;
-    Ok(if args.exit_code && !changed.is_empty() { ExitCode::from(2) } else { ExitCode::SUCCESS })
+    Ok(match (changed.is_empty(), preview.impact.incomplete.is_empty()) {
+        (false, false) => ExitCode::from(exit::UNKNOWN),
+        (false, true) if args.exit_code => ExitCode::from(exit::NO),
+        _ => ExitCode::SUCCESS,
+    })
 }
 
 fn resource_diff(PreviewedResource { item, before, after }: &PreviewedResource) -> anyhow::Result<String> {

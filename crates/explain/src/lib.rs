@@ -3,6 +3,7 @@
 //! Both generate the proxies' Envoy configuration and read the answer from it, so they account for every policy and patch without repeating its
 //! rules. Policy matching only names the policy that is responsible.
 
+pub mod convert;
 mod effective;
 mod envoy_names;
 mod gateway;

@@ -39,6 +39,8 @@ enum Group {
     Matching,
     /// Changed policies among 10 000 sidecars.
     Changes,
+    /// `ikadactl diff` among 10 000 sidecars.
+    Diff,
     /// Transparent proxying with and without reachable services.
     Reachable,
     /// A builtin gateway with 100 and 1000 routes.
@@ -54,6 +56,7 @@ fn main() -> Result<()> {
             Group::Shared => rows::shared()?,
             Group::Matching => rows::matching()?,
             Group::Changes => rows::changes()?,
+            Group::Diff => rows::diff()?,
             Group::Reachable => rows::reachable()?,
             Group::Gateway => gateway::rows()?,
         });

@@ -7,6 +7,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use ikada_bench::report::{Row, median};
 use ikada_envoy::{Generated, match_shared};
+use ikada_explain::{Explainer, Scope};
 use ikada_model::Kind;
 use serde_json::{Value, json};
 
@@ -126,6 +127,25 @@ pub fn changes() -> Result<Vec<Row>> {
         let seconds = fleet.all(&mesh.world, &names)?;
         let what = format!("10 000 sidecars: a policy that changes every {what}, generation alone");
         rows.push(row(&what, format!("{seconds:.2} s of CPU"), "none; with delivery see bench-xds", true));
+    }
+    Ok(rows)
+}
+
+/// The impact of one more policy on 1000 services of 10 sidecars.
+pub fn diff() -> Result<Vec<Row>> {
+    let ((mut mesh, _), mut rows) = (services(10, |s| outbounds(SERVICES, s))?, Vec::new());
+    let denial = json!([{"targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": "s1"}}, "default": {"action": "Deny"}}]);
+    let permission = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "s7"}}, "from": denial});
+    for (kind, spec) in [("MeshTimeout", to_service(0, json!({"http": {"requestTimeout": "7s"}}))), ("MeshTrafficPermission", permission)] {
+        let before = mesh.world.clone();
+        mesh.policy(kind, "one", spec)?;
+        mesh.commit()?;
+        let started = std::time::Instant::now();
+        let impact = Explainer::default().impact(&before, &mesh.world, &Scope { includes: &|_| true, shows_content: &|_| true });
+        let seconds = started.elapsed().as_secs_f64();
+        ensure!(impact.incomplete.is_empty() && !impact.proxies.is_empty(), "the impact of a {kind} is missing: {:?}", impact.incomplete);
+        let ours = format!("{seconds:.2} s, {} proxies change, {} are generated", impact.proxies.len(), impact.evaluated);
+        rows.push(row(&format!("10 000 sidecars: the diff of a {kind} about one service"), ours, "< 1 s", seconds < 1.0));
     }
     Ok(rows)
 }

@@ -1,7 +1,7 @@
 //! Asks the control plane what a change would do, and describes the impact on proxies. `diff` and `convert` share it.
 
-use crate::base::{batch, client::Client};
-use ikada_api_types::explain::{AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, Preview, PreviewRequest};
+use crate::base::{batch, client::Client, fields::hide_keys};
+use ikada_api_types::explain::{AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, Preview, PreviewRequest, Verdict};
 use reqwest::Method;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
@@ -19,6 +19,17 @@ pub async fn preview(client: &Client, request: &PreviewRequest) -> anyhow::Resul
     batch::call(client, Method::POST, "/_preview", Some(&serde_json::to_value(request)?)).await
 }
 
+/// Removes the keys from an impact, because the output often goes into the log of a CI job.
+pub fn hide_keys_of(impact: &mut Impact) {
+    for change in &mut impact.changes {
+        let fields = change.fields.iter_mut().flatten().flat_map(|field| [&mut field.before, &mut field.after]);
+        let traffic = change.traffic.iter_mut().flatten().flat_map(|field| [&mut field.before, &mut field.after]);
+        for value in fields.chain(traffic).flatten() {
+            hide_keys(value);
+        }
+    }
+}
+
 /// The impact of a change, for people. Proxies with the same changes are shown together.
 ///
 /// # Errors
@@ -34,19 +45,38 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
         let name = |p: &&AffectedProxy| if has_zones { format!("{}/{}", p.zone, p.id.name) } else { p.id.name.clone() };
         let names: Vec<String> = proxies.iter().take(limit).map(name).collect();
         let others = if proxies.len() > limit { format!(" and {} more", proxies.len() - limit) } else { String::new() };
-        writeln!(out, "\n{}{others}:", names.join(", "))?;
+        let shown = proxies.iter().find_map(|proxy| proxy.same_as.as_ref()).map(|name| format!(" (shown for {name})")).unwrap_or_default();
+        writeln!(out, "\n{}{others}{shown}:", names.join(", "))?;
         error.iter().try_for_each(|error| writeln!(out, "  ! The configuration could not be generated: {error}"))?;
         changes.iter().take(limit).filter_map(|index| impact.changes.get(*index)).try_for_each(|change| write_change(&mut out, change, limit))?;
         write_rest(&mut out, "  ", changes.len(), limit, "Envoy resources")?;
     }
     write_rest(&mut out, "\n", groups.len(), limit, "groups of proxies")?;
-    writeln!(out, "\n{}", if impact.permissions.is_empty() { "No permission would change." } else { "These permissions would change:" })?;
-    for p in &impact.permissions {
-        let verdicts = format!("{:?} now, then {:?}", p.before, p.after).to_lowercase().replace("depends", "conditional");
-        writeln!(out, "  {} -> {} in mesh {}: {verdicts} (such as {} to {})", p.client, p.service, p.mesh, p.client_proxy, p.inbound)?;
+    match (impact.permissions.is_empty(), impact.incomplete.is_empty()) {
+        (true, true) => writeln!(out, "\nNo permission would change.")?,
+        (true, false) => {}
+        (false, _) => writeln!(out, "\nThese permissions would change:")?,
     }
-    impact.incomplete.iter().try_for_each(|reason| writeln!(out, "\nThis is incomplete. {reason}"))?;
+    impact.permissions.iter().try_for_each(|change| writeln!(out, "  {}", permission_text(change)))?;
+    if !impact.incomplete.is_empty() {
+        writeln!(out, "\nIt is unknown whether {}permissions would change:", if impact.permissions.is_empty() { "" } else { "other " })?;
+    }
+    impact.incomplete.iter().try_for_each(|reason| writeln!(out, "  {reason}"))?;
     Ok(out)
+}
+
+fn permission_text(p: &PermissionChange) -> String {
+    let verdicts = match (p.before, p.after) {
+        (Verdict::Depends, Verdict::Depends) => "the conditions change".to_owned(),
+        (before, after) => format!("{before:?} now, then {after:?}").to_lowercase().replace("depends", "conditional"),
+    };
+    let example = p.example.as_ref().map(|it| format!(", so that {} {} is {}", it.method, it.path, if it.allowed { "allowed" } else { "denied" }));
+    let proxies = if p.client_proxy.is_empty() {
+        "the client has no Dataplane here".to_owned()
+    } else {
+        format!("such as {} to {}", p.client_proxy, p.inbound)
+    };
+    format!("{} -> {} in mesh {}: {verdicts}{} ({proxies})", p.client, p.service, p.mesh, example.unwrap_or_default())
 }
 
 fn write_change(out: &mut String, change: &EnvoyChange, limit: usize) -> std::fmt::Result {

@@ -33,6 +33,8 @@ mod trace;
 mod traffic_permission;
 pub(crate) mod zone_listener;
 
+pub use access_log::SCRIPT as ROUTE_LOG_SCRIPT;
+
 use crate::{
     destination::Destination,
     parts::dynamic_config::DynamicConfig,

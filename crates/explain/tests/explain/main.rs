@@ -1,5 +1,6 @@
 //! Questions about small meshes. The end-to-end tests compare the answers with real Envoys.
 
+mod convert;
 mod effective;
 mod impact;
 mod reachable;

@@ -36,7 +36,7 @@ pub fn hosts_of_gateway_routes<'l>(listeners: &'l [Listener<'l>], is_http: bool,
     let mut handed: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     let mut converted: BTreeMap<usize, Vec<Arc<Rule>>> = BTreeMap::new();
     let mut add = |host: &mut Host<'l>, at: usize| {
-        let rules = converted.entry(at).or_insert_with(|| rules_of(routes[at], is_http));
+        let rules = converted.entry(at).or_insert_with(|| rules_of_gateway_route(routes[at], is_http));
         budget::bytes(8 * rules.len());
         host.rules.extend_from_slice(rules);
     };
@@ -77,7 +77,8 @@ fn hostnames(route: &Resource, is_http: bool) -> Option<Vec<String>> {
     Some(hostname::of_route(written))
 }
 
-fn rules_of(route: &Arc<Resource>, is_http: bool) -> Vec<Arc<Rule>> {
+/// The rules of a MeshGatewayRoute for requests, or else for connections.
+pub fn rules_of_gateway_route(route: &Arc<Resource>, is_http: bool) -> Vec<Arc<Rule>> {
     let Some(conf) = route.view::<MeshGatewayRoute>().and_then(|spec| spec.conf.as_ref()) else { return Vec::new() };
     budget::bytes(16 * route.spec.text().len());
     let rule = |matches, filters: Vec<Filter>, backends: &[legacy::Backend]| {

@@ -15,7 +15,7 @@ use ikada_model::{
     Dataplane, Kind, Tags,
     kinds::mesh_gateway::{self, MeshGateway, Protocol},
 };
-pub use legacy_routes::{hosts_of_gateway_routes, selects};
+pub use legacy_routes::{hosts_of_gateway_routes, rules_of_gateway_route, selects};
 use std::collections::BTreeMap;
 pub use table::{Entry, Host, Rule, ordered};
 

@@ -75,7 +75,7 @@ fn impact(call: &Call, [before, after]: [&World; 2], name: &str, abandoned: &Can
     let shows_content = |proxy: &Key| call.caller.may(Action::ConfigDump { mesh: &proxy.mesh, name: &proxy.name });
     let mut impact = explainer(&call.state).impact(before, after, &Scope { includes: &includes, shows_content: &shows_content });
     impact.incomplete.extend(is_hiding.get().then(|| "Some proxies were not compared, because you may not inspect them.".to_owned()));
-    impact
+    impact.concluded()
 }
 
 fn compared(call: &Call, worlds: [&World; 2], item: BatchItem) -> PreviewedResource {

@@ -45,7 +45,7 @@ const LUA: &str = "envoy.filters.http.lua";
 const ROUTES: &str = "kuma.routes";
 const ROUTE: &str = "route_kri";
 /// Routes have the identifier in their metadata, which loggers cannot read. The text is part of what is compared with Kuma's listeners.
-const SCRIPT: &str = "function envoy_on_request(handle)
+pub const SCRIPT: &str = "function envoy_on_request(handle)
   local meta = handle:metadata():get(\"route_kri\")
   if meta ~= nil then
     handle:streamInfo():dynamicMetadata():set(\"kuma.routes\", \"route_kri\", meta)

@@ -48,6 +48,9 @@ function Disclosure({ summary, isOpen = false, children }: { summary: ReactNode;
   );
 }
 
+const exampleOf = ({ example }: Impact["permissions"][number]) =>
+  example ? `${example.method} ${example.path} becomes ${example.allowed ? "allowed" : "denied"}` : "";
+
 function Permissions({ changes }: { changes: Impact["permissions"] }) {
   const deniedFirst = changes.toSorted((a, b) => Number(a.after === "allowed") - Number(b.after === "allowed"));
   const verdicts = ({ before, after }: Impact["permissions"][number]) => (
@@ -70,6 +73,7 @@ function Permissions({ changes }: { changes: Impact["permissions"] }) {
               { header: "Client", cell: (change) => change.client },
               { header: "Service", cell: (change) => change.service },
               { header: "Permission", cell: verdicts },
+              ...(changes.some(({ example }) => example) ? [{ header: "For example", cell: exampleOf }] : []),
             ]}
           />
         </div>
@@ -128,7 +132,7 @@ function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
   );
 }
 
-function Section({ title, children }: { title: string; children: ReactNode }) {
+function Section({ title, children }: { title: string; children?: ReactNode }) {
   return (
     <div className="policy-section">
       <h3>{title}</h3>
@@ -168,7 +172,7 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
   const { resources, impact } = preview;
   if (!changesSomething(preview)) return <Notice title="Nothing would change">What is stored is already as you ask.</Notice>;
   const failing = impact.proxies.filter((proxy) => proxy.error);
-  const denied = impact.permissions.filter(({ after }) => after === "denied" || after === "unreachable").length;
+  const denied = impact.permissions.filter(({ after, example }) => after === "denied" || after === "unreachable" || example?.allowed === false).length;
   const warnings = resources.flatMap(({ name, warnings = [] }) => warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)));
   const lines = (texts: readonly string[]) => <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>;
   const soFar = impact.incomplete.length ? " in what was compared" : "";
@@ -187,15 +191,16 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
         </Notice>
       )}
       {impact.incomplete.length > 0 && (
-        <Notice tone="warn" title="This preview is incomplete">
+        <Notice tone="warn" title={`It is unknown whether ${impact.permissions.length ? "other " : ""}permissions change`}>
           {lines(impact.incomplete)}
         </Notice>
       )}
-      <Section
-        title={impact.permissions.length ? `The permission of ${plural(impact.permissions.length, "call")} changes` : `No permission changes${soFar}`}
-      >
-        {impact.permissions.length > 0 && <Permissions changes={impact.permissions} />}
-      </Section>
+      {impact.permissions.length > 0 && (
+        <Section title={`The permission of ${plural(impact.permissions.length, "call")} changes`}>
+          <Permissions changes={impact.permissions} />
+        </Section>
+      )}
+      {impact.permissionsOutcome === "unchanged" && <Section title="No permission changes" />}
       <Section title={impact.proxies.length ? `The configuration of ${proxies} changes` : `No proxy's configuration changes${soFar}`}>
         <Proxies impact={impact} />
       </Section>

@@ -13,6 +13,18 @@ pub struct Draft {
     pub spec: Value,
 }
 
+impl Draft {
+    /// Whether both may apply to one call.
+    pub fn overlaps(&self, other: &Draft) -> bool {
+        let mut tags = self.spec["targetRef"]["tags"].as_object().into_iter().flatten();
+        let share_proxies = tags.all(|(tag, value)| other.spec["targetRef"]["tags"].get(tag).is_none_or(|wanted| wanted == value));
+        let services = |draft: &Draft| -> Option<Vec<Value>> {
+            draft.spec["to"].as_array()?.iter().map(|item| item["targetRef"].get("name").cloned()).collect()
+        };
+        share_proxies && services(self).zip(services(other)).is_none_or(|(own, others)| own.iter().any(|service| others.contains(service)))
+    }
+}
+
 /// The drafts that replace one legacy policy, or why there are none.
 pub type Drafts = Result<Vec<Draft>, Unconvertible>;
 
@@ -43,6 +55,14 @@ pub enum Unconvertible {
     InexactMethod,
     #[error("a MeshHTTPRoute cannot rewrite a path or a host with a regular expression")]
     RegexRewrite,
+    #[error("it selects no MeshGateway, and its successor must name one")]
+    NoGateway,
+    #[error("the name {0:?} of its successor is in use")]
+    NameInUse(String),
+    #[error("its successor would inherit {0} from a weaker one")]
+    Inherits(String),
+    #[error("its successor would be rejected: {0}")]
+    Invalid(String),
 }
 
 /// The mesh with its legacy policies, their successors and the resources that decide whether they can be converted.

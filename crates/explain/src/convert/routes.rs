@@ -3,23 +3,18 @@
 use super::draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec};
 use ikada_model::{
     Dataplane, Kind, Resource, Tags,
-    kinds::{
-        mesh_load_balancing_strategy::LoadBalancerType,
-        traffic_route::{Conf, Headers, Http, Match, StringMatcher, TrafficRoute, resolve},
-    },
+    kinds::traffic_route::{Conf, Headers, Http, StringMatcher, TrafficRoute, resolve},
     labels::TAG_SERVICE,
 };
 use ikada_policy::legacy::{destinations, rank, sources};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-pub fn convert(input: &Input<'_>, policy: &Resource, notes: &mut BTreeSet<String>) -> Drafts {
+pub fn convert(input: &Input<'_>, policy: &Resource) -> Drafts {
     let conf = &spec::<TrafficRoute>(policy)?.conf;
-    let mut drafts = Vec::new();
-    let balancer = conf.load_balancer.as_ref().map(|balancer| balancer.successor());
-    if let Some(balancer) = balancer.filter(|balancer| !matches!(balancer.balancer_type, LoadBalancerType::RoundRobin)) {
-        drafts = of_clients(policy, Kind::MeshLoadBalancingStrategy, &json!({"loadBalancer": balancer}));
-    }
+    // The plan drops the round robins that override nothing.
+    let balancer = conf.load_balancer.as_ref().map_or(json!({"type": "RoundRobin"}), |balancer| json!(balancer.successor()));
+    let mut drafts = of_clients(policy, Kind::MeshLoadBalancingStrategy, &json!({"loadBalancer": balancer}));
     for destination in destinations(policy) {
         if is_everything(destination) {
             // Without a route, each call goes to the service that it names.
@@ -47,13 +42,6 @@ pub fn convert(input: &Input<'_>, policy: &Resource, notes: &mut BTreeSet<String
         for source in sources(policy) {
             drafts.push(Draft { kind, rank: rank(source) + rank(destination), spec: json!({"targetRef": proxies(source), "to": to}) });
         }
-    }
-    let name = policy.name();
-    if conf.http.len() > 1 {
-        notes.insert(format!("TrafficRoute {name:?}: its rules are tried in their order, and those of a MeshHTTPRoute by how specific they are."));
-    }
-    if conf.http.iter().filter_map(|http| http.matching.path.as_ref()?.prefix.as_ref()).any(|prefix| !prefix.ends_with('/')) {
-        notes.insert(format!("TrafficRoute {name:?}: its prefixes match any text, and those of a MeshHTTPRoute only whole segments of the path."));
     }
     Ok(drafts)
 }
@@ -93,41 +81,39 @@ fn backends<'a>(shares: impl Iterator<Item = (&'a Tags, u32)>, outbound: &Tags) 
 
 fn http_rules(conf: &Conf, outbound: &Tags) -> Result<Vec<Value>, Unconvertible> {
     let mut rules = Vec::new();
-    for http in &conf.http {
+    for http in conf.http.iter().filter(|http| http.is_usable() && http.shares().next().is_some()) {
         let (mut default, filters) = (json!({"backendRefs": backends(http.shares(), outbound)}), filters(http)?);
         if !filters.is_empty() {
             default["filters"] = filters.into();
         }
-        rules.push(json!({"matches": [condition(&http.matching)?], "default": default}));
+        rules.push(json!({"matches": [condition(http)?], "default": default}));
     }
-    let everything = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
-    // Rules with equal matches are merged, and the later one would win.
-    if !rules.iter().any(|rule| rule["matches"] == everything) {
-        rules.push(json!({"matches": everything, "default": {"backendRefs": backends(conf.shares(), outbound)}}));
-    }
+    // A rule without a path comes after all others. One for the prefix `/` would come before regular expressions and headers.
+    rules.push(json!({"matches": [{}], "default": {"backendRefs": backends(conf.shares(), outbound)}}));
     Ok(rules)
 }
 
-/// `prefix` is the name of that type of match, which differs between paths and headers.
-fn text_match(matcher: &StringMatcher, prefix: &str) -> Value {
-    let forms = [("Exact", &matcher.exact), (prefix, &matcher.prefix), ("RegularExpression", &matcher.regex)];
+fn text_match(matcher: &StringMatcher) -> Value {
+    let forms = [("Exact", &matcher.exact), ("Prefix", &matcher.prefix), ("RegularExpression", &matcher.regex)];
     forms.into_iter().find_map(|(form, value)| Some(json!({"type": form, "value": value.as_ref()?}))).unwrap_or_else(|| json!({}))
 }
 
-fn condition(matching: &Match) -> Result<Value, Unconvertible> {
+fn condition(Http { matching, modify, .. }: &Http) -> Result<Value, Unconvertible> {
     let mut all = json!({});
-    if let Some(path) = &matching.path {
-        all["path"] = text_match(path, "PathPrefix");
-        if let Some(prefix) = path.prefix.as_ref().filter(|prefix| prefix.len() > 1) {
-            all["path"]["value"] = prefix.trim_end_matches('/').into();
-        }
+    let replaces_prefix = modify.path.as_ref().is_some_and(|path| path.rewrite_prefix.is_some());
+    match matching.path.as_ref().map(|path| (path, path.prefix.as_deref())) {
+        // A legacy prefix matches any text, and a `PathPrefix` only whole segments. But only a `PathPrefix` can be replaced.
+        Some((_, Some(prefix))) if replaces_prefix => all["path"] = json!({"type": "PathPrefix", "value": format!("/{}", prefix.trim_matches('/'))}),
+        Some((_, Some(prefix))) => all["path"] = json!({"type": "RegularExpression", "value": format!("{}.*", regex::escape(prefix))}),
+        Some((path, None)) => all["path"] = text_match(path),
+        None => {}
     }
     if let Some(method) = &matching.method {
         all["method"] = method.exact.as_deref().ok_or(Unconvertible::InexactMethod)?.into();
     }
     if !matching.headers.is_empty() {
         let header = |(name, matcher): (&String, &StringMatcher)| {
-            let mut header = text_match(matcher, "Prefix");
+            let mut header = text_match(matcher);
             header["name"] = name.to_lowercase().into();
             header
         };
