@@ -53,3 +53,10 @@ pub(crate) enum CertificateError {
     #[error("the admin listener has no place for a certificate")]
     AdminWithoutTls,
 }
+
+impl CertificateError {
+    /// Whether the CA cannot be loaded or cannot sign.
+    pub fn is_of_the_ca(&self) -> bool {
+        matches!(self, CertificateError::Ca(_) | CertificateError::Identity(_, IdentityError::Ca(_)) | CertificateError::Issue(_))
+    }
+}

@@ -79,7 +79,11 @@ impl Certificates {
     /// Dataplane, ZoneIngress or ZoneEgress in `world`. The generated resources then go through [`Certificates::encode`].
     pub fn secrets(&self, world: &World, holder: &Arc<Holder>, resource: &Resource, has_admin: bool) -> Result<ProxySecrets, CertificateError> {
         let mut secrets = match holder.id.kind {
-            ProxyKind::Dataplane => self.workload_secrets(world, holder, resource)?,
+            ProxyKind::Dataplane => self.workload_secrets(world, holder, resource).inspect_err(|error| {
+                if error.is_of_the_ca() {
+                    self.metrics.cert_generation_failure(&holder.id.mesh);
+                }
+            })?,
             ProxyKind::Egress => self.egress_secrets(world, holder),
             ProxyKind::Ingress => ProxySecrets::default(),
         };

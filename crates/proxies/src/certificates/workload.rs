@@ -325,7 +325,7 @@ impl Certificates {
                 return Ok(());
             }
             None => {
-                let issued = request.issue(&id.mesh, now).inspect_err(|_| self.metrics.cert_generation_failure(&id.mesh));
+                let issued = request.issue(&id.mesh, now);
                 let WorkloadCertificate { chain_pem, key_pem, not_after, .. } = issued.map_err(CertificateError::Issue)?;
                 self.metrics.cert_generation(&id.mesh);
                 let version = version::sign(&request.ca, id, &subject, now, not_after);

@@ -80,7 +80,7 @@ impl Proxies {
         }
         for proxy in self.all() {
             *observed.clients.entry(client_version(proxy.metadata()).to_owned()).or_default() += 1;
-            if let Some((_, waiting, _)) = proxy.sync.lock().waits().last() {
+            if let Some(waiting) = proxy.sync.lock().stage() {
                 *observed.waiting.entry(waiting.name()).or_default() += 1;
             }
             if let Some(end) = proxy.certificates.expiration().map(|end| end.0 / 1_000_000_000) {

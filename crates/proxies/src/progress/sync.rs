@@ -259,6 +259,14 @@ impl State {
             _ => Some((waiting, self.rejected.clone())),
         }
     }
+    /// What it waits for now. A failure and a NACK count without a pending change too, as after a new connection.
+    pub(super) fn stage(&self) -> Option<Waiting> {
+        match self {
+            State { failed: true, .. } => Some(Waiting::Failed),
+            State { rejected: Some(_), .. } if self.published != self.acknowledged => Some(Waiting::Rejected),
+            _ => self.pending.back().map(|pending| self.waiting(pending)),
+        }
+    }
     /// The pending revisions, each with its stage and the reason for a NACK.
     pub(crate) fn waits(&self) -> impl Iterator<Item = (u64, Waiting, Option<&str>)> {
         self.pending.iter().map(|pending| {
