@@ -5,6 +5,7 @@
 
 mod certificates;
 mod cluster;
+mod credentials;
 mod derived;
 mod node;
 mod policies;
@@ -15,6 +16,7 @@ mod validity;
 mod zones;
 
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
+pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
 pub use node::{BackupFacts, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use validity::Validity;

@@ -1,14 +1,14 @@
 //! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups, and the tokens of its proxies.
 
-use crate::validity::{Validity, span};
+use crate::{credentials::Credential, validity::span};
 use ikada_api_types::{
     cause::Cause,
     check::{
         CheckReport, Finding,
-        Severity::{self, Critical, Warning},
+        Severity::{Critical, Warning},
     },
 };
-use ikada_model::{Key, Timestamp, pem};
+use ikada_model::{Timestamp, pem};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -39,16 +39,12 @@ pub struct NodeFacts {
     /// `None` if the node writes no scheduled backups.
     pub backups: Option<BackupFacts>,
     pub open_ports: Vec<OpenPort>,
-    /// The certificate that each server presents, by the name of the server.
-    pub certificates: Vec<(&'static str, Validity)>,
+    /// The certificates of its servers, the zone's token for the global, and the tokens of the connected proxies.
+    pub credentials: Vec<Credential>,
     /// What a proxy must trust in order to accept the DP server's certificate, in PEM.
     pub trust_anchor: Option<String>,
     /// The clients that have rejected that certificate in the last minute, once for each attempt.
     pub rejected_by: Vec<IpAddr>,
-    /// The token with which the zone connects to its global.
-    pub zone_token: Option<String>,
-    /// The tokens of the connected proxies.
-    pub proxy_tokens: Vec<(Key, Validity)>,
 }
 
 /// The state of a node's scheduled backups.
@@ -104,7 +100,7 @@ pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
 
 impl NodeFacts {
     /// The node's findings about itself.
-    pub fn report(self, now: Timestamp) -> NodeReport {
+    pub fn report(mut self, now: Timestamp) -> NodeReport {
         let mut findings = Vec::from_iter(self.disk_space.and_then(|space| disk(&self.data_dir, space)));
         if self.syncs >= 100 && self.median_sync > SLOW_SYNC {
             let message = format!("half of the log's syncs take more than {} ms", self.median_sync.as_millis());
@@ -114,9 +110,8 @@ impl NodeFacts {
         for port in self.open_ports {
             findings.push(Cause::OpenPort.finding(Warning, "", port.exposure, format!("In the configuration, {}, and restart the node.", port.fix)));
         }
-        findings.extend(self.certificates.into_iter().filter_map(|(server, validity)| certificate(server, validity, now)));
-        findings.extend(self.zone_token.and_then(|token| zone_token(&token, now)));
-        findings.extend(proxy_tokens(self.proxy_tokens, now));
+        self.credentials.sort_by_key(|credential| credential.validity.until);
+        findings.extend(self.credentials.iter().filter_map(|credential| credential.finding(now)).take(50 * CheckReport::LISTED));
         findings.extend(of_rejections(&self.rejected_by));
         NodeReport { time: now, has_backups: self.backups.is_some(), issuer: self.trust_anchor.as_deref().and_then(issuer), findings }
     }
@@ -134,26 +129,4 @@ pub fn of_rejections(clients: &[IpAddr]) -> Option<Finding> {
 fn issuer(anchor: &str) -> Option<String> {
     let root = ikada_pki::parse_chain(&pem::certificates(anchor)).ok()?.pop()?;
     Some(if root.is_self_issued { format!("{:?} (serial {})", root.subject, root.serial) } else { "a CA that is not in the file".to_owned() })
-}
-
-fn certificate(server: &str, validity: Validity, now: Timestamp) -> Option<Finding> {
-    let (severity, what) = validity.problem(now)?;
-    let fix = "Replace the file in tlsCertFile and restart the node. If the node issues its own certificate, check its clock and its log.";
-    Some(Cause::ServerCertificateExpiring.finding(severity, "", format!("the certificate of {server} {what}"), fix))
-}
-
-fn zone_token(token: &str, now: Timestamp) -> Option<Finding> {
-    let (severity, what) = Validity::of_token(token)?.problem(now)?;
-    let fix = "Run `ikadactl generate zone-token --scope cp` on the global, and give this zone the new token.";
-    Some(Cause::ZoneTokenExpiring.finding(severity, "", format!("the zone's token for the global {what}"), fix))
-}
-
-fn proxy_tokens(mut tokens: Vec<(Key, Validity)>, now: Timestamp) -> Vec<Finding> {
-    tokens.sort_by_key(|(_, validity)| validity.until);
-    let problems = tokens.into_iter().filter_map(|(proxy, validity)| Some((proxy, validity.problem(now)?)));
-    let fix = "Generate a new token, and restart the proxy with it. A proxy cannot reconnect with an expired token.";
-    let finding = |(proxy, (severity, what)): (Key, (Severity, String))| {
-        Cause::ProxyTokenExpiring.finding(severity, proxy, format!("the token it connected with {what}"), fix)
-    };
-    problems.take(50 * CheckReport::LISTED).map(finding).collect()
 }

@@ -1,6 +1,9 @@
 //! The findings about proxies and services. On a global these are those of all zones.
 
-use crate::validity::Validity;
+use crate::{
+    credentials::{Credential, Purpose},
+    validity::Validity,
+};
 use ikada_api_types::{
     cause::Cause,
     check::{
@@ -96,9 +99,6 @@ fn of_insight(proxy: &Key, insight: &Value, now: Timestamp) -> Vec<Finding> {
     }
     let seconds = |field: &str| Some(Timestamp::parse(insight["mTLS"][field].as_str()?).ok()?.seconds());
     let validity = seconds("lastCertificateRegeneration").zip(seconds("certificateExpirationTime")).map(|(from, until)| Validity { from, until });
-    if let Some((severity, what)) = validity.and_then(|validity| validity.problem(now)) {
-        let fix = "Certificates are renewed after four fifths of their life. Check the mesh's CA, and the log of the proxy's node.";
-        all.push(Cause::ProxyCertificateExpiring.finding(severity, proxy, format!("its certificate {what}"), fix));
-    }
+    all.extend(validity.and_then(|validity| Credential { purpose: Purpose::ProxyCertificate, owner: Some(proxy.clone()), validity }.finding(now)));
     all
 }

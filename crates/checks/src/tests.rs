@@ -27,11 +27,14 @@ fn assert_findings(found: &[Finding], expected: &[(Topic, Severity, &str)]) {
 
 #[test]
 fn the_notice_before_an_expiry_fits_the_lifetime() {
-    let severity = |life: i64, left: i64| Validity { from: left - life, until: left }.problem(Timestamp(0)).map(|(severity, _)| severity);
+    let of = |purpose, from, until| Credential { purpose, owner: None, validity: Validity { from, until } }.finding(Timestamp(0));
+    let severity = |life: i64, left: i64| of(Purpose::ProxyToken, left - life, left).map(|finding| finding.severity);
     let (warning, critical) = (Some(Severity::Warning), Some(Severity::Critical));
     assert_eq!([31, 29, 6, -1].map(|days| severity(3650 * DAY, days * DAY)), [None, warning, critical, critical]);
     assert_eq!([23, 5, 3, 1].map(|hours| severity(DAY, hours * 3600)), [None, None, warning, critical]);
-    assert_eq!(Validity { from: i64::MIN, until: i64::MAX }.problem(now()), None);
+    assert_eq!(of(Purpose::ProxyToken, i64::MIN, i64::MAX), None);
+    let is_found_when_new = |purpose| of(purpose, 0, 4 * DAY).is_some();
+    assert_eq!([Purpose::IdentityCa, Purpose::Server("the API"), Purpose::Gateway].map(is_found_when_new), [true, true, false]);
 }
 
 #[test]
@@ -60,18 +63,17 @@ fn a_failed_backup_becomes_critical_when_the_newest_is_old() {
 
 #[test]
 fn a_node_reports_slow_syncs_and_lists_the_token_that_expires_first_at_the_top() {
-    let ends_in = |days: i64| Validity { from: (days - 365) * DAY, until: days * DAY };
-    let proxy = |name: &str, days| (Key::new(Kind::Dataplane, "m", name), ends_in(days));
+    let ends_in = |purpose, days: i64| Credential { purpose, owner: None, validity: Validity { from: (days - 365) * DAY, until: days * DAY } };
+    let (server, proxy) = (Purpose::Server("the DP server"), Purpose::ProxyToken);
     let facts = |syncs| NodeFacts {
         syncs,
         median_sync: Duration::from_millis(80),
-        certificates: vec![("the API", ends_in(300)), ("the DP server", ends_in(20))],
-        proxy_tokens: vec![proxy("soon", 20), proxy("late", 300), proxy("expired", -3)],
+        credentials: vec![ends_in(proxy, 20), ends_in(proxy, 300), ends_in(proxy, -3), ends_in(server, -9)],
         ..NodeFacts::default()
     };
     let expected = [
         (Topic::Disks, Severity::Warning, "80 ms"),
-        (Topic::Certificates, Severity::Warning, "the DP server"),
+        (Topic::Certificates, Severity::Critical, "the DP server"),
         (Topic::Tokens, Severity::Critical, "expired 3 days ago"),
         (Topic::Tokens, Severity::Warning, "expires in 20 days"),
     ];

@@ -24,18 +24,23 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// A warning in the last 30 days, and critical in the last 7. What is short-lived is renewed often, so for it these are the last sixth and the
-    /// last twentieth of its life.
-    pub(crate) fn problem(self, now: Timestamp) -> Option<(Severity, String)> {
-        let (life, left) = (self.until.saturating_sub(self.from), self.until.saturating_sub(now.seconds()));
+    /// The seconds before the expiry from which it is a warning, and critical: 30 days and 7 days. What is short-lived is renewed often, so for it
+    /// these are the last sixth and the last twentieth of its life.
+    pub(crate) fn notice(self) -> (i64, i64) {
+        let life = self.until.saturating_sub(self.from);
+        ((life / 6).min(30 * DAY), (life / 20).min(7 * DAY))
+    }
+
+    pub(crate) fn problem(self, (warning, critical): (i64, i64), now: Timestamp) -> Option<(Severity, String)> {
+        let left = self.until.saturating_sub(now.seconds());
         if left <= 0 {
             return Some((Severity::Critical, format!("expired {} ago", span(left.saturating_neg()))));
         }
         if self.from.saturating_sub(now.seconds()) > 300 {
             return Some((Severity::Critical, "is not valid yet".to_owned()));
         }
-        let severity = if left < (life / 20).min(7 * DAY) { Severity::Critical } else { Severity::Warning };
-        (left < (life / 6).min(30 * DAY)).then(|| (severity, format!("expires in {}", span(left))))
+        let severity = if left < critical { Severity::Critical } else { Severity::Warning };
+        (left < warning).then(|| (severity, format!("expires in {}", span(left))))
     }
 
     /// The validity of a certificate.
@@ -44,7 +49,8 @@ impl Validity {
         Validity { from: seconds(certificate.not_before), until: seconds(certificate.not_after) }
     }
 
-    pub(crate) fn of_token(token: &str) -> Option<Validity> {
+    /// The validity of a token. `None` if it does not expire, or if its holder renews it.
+    pub fn of_token(token: &str) -> Option<Validity> {
         let (from, until) = ikada_pki::token::unverified_validity(token.trim())?;
         Some(Validity { from, until })
     }

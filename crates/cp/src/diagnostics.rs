@@ -1,7 +1,7 @@
 //! Diagnostics port.
 
 use crate::{
-    cluster::{Agreement, Monitor, Readiness},
+    cluster::{Agreement, Monitor, Readiness, Reporter},
     listen::{LocalClient, Peer, Reply, reply},
 };
 use http::{HeaderMap, Request, StatusCode, header, request::Parts};
@@ -52,6 +52,8 @@ pub struct Diagnostics {
     agreement: OnceLock<Arc<Agreement>>,
     /// Once the ports are open.
     monitor: OnceLock<Arc<Monitor>>,
+    /// Once the node answers checks.
+    reporter: OnceLock<Arc<Reporter>>,
     /// Once proxies may connect.
     proxies: OnceLock<Arc<Proxies>>,
 }
@@ -93,6 +95,7 @@ impl Diagnostics {
             instance: OnceLock::new(),
             agreement: OnceLock::new(),
             monitor: OnceLock::new(),
+            reporter: OnceLock::new(),
             proxies: OnceLock::new(),
         })
     }
@@ -111,6 +114,10 @@ impl Diagnostics {
     /// The node computes its health.
     pub fn monitored(&self, monitor: Arc<Monitor>) {
         self.monitor.set(monitor).ok();
+    }
+    /// The node answers checks.
+    pub fn reporting(&self, reporter: Arc<Reporter>) {
+        self.reporter.set(reporter).ok();
     }
     /// Proxies may connect.
     pub fn serving(&self, proxies: Arc<Proxies>) {
@@ -144,6 +151,9 @@ impl Diagnostics {
         }
         if let Some(monitor) = self.monitor.get() {
             monitor.observe();
+        }
+        if let Some(reporter) = self.reporter.get() {
+            self.metrics.credentials.observe(reporter.expiries());
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
             let world = store.world();

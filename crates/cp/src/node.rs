@@ -347,6 +347,9 @@ impl Node {
         if let Some(server) = self.config.multizone.server.as_ref().filter(|server| server.tls_rules.is_some()) {
             services.reporter.watch_certificate("the KDS server", services.outside.certificates.of(server.tls.as_ref())?);
         }
+        if let Some(tls) = &self.config.diagnostics_tls {
+            services.reporter.watch_certificate("the diagnostics server", services.outside.certificates.of(tls.files.as_ref())?);
+        }
         services.diagnostics.serving(services.proxies.clone());
         self.run_proxy_tasks(services.tasks(), &services.proxies);
         if !services.api_only {

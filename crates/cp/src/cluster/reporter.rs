@@ -9,10 +9,11 @@ use ikada_api_types::{
     storage::{NodeBackups, NodeStorage},
 };
 use ikada_backup::{Backups, disk_space};
-use ikada_checks::{BackupFacts, ClusterFacts, MemberReport, NodeFacts, NodeReport, OpenPort, Validity};
+use ikada_checks::{BackupFacts, ClusterFacts, Credential, MemberReport, NodeFacts, NodeReport, OpenPort, Purpose, Validity};
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::Survey;
-use ikada_model::now;
+use ikada_metrics::Expiry;
+use ikada_model::{Key, now};
 use ikada_proxies::Proxies;
 use ikada_raft::MAX_PROMOTION_LAG;
 use ikada_world::Replicator;
@@ -36,6 +37,8 @@ pub struct Reporter {
     backups: Option<Arc<Backups>>,
     /// The certificates that this node's servers present, by the name of the server.
     servers: Mutex<Vec<(&'static str, Identity)>>,
+    /// The credentials in the replicated state, and the revision from which they were read.
+    stored: Mutex<(u64, Vec<Credential>)>,
     /// One check runs at a time, because it reads every policy and every insight.
     running: tokio::sync::Mutex<()>,
 }
@@ -52,8 +55,8 @@ impl Reporter {
         monitor: Arc<Monitor>,
         backups: Option<Arc<Backups>>,
     ) -> Arc<Reporter> {
-        let reporter =
-            Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers: Mutex::default(), running: tokio::sync::Mutex::default() });
+        let (servers, stored, running) = Default::default();
+        let reporter = Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers, stored, running });
         reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
     }
@@ -74,8 +77,6 @@ impl Reporter {
             let (directory, overdue) = (settings.directory.clone(), status.due.elapsed());
             BackupFacts { directory, interval: settings.interval, newest: status.newest, error: status.error, overdue }
         });
-        let validity = |identity: &Identity| Some(Validity::of_certificate(identity.current()?.info.as_ref()?));
-        let certificates = self.servers.lock().iter().filter_map(|(server, identity)| Some((*server, validity(identity)?))).collect();
         let for_proxies = self.servers.lock().iter().find(|(server, _)| *server == Self::DP_SERVER).and_then(|(_, identity)| identity.current());
         let facts = NodeFacts {
             data_dir: config.data_dir.clone(),
@@ -84,13 +85,47 @@ impl Reporter {
             median_sync: fsync.p50,
             backups,
             open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
-            certificates,
+            credentials: self.own_credentials(),
             trust_anchor: for_proxies.map(|certificate| certificate.anchor_pem.clone()),
             rejected_by: self.monitor.rejections.recent(),
-            zone_token: self.zone_token(),
-            proxy_tokens: self.proxies.token_validities().into_iter().map(|(proxy, (from, until))| (proxy, Validity { from, until })).collect(),
         };
         facts.report(now())
+    }
+
+    /// What only this node knows. A certificate that it has issued itself depends on the CA in its anchor too.
+    fn own_credentials(&self) -> Vec<Credential> {
+        let of_server = |(server, identity): &(&'static str, Identity)| {
+            let current = identity.current()?;
+            let chain = current.info.iter().map(Validity::of_certificate).chain(ikada_checks::of_chain(&current.anchor_pem));
+            Some(Credential { purpose: Purpose::Server(server), owner: None, validity: chain.min_by_key(|validity| validity.until)? })
+        };
+        let mut all: Vec<Credential> = self.servers.lock().iter().filter_map(of_server).collect();
+        let of_zone = self.zone_token().and_then(|token| Validity::of_token(&token));
+        all.extend(of_zone.map(|validity| Credential { purpose: Purpose::ZoneToken, owner: None, validity }));
+        all.extend(of_proxies(Purpose::ProxyToken, self.proxies.token_validities()));
+        all
+    }
+
+    /// When each certificate and token expires, for the metrics.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let (world, mut all) = (self.cluster.store().world(), self.own_credentials());
+        all.extend(of_proxies(Purpose::ProxyCertificate, self.proxies.certificate_validities()));
+        let mut stored = self.stored.lock();
+        if stored.0 != world.revision() {
+            *stored = (world.revision(), ikada_checks::stored_credentials(&world));
+        }
+        let expiry = |credential: &Credential| {
+            let ((mesh, name), (warning, critical)) = (credential.labels(), credential.notice());
+            Expiry {
+                kind: credential.purpose.label(),
+                mesh: mesh.to_owned(),
+                name: name.to_owned(),
+                at: credential.validity.until,
+                warning,
+                critical,
+            }
+        };
+        all.iter().chain(&stored.1).map(expiry).collect()
     }
 
     /// The token with which this node would connect to the global.
@@ -130,6 +165,10 @@ impl Reporter {
             backups,
         }
     }
+}
+
+fn of_proxies(purpose: Purpose, all: Vec<(Key, (i64, i64))>) -> impl Iterator<Item = Credential> {
+    all.into_iter().map(move |(proxy, (from, until))| Credential { purpose, owner: Some(proxy), validity: Validity { from, until } })
 }
 
 fn member_report(answer: &RelayedAnswer) -> Option<MemberReport> {

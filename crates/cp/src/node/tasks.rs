@@ -72,7 +72,9 @@ impl Node {
         if let Some(backups) = &backups {
             self.tracker.spawn(diagnostics.debug.tasks.named("backups", backups.clone().run(serving, self.stop.clone())));
         }
-        Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), monitor, backups)
+        let reporter = Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), monitor, backups);
+        diagnostics.reporting(reporter.clone());
+        reporter
     }
 
     /// Earlier versions stored most legacy policies without an effect, so they may have been forgotten. Each mesh that has some gets one line.
