@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Each has an entry in docs/operate/runbook.md, and a test in alerts.test.yml.
+# Alerts for Prometheus. Each has an entry in docs/operate/runbook.md, and a row in the fault matrix, tests/faults.
 groups:
   - name: ikada-nodes
     rules:
@@ -18,6 +18,22 @@ groups:
           summary: The node {{ $labels.instance }} has no leader, and accepts no writes.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanoleader
 
+      - alert: IkadaWritesStopped
+        expr: ikada_cluster_writable{job="kuma-control-plane"} == 0 and raft_leader{job="kuma-control-plane"} != 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} has a leader, but its cluster commits no writes.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadawritesstopped
+
+      - alert: IkadaOtherCluster
+        expr: max by (zone) (ikada_cluster_other_nodes{job="kuma-control-plane"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Nodes of another cluster call the nodes of {{ $labels.zone }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaothercluster
+
       - alert: IkadaStoreAlarm
         expr: raft_alarms{job="kuma-control-plane"} > 0
         for: 1m
@@ -27,14 +43,17 @@ groups:
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadastorealarm
 
       - alert: IkadaFrequentElections
-        expr: changes(raft_term{job="kuma-control-plane"}[15m]) > 3
+        expr: changes(raft_term{job="kuma-control-plane"}[15m]) > 3 and raft_voters{job="kuma-control-plane"} > 1
         labels: {severity: warning}
         annotations:
           summary: The node {{ $labels.instance }} has seen more than three elections in 15 minutes.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadafrequentelections
 
+      # A member that has never answered this leader has no contact age.
       - alert: IkadaMemberUnreachable
-        expr: raft_peer_contact_age_seconds{job="kuma-control-plane"} > 30
+        expr: |-
+          raft_peer_contact_age_seconds{job="kuma-control-plane"} > 30
+          or (raft_peer_lag_entries{job="kuma-control-plane"} unless raft_peer_contact_age_seconds{job="kuma-control-plane"})
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -118,6 +137,14 @@ groups:
           summary: The node {{ $labels.instance }} cannot generate the configuration of some proxies.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaconfignotgenerated
 
+      - alert: IkadaDerivationStopped
+        expr: max by (zone, mesh, cause) (ikada_derivation_problems{job="kuma-control-plane", cause=~"vips-exhausted|derivation-stopped"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: New services of the mesh {{ $labels.mesh }} in {{ $labels.zone }} may get no address or name ({{ $labels.cause }}).
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaderivationstopped
+
       - alert: IkadaSlowPropagation
         expr: |-
           sum by (zone) (rate(ikada_propagation_seconds_sum{job="kuma-control-plane", stage="total"}[5m]))
@@ -127,29 +154,6 @@ groups:
         annotations:
           summary: Changes take more than 10 seconds on average to reach a proxy in {{ $labels.zone }}.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaslowpropagation
-
-      - alert: IkadaCaExpiring
-        expr: min by (mesh) (ikada_mesh_ca_expiration_timestamp_seconds{job="kuma-control-plane"}) - time() < 30 * 86400
-        labels: {severity: warning}
-        annotations:
-          summary: The CA of the mesh {{ $labels.mesh }} expires within 30 days.
-          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacaexpiring
-
-      - alert: IkadaProxyCertificateExpiring
-        expr: xds_cert_expiration_timestamp_seconds{job="kuma-control-plane"} - time() < 3600
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: The certificate of a proxy of the node {{ $labels.instance }} expires within an hour.
-          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxycertificateexpiring
-
-      - alert: IkadaCertificatesNotIssued
-        expr: increase(cert_generation_failure{job="kuma-control-plane"}[10m]) > 0
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: The node {{ $labels.instance }} cannot issue certificates in the mesh {{ $labels.mesh }}.
-          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacertificatesnotissued
 
       - alert: IkadaProxyDown
         expr: up{job="kuma-dataplanes"} == 0
@@ -167,6 +171,32 @@ groups:
           summary: The proxy {{ $labels.dataplane }} in {{ $labels.zone }} has no connection to the control plane.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxydisconnected
 
+      - alert: IkadaProxiesOffline
+        expr: |-
+          sum by (zone, instance) (ikada_proxies{job="kuma-control-plane", state="offline"}) > 0
+          unless on (zone, instance) ikada_proxies{job="kuma-control-plane", state!="offline"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} knows proxies, and none of them is connected to its cluster.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxiesoffline
+
+      - alert: IkadaProxyMisregistered
+        expr: max by (zone, mesh, cause) (ikada_proxy_problems{job="kuma-control-plane", cause=~"proxy-address-stale|proxy-duplicate-name"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A proxy in {{ $labels.zone }} is not the machine that its clients are sent to ({{ $labels.cause }}).
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxymisregistered
+
+      - alert: IkadaServiceDown
+        expr: max by (mesh, service, service_zone) (ikada_service_down{job="kuma-control-plane"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The service {{ $labels.service }} of the mesh {{ $labels.mesh }} has no ready instance{{ with $labels.service_zone }} in {{ . }}{{ end }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaservicedown
+
       - alert: IkadaServiceErrors
         expr: |-
           sum by (zone, mesh, service) (rate(envoy_http_downstream_rq_xx{job="kuma-dataplanes",
@@ -178,6 +208,67 @@ groups:
         annotations:
           summary: The service {{ $labels.service }} in {{ $labels.zone }} answers more than 5% of its requests with a 5xx.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaserviceerrors
+
+  - name: ikada-credentials
+    rules:
+      - alert: IkadaCaExpiring
+        expr: |-
+          min by (kind, mesh, name) (
+            ikada_credential_expiration_timestamp_seconds{job="kuma-control-plane", kind=~"mesh-ca|identity-ca"} - time()
+            < ignoring (level) ikada_credential_notice_seconds{job="kuma-control-plane", level="warning"})
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.kind }}{{ with $labels.name }} {{ . }}{{ end }}{{ with $labels.mesh }} of the mesh {{ . }}{{ end }} expires within 30 days.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacaexpiring
+
+      - alert: IkadaCredentialExpiring
+        expr: |-
+          min by (zone, kind, mesh, name) (
+            ikada_credential_expiration_timestamp_seconds{job="kuma-control-plane", kind!~"mesh-ca|identity-ca|proxy-certificate"} - time()
+            < ignoring (level) ikada_credential_notice_seconds{job="kuma-control-plane", level="warning"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.kind }}{{ with $labels.name }} {{ . }}{{ end }}{{ with $labels.mesh }} of the mesh {{ . }}{{ end }} in {{ $labels.zone }} expires in {{ $value | humanizeDuration }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacredentialexpiring
+
+      - alert: IkadaCredentialExpiryImminent
+        expr: |-
+          min by (zone, kind, mesh, name) (
+            ikada_credential_expiration_timestamp_seconds{job="kuma-control-plane", kind!="proxy-certificate"} - time()
+            < ignoring (level) ikada_credential_notice_seconds{job="kuma-control-plane", level="critical"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.kind }}{{ with $labels.name }} {{ . }}{{ end }}{{ with $labels.mesh }} of the mesh {{ . }}{{ end }} in {{ $labels.zone }} expires in {{ $value | humanizeDuration }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacredentialexpiryimminent
+
+      - alert: IkadaProxyCertificateExpiring
+        expr: |-
+          min by (zone, instance, mesh) (
+            ikada_credential_expiration_timestamp_seconds{job="kuma-control-plane", kind="proxy-certificate"} - time()
+            < ignoring (level) ikada_credential_notice_seconds{job="kuma-control-plane", level="warning"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The certificate of a proxy of the node {{ $labels.instance }} is not renewed, and expires in {{ $value | humanizeDuration }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaproxycertificateexpiring
+
+      - alert: IkadaCertificatesNotIssued
+        expr: increase(cert_generation_failure{job="kuma-control-plane"}[10m]) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The node {{ $labels.instance }} cannot issue certificates in the mesh {{ $labels.mesh }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacertificatesnotissued
+
+      - alert: IkadaNodeCertificateRejected
+        expr: increase(ikada_dp_server_certificate_rejections_total{job="kuma-control-plane"}[5m]) > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Proxies do not trust the certificate of the node {{ $labels.instance }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodecertificaterejected
 
   - name: ikada-zones
     rules:

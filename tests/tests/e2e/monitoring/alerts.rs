@@ -1,4 +1,4 @@
-//! Every alert has a test and a runbook entry. `dashboards` checks that its metrics exist.
+//! Every alert has a runbook entry. The fault matrix in `tests/faults` raises each one with a real fault.
 
 use super::{items, prometheus::tool, read_yaml, shipped, text};
 use ikada_tests::process::workspace;
@@ -12,17 +12,12 @@ pub fn rules() -> Vec<Value> {
 }
 
 #[test]
-fn every_alert_has_a_runbook_entry_and_is_tested_firing_and_quiet() {
-    let (rules, tests) = (rules(), read_yaml("alerts.test.yml"));
+fn every_alert_has_a_runbook_entry() {
+    let rules = rules();
     let names: BTreeSet<&str> = rules.iter().map(|rule| text(&rule["alert"])).collect();
     assert!(!names.is_empty() && names.len() == rules.len(), "each alert needs a name of its own");
     let runbook = fs::read_to_string(workspace().join(RUNBOOK)).unwrap();
     assert_eq!(runbook.lines().filter_map(|line| line.strip_prefix("### ")).collect::<BTreeSet<_>>(), names, "the entries of {RUNBOOK}");
-    for fires in [true, false] {
-        let cases = items(&tests["tests"]).flat_map(|test| items(&test["alert_rule_test"]));
-        let tested = cases.filter(|case| items(&case["exp_alerts"]).next().is_some() == fires).map(|case| text(&case["alertname"]));
-        assert_eq!(tested.collect::<BTreeSet<_>>(), names, "the alerts with a test in which firing is {fires}");
-    }
     for rule in &rules {
         let link = format!("/{RUNBOOK}#{}", text(&rule["alert"]).to_lowercase());
         assert!(text(&rule["annotations"]["runbook_url"]).ends_with(&link), "{rule}");
