@@ -33,7 +33,7 @@ from suites import GUI, SUITES
 TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
-TYPED_PYTHON = ("tests/runner", "tests/deploy", "tests/openapi", "tests/bench_lists.py", "packaging")
+TYPED_PYTHON = ("tests/runner", "tests/deploy", "tests/faults", "tests/openapi", "tests/bench_lists.py", "packaging")
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
 BENCHMARKS = ["bench-store", "bench-xds", "bench-policies", "bench-zones"]
@@ -165,8 +165,9 @@ class Run:
 
     def test(self) -> None:
         own = Job("runner", [sys.executable, "tests/runner/test_runner.py"], ROOT, estimate=(10, 8))
+        rows = Job("every alert and finding has a row in the fault matrix", [sys.executable, "tests/faults", "--list"], ROOT)
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
-        self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own])
+        self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows])
 
     def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
         todo, named = [], suites.named()

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import tools
 from jobs import Job
-from prerequisites import CHROMIUM, DISKS, FAKETIME, FIREWALL, NAMESPACES, ROOT, SYSTEMD_MACHINES, Need
+from prerequisites import CHROMIUM, DISKS, FAKETIME, FIREWALL, NAMESPACES, ROOT, SYSTEMD_MACHINES, Need, program
 
 GUI = ROOT / "crates/gui"
 
@@ -34,7 +34,7 @@ def browser(*files: str, seconds: int) -> Job:
 
 def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> Job:
     name, command = f"{folder} {' '.join(arguments) or 'all'}", [sys.executable, f"tests/{folder}", *arguments]
-    return Job(name, command, ROOT, estimate=(seconds, seconds), timeout=seconds * 5 + 600, show_output=folder == "deploy", alone=alone)
+    return Job(name, command, ROOT, estimate=(seconds, seconds), timeout=seconds * 5 + 600, show_output=folder in ("deploy", "faults"), alone=alone)
 
 
 SUITES = {
@@ -47,6 +47,11 @@ SUITES = {
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
     "root": Suite(FIREWALL, "needs root"),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
+    "faults": Suite(
+        (tools.PROMETHEUS, *NAMESPACES, FAKETIME, program("openssl")),
+        full=(script("faults", seconds=900, alone=True),),
+        short=(script("faults", "--short", seconds=30),),
+    ),
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
     "openapi": Suite((), full=(script("openapi", "long", seconds=2400),), short=(script("openapi", "short", seconds=60),)),
 }
