@@ -54,6 +54,13 @@
   kuma: "30000"
   ikada: "10000"
 
+- name: listener-tag-is-anchored
+  reason: The pattern of the statistics tag `listener` is anchored. It extracts the same tags, and Envoy starts several times faster.
+  cases: [bootstrap/*, live/*/bootstrap-*]
+  paths: [statsTags/5/regex]
+  kuma: '((.+?)\.)rbac\.'
+  ikada: '^((.+?)\.)rbac\.'
+
 - name: percent-is-escaped
   reason: A `%` that starts no command is doubled. Kuma leaves it single, and Envoy then rejects the listener.
   cases: [envoyconfig-sidecars/meshaccesslog.outbound*]

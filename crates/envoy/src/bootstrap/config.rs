@@ -335,7 +335,8 @@ fn stats_config() -> Value {
         tag("kafka_name", r"^kafka(\.(\S*[0-9]))\."),
         tag("kafka_type", r"^kafka\..*\.(.*?(?=_duration|$))"),
         tag("worker", r"(worker_([0-9]+)\.)"),
-        tag("listener", r"((.+?)\.)rbac\."),
+        // Kuma's pattern lacks the anchor, so Envoy tries it at every position of every name. A later match is also one from the start.
+        tag("listener", r"^((.+?)\.)rbac\."),
     ]})
 }
 
