@@ -52,9 +52,11 @@ impl Destination {
     }
 }
 
-/// Ejects endpoints that do not answer. What an application answers, errors too, does not count.
-pub(crate) fn eject_unreachable(item: &mut ClusterItem) {
-    item.cluster.outlier_detection = Some(OutlierDetection {
+/// The dead ones get traffic only when none is left.
+const PANIC_THRESHOLD: Percent = Percent { value: 1.0 };
+
+fn ejection() -> OutlierDetection {
+    OutlierDetection {
         split_external_local_origin_errors: true,
         consecutive_local_origin_failure: u32v(FAILURES),
         enforcing_consecutive_5xx: u32v(0),
@@ -63,9 +65,21 @@ pub(crate) fn eject_unreachable(item: &mut ClusterItem) {
         base_ejection_time: seconds(FIRST_PAUSE),
         max_ejection_percent: u32v(100),
         ..Default::default()
-    });
-    // The dead ones get traffic only when none is left.
-    item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(Percent { value: 1.0 });
+    }
+}
+
+/// Ejects endpoints that do not answer. What an application answers, errors too, does not count.
+pub(crate) fn eject_unreachable(item: &mut ClusterItem) {
+    item.cluster.outlier_detection = Some(ejection());
+    item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(PANIC_THRESHOLD);
+}
+
+/// Takes back the panic threshold of [`eject_unreachable`], for a policy that expects Envoy's default.
+pub(crate) fn restore_panic_threshold(item: &mut ClusterItem) {
+    if let Some(config) = item.cluster.common_lb_config.as_mut().filter(|_| item.cluster.outlier_detection == Some(ejection())) {
+        config.healthy_panic_threshold.take_if(|threshold| *threshold == PANIC_THRESHOLD);
+        item.cluster.common_lb_config.take_if(|config| *config == Default::default());
+    }
 }
 
 /// Has a cluster of zone proxies notice dead connections and leave endpoints that do not answer.

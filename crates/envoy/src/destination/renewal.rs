@@ -12,7 +12,7 @@ use crate::{
 /// Each new connection costs a TLS handshake between the zones.
 const REQUESTS_PER_CONNECTION: u32 = 50;
 /// A replaced connection counts against `maxConnections` until its last stream ends. Below this limit, a few long streams would block all requests.
-const MIN_CONNECTIONS: u32 = 100;
+pub(crate) const MIN_CONNECTIONS: u32 = 100;
 
 /// Limits the requests per connection if some instances of an HTTP destination are behind a zone ingress.
 pub(crate) fn renew_connections(mesh_view: &MeshView<'_>, destination: &Destination, item: &mut ClusterItem) {
@@ -29,7 +29,12 @@ pub(crate) fn renew_connections(mesh_view: &MeshView<'_>, destination: &Destinat
         Target::Legacy { .. } => !gates::offers(mesh_view, destination.label()).is_empty(),
     };
     if crosses_zones {
-        let options = item.http.get_or_insert_default().common_http_protocol_options.get_or_insert_default();
-        options.max_requests_per_connection = u32v(REQUESTS_PER_CONNECTION);
+        limit_requests(item);
     }
+}
+
+/// Makes a cluster replace its connections.
+pub(crate) fn limit_requests(item: &mut ClusterItem) {
+    let options = item.http.get_or_insert_default().common_http_protocol_options.get_or_insert_default();
+    options.max_requests_per_connection = u32v(REQUESTS_PER_CONNECTION);
 }

@@ -5,6 +5,7 @@ use super::{
     conf::{self, decimal, duration, wrapped},
 };
 use crate::{
+    destination::failover,
     policies::outbound_rules::Lookup,
     view::ProxyView,
     wire::{
@@ -20,6 +21,9 @@ use ikada_model::kinds::mesh_circuit_breaker::{self, Conf, Consecutive};
 use ikada_policy::TypedMatch;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits { found: Lookup::Compute, chain: None, cluster: Some(outbound_cluster) };
+
+/// The `maxRetries` of Envoy and of a mesh's default policy.
+const DEFAULT_MAX_RETRIES: u32 = 3;
 
 /// Every cluster counts what is left of its limits; those of inbounds get what policies say.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
@@ -53,12 +57,17 @@ pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
         ] {
             *slot = wrapped(limit).or(*slot);
         }
+        if limits.max_retries.is_some_and(|limit| limit != DEFAULT_MAX_RETRIES) {
+            // The unlimited budget of an egress with standby endpoints would override the limit.
+            t.retry_budget.take_if(|budget| budget.min_retry_concurrency == u32v(u32::MAX));
+        }
         if let Some(budget) = &limits.retry_budget {
             let budget_percent = budget.percent.map(|percent| Percent { value: percent.min(100).into() });
             t.retry_budget = Some(RetryBudget { budget_percent, min_retry_concurrency: wrapped(budget.min_concurrency), ..Default::default() });
         }
     }
     let Some(outliers) = &conf.outlier_detection else { return };
+    failover::restore_panic_threshold(item);
     if outliers.disabled == Some(true) {
         // Also that of ways through zone proxies.
         item.cluster.outlier_detection = None;

@@ -5,7 +5,7 @@ use super::{
     conf::{decimal, duration, wrapped},
 };
 use crate::{
-    destination::{Destination, Target},
+    destination::{Destination, Target, failover},
     policies::outbound_rules::Lookup,
     wire::{
         encode::pack,
@@ -71,6 +71,9 @@ fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
 
 /// Sets what happens when few instances are healthy.
 pub(super) fn set_panic_mode(item: &mut ClusterItem, conf: &Conf) {
+    if conf.fail_traffic_on_panic == Some(true) {
+        failover::restore_panic_threshold(item);
+    }
     if let Some(value) = decimal(conf.healthy_panic_threshold.as_ref()) {
         item.cluster.common_lb_config.get_or_insert_default().healthy_panic_threshold = Some(Percent { value });
     }

@@ -167,7 +167,12 @@ fn accepts(envoy: &Path, file: &Path, world: &World, metadata: &Value) {
     let context = ProxyContext { world, dataplane: dp, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false };
     let view = config_view(&generate(&context).unwrap()).unwrap();
     assert!(view["xds"][type_urls::LISTENER].as_object().is_some_and(|l| l.len() >= 9), "{file:?}");
-    std::fs::write(file, bootstrap(&view["xds"]).to_string()).unwrap();
+    validate(envoy, file, &view["xds"]);
+}
+
+/// Envoy takes these resources.
+pub fn validate(envoy: &Path, file: &Path, xds: &Value) {
+    std::fs::write(file, bootstrap(xds).to_string()).unwrap();
     let out = Command::new(envoy).args(["--mode", "validate", "-l", "error", "-c"]).arg(file).output().unwrap();
     assert!(out.status.success(), "{file:?}: {}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
 }

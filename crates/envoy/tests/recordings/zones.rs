@@ -7,7 +7,7 @@ use ikada_envoy::{
 };
 use serde_json::{Value, json};
 
-const EVERYWHERE: &str = "default_web___mzsvc_80";
+pub const EVERYWHERE: &str = "default_web___mzsvc_80";
 const WEST: &str = "default_web__west_msvc_80";
 
 fn mesh(routing: &Value) -> Value {
@@ -25,7 +25,7 @@ fn service(zone: &str, state: &str) -> Value {
 }
 
 /// Zone east. Endpoints are told apart by port: 80 is the own instance, 1 and 2 lead to west, 3 to north, 9 is the egress.
-fn east() -> Filler {
+pub fn east() -> Filler {
     let mut w = Filler::default();
     w.put(&mesh(&json!({})));
     for (name, zone, port) in [("own", "", 8), ("w1", "west", 1), ("w1-twin", "west", 1), ("w2", "west", 2), ("n", "north", 3)] {
@@ -45,7 +45,7 @@ fn east() -> Filler {
     w
 }
 
-fn of(w: &Filler, proxy: &str) -> Value {
+pub fn of(w: &Filler, proxy: &str) -> Value {
     configuration(&w.world, "east", proxy, &ProxyMetadata { dns_port: 15053, ..ProxyMetadata::default() })
 }
 

@@ -1,6 +1,10 @@
 //! What one modification does to one resource.
 
-use super::{Item, json_patch};
+use super::{
+    Item,
+    additions::{VIRTUAL_HOST, give_way},
+    json_patch,
+};
 use crate::{
     context::type_urls,
     wire::{json, lenient, merge, naming::Naming, resources::HCM},
@@ -15,7 +19,6 @@ use std::collections::BTreeMap;
 
 const NETWORK_FILTER: &str = "envoy.config.listener.v3.Filter";
 const HTTP_FILTER: &str = "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter";
-const VIRTUAL_HOST: &str = "envoy.config.route.v3.VirtualHost";
 const ANY: &str = "google.protobuf.Any";
 
 /// Does it; `false` when the resource is gone then.
@@ -200,16 +203,22 @@ fn charge_conversion(value: &Value) {
 /// Merges the value of a change, or applies its operations.
 fn patch_value<O, M>(target: &mut Value, type_url: &str, change: &Change<O, M>) -> Result<(), String> {
     if change.value.is_none() {
-        json_patch::apply(target, change.json_patches.as_deref().unwrap_or_default())?;
-        *target = normal(type_url, target)?;
-        return Ok(());
+        return give_way(target, type_url, &Value::Null, |target| {
+            json_patch::apply(target, change.json_patches.as_deref().unwrap_or_default())?;
+            *target = normal(type_url, target)?;
+            Ok(())
+        });
     }
     let patch = parsed(change.value.as_deref())?;
-    budget::copy(&patch);
+    give_way(target, type_url, &patch, |target| merge_into(target, type_url, &patch))
+}
+
+fn merge_into(target: &mut Value, type_url: &str, patch: &Value) -> Result<(), String> {
+    budget::copy(patch);
     charge_conversion(target);
     let merged = || {
         let mut message = json::read(type_url, target)?;
-        merge::merge(&mut message, lenient::read(type_url, &patch)?)?;
+        merge::merge(&mut message, lenient::read(type_url, patch)?)?;
         json::json_of(type_url, &message)
     };
     *target = merged().map_err(|e| e.to_string())?;

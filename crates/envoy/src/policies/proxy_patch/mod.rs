@@ -3,6 +3,7 @@
 //! Each cluster and listener goes through all modifications by itself, in its JSON form, in which policies write them. Only those that a modification
 //! is about are read, and what comes out is remembered: proxies have many resources in common.
 
+mod additions;
 mod change;
 pub(crate) mod json_patch;
 mod origin;

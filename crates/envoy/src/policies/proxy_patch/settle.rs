@@ -1,5 +1,6 @@
 //! The last step for a patched resource: puts what the modifications appended where Envoy obeys it.
 
+use super::additions::drop_second_upgrade;
 use crate::wire::resources::{HCM, ROUTER, TCP_PROXY};
 use ikada_policy::merge;
 use serde_json::Value;
@@ -13,6 +14,7 @@ pub(super) fn settle(resource: &mut Value) {
     for chain in resource.get_mut("filterChains").and_then(Value::as_array_mut).into_iter().flatten() {
         let Some(filters) = chain.get_mut("filters").and_then(Value::as_array_mut) else { continue };
         terminal_last(filters, &[HCM, TCP_PROXY]);
+        filters.iter_mut().filter_map(|filter| filter.get_mut("typedConfig")).for_each(drop_second_upgrade);
         for http_filters in filters.iter_mut().filter_map(|filter| filter.pointer_mut("/typedConfig/httpFilters")?.as_array_mut()) {
             terminal_last(http_filters, &[ROUTER]);
         }
