@@ -73,6 +73,8 @@ pub struct Insights {
     pub flush_interval: Duration,
     /// Time between a proxy's disconnect and its removal.
     pub deregistration_delay: Duration,
+    /// How long the machine of a proxy may be silent before it counts as dead. Zero turns that off.
+    pub silence_timeout: Duration,
     /// Subscriptions kept per insight; 0 = no insights.
     pub subscription_limit: usize,
     /// An insight of a control plane that is gone is closed after this.
@@ -382,6 +384,7 @@ impl Config {
         let insights = Insights {
             flush_interval: v.duration("xdsServer.dataplaneStatusFlushInterval")?,
             deregistration_delay: v.duration("xdsServer.dataplaneDeregistrationDelay")?,
+            silence_timeout: servers::silence_timeout(&v)?,
             subscription_limit: v.number("metrics.dataplane.subscriptionLimit")?,
             idle_timeout: v.duration("metrics.dataplane.idleTimeout")?,
             cleanup_age: v.duration("runtime.universal.dataplaneCleanupAge")?,

@@ -180,6 +180,15 @@ fn per_address(v: &Values, key: &str) -> Result<Option<usize>> {
     }
 }
 
+pub(crate) fn silence_timeout(v: &Values) -> Result<Duration> {
+    let key = "xdsServer.dataplaneSilenceTimeout";
+    let timeout = v.duration(key)?;
+    if !timeout.is_zero() && !(5..=300).contains(&timeout.as_secs()) {
+        bail!("{key}{}: must be between 5s and 5m, or 0s to turn the detection off", v.origin(key));
+    }
+    Ok(timeout)
+}
+
 fn rebalance_interval(v: &Values) -> Result<Duration> {
     let key = "dpServer.rebalanceInterval";
     let interval = v.duration(key)?;

@@ -18,7 +18,7 @@ mod structs;
 mod tests;
 
 pub use authentication::{Attempt, AuthError, Authenticator, EnrollmentError, RenewalRejection, Required, SigningError, Verified};
-pub use connect::open::ProxySource;
+pub use connect::{liveness::Liveness, open::ProxySource};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_envoy::{Assignments, Settings};
@@ -79,6 +79,7 @@ pub struct Proxies {
     configure: configure::Configure,
     progress: progress::Progress,
     health: health::State,
+    liveness: Arc<Liveness>,
     /// The process is stopping, so a proxy whose stream closes is not deregistered.
     stopping: AtomicBool,
 }
@@ -158,6 +159,7 @@ impl Proxies {
             configure: configure::Configure::new(options.settings.clone()),
             progress: progress::Progress::default(),
             health: health::State::default(),
+            liveness: Arc::new(Liveness::new(options.insights.silence_timeout)),
             options,
             metrics,
             table: Mutex::default(),
@@ -175,6 +177,10 @@ impl Proxies {
     /// The memory budget for requests.
     pub fn load(&self) -> Load {
         self.options.load.clone()
+    }
+    /// What the listener has seen of the proxies' machines.
+    pub fn liveness(&self) -> &Arc<Liveness> {
+        &self.liveness
     }
     fn connected(&self, id: &ProxyId) -> Option<Arc<Proxy>> {
         self.table.lock().get(id).cloned()

@@ -6,6 +6,7 @@ mod first_report;
 mod grants;
 mod identities;
 mod last_error;
+mod liveness;
 mod moving;
 mod name_conflicts;
 mod storm;

@@ -4,6 +4,7 @@ mod batched;
 mod heads;
 mod local_client;
 mod rejections;
+mod silence;
 mod small_frames;
 mod timeouts;
 
@@ -22,6 +23,8 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_connection_limiter::{AddressLimitReached, Permit, Stage};
+use ikada_proxies::Liveness;
+use silence::Watched;
 use small_frames::SmallFrames;
 use std::{convert::Infallible, future::poll_fn, io, net::SocketAddr, pin::Pin, sync::Arc, task::Poll, time::Duration};
 use timeouts::{Requests, WriteTimeout};
@@ -123,6 +126,8 @@ pub struct Options {
     pub limit_setting: &'static str,
     /// How long open requests may take to end at shutdown.
     pub grace: Duration,
+    /// Where a listener for proxies reports which machines answer.
+    pub liveness: Option<Arc<Liveness>>,
 }
 
 /// Accepts and serves until `stop`, then lets open requests end for `options.grace`.
@@ -213,6 +218,7 @@ async fn connection<F, Fut>(
             async move { Ok::<_, Infallible>(reply.await.map(|body| Answer { body, permit, _open: open })) }
         })
     };
+    let stream = Watched::new(stream, address, options.liveness.as_ref());
     let Some(tls) = &options.tls else {
         if options.is_grpc {
             return unless_silent(Box::pin(http2(TokioIo::new(stream), service(false, true), stop)), options, &permit).await;
@@ -276,12 +282,12 @@ fn keep_alive(stream: &TcpStream) {
 }
 
 async fn handshake(
-    stream: TcpStream,
+    stream: Watched,
     address: SocketAddr,
     options: &Options,
     tls: Arc<ServerConfig>,
     handshakes: Arc<Semaphore>,
-) -> Option<Box<TlsStream<TcpStream>>> {
+) -> Option<Box<TlsStream<Watched>>> {
     let permit = handshakes.acquire_owned().await.ok()?;
     let mut accept = TlsAcceptor::from(tls).accept(stream);
     let accepted = match timeout(HANDSHAKE_SLOT, &mut accept).await {

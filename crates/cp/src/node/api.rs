@@ -41,6 +41,7 @@ impl Node {
             limiter: limiter.clone(),
             limit_setting: "apiServer.connectionsPerAddress",
             grace: API_GRACE,
+            liveness: None,
         };
         if let Some(listener) = listeners.http {
             self.tracker.spawn(tasks.named("listener api", listen::serve(listener, options("api", None), handler.clone(), self.stop.clone())));

@@ -67,6 +67,7 @@ impl Node {
             limiter: ConnectionLimiter::new(services.outside.connections / 4 * 3, dp.connections_per_address),
             limit_setting: "dpServer.connectionsPerAddress",
             grace: dp.graceful_shutdown_timeout,
+            liveness: Some(services.proxies.liveness().clone()),
         };
         self.run_rebalancing(services.diagnostics, &services.proxies, options.limiter.clone(), dp.rebalance_interval);
         let served = listen::serve(listener, options, handler, self.stop.clone());

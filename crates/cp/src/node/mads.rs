@@ -56,6 +56,7 @@ impl Node {
             limiter,
             limit_setting,
             grace: API_GRACE,
+            liveness: None,
         };
         let limits = Options { refresh_interval: mads.refresh_interval, default_fetch_timeout: mads.default_fetch_timeout, waiters: connections / 2 };
         let server = Arc::new(Server::new(self.store.clone(), limits, self.load.clone(), self.stop.clone()));

@@ -165,8 +165,18 @@ impl Node {
             let response = count_call(counts, request.map(tonic::body::Body::new), move |request| global.handle(request, address));
             async { response.await.map(|body| body.map_err(Into::into).boxed_unsync()) }
         };
-        let options =
-            listen::Options { name: "kds", tls, rejections: None, is_grpc: true, head: HEAD, timeouts: None, limiter, limit_setting, grace: GRACE };
+        let options = listen::Options {
+            name: "kds",
+            tls,
+            rejections: None,
+            is_grpc: true,
+            head: HEAD,
+            timeouts: None,
+            limiter,
+            limit_setting,
+            grace: GRACE,
+            liveness: None,
+        };
         let served = listen::serve(listener, options, handler, self.stop.clone());
         self.tracker.spawn(tasks.named("listener kds", shown(identity, self.stop.clone(), served)));
         tracing::info!(address = %server.address, tls = server.tls_rules.is_some(), tokens = server.requires_token, "taking zones");

@@ -1,9 +1,11 @@
 //! Cleans up after a proxy has disconnected.
 
+use super::liveness::{Departure, GRACE};
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, connect::abandoned::Absences, subscriptions};
 use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, World};
 use std::{
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -61,7 +63,8 @@ impl Proxies {
         self.progress.insight_wake.notify_one();
         if proxy.registered && !self.stopping.load(Ordering::Relaxed) {
             let delay = self.deregistration_delay(&proxy);
-            self.deregister(proxy.id.clone(), delay);
+            let departure = self.liveness.departure(proxy.peer.map(|ip| SocketAddr::new(ip, proxy.peer_port)), self.count());
+            self.deregister(proxy.id.clone(), departure, delay);
         }
     }
 
@@ -77,12 +80,15 @@ impl Proxies {
     }
 
     /// Deletes the Dataplane that a proxy has registered, after a delay, unless the proxy has reconnected by then.
-    pub(crate) fn deregister(self: Arc<Self>, id: ProxyId, delay: Duration) {
+    pub(crate) fn deregister(self: Arc<Self>, id: ProxyId, departure: Departure, delay: Duration) {
         // Streams also end when the runtime does.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            tokio::time::sleep(delay).await;
+            self.liveness.outwait(departure, delay).await;
             while !self.stopping.load(Ordering::Relaxed) && self.connected(&id).is_none() {
+                if self.outwait_own_fault().await {
+                    continue;
+                }
                 let world = self.store.world();
                 let Some(dataplane) = world.get(&id.key()) else { return };
                 if self.is_elsewhere(&world, &id) {
@@ -108,8 +114,30 @@ impl Proxies {
         });
     }
 
-    /// On the leader: deletes proxies that have been offline for a long time, and those that died while their node was down.
+    /// Gives proxies time to come back if this node was stalled or has no leader. Either can close the streams of healthy proxies, and hide that
+    /// they have moved. Returns whether it has waited.
+    async fn outwait_own_fault(&self) -> bool {
+        let mut wait = self.liveness.recovery();
+        while !self.store.contact().is_recent() && !self.stopping.load(Ordering::Relaxed) {
+            wait = GRACE;
+            tokio::time::sleep(RETRY).await;
+        }
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
+        }
+        !wait.is_zero()
+    }
+
+    /// Watches for stalls of this node. On the leader, it also deletes proxies that have been offline for a long time, and those that
+    /// died while their node was down.
     pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
+        tokio::select! {
+            () = self.liveness.beat() => {}
+            () = self.delete_offline(stop) => {}
+        }
+    }
+
+    async fn delete_offline(&self, stop: CancellationToken) {
         let leads = self.store.leadership();
         let age = |kind| match kind {
             ProxyKind::Dataplane => (self.options.insights.cleanup_age, "dataplaneCleanupAge"),

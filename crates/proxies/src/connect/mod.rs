@@ -3,6 +3,7 @@
 pub(crate) mod abandoned;
 pub(crate) mod disconnect;
 pub(crate) mod first_generation;
+pub(crate) mod liveness;
 pub(crate) mod metadata;
 pub(crate) mod name_conflict;
 pub(crate) mod open;

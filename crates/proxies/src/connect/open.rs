@@ -45,7 +45,7 @@ impl Drop for Abandoned {
     fn drop(&mut self) {
         if let Some((proxies, id)) = self.0.take() {
             let delay = proxies.options.insights.deregistration_delay.max(ABANDONED_DELAY);
-            proxies.deregister(id, delay);
+            proxies.deregister(id, super::liveness::Departure::Closed, delay);
         }
     }
 }

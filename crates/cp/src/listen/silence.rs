@@ -1,0 +1,257 @@
+//! Closes the connection of a proxy whose machine has stopped answering.
+//!
+//! The evidence is the kernel's: a machine answers TCP's probes and retransmissions even while its Envoy is too busy to read, and this kernel
+//! goes on asking while the control plane is paused. `TCP_USER_TIMEOUT` is no substitute, since it also ends a connection whose window is full.
+//!
+//! Every read postpones the check, and Envoy pings every 10 s. With the default timeout, an idle connection therefore costs one probe in that time,
+//! and neither a system call nor a wake-up.
+
+use ikada_proxies::Liveness;
+use nix::{
+    libc,
+    sys::socket::{setsockopt, sockopt},
+};
+use std::{
+    io::{self, IoSlice},
+    net::SocketAddr,
+    os::fd::AsRawFd,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::{Instant, Sleep, sleep},
+};
+
+/// The time between two probes, and between two checks of a connection that does not answer.
+const RECHECK: Duration = Duration::from_secs(1);
+/// How late the kernel may send the first probe.
+const SLACK: Duration = Duration::from_millis(1500);
+/// One packet without an answer may just be on its way.
+const MIN_UNANSWERED: u16 = 2;
+
+/// A connection that is watched if its listener has a [`Liveness`].
+pub struct Watched {
+    stream: TcpStream,
+    watch: Option<Box<Watch>>,
+}
+
+struct Watch {
+    liveness: Arc<Liveness>,
+    peer: SocketAddr,
+    is_local: bool,
+    check: Pin<Box<Sleep>>,
+    evidence: Evidence,
+}
+
+/// What is known about a silent connection.
+#[derive(Clone, Copy)]
+enum Evidence {
+    /// The node itself may be cut off.
+    None,
+    /// Another machine was heard when this many packets had no answer.
+    Witnessed(u16),
+    /// One more packet was sent since. It is lost if the next check finds no answer.
+    Repeated,
+}
+
+/// What the kernel knows of the other side.
+struct Answers {
+    silence: Duration,
+    /// The probes and retransmissions since its last answer.
+    unanswered: u16,
+}
+
+#[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
+fn answers(stream: &TcpStream) -> Option<Answers> {
+    let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
+    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length` bytes, and the stream keeps the socket open.
+    let (result, info) = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        (libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length), info)
+    };
+    (result == 0).then(|| Answers {
+        silence: Duration::from_millis(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into()),
+        unanswered: u16::from(info.tcpi_probes) + u16::from(info.tcpi_retransmits),
+    })
+}
+
+impl Watched {
+    pub fn new(stream: TcpStream, peer: SocketAddr, liveness: Option<&Arc<Liveness>>) -> Self {
+        let watch = liveness.filter(|liveness| !liveness.timeout().is_zero()).map(|liveness| {
+            let seconds = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+            setsockopt(&stream, sockopt::TcpKeepIdle, &seconds(first_probe(liveness))).ok();
+            setsockopt(&stream, sockopt::TcpKeepInterval, &seconds(RECHECK)).ok();
+            // The kernel gives up by itself only when no other machine is heard.
+            let limit = super::UNACKNOWLEDGED.max(seconds(2 * liveness.timeout()));
+            setsockopt(&stream, sockopt::TcpUserTimeout, &limit.saturating_mul(1000)).ok();
+            let is_local = stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == peer.ip());
+            if !is_local {
+                liveness.count_remote(true);
+            }
+            Box::new(Watch { liveness: liveness.clone(), peer, is_local, check: Box::pin(sleep(first_check(liveness))), evidence: Evidence::None })
+        });
+        Watched { stream, watch }
+    }
+}
+
+/// The silence after which the kernel probes.
+fn first_probe(liveness: &Liveness) -> Duration {
+    liveness.timeout() * 2 / 5
+}
+
+/// The silence after which the connection is checked.
+fn first_check(liveness: &Liveness) -> Duration {
+    liveness.timeout() * 4 / 5
+}
+
+impl Watch {
+    fn heard(&mut self, at: Instant) {
+        self.liveness.heard(self.is_local, at);
+        self.evidence = Evidence::None;
+        self.check.as_mut().reset(at + first_check(&self.liveness));
+    }
+
+    /// Checks the connection, and sets the time of the next check.
+    fn is_dead(&mut self, stream: &TcpStream) -> bool {
+        let now = Instant::now();
+        let Answers { silence, unanswered } = answers(stream).unwrap_or(Answers { silence: Duration::ZERO, unanswered: 0 });
+        let last = now.checked_sub(silence).unwrap_or(now);
+        if silence + RECHECK < first_check(&self.liveness) {
+            self.heard(last);
+            return false;
+        }
+        self.check.as_mut().reset(now + RECHECK);
+        if unanswered < MIN_UNANSWERED {
+            self.evidence = Evidence::None;
+            return false;
+        }
+        let is_dead = matches!(self.evidence, Evidence::Repeated) && silence + RECHECK / 2 >= self.liveness.timeout();
+        self.liveness.silent(self.peer, is_dead);
+        self.evidence = match self.evidence {
+            // Whatever has cut this connection did so before its first probe.
+            Evidence::None if self.liveness.is_reached_since(last + first_probe(&self.liveness) + SLACK) => Evidence::Witnessed(unanswered),
+            Evidence::Witnessed(before) if unanswered != before => Evidence::Repeated,
+            same => same,
+        };
+        is_dead
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if !self.is_local {
+            self.liveness.count_remote(false);
+        }
+    }
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Watched { stream, watch } = self.get_mut();
+        let before = buf.filled().len();
+        let read = Pin::new(&mut *stream).poll_read(cx, buf);
+        let Some(watch) = watch else { return read };
+        if read.is_pending() {
+            while watch.check.as_mut().poll(cx).is_ready() {
+                if watch.is_dead(stream) {
+                    tracing::info!(peer = %watch.peer, "the machine of a proxy does not answer; closing its connection");
+                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                }
+            }
+        } else if buf.filled().len() > before {
+            watch.heard(Instant::now());
+        } else if answers(stream).is_some_and(|answers| answers.unanswered >= MIN_UNANSWERED) {
+            // The proxy has given up, because nothing of this node reaches it.
+            watch.liveness.silent(watch.peer, false);
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::{TcpListener, TcpSocket},
+        task::JoinHandle,
+        time::timeout,
+    };
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Makes the kernel drop every packet for this socket, as a machine without power does.
+    #[expect(unsafe_code, reason = "nix has no wrapper for SO_ATTACH_FILTER")]
+    fn cut(stream: &TcpStream) {
+        let mut drop_all = libc::sock_filter { code: u16::try_from(libc::BPF_RET).unwrap(), jt: 0, jf: 0, k: 0 };
+        let program = libc::sock_fprog { len: 1, filter: &raw mut drop_all };
+        let length = libc::socklen_t::try_from(size_of_val(&program)).unwrap();
+        // SAFETY: the kernel copies the program, which lives until the call returns.
+        let result = unsafe { libc::setsockopt(stream.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), length) };
+        assert_eq!(result, 0);
+    }
+
+    /// Returns the socket of a machine, and the task that serves it until its connection fails. The task first sends this many bytes.
+    async fn connect(liveness: &Arc<Liveness>, machine: u8, bytes: usize) -> (TcpStream, JoinHandle<io::Error>) {
+        let (listener, socket) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpSocket::new_v4().unwrap());
+        socket.bind(SocketAddr::from(([127, 0, 0, machine], 0))).unwrap();
+        let client = socket.connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, peer) = listener.accept().await.unwrap();
+        super::super::keep_alive(&stream);
+        let (mut reader, mut writer) = tokio::io::split(Watched::new(stream, peer, Some(liveness)));
+        tokio::spawn(async move { writer.write_all(&vec![0; bytes]).await });
+        let read = async move {
+            loop {
+                if let Err(error) = reader.read_u8().await {
+                    return error;
+                }
+            }
+        };
+        (client, tokio::spawn(read))
+    }
+
+    #[tokio::test]
+    async fn only_a_machine_that_stays_silent_while_another_is_heard_is_dead() {
+        let liveness = Arc::new(Liveness::new(TIMEOUT));
+        let (idle, busy) = (connect(&liveness, 2, 0).await, connect(&liveness, 3, 1).await);
+        cut(&idle.0);
+        cut(&busy.0);
+        sleep(2 * TIMEOUT).await;
+        assert!(!idle.1.is_finished() && !busy.1.is_finished(), "a node that hears nobody may be the one that is cut off");
+
+        // This one never reads, so its window is full. Its kernel still answers.
+        let (_stuck, of_stuck) = connect(&liveness, 4, 32 << 20).await;
+        let (_healthy, of_healthy) = connect(&liveness, 5, 0).await;
+        for served in [idle.1, busy.1] {
+            assert_eq!(timeout(Duration::from_secs(60), served).await.unwrap().unwrap().kind(), io::ErrorKind::TimedOut);
+        }
+        sleep(TIMEOUT).await;
+        assert!(!of_stuck.is_finished() && !of_healthy.is_finished());
+    }
+}

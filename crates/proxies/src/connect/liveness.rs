@@ -1,0 +1,196 @@
+//! Tells a dead machine from a fault of this node, and decides how long the Dataplane of a proxy outlives its stream.
+//!
+//! Silence alone proves nothing, because this node may be the one that is cut off. A machine counts as dead only if it stays silent while another
+//! one is heard. In every other case its proxy gets time to come back, or to move to another node.
+
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    net::{IpAddr, SocketAddr},
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// The time in which a healthy proxy is back once it can reach a node. Envoy's backoff is at most 30 s.
+pub(crate) const GRACE: Duration = Duration::from_secs(45);
+/// How often the node notes that it runs.
+const PULSE: Duration = Duration::from_secs(4);
+/// Envoy closes its connection when a ping has no answer for 10 s. A longer gap than this between two pulses may have caused that.
+const STALL: Duration = Duration::from_secs(8);
+/// How long a silence is remembered.
+const MEMORY: Duration = Duration::from_secs(30);
+/// Within this time, all connections notice a fault of the network, and every proxy that works sends something.
+const SETTLING: Duration = Duration::from_secs(12);
+/// When more than one in this many proxies is silent, the network is a likelier cause than the machines.
+const CROWD: usize = 10;
+/// One address with more connections than this stands for several machines.
+const CONNECTIONS_OF_MACHINE: usize = 4;
+
+/// What the listener for proxies has seen of their machines.
+pub struct Liveness {
+    timeout: Duration,
+    start: Instant,
+    /// When another machine was last heard, and when this one was, in milliseconds since `start`.
+    heard: [AtomicU64; 2],
+    /// The open connections from other machines.
+    remote: AtomicUsize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The connections that were silent lately, by address and port.
+    silent: HashMap<IpAddr, HashMap<u16, Silence>>,
+    pruned: Option<Instant>,
+    pulse: Option<Instant>,
+    /// When the last stall ended.
+    resumed: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Silence {
+    seen: Instant,
+    is_dead: bool,
+}
+
+/// Why a stream has closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    /// One side closed a connection that worked.
+    Closed,
+    /// Its machine is dead.
+    Dead,
+    /// The connection went silent, and the fault may be on either side.
+    Lost,
+}
+
+impl Liveness {
+    /// A machine that is silent for `timeout` may be found dead.
+    pub fn new(timeout: Duration) -> Self {
+        Liveness { timeout, start: Instant::now(), heard: Default::default(), remote: AtomicUsize::new(0), state: Mutex::default() }
+    }
+
+    /// How long a dead machine is silent. Zero turns the detection off.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Counts a connection from another machine that opens or closes.
+    pub fn count_remote(&self, is_open: bool) {
+        if is_open {
+            self.remote.fetch_add(1, Relaxed)
+        } else {
+            self.remote.fetch_sub(1, Relaxed)
+        };
+    }
+
+    /// Notes that a packet arrived at this time. `is_local` means that it came from this machine.
+    pub fn heard(&self, is_local: bool, at: Instant) {
+        self.heard[usize::from(is_local)].fetch_max(self.millis(at), Relaxed);
+    }
+
+    fn millis(&self, at: Instant) -> u64 {
+        u64::try_from(at.saturating_duration_since(self.start).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether a packet has shown, since this time, that the node is not cut off. A proxy on this machine shows nothing about the network, so it
+    /// counts only where a single other connection is at stake.
+    pub fn is_reached_since(&self, since: Instant) -> bool {
+        self.is_heard(false, since) || (self.is_heard(true, since) && self.remote.load(Relaxed) <= 1 && self.is_alone())
+    }
+
+    fn is_heard(&self, is_local: bool, since: Instant) -> bool {
+        self.heard[usize::from(is_local)].load(Relaxed) > self.millis(since)
+    }
+
+    /// Notes that a connection does not answer, and whether its machine was found dead.
+    pub fn silent(&self, peer: SocketAddr, is_dead: bool) {
+        let mut state = self.state.lock();
+        state.prune();
+        state.silent.entry(peer.ip()).or_default().insert(peer.port(), Silence { seen: Instant::now(), is_dead });
+    }
+
+    /// At most one machine was silent lately.
+    fn is_alone(&self) -> bool {
+        let state = self.state.lock();
+        state.silent.len() <= 1 && state.silent.values().all(|ports| ports.len() <= CONNECTIONS_OF_MACHINE)
+    }
+
+    /// Why the stream from this address has closed. `connected` is the number of proxies that the node still has.
+    pub(crate) fn departure(&self, peer: Option<SocketAddr>, connected: usize) -> Departure {
+        let mut state = self.state.lock();
+        state.prune();
+        match peer.and_then(|peer| state.silent.get(&peer.ip())?.get(&peer.port())) {
+            None => Departure::Closed,
+            Some(silence) if silence.is_dead && state.silent.len() <= (connected / CROWD).max(1) => Departure::Dead,
+            Some(_) => Departure::Lost,
+        }
+    }
+
+    /// Waits until a proxy that has left would be back if it were healthy. `delay` is the time for one that has closed its connection.
+    pub(crate) async fn outwait(&self, departure: Departure, delay: Duration) {
+        match departure {
+            Departure::Dead => {}
+            Departure::Closed => sleep(delay).await,
+            Departure::Lost => self.outwait_partition(delay).await,
+        }
+    }
+
+    async fn outwait_partition(&self, delay: Duration) {
+        // By then the other connections that the same fault has hit are known.
+        sleep(SETTLING).await;
+        // Nothing may ever vouch for a node that had a single machine, and its proxy has had a minute to move.
+        if self.is_alone() {
+            return sleep(delay.saturating_sub(SETTLING)).await;
+        }
+        // The grace begins when another machine reaches the node, and counts only if one still does at its end.
+        let mut since = Instant::now() - SETTLING;
+        loop {
+            let was_reached = self.is_heard(false, since);
+            sleep(if was_reached { GRACE.max(delay) - SETTLING } else { SETTLING }).await;
+            if was_reached && self.is_heard(false, Instant::now() - SETTLING) {
+                return;
+            }
+            since = Instant::now() - SETTLING;
+        }
+    }
+
+    /// Notes for ever that the node runs.
+    pub(crate) async fn beat(&self) {
+        loop {
+            self.state.lock().note_pulse();
+            sleep(PULSE).await;
+        }
+    }
+
+    /// How long proxies may still need to come back after the node was paused or starved.
+    pub(crate) fn recovery(&self) -> Duration {
+        let mut state = self.state.lock();
+        if state.pulse.is_some() {
+            state.note_pulse();
+        }
+        state.resumed.map_or(Duration::ZERO, |at| GRACE.saturating_sub(at.elapsed()))
+    }
+}
+
+impl State {
+    fn note_pulse(&mut self) {
+        let now = Instant::now();
+        if let Some(gap) = self.pulse.replace(now).map(|last| now - last).filter(|gap| *gap > STALL) {
+            tracing::warn!(seconds = gap.as_secs(), "the node was stalled; it deregisters no proxy for {} s", GRACE.as_secs());
+            self.resumed = Some(now);
+        }
+    }
+
+    /// Forgets old silences, at most once a second.
+    fn prune(&mut self) {
+        if self.pruned.is_none_or(|at| at.elapsed() > Duration::from_secs(1)) {
+            self.pruned = Some(Instant::now());
+            self.silent.retain(|_, ports| {
+                ports.retain(|_, silence| silence.seen.elapsed() < MEMORY);
+                !ports.is_empty()
+            });
+        }
+    }
+}
