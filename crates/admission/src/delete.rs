@@ -2,7 +2,7 @@
 
 use crate::{
     AdmissionError, Context, Origin, Warning, certificates, table,
-    warnings::{WarningKind, of_frozen_zones},
+    warnings::{WarningKind, of_frozen_zones, users_of},
 };
 use ikada_ca::rotation::Rotation;
 use ikada_model::{Kind, Mesh, Resource, Violations, labels};
@@ -34,7 +34,7 @@ pub fn admit_deletion(cx: Context<'_>, origin: Origin, r: &Resource) -> Result<D
         ops.extend(strays(cx.world, r.name()));
     }
     let mut warnings = of_frozen_zones(cx, r.kind());
-    warnings.extend(WarningKind::Certificate.of(certificates::of_deletion(cx.world, r)));
+    warnings.extend(WarningKind::Certificate.about(r.mesh(), users_of(r.kind()), certificates::of_deletion(cx.world, r)));
     Ok(Deletion { ops, warnings })
 }
 

@@ -144,6 +144,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NOT_WRITING | LEFT_TO_SERVER, warnings::log_format),
     (NOT_AN_IMPORT, warnings::left_out_values),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::patches),
+    (NOT_WRITING | OFFLINE, warnings::conflicts),
     (NO_READER | AS_IN_KUMA | OFFLINE, warnings::parts_without_effect),
     (NO_READER | AS_IN_KUMA | OFFLINE | TOO_SLOW, warnings::idle_policy),
 ];

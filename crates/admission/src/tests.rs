@@ -15,7 +15,7 @@ const RULES: [(&str, &[&str]); 12] = [
     ("dataplane", &["prepare_dataplane"]),
     ("envoy_rules", &["check", "warnings"]),
     ("ikada_policy", &["check_clients"]),
-    ("no_effect", &["warnings"]),
+    ("no_effect", &["warnings", "conflicts"]),
     ("effect", &["idle"]),
     ("legacy", &["cautions"]),
     ("permission", &["with_other_form"]),

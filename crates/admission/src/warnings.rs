@@ -4,9 +4,12 @@ use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name,
 use ikada_model::{Decoded, Json, Kind, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
 use ikada_policy::{
     effect::{Idle, idle},
-    legacy, no_effect, permission,
+    legacy,
+    no_effect::{self, Finding},
+    permission,
 };
-use ikada_world::{Command, EntryMeta, Expect, Op, World};
+use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use std::borrow::Cow;
 
 /// What a warning is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +40,8 @@ pub enum WarningKind {
     EnvoyValue,
     /// A patch adds an Envoy resource that is incomplete, or patches a field that does not exist.
     IncompletePatch,
+    /// The write switches off another resource, or another policy undoes it.
+    Conflict,
     /// A part of the resource has no effect with the resources that exist now.
     NoEffect,
     /// The whole policy has no effect with the resources that exist now.
@@ -51,7 +56,22 @@ impl WarningKind {
     }
 
     pub(crate) fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
-        messages.into_iter().map(|message| Warning { kind: self.clone(), message }).collect()
+        messages.into_iter().map(|message| Warning { kind: self.clone(), message, sources: Vec::new() }).collect()
+    }
+
+    /// Whether a later write may resolve it.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, WarningKind::NoEffect | WarningKind::Idle(_))
+    }
+
+    /// Warnings that tell something about the resources of these kinds in a mesh.
+    pub(crate) fn about(self, mesh: &str, kinds: &[Kind], messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
+        let sources = || kinds.iter().map(|kind| (*kind, mesh.to_owned())).collect();
+        self.of_findings(messages.into_iter().map(|text| Finding { text, sources: sources() }))
+    }
+
+    fn of_findings(self, findings: impl IntoIterator<Item = Finding>) -> Vec<Warning> {
+        findings.into_iter().map(|Finding { text, sources }| Warning { kind: self.clone(), message: text, sources }).collect()
     }
 }
 
@@ -62,15 +82,30 @@ pub struct Warning {
     pub kind: WarningKind,
     /// The text for people.
     pub message: String,
+    /// The kinds of resources that the text may tell something about, each with its mesh.
+    pub sources: Vec<(Kind, String)>,
 }
 
 impl Warning {
-    /// Its text in the answer to a write of this kind. The prefix `currently` tells a client that a later write may resolve it.
+    /// The warning for a user who `reads` only some kinds in some meshes. One about a reference is left out, or the user could probe for names.
+    /// Any other is replaced by a text that names no resource.
+    pub fn shown_to(self, reads: impl Fn(Kind, &str) -> bool) -> Option<Warning> {
+        if self.sources.iter().all(|(kind, mesh)| reads(*kind, mesh)) {
+            return Some(self);
+        }
+        let (kind, message) = match self.kind {
+            WarningKind::Idle(Idle::Overridden(_)) => (WarningKind::Idle(Idle::Overridden([].into())), "policies that you may not read override it"),
+            WarningKind::NoEffect | WarningKind::Idle(_) => return None,
+            kind => (kind, "this write may conflict with resources that you may not read. Ask an administrator to run `ikadactl diff` on it"),
+        };
+        Some(Warning { kind, message: message.to_owned(), sources: Vec::new() })
+    }
+
+    /// Its text in the answer to a write of this kind.
     pub fn into_answer(self, kind: Kind) -> String {
         match self.kind {
             WarningKind::InertKind => format!("{kind}: {}", self.message),
-            WarningKind::NoEffect => format!("currently {}", self.message),
-            WarningKind::Idle(_) => format!("currently it has no effect: {}", self.message),
+            WarningKind::Idle(_) => format!("it has no effect: {}", self.message),
             _ => self.message,
         }
     }
@@ -108,6 +143,15 @@ impl<'a> Subject<'a> {
     /// The world with the resources beside which this one will be stored.
     fn world(&self) -> &'a World {
         self.after.unwrap_or(self.cx.world)
+    }
+
+    /// The same with this one in it, if it is a MeshGateway. The world decides which of them a gateway follows.
+    fn world_with_gateway(&self) -> Cow<'a, World> {
+        let Resource { key, labels, spec, .. } = self.resource;
+        if key.kind != Kind::MeshGateway || self.after.is_some() || self.origin == Origin::Stored {
+            return Cow::Borrowed(self.world());
+        }
+        Cow::Owned(applied(self.cx.world, Op::Put(Put::new(key.clone(), labels.clone(), spec.clone())), self.cx.now))
     }
 
     /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
@@ -159,7 +203,11 @@ pub(crate) fn ignored_by_zones(s: &Subject<'_>) -> Vec<Warning> {
 
 pub(crate) fn mixed_permissions(s: &Subject<'_>) -> Vec<Warning> {
     let is_permission = s.resource.kind() == Kind::MeshTrafficPermission;
-    WarningKind::MixedPermissions.of(is_permission.then(|| permission::with_other_form(s.world(), s.resource)).flatten())
+    WarningKind::MixedPermissions.about(
+        s.resource.mesh(),
+        &[Kind::MeshTrafficPermission],
+        is_permission.then(|| permission::with_other_form(s.world(), s.resource)).flatten(),
+    )
 }
 
 pub(crate) fn inert_kind(s: &Subject<'_>) -> Vec<Warning> {
@@ -171,7 +219,21 @@ pub(crate) fn legacy_policy(s: &Subject<'_>) -> Vec<Warning> {
     // The first TrafficRoute of a mesh is recognized by a world that has none, but a batch has applied it already.
     let is_new_route = key.kind == Kind::TrafficRoute && s.cx.world.get(key).is_none();
     let without = s.after.filter(|_| is_new_route).map(|after| applied(after, Op::Delete { key: key.clone(), expect: Expect::Any }, s.cx.now));
-    WarningKind::LegacyPolicy.of(legacy::cautions(without.as_ref().unwrap_or(s.world()), key, s.given))
+    // A caution quotes the name of another resource only of these kinds.
+    let named: &[Kind] = match key.kind {
+        Kind::TrafficPermission | Kind::ExternalService | Kind::TrafficRoute => &[Kind::TrafficPermission, Kind::ExternalService],
+        Kind::Timeout => &[Kind::MeshTimeout],
+        Kind::Retry => &[Kind::MeshRetry],
+        Kind::HealthCheck => &[Kind::MeshHealthCheck],
+        Kind::CircuitBreaker => &[Kind::MeshCircuitBreaker],
+        _ => &[],
+    };
+    WarningKind::LegacyPolicy.about(&key.mesh, named, legacy::cautions(without.as_ref().unwrap_or(s.world()), key, s.given))
+}
+
+/// The kinds that a warning about the certificate in a resource of this kind may name.
+pub(crate) fn users_of(kind: Kind) -> &'static [Kind] {
+    if kind == Kind::Secret { &[Kind::MeshGateway, Kind::ExternalService, Kind::MeshExternalService] } else { &[] }
 }
 
 pub(crate) fn certificates(s: &Subject<'_>) -> Vec<Warning> {
@@ -179,12 +241,16 @@ pub(crate) fn certificates(s: &Subject<'_>) -> Vec<Warning> {
         Origin::Stored => Vec::from_iter(certificates::of_service(s.cx.world, s.resource)),
         _ => certificates::of_write(s.cx, s.after, &s.resource.key, s.given),
     };
-    WarningKind::Certificate.of(messages)
+    WarningKind::Certificate.about(s.resource.mesh(), users_of(s.resource.kind()), messages)
 }
 
 pub(crate) fn display_name(s: &Subject<'_>) -> Vec<Warning> {
     let is_new = s.cx.world.get(&s.resource.key).is_none();
-    WarningKind::DisplayName.of(display_name::collision(s.cx.settings.mode, s.world(), s.resource, is_new))
+    WarningKind::DisplayName.about(
+        s.resource.mesh(),
+        &[s.resource.kind()],
+        display_name::collision(s.cx.settings.mode, s.world(), s.resource, is_new),
+    )
 }
 
 pub(crate) fn unused_fields(s: &Subject<'_>) -> Vec<Warning> {
@@ -213,7 +279,11 @@ pub(crate) fn parts_without_effect(s: &Subject<'_>) -> Vec<Warning> {
     if !no_effect::is_checked(s.resource.kind()) {
         return Vec::new();
     }
-    WarningKind::NoEffect.of(no_effect::warnings(s.world(), s.cx.settings.mode, s.resource))
+    WarningKind::NoEffect.of_findings(no_effect::warnings(&s.world_with_gateway(), s.cx.settings.mode, s.resource))
+}
+
+pub(crate) fn conflicts(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::Conflict.of_findings(no_effect::conflicts(s.cx.world, &s.world_with_gateway(), s.cx.settings.mode, s.resource))
 }
 
 pub(crate) fn idle_policy(s: &Subject<'_>) -> Vec<Warning> {
@@ -230,5 +300,11 @@ pub(crate) fn idle_policy(s: &Subject<'_>) -> Vec<Warning> {
             format!("each of its fields is overridden by {names} (the narrower target wins, then the name that sorts first)")
         }
     };
-    vec![Warning { kind: WarningKind::Idle(reason), message }]
+    let kinds: &[Kind] = match &reason {
+        Idle::SelectsNobody => &[Kind::Dataplane],
+        Idle::NoDestination => &[Kind::Dataplane, Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService],
+        Idle::NoMtls => &[],
+        Idle::Overridden(_) => &[s.resource.kind()],
+    };
+    WarningKind::Idle(reason).about(s.resource.mesh(), kinds, [message])
 }

@@ -285,7 +285,7 @@ async fn send(client: &Client, resource: &Ready) -> anyhow::Result<Vec<String>> 
     let created = answer.status == StatusCode::CREATED;
     let answer = answer.ok().map_err(|e| anyhow!("{what}: failed server side: {e:#}"))?;
     let warnings = answer.json().ok().and_then(|v| v["warnings"].as_array().cloned()).unwrap_or_default();
-    let (lasting, deferred) = split_warnings(answer.warning.as_deref().unwrap_or_default());
+    let (lasting, deferred) = split_warnings(&answer);
     for warning in warnings.iter().filter_map(Value::as_str).chain(lasting) {
         warn(warning);
     }

@@ -111,7 +111,7 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
         let is_invalid = answer.status == StatusCode::BAD_REQUEST;
         match answer.ok() {
             Ok(answer) => {
-                let (body, (lasting, deferred)) = (answer.json().unwrap_or_default(), split_warnings(answer.warning.as_deref().unwrap_or_default()));
+                let (body, (lasting, deferred)) = (answer.json().unwrap_or_default(), split_warnings(&answer));
                 body["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).chain(lasting).for_each(output::warn);
                 warn_if_idle(&client, kind, &args.name, &path, &deferred).await;
                 return output::line(&format!("edited {kind} {:?}", args.name));

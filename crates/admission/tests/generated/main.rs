@@ -6,3 +6,4 @@ mod envoy;
 mod limits;
 mod mesh;
 mod patches;
+mod warnings;

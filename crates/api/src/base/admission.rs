@@ -1,6 +1,7 @@
 //! Calls into admission, and Kuma's answers to its verdicts.
 
 use crate::base::{
+    caller::Caller,
     error::{ApiError, Parameter, title},
     state::ApiState,
 };
@@ -8,6 +9,7 @@ use http::StatusCode;
 use ikada_admission::{AdmissionError, Context, Settings, Warning};
 use ikada_model::{Kind, Resource, Violation, now};
 use ikada_world::{MemberCapabilities, World};
+use std::collections::BTreeSet;
 
 /// What admission needs to know about this control plane, besides a world.
 pub struct Admission {
@@ -48,8 +50,36 @@ pub fn rejected(title: &str, error: AdmissionError) -> ApiError {
     }
 }
 
-/// The texts of warnings: first those for the body of an answer, then those for its header.
-pub fn warning_texts(kind: Kind, warnings: Vec<Warning>) -> [Vec<String>; 2] {
-    let (body, header): (Vec<_>, Vec<_>) = warnings.into_iter().partition(|warning| warning.kind.is_in_body());
-    [body, header].map(|all| all.into_iter().map(|warning| warning.into_answer(kind)).collect())
+/// The warnings as this user may see them.
+pub fn shown_to(caller: &Caller, warnings: Vec<Warning>) -> Vec<Warning> {
+    let sources: BTreeSet<(Kind, String)> = warnings.iter().flat_map(|warning| warning.sources.iter().cloned()).collect();
+    let hidden: Vec<_> =
+        sources.into_iter().filter(|(kind, mesh)| !caller.reads_all(*kind, Some(mesh.as_str()).filter(|_| kind.is_mesh_scoped()))).collect();
+    let reads = |kind: Kind, mesh: &str| !hidden.iter().any(|source| source.0 == kind && source.1 == mesh);
+    let mut shown: Vec<Warning> = warnings.into_iter().filter_map(|warning| warning.shown_to(reads)).collect();
+    shown.dedup();
+    shown
+}
+
+/// The texts of a write's warnings for one user.
+pub struct WarningTexts {
+    /// Those that Kuma has in the body of its answer.
+    pub body: Vec<String>,
+    /// The others that hold for good.
+    pub lasting: Vec<String>,
+    /// Those that a later write may resolve.
+    pub transient: Vec<String>,
+}
+
+impl WarningTexts {
+    pub fn of(caller: &Caller, kind: Kind, warnings: Vec<Warning>) -> Self {
+        let (body, header): (Vec<_>, Vec<_>) = shown_to(caller, warnings).into_iter().partition(|warning| warning.kind.is_in_body());
+        let (transient, lasting): (Vec<_>, Vec<_>) = header.into_iter().partition(|warning| warning.kind.is_transient());
+        let [body, lasting, transient] = [body, lasting, transient].map(|all| all.into_iter().map(|warning| warning.into_answer(kind)).collect());
+        WarningTexts { body, lasting, transient }
+    }
+
+    pub fn all(self) -> Vec<String> {
+        [self.body, self.lasting, self.transient].concat()
+    }
 }

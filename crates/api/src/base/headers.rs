@@ -6,6 +6,8 @@ use http::{HeaderName, HeaderValue};
 pub const REVISION: HeaderName = HeaderName::from_static("ikada-revision");
 /// Header that names the parts of a write that have no effect. The body's `warnings` hold only what Kuma reports, as programs may compare them.
 pub const WARNING: HeaderName = HeaderName::from_static("ikada-warning");
+/// Header with the number of warnings at the start of [`WARNING`] that hold for good. A later write may resolve the others.
+pub const LASTING_WARNINGS: HeaderName = HeaderName::from_static("ikada-lasting-warnings");
 /// Header of a write that may be repeated: the same key on the same request has the effect of once.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 

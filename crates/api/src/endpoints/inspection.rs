@@ -115,7 +115,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .answering::<Json<Items<AttachedProxy>>>()
             .doc("listGatewayDataplanes", "Lists the proxies that serve a builtin gateway."),
         Endpoint::view("/meshes/{mesh}/{kind}/{name}/_effect", Get, Watches::Mesh, effect::of_policy)
-            .kinds(ikada_policy::no_effect::is_checked)
+            .kinds(|kind| kind.is_mesh_scoped() && ikada_policy::no_effect::is_checked(kind))
             .doc("getEffect", "Says whether a resource has any effect, and which of its parts have none."),
         Endpoint::view("/meshes/{mesh}/{kind}/{name}/_hostnames", Get, Watches::Mesh, destinations::hostnames)
             .kinds(|kind| kind.descriptor().is_destination())

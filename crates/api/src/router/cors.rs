@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Method, header};
 use ikada_config_types::api::AllowedOrigins;
 
 /// The response headers that a page may read, beside the standard ones.
-const EXPOSED: &str = "Ikada-Revision, Ikada-Warning, Ikada-Last-Contact, Ikada-Known-Leader, ETag, Retry-After";
+const EXPOSED: &str = "Ikada-Revision, Ikada-Warning, Ikada-Lasting-Warnings, Ikada-Last-Contact, Ikada-Known-Leader, ETag, Retry-After";
 /// How long a browser may keep the answer to a preflight request, in seconds.
 const PREFLIGHT_LIFETIME: &str = "600";
 

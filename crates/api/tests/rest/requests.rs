@@ -674,11 +674,12 @@ async fn references_without_effect_are_named_in_a_bounded_header() {
     let a = app.put("/meshes/default/meshtcproutes/r", &route(vec![backend.clone()])).await;
     let warnings: Vec<String> = a.header("ikada-warning").split("; ").map(str::to_owned).collect();
     assert_eq!((a.status, warnings.len()), (201, 2), "{warnings:?}");
+    assert_eq!(a.header("ikada-lasting-warnings"), "0");
     assert!(
-        warnings[0].starts_with(r"currently spec.to[0].rules[0].default.backendRefs[0]: no MeshService has the labels app=caf\u{e9}\n, x."),
+        warnings[0].starts_with(r"spec.to[0].rules[0].default.backendRefs[0]: no MeshService has the labels app=caf\u{e9}\n, x."),
         "{warnings:?}"
     );
-    assert_eq!(warnings[1], "currently spec.to[0].targetRef: MeshService \"db\" does not exist");
+    assert_eq!(warnings[1], "spec.to[0].targetRef: MeshService \"db\" does not exist");
     let a = app.put("/meshes/default/meshtcproutes/r", &route(vec![backend; 60])).await;
     let header = a.header("ikada-warning");
     assert!(header.len() < 3100 && header.ends_with("more warnings are not shown"), "{header}");

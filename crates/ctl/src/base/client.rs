@@ -31,6 +31,8 @@ pub struct Answer {
     pub status: StatusCode,
     /// What the control plane has to say beside it.
     pub warning: Option<String>,
+    /// How many of those warnings hold for good. Earlier versions do not say.
+    pub lasting_warnings: Option<usize>,
     /// Body.
     pub body: String,
 }
@@ -208,6 +210,7 @@ impl Client {
 
     async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
         let status = response.status();
+        let lasting_warnings = response.headers().get("ikada-lasting-warnings").and_then(|v| v.to_str().ok()?.parse().ok());
         let warning = response.headers().get("ikada-warning").and_then(|v| v.to_str().ok()).map(str::to_owned);
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
@@ -216,7 +219,7 @@ impl Client {
             }
             bytes.extend_from_slice(&chunk);
         }
-        Ok(Answer { status, warning, body: String::from_utf8_lossy(&bytes).into_owned() })
+        Ok(Answer { status, warning, lasting_warnings, body: String::from_utf8_lossy(&bytes).into_owned() })
     }
 
     fn unreachable(&self, error: reqwest::Error) -> anyhow::Error {
@@ -248,7 +251,7 @@ mod tests {
     use super::*;
 
     fn error(status: u16, body: &str) -> String {
-        let answer = Answer { status: StatusCode::from_u16(status).unwrap(), warning: None, body: body.to_owned() };
+        let answer = Answer { status: StatusCode::from_u16(status).unwrap(), warning: None, lasting_warnings: None, body: body.to_owned() };
         answer.ok().err().map(|e| e.to_string()).unwrap()
     }
 
@@ -262,7 +265,7 @@ mod tests {
         assert_eq!(error(502, "Bad Gateway\n"), "(502): Bad Gateway");
         let evil = r#"{"title":"T","detail":"\u001b[2Jx\ny","invalid_parameters":[{"field":"\u009b","reason":"\r"}]}"#;
         assert_eq!(error(400, evil), "T (\\u{1b}[2Jx\\ny)\n* \\u{9b}: \\r");
-        let absent = |body: &str| Answer { status: StatusCode::NOT_FOUND, warning: None, body: body.to_owned() }.is_absent();
+        let absent = |body: &str| Answer { status: StatusCode::NOT_FOUND, warning: None, lasting_warnings: None, body: body.to_owned() }.is_absent();
         assert!(absent(old) && !absent("404: Page Not Found") && !absent("{}"));
     }
 

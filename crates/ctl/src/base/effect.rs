@@ -1,6 +1,9 @@
 //! Warnings about policies that have no effect.
 
-use crate::base::{client::Client, output::warn};
+use crate::base::{
+    client::{Answer, Client},
+    output::warn,
+};
 use ikada_api_types::inspection::Effect;
 use ikada_model::Kind;
 
@@ -9,13 +12,14 @@ pub async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
     client.get(&format!("{path}/_effect")).await?.ok()?.decode()
 }
 
-/// Marks the warnings of a write that depend on other resources.
+/// Earlier versions mark with this the warnings that a later write may resolve.
 const CURRENTLY: &str = "currently ";
 
 /// Splits the header `Ikada-Warning` into the warnings that hold for good and those that a later write may resolve.
-pub fn split_warnings(header: &str) -> (Vec<&str>, Vec<String>) {
-    let mut lasting: Vec<&str> = header.split("; ").filter(|warning| !warning.is_empty()).collect();
-    let current = lasting.split_off(lasting.iter().position(|warning| warning.starts_with(CURRENTLY)).unwrap_or(lasting.len()));
+pub fn split_warnings(answer: &Answer) -> (Vec<&str>, Vec<String>) {
+    let mut lasting: Vec<&str> = answer.warning.as_deref().unwrap_or_default().split("; ").filter(|warning| !warning.is_empty()).collect();
+    let count = answer.lasting_warnings.or_else(|| lasting.iter().position(|warning| warning.starts_with(CURRENTLY)));
+    let current = lasting.split_off(count.map_or(lasting.len(), |count| count.min(lasting.len())));
     (lasting, current.into_iter().map(|warning| warning.strip_prefix(CURRENTLY).unwrap_or(warning).to_owned()).collect())
 }
 

@@ -5,12 +5,14 @@ use crate::select::tags_match;
 use ikada_model::{
     Json, Key, Kind, Mesh, Resource, Tags,
     kinds::{
-        external_service::ExternalService, proxy_template::ProxyTemplate, timeout::Timeout, traffic_log::TrafficLog, traffic_trace::TrafficTrace,
+        external_service::ExternalService, mesh_gateway::MeshGateway, proxy_template::ProxyTemplate, timeout::Timeout, traffic_log::TrafficLog,
+        traffic_trace::TrafficTrace,
     },
     labels::TAG_SERVICE,
     mesh::MeshServicesMode,
 };
 use ikada_world::World;
+use std::collections::BTreeSet;
 
 /// Destinations of a written policy that are compared with those of the others.
 const COMPARED: usize = 32;
@@ -95,7 +97,17 @@ impl<'a> Write<'a> {
         );
     }
 
+    /// Each of its sources names the service of a builtin gateway, so nothing about sidecars concerns it.
+    fn is_for_gateways(&self) -> bool {
+        let selectors = self.all(Kind::MeshGateway).filter_map(|gateway| gateway.view::<MeshGateway>()).flat_map(|spec| &spec.selectors);
+        let services: BTreeSet<&String> = selectors.filter_map(|selector| selector.tags.get(TAG_SERVICE)).filter(|name| *name != "*").collect();
+        !services.is_empty() && super::sources(self.resource).all(|tags| tags.get(TAG_SERVICE).is_some_and(|service| services.contains(service)))
+    }
+
     fn on_outbounds(&mut self, successor: Option<Kind>) {
+        if self.is_for_gateways() {
+            return;
+        }
         let kind = self.resource.kind();
         self.warn_if(!self.has_routes(), &format!("{kind}: it has no effect on the outbounds of sidecars while the mesh has no TrafficRoute"));
         if let Some(other) = successor.and_then(|successor| self.all(successor).next()).filter(|_| self.has_routes()) {
@@ -105,7 +117,7 @@ impl<'a> Write<'a> {
 
     fn timeout(&mut self) {
         self.on_outbounds(Some(Kind::MeshTimeout));
-        let Some(Timeout { conf, .. }) = self.resource.view::<Timeout>() else { return };
+        let Some(Timeout { conf, .. }) = self.resource.view::<Timeout>().filter(|_| !self.is_for_gateways()) else { return };
         self.warn_if(
             conf.connect_timeout.is_some(),
             "conf.connectTimeout: it has no effect on sidecars, as in Kuma. Set connectionTimeout in a MeshTimeout",

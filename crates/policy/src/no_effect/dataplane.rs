@@ -25,6 +25,8 @@ pub(super) fn check(check: &Check<'_>) {
             if let Err(why) = resolve(check, reference) {
                 check.warn(&format!("networking.outbound[{i}].backendRef"), &format!("{why}. The proxy does not listen on port {}", outbound.port));
             }
+        } else if let Some(found) = check.cross_mesh(&outbound.tags) {
+            found.unwrap_or_else(|why| check.warn(&format!("networking.outbound[{i}].tags"), &why));
         } else if outbound.tags.get(TAG_SERVICE).is_some_and(|service| !is_own(service)) {
             check.require_tags(&format!("networking.outbound[{i}].tags"), &outbound.tags);
         }

@@ -95,7 +95,7 @@ fn http_route_to<'a>(check: &Check<'a>, target: &TargetRef) -> Option<&'a Arc<Re
 }
 
 /// The protocols of the destinations that a `to` item selects. Empty if they are not known. The error says why it selects nothing.
-fn protocols<'a>(check: &Check<'a>, target: &TargetRef) -> Result<BTreeSet<&'a str>, String> {
+pub(super) fn protocols<'a>(check: &Check<'a>, target: &TargetRef) -> Result<BTreeSet<&'a str>, String> {
     let (world, policy) = (check.world, check.resource);
     let Some(kind) = target.kind.resource().filter(|kind| *kind != Kind::Mesh) else { return Ok(BTreeSet::new()) };
     if !check.pay_for_lookup(kind, target) {
@@ -181,11 +181,7 @@ impl<'a> Check<'a> {
     /// The protocol of each inbound, gateway, ExternalService and service of another zone that has these tags.
     fn tagged(&self, wanted: &Tags) -> impl Iterator<Item = &'a str> {
         let mesh = self.resource.mesh();
-        let dataplanes: Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> = match wanted.get(TAG_SERVICE).filter(|service| *service != "*") {
-            Some(service) => Box::new(self.world.dataplanes_of_service(mesh, service).take_while(|r| self.pay_for(r))),
-            None => Box::new(self.all(Kind::Dataplane)),
-        };
-        let local = dataplanes.filter_map(|r| r.view::<Dataplane>()).flat_map(|dp| {
+        let local = self.dataplanes_for(wanted).filter_map(|r| r.view::<Dataplane>()).flat_map(|dp| {
             let inbounds = dp.networking.inbound.iter().map(|inbound| (&inbound.tags, inbound.protocol()));
             inbounds.chain(dp.networking.gateway.iter().map(|gateway| (&gateway.tags, None)))
         });
@@ -203,7 +199,8 @@ impl<'a> Check<'a> {
 
     /// Warns if nothing has these tags.
     pub(super) fn require_tags(&self, path: &str, tags: &Tags) {
-        if self.tagged(tags).next().is_none() {
+        let is_of_other_mesh = || tags.contains_key(labels::MESH) || tags.get(TAG_SERVICE).is_some_and(|service| self.is_cross_mesh_service(service));
+        if self.tagged(tags).next().is_none() && !self.has_listener(tags) && !is_of_other_mesh() {
             self.warn(path, &format!("no proxy has the tags {}", pairs(tags)));
         }
     }

@@ -5,20 +5,25 @@
 
 mod dataplane;
 mod destinations;
+mod displaced;
 mod fields;
+mod gateways;
 mod proxies;
 mod routes;
 mod services;
 #[cfg(test)]
 mod tests;
+mod undone;
+mod zones;
 
 pub use fields::PATCH_ORIGINS;
 
 use crate::{PolicySpec, legacy::OlderPolicies};
-use ikada_model::{Kind, Mesh, Mode, Resource, Tags};
+use ikada_model::{Kind, Mesh, Mode, Resource, Tags, labels::TAG_SERVICE};
 use ikada_world::World;
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     sync::Arc,
 };
 
@@ -29,31 +34,61 @@ const BYTES_PER_STEP: usize = 512;
 /// The most warnings about one resource.
 const MAX_WARNINGS: usize = 100;
 
-/// Whether [`warnings`] has checks for this kind.
-pub fn is_checked(kind: Kind) -> bool {
-    let is_legacy_policy = OlderPolicies::KINDS.contains(&kind);
-    matches!(kind, Kind::Dataplane | Kind::MeshIdentity) || is_legacy_policy || kind.is_target_ref_policy() || kind.descriptor().is_destination()
+/// One warning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// It begins with the path of its field, or with the kind if it is about the whole resource.
+    pub text: String,
+    /// The kinds of resources that it may tell something about, each with its mesh.
+    pub sources: Vec<(Kind, String)>,
 }
 
-/// One warning for each part of `resource` that has no effect in `world`. Each begins with the path of its field.
-pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<String> {
-    let Some(mesh) = world.mesh(resource.mesh()).and_then(|mesh| mesh.view::<Mesh>()) else { return Vec::new() };
-    let check = Check { world, mode, mesh, resource, steps: Cell::new(MAX_STEPS), warnings: RefCell::default() };
+/// Whether [`warnings`] has checks for this kind.
+pub fn is_checked(kind: Kind) -> bool {
+    matches!(kind, Kind::Dataplane | Kind::MeshIdentity | Kind::MeshTrust | Kind::MeshGateway | Kind::MeshGatewayRoute | Kind::ZoneIngress)
+        || OlderPolicies::KINDS.contains(&kind)
+        || kind.is_target_ref_policy()
+        || kind.descriptor().is_destination()
+}
+
+/// One warning for each part of `resource` that has no effect in `world`. A MeshGateway must be in that world.
+pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> {
+    if resource.kind() == Kind::ZoneIngress {
+        return Vec::from_iter(zones::ingress(resource).map(|text| Finding { text, sources: Vec::new() }));
+    }
+    let Some(check) = Check::new(world, mode, resource) else { return Vec::new() };
     match resource.kind() {
         Kind::Dataplane => dataplane::check(&check),
         Kind::MeshService => services::mesh_service(&check),
         Kind::MeshMultiZoneService => services::multi_zone_service(&check),
         Kind::MeshExternalService => services::external_service(&check),
         Kind::MeshIdentity => proxies::identity(&check),
+        Kind::MeshTrust => proxies::trust(&check),
+        Kind::MeshGateway => gateways::gateway(&check),
+        Kind::MeshGatewayRoute => gateways::gateway_route(&check),
         kind if OlderPolicies::KINDS.contains(&kind) => proxies::legacy_policy(&check),
         _ => {}
     }
     if let Some(spec) = resource.view::<PolicySpec>() {
-        routes::check(&check);
-        destinations::check(&check, spec);
-        proxies::check(&check, spec);
-        fields::check(&check);
+        check.apart(|| routes::check(&check));
+        check.apart(|| destinations::check(&check, spec));
+        check.apart(|| proxies::check(&check, spec));
+        check.apart(|| fields::check(&check));
+        check.apart(|| gateways::policy(&check, spec));
+        check.apart(|| zones::failover(&check, spec));
+        check.apart(|| undone::check(&check, spec, true));
     }
+    check.warnings.into_inner()
+}
+
+/// What the write of `resource` does to other resources, and they to it. The user may have meant that, so a stored resource is not reported for it.
+/// `before` is the world without the write, and `world` is as for [`warnings`].
+pub fn conflicts(before: &World, world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> {
+    let Some(check) = Check::new(world, mode, resource) else { return Vec::new() };
+    if let Some(spec) = resource.view::<PolicySpec>() {
+        undone::check(&check, spec, false);
+    }
+    check.apart(|| displaced::check(&check, before));
     check.warnings.into_inner()
 }
 
@@ -62,18 +97,47 @@ struct Check<'a> {
     world: &'a World,
     mode: Mode,
     mesh: &'a Mesh,
+    mesh_name: &'a str,
     resource: &'a Resource,
     /// What is left of [`MAX_STEPS`].
     steps: Cell<usize>,
-    warnings: RefCell<Vec<String>>,
+    /// What the current check has read. See [`Finding::sources`].
+    sources: RefCell<BTreeSet<(Kind, String)>>,
+    warnings: RefCell<Vec<Finding>>,
 }
 
 impl<'a> Check<'a> {
+    fn new(world: &'a World, mode: Mode, resource: &'a Resource) -> Option<Self> {
+        let mesh: &Resource = if resource.kind() == Kind::Mesh { resource } else { world.mesh(resource.mesh())? };
+        let (steps, sources, warnings) = (Cell::new(MAX_STEPS), RefCell::default(), RefCell::default());
+        Some(Check { world, mode, mesh: mesh.view::<Mesh>()?, mesh_name: mesh.name(), resource, steps, sources, warnings })
+    }
+
+    /// Runs a check whose warnings do not depend on what the earlier ones have read.
+    fn apart(&self, check: impl FnOnce()) {
+        self.sources.borrow_mut().clear();
+        check();
+    }
+
+    /// Records that the check reads the resources of a kind.
+    fn note(&self, kind: Kind) {
+        if self.world.list_in(kind, self.mesh_name).next().is_some() {
+            self.sources.borrow_mut().insert((kind, self.mesh_name.to_owned()));
+        }
+    }
+
     /// Does nothing once the steps are used up, because a search that was cut short proves nothing.
     fn warn(&self, path: &str, message: &str) {
-        let mut warnings = self.warnings.borrow_mut();
-        if self.steps.get() > 0 && warnings.len() < MAX_WARNINGS {
-            warnings.push(format!("{path}: {message}"));
+        if self.steps.get() > 0 {
+            self.tell(path, message);
+        }
+    }
+
+    /// Warns of something that was found, which is true however the search goes on.
+    fn tell(&self, path: &str, message: &str) {
+        let (mut warnings, text) = (self.warnings.borrow_mut(), format!("{path}: {message}"));
+        if warnings.len() < MAX_WARNINGS && warnings.iter().all(|known| known.text != text) {
+            warnings.push(Finding { text, sources: self.sources.borrow().iter().cloned().collect() });
         }
     }
 
@@ -94,12 +158,23 @@ impl<'a> Check<'a> {
 
     /// The resources of a kind in the mesh.
     fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Arc<Resource>> {
-        self.world.list_in(kind, self.resource.mesh()).take_while(|r| self.pay_for(r))
+        self.note(kind);
+        self.world.list_in(kind, self.mesh_name).take_while(|r| self.pay_for(r))
     }
 
     /// A resource of the mesh by its stored name.
     fn find(&self, kind: Kind, name: &str) -> Option<&'a Arc<Resource>> {
-        self.world.find(kind, self.resource.mesh(), name).filter(|r| self.pay_for(r))
+        self.note(kind);
+        self.world.find(kind, self.mesh_name, name).filter(|r| self.pay_for(r))
+    }
+
+    /// The Dataplanes that may have these tags.
+    fn dataplanes_for(&self, tags: &Tags) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
+        self.note(Kind::Dataplane);
+        match tags.get(TAG_SERVICE).filter(|service| *service != "*") {
+            Some(service) => Box::new(self.world.dataplanes_of_service(self.mesh_name, service).take_while(|r| self.pay_for(r))),
+            None => Box::new(self.all(Kind::Dataplane)),
+        }
     }
 
     /// Proxies of the mesh have certificates.

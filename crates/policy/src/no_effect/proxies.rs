@@ -11,7 +11,8 @@ use crate::{
     spec::tags_of,
 };
 use ikada_model::{
-    Kind, Resource, Tags, TargetRef, TargetRefKind, kind::EgressRole, kinds::external_service::ExternalService, policy::target_ref::ProxyType,
+    Kind, Resource, Tags, TargetRef, TargetRefKind, kind::EgressRole, kinds::external_service::ExternalService, mesh::MeshServicesMode,
+    policy::target_ref::ProxyType,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -66,6 +67,13 @@ pub(super) fn selected(check: &Check<'_>, spec: &PolicySpec, wanted: impl Fn(&Pr
         let selection = proxy.select(check.world, check.resource, spec).unwrap_or_default();
         !selection.is_empty() && wanted(&proxy, &selection.inbounds.iter().map(|key| key.port).collect::<Vec<_>>())
     })
+}
+
+/// The proxies that the policy selects, without builtin gateways.
+pub(super) fn sidecars<'a>(check: &Check<'a>, spec: &PolicySpec) -> impl Iterator<Item = Proxy<'a>> {
+    let all = (spec.target_ref.kind != TargetRefKind::MeshGateway).then(|| candidates(check, &spec.target_ref)).into_iter().flatten();
+    let all = all.filter_map(|r| Proxy::served_by(r, None)).filter(|proxy| !proxy.dataplane.is_builtin_gateway());
+    all.filter(|proxy| proxy.select(check.world, check.resource, spec).is_ok_and(|selection| !selection.is_empty()))
 }
 
 /// The Dataplanes that a reference may select, found without the full matching.
@@ -139,6 +147,10 @@ fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
 
 /// Checks the selectors of a legacy policy.
 pub(super) fn legacy_policy(check: &Check<'_>) {
+    // Sidecars apply it to ExternalServices without certificates.
+    if check.resource.kind() == Kind::TrafficPermission && !check.has_mtls() && check.all(Kind::ExternalService).next().is_none() {
+        check.warn("sources", "the mesh has no mtls, so a TrafficPermission is not enforced");
+    }
     let own = if matches!(check.resource.kind(), Kind::TrafficTrace | Kind::ProxyTemplate) { "selectors" } else { "sources" };
     let sources = legacy::sources(check.resource).filter(|_| !check.mode.is_federated()).enumerate().map(|(i, tags)| (own, i, tags));
     let destinations = legacy::destinations(check.resource).enumerate().map(|(i, tags)| ("destinations", i, tags));
@@ -154,5 +166,12 @@ pub(super) fn identity(check: &Check<'_>) {
     let labels = field(check.resource.spec.value(), path).and_then(|labels| Tags::deserialize(labels).ok()).unwrap_or_default();
     if !labels.is_empty() && !check.all(Kind::Dataplane).any(|dataplane| labels_match(&labels, &dataplane.labels)) {
         check.warn(&format!("spec.{path}"), &format!("no Dataplane has the labels {}", pairs(&labels)));
+    }
+}
+
+/// Checks that the mesh uses MeshTrusts.
+pub(super) fn trust(check: &Check<'_>) {
+    if check.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
+        check.warn("spec", "a MeshTrust applies only if meshServices.mode is Exclusive");
     }
 }

@@ -113,6 +113,9 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
         }
         Some(Backend::Legacy(_)) if target.name.is_empty() => return Err("a reference to a MeshService by labels needs `port`".to_owned()),
         Some(Backend::Legacy(tags)) => {
+            if let Some(found) = check.cross_mesh(&tags) {
+                return found;
+            }
             let protocols = check.protocols_of_tags(&tags);
             if protocols.is_empty() {
                 let is_service = tags.len() == 1 && check.all(kind).any(|service| service.display_name() == target.name);

@@ -35,6 +35,9 @@ pub(super) fn multi_zone_service(check: &Check<'_>) {
     if members.is_empty() {
         return check.warn("spec.selector", &format!("no MeshService has the labels {}", pairs(&selector.match_labels)));
     }
+    if members.windows(2).any(|pair| pair[0].zone() != pair[1].zone()) && !check.has_mtls() {
+        check.warn("spec.selector", "the mesh has neither mtls nor a MeshIdentity, so clients reach only the MeshServices of their own zone");
+    }
     for (i, port) in spec.ports().iter().enumerate() {
         if !check.bounded(members.iter()).any(|service| ports(service).iter().any(|(number, _)| *number == port.port)) {
             check.warn(&format!("spec.ports[{i}].port"), &format!("no selected MeshService has the port {}, so it has no endpoints", port.port));

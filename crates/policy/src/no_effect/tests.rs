@@ -1,10 +1,13 @@
-use super::warnings;
 use ikada_model::{Json, Key, Kind, Mode, Resource, Tags};
 use ikada_world::World;
 use serde_json::{Value, json};
 
 const STANDALONE: Mode = Mode::Zone { federated: false };
 const FEDERATED: Mode = Mode::Zone { federated: true };
+
+fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<String> {
+    super::warnings(world, mode, resource).into_iter().map(|finding| finding.text).collect()
+}
 
 fn resource(kind: Kind, name: &str, labels: Value, spec: Value) -> Resource {
     let key = Key::new(kind, if kind.is_mesh_scoped() { "m" } else { "" }, name);

@@ -5,6 +5,7 @@
 
 use crate::{
     base::{
+        admission::shown_to,
         call::Call,
         error::{ApiError, title},
         reply::Json,
@@ -72,7 +73,7 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
 
 fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
     let mut effect = Effect::default();
-    for Warning { kind, message } in stored_warnings(world, call.state.options.mode, resource) {
+    for Warning { kind, message, .. } in shown_to(&call.caller, stored_warnings(world, call.state.options.mode, resource)) {
         match kind {
             WarningKind::NoEffect => effect.warnings.push(message),
             WarningKind::Idle(idle) => effect = Effect { idle: true, reason: Some(reason(&idle).to_owned()), message: Some(message), ..effect },

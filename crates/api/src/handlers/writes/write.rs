@@ -2,13 +2,13 @@
 
 use crate::{
     base::{
-        admission::{Admission, parameters, put_title, rejected, warning_texts},
+        admission::{Admission, WarningTexts, parameters, put_title, rejected},
         auth::{Action, User},
         body,
         call::Call,
         caller::Caller,
         error::{ApiError, title},
-        headers::{IDEMPOTENCY_KEY, REVISION, WARNING, etag, warning_value},
+        headers::{IDEMPOTENCY_KEY, LASTING_WARNINGS, REVISION, WARNING, etag, warning_value},
         reply::{Prepared, Unparsed},
         require::require_mesh,
         state::ApiState,
@@ -18,7 +18,7 @@ use crate::{
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use ikada_admission::{Candidate, Deletion, Origin, Warning, WriteRequest, admit_deletion};
+use ikada_admission::{Candidate, Deletion, Origin, WriteRequest, admit_deletion};
 use ikada_api_types::common::WriteResult;
 use ikada_model::{DecodeError, Decoded, Key, Kind, Resource, decode};
 use ikada_world::{Applied, CommandId, Expect, Op, OpResult, ProposeError, Reason, World};
@@ -166,19 +166,21 @@ pub fn is_race(e: &ProposeError) -> bool {
     matches!(e, ProposeError::Rejected(r) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists))
 }
 
-fn written(status: StatusCode, applied: &Applied, kind: Kind, warnings: Vec<Warning>) -> Response {
-    let [warnings, in_header] = warning_texts(kind, warnings);
+fn written(status: StatusCode, applied: &Applied, texts: WarningTexts) -> Response {
+    let WarningTexts { body: warnings, lasting, transient } = texts;
+    let count = HeaderValue::from(lasting.len());
     let mut response = if warnings.is_empty() { body::nothing(status) } else { body::json(status, &WriteResult { warnings }) };
     response.headers_mut().insert(REVISION, HeaderValue::from(applied.index));
-    if let Some(value) = warning_value(&in_header) {
+    if let Some(value) = warning_value(&[lasting, transient].concat()) {
         response.headers_mut().insert(WARNING, value);
+        response.headers_mut().insert(LASTING_WARNINGS, count);
     }
     response
 }
 
-fn stored(applied: &Applied, kind: Kind, warnings: Vec<Warning>) -> Response {
+fn stored(applied: &Applied, texts: WarningTexts) -> Response {
     let status = if applied.results.first() == Some(&OpResult::Created) { StatusCode::CREATED } else { StatusCode::OK };
-    let mut response = written(status, applied, kind, warnings);
+    let mut response = written(status, applied, texts);
     response.headers_mut().insert(header::ETAG, etag(applied.index));
     response
 }
@@ -225,7 +227,7 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
         caller.require(Action::put(key))?;
         let decoded = decode_body(key.kind, bytes)?;
         let warnings = ikada_admission::warnings(admission.context(&world), WriteRequest::decoded(Origin::Rest, key, &decoded), None);
-        return Ok(stored(&applied, key.kind, warnings));
+        return Ok(stored(&applied, WarningTexts::of(caller, key.kind, warnings)));
     }
     require_mesh(&world, key.kind, &key.mesh)?;
     let decoded = decode_body(key.kind, bytes)?;
@@ -247,7 +249,7 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
         match caller.commit(ids.id(state, attempt), ops).await {
-            Ok(applied) => return Ok(stored(&applied, key.kind, warnings)),
+            Ok(applied) => return Ok(stored(&applied, WarningTexts::of(caller, key.kind, warnings))),
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
             Err(e) => return Err(ApiError::from_store(title, &e)),
@@ -263,7 +265,7 @@ async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Resu
         let world = fresh(state, title::DELETE).await?;
         if let Some(applied) = ids.check(&world)? {
             caller.require(Action::delete(key))?;
-            return Ok(written(StatusCode::OK, &applied, key.kind, Vec::new()));
+            return Ok(written(StatusCode::OK, &applied, WarningTexts::of(caller, key.kind, Vec::new())));
         }
         // A zone's own resources outlive a mesh that the global deletes.
         if world.get(key).is_none() {
@@ -292,7 +294,7 @@ async fn remove(call: &Call, key: &Key, ids: &Ids, wanted: Precondition) -> Resu
         }
         caller.check_lock_out(&world, &ops)?;
         match caller.commit(ids.id(state, attempt), ops).await {
-            Ok(applied) => return Ok(written(StatusCode::OK, &applied, key.kind, warnings)),
+            Ok(applied) => return Ok(written(StatusCode::OK, &applied, WarningTexts::of(caller, key.kind, warnings))),
             Err(e) if strict.is_some() && is_race(&e) => return Err(precondition_failed(title::DELETE)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => {}
             Err(e) => return Err(ApiError::from_store(title::DELETE, &e)),

@@ -5,7 +5,7 @@ use super::{
     plan::{Mistakes, naming},
 };
 use crate::base::{
-    admission::{Admission, put_title, rejected, warning_texts},
+    admission::{Admission, WarningTexts, put_title, rejected},
     auth::Action,
     call::Call,
     error::{ApiError, title},
@@ -199,7 +199,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
             let origin = if start.elapsed() < IDLE_SEARCH_TIME { Origin::Batch } else { Origin::Rest };
             warnings = ikada_admission::warnings(admission.context(world), WriteRequest::decoded(origin, key, decoded), Some(&after));
         }
-        items.push(BatchItem { id: ResourceId::from(key), outcome, warnings: warning_texts(key.kind, warnings).concat() });
+        items.push(BatchItem { id: ResourceId::from(key), outcome, warnings: WarningTexts::of(&call.caller, key.kind, warnings).all() });
         tokio::task::yield_now().await;
     }
     let revision = latest_change(world, &plan);
