@@ -103,10 +103,12 @@ impl Destination {
     /// Every instance can terminate mTLS, so a client in a PERMISSIVE mesh may use it. Zone proxies take nothing else.
     fn tls_ready(&self, mesh_view: &MeshView<'_>) -> bool {
         match &self.target {
-            Target::Resource { resource, .. } => {
-                !is_local_service(resource) || mesh_view.world.status_of(resource).pointer("/tls/status").and_then(|s| s.as_str()) == Some("Ready")
-            }
+            Target::Resource { resource, .. } => !is_local_service(resource) || is_tls_ready(mesh_view, resource),
             Target::Legacy { .. } if self.is_external(mesh_view) || !gates::offers(mesh_view, self.label()).is_empty() => true,
+            // No ServiceInsight counts the certificates of MeshIdentities.
+            Target::Legacy { .. } if mesh_view.mtls().is_none() => {
+                mesh_service(mesh_view, self.label()).is_some_and(|service| is_tls_ready(mesh_view, service))
+            }
             Target::Legacy { .. } => {
                 let mut insights = mesh_view.world.list_in(Kind::ServiceInsight, mesh_view.mesh_name);
                 insights.any(|i| i.view::<ServiceInsight>().and_then(|i| i.services.get(self.label())).is_some_and(Service::all_have_certificates))
@@ -133,6 +135,16 @@ fn is_local_service(resource: &Resource) -> bool {
     resource.kind() == Kind::MeshService && !is_remote(resource)
 }
 
+fn is_tls_ready(mesh_view: &MeshView<'_>, service: &Resource) -> bool {
+    mesh_view.world.status_of(service).pointer("/tls/status").and_then(|s| s.as_str()) == Some("Ready")
+}
+
+/// The MeshService that is generated for a legacy service.
+fn mesh_service<'a>(mesh_view: &MeshView<'a>, service: &str) -> Option<&'a Arc<Resource>> {
+    mesh_view.world.reader.destination(Kind::MeshService, service, &Tags::new());
+    mesh_view.world.find(Kind::MeshService, mesh_view.mesh_name, service)
+}
+
 fn of_service(mesh_view: &MeshView<'_>, service: &str) -> String {
     format!("spiffe://{}/{service}", mesh_view.mesh_name)
 }
@@ -148,7 +160,6 @@ fn identities(mesh_view: &MeshView<'_>, resource: &Resource, spec: &MeshService)
 
 /// What MeshIdentities call the instances of a legacy service: its MeshService knows.
 fn spiffe_ids<'a>(mesh_view: &MeshView<'a>, service: &str) -> impl Iterator<Item = String> + use<'a> {
-    mesh_view.world.reader.destination(Kind::MeshService, service, &Tags::new());
-    let found = mesh_view.world.find(Kind::MeshService, mesh_view.mesh_name, service).and_then(|r| r.view::<MeshService>());
+    let found = mesh_service(mesh_view, service).and_then(|r| r.view::<MeshService>());
     found.into_iter().flat_map(|s| &s.identities).filter(|i| i.kind != "ServiceTag").map(|i| i.value.clone())
 }
