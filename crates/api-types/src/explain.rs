@@ -184,9 +184,9 @@ pub enum Verdict {
     Denied,
     /// It depends on the request, or on which instance receives it.
     Depends,
-    /// The client has no route or no endpoint for it.
+    /// It fails on its way, or a proxy answers it instead of the service.
     Unreachable,
-    /// Another zone decides.
+    /// The control plane cannot tell, for example because another zone decides or a patch changes the call's listener.
     Unknown,
 }
 
@@ -234,7 +234,7 @@ pub struct Why {
     pub zone: String,
     /// The names in its certificate. They are empty without mTLS.
     pub identities: Vec<String>,
-    /// One entry for each port or destination of that name.
+    /// One entry for each port or destination of that name. A gateway has one for each listener and host that leads there.
     pub calls: Vec<CallPath>,
 }
 
@@ -251,6 +251,9 @@ pub struct CallPath {
     /// The address of the client's listener. It is absent if the client has no outbound for the destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<String>,
+    /// The request that was followed, such as `GET shop.example/cart`. It is present if a gateway's or another service's route leads to the destination.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
     /// The route that the call takes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<CallRoute>,
@@ -258,7 +261,7 @@ pub struct CallPath {
     pub policies: Vec<ResourceId>,
     /// The clusters that the route leads to.
     pub backends: Vec<CallBackend>,
-    /// The decisions of the service's proxies. Equal ones are combined.
+    /// Each way in which the call can end, with the proxies that decide so.
     pub permissions: Vec<PermissionDecision>,
 }
 
@@ -269,18 +272,24 @@ pub struct CallRoute {
     /// Envoy's `match` of the route. It is absent for TCP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub matches: Option<Value>,
-    /// The MeshHTTPRoute that defines the route. It is absent for the default route.
+    /// The policy that defines the route. It is absent for the default route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<ResourceId>,
     /// The timeout of a request, where `0s` means none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<String>,
+    /// The policy that sets that timeout. It is absent if a default applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_policy: Option<ResourceId>,
     /// The idle timeout of the stream or connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<String>,
     /// The number of retries of a request or connection.
     pub retries: u64,
-    /// The conditions that cause a retry.
+    /// The policy that sets that number. It is absent if a default applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_policy: Option<ResourceId>,
+    /// The conditions and statuses that cause a retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<String>,
     /// The timeout of one attempt.
@@ -335,6 +344,29 @@ pub struct PermissionDecision {
     /// If no permission allows the client, up to ten MeshTrafficPermissions that select the inbound, the most specific first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<ResourceId>,
-    /// The proxies that decide so.
+    /// The first 100 proxies that decide so.
     pub proxies: Vec<String>,
+    /// What becomes of the request.
+    #[serde(flatten)]
+    pub end: CallEnd,
+}
+
+/// What becomes of an HTTP request. A call that only TCP proxies handle has none of the fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CallEnd {
+    /// The status with which a proxy answers instead of the application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+    /// The target of the redirect, if that answer is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+    /// The path and query that the application receives, after normalization and rewrites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// The host that the application receives, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The request timeout of the server's proxy, if it has one. It applies beside that of the client's route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<String>,
 }

@@ -3,21 +3,25 @@
 use crate::base::{
     args::{Format, Root},
     client::{Client, encode},
-    output,
+    exit, output,
 };
 use anyhow::Context;
 use clap::Args;
-use ikada_api_types::explain::{CallPath, CallRoute, Verdict, Why as Answer};
+use ikada_api_types::{
+    batch::ResourceId,
+    explain::{CallEnd, CallPath, CallRoute, Verdict, Why as Answer},
+};
 use std::{fmt::Write, process::ExitCode};
 
 /// `why`.
 #[derive(Debug, Args)]
 #[command(after_help = "The answer comes from the configuration that the control plane generates. No request is sent.
-The exit code is 0 if the call is allowed on every port that was asked about, and 2 if it is not.
+The exit code is 0 if the call reaches the service on every port that was asked about, 2 if it does not, and 3 if that is unknown.
 
 Examples:
   ikadactl why web backend
-  ikadactl why web-1 backend:8080 --method POST --path /orders -H x-canary:true")]
+  ikadactl why web-1 backend:8080 --method POST --path /orders -H x-canary:true
+  ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart")]
 pub struct Why {
     /// Name of a Dataplane, or of a service or workload
     pub client: String,
@@ -33,9 +37,12 @@ pub struct Why {
     /// Method of the request
     #[arg(long, default_value = "GET")]
     pub method: String,
-    /// Path and query of the request
-    #[arg(long, default_value = "/")]
-    pub path: String,
+    /// Path and query of the request [default: /, or for a gateway a path that leads to the service]
+    #[arg(long)]
+    pub path: Option<String>,
+    /// Port of one listener of the client, such as a gateway's
+    #[arg(long, value_name = "PORT")]
+    pub listener: Option<u16>,
     /// Header of the request (repeatable)
     #[arg(short = 'H', long, value_name = "NAME:VALUE")]
     pub header: Vec<String>,
@@ -50,8 +57,10 @@ pub struct Why {
 /// The call fails, or the client or the service does not exist.
 pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
     let (service, port) = args.service.rsplit_once(':').map_or((args.service.as_str(), None), |(service, port)| (service, Some(port)));
-    let fixed = [("client", args.client.as_str()), ("service", service), ("method", &args.method), ("path", &args.path)];
-    let optional = port.map(|port| ("port", port)).into_iter().chain(args.zone.as_deref().map(|zone| ("zone", zone)));
+    let fixed = [("client", args.client.as_str()), ("service", service), ("method", &args.method)];
+    let listener = args.listener.map(|port| port.to_string());
+    let optional = [("port", port), ("zone", args.zone.as_deref()), ("path", args.path.as_deref()), ("listener", listener.as_deref())];
+    let optional = optional.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let all = fixed.into_iter().chain(optional).chain(args.header.iter().map(|header| ("header", header.as_str())));
     let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", encode(value))).collect();
     let body = Client::new(root)?.get(&format!("/meshes/{}/_why?{}", encode(&args.mesh), query.join("&"))).await?.ok()?.body;
@@ -62,7 +71,12 @@ pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
         Format::Table => output::shown(&answer.calls.iter().map(|call| call_text(&answer, call)).collect::<Result<Vec<_>, _>>()?.join("\n")),
     };
     output::write(text.as_bytes())?;
-    Ok(if answer.calls.iter().all(|call| call.verdict == Verdict::Allowed) { ExitCode::SUCCESS } else { ExitCode::from(2) })
+    let all_are = |verdicts: &[Verdict]| answer.calls.iter().all(|call| verdicts.contains(&call.verdict));
+    Ok(match (all_are(&[Verdict::Allowed]), all_are(&[Verdict::Allowed, Verdict::Unknown])) {
+        (true, _) => ExitCode::SUCCESS,
+        (false, true) => ExitCode::from(exit::UNKNOWN),
+        (false, false) => ExitCode::from(exit::NO),
+    })
 }
 
 fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error> {
@@ -72,6 +86,7 @@ fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error
     let ids: Vec<&str> = answer.identities.iter().map(String::as_str).filter(|name| name.starts_with("spiffe://")).collect();
     row("Identity", &if ids.is_empty() { "none, because mTLS is off".to_owned() } else { ids.join(", ") })?;
     call.listener.iter().try_for_each(|address| row("Listener", address))?;
+    call.request.iter().try_for_each(|request| row("Request", request))?;
     call.route.iter().flat_map(route_rows).try_for_each(|(label, text)| row(label, &text))?;
     call.policies.iter().try_for_each(|policy| row("Policy", &format!("{} {}", policy.kind, policy.name)))?;
     let weights: u64 = call.backends.iter().map(|backend| backend.weight).sum();
@@ -90,7 +105,12 @@ fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error
     }
     for decision in &call.permissions {
         let proxies = if decision.proxies.is_empty() { String::new() } else { format!("{}: ", decision.proxies.join(", ")) };
-        row("Permission", &format!("{proxies}{}", decision.reason))?;
+        let label = if matches!(decision.verdict, Verdict::Allowed | Verdict::Denied) { "Permission" } else { "Outcome" };
+        row(label, &format!("{proxies}{}", decision.reason))?;
+        let CallEnd { status, path, host, timeout, .. } = &decision.end;
+        status.iter().filter(|_| decision.verdict == Verdict::Denied).try_for_each(|status| row("Status", &status.to_string()))?;
+        path.iter().try_for_each(|path| row("Arrives as", &format!("{}{path}", host.as_deref().unwrap_or_default())))?;
+        timeout.iter().try_for_each(|timeout| row("Timeout", &format!("{timeout} in the server's proxy")))?;
         decision.candidates.iter().try_for_each(|policy| row("Candidate", &format!("{} {}", policy.kind, policy.name)))?;
     }
     Ok(out)
@@ -99,14 +119,20 @@ fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error
 fn route_rows(route: &CallRoute) -> Vec<(&'static str, String)> {
     let source = route.policy.as_ref().map_or("the default route".to_owned(), |policy| format!("{} {}", policy.kind, policy.name));
     let timeout = |timeout: &String| if timeout == "0s" { "none".to_owned() } else { timeout.clone() };
+    let set_by = |policy: &Option<ResourceId>| policy.as_ref().map(|policy| format!(" (set by {} {})", policy.kind, policy.name)).unwrap_or_default();
     let (on, each) =
         (route.retry_on.as_ref().map(|on| format!(" on {on}")), route.per_try_timeout.as_ref().map(|t| format!(", {t} for each attempt")));
     let rows = [
         ("Route", Some(route.matches.as_ref().map_or("TCP".to_owned(), |matches| format!("{source}, matching {matches}")))),
-        ("Response", route.response.as_ref().map(ToString::to_string)),
-        ("Timeout", route.timeout.as_ref().map(timeout)),
+        ("Timeout", route.timeout.as_ref().map(|value| timeout(value) + &set_by(&route.timeout_policy))),
         ("Idle limit", route.idle_timeout.as_ref().map(timeout)),
-        ("Retries", Some(format!("{}{}{}", route.retries, on.unwrap_or_default(), each.unwrap_or_default()))),
+        (
+            "Retries",
+            route
+                .response
+                .is_none()
+                .then(|| format!("{}{}{}{}", route.retries, set_by(&route.retry_policy), on.unwrap_or_default(), each.unwrap_or_default())),
+        ),
     ];
     rows.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
 }

@@ -9,6 +9,7 @@ mod envoy_names;
 mod gateway;
 mod impact;
 mod matchers;
+mod path;
 mod permission;
 mod rbac;
 mod reachable;
@@ -23,7 +24,7 @@ pub use ikada_envoy::Settings;
 pub use impact::Scope;
 pub use matchers::Request;
 pub use verdicts::Permissions;
-pub use why::{Question, WhyError};
+pub use why::{Inquiry, Question, WhyError};
 
 use ikada_world::World;
 use std::{sync::Arc, time::Duration};

@@ -1,8 +1,15 @@
 //! Evaluates Envoy's string and header matchers, in their JSON form.
 
-use ikada_model::request_path;
-use regex::RegexBuilder;
+use crate::path::{self, Normalized};
+use regex::{Regex, RegexBuilder};
 use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// The most compiled expressions that are cached. Each takes at most 1 MiB.
+const MAX_EXPRESSIONS: usize = 64;
 
 /// The result of a condition. It is `None` if it depends on something that is not known.
 pub(crate) type Holds = Option<bool>;
@@ -40,14 +47,34 @@ impl Request {
 
     /// The request as the HTTP filters of a filter chain see it. Where Envoy redirects an escaped slash, it is the request that follows.
     pub(crate) fn normalized_by(&self, chain: &Value) -> Request {
-        let Some(manager) = items(&chain["filters"]).map(|filter| &filter["typedConfig"]).find(|config| config["normalizePath"] == true) else {
-            return self.clone();
-        };
-        let (path, query) = self.path.split_at(self.path_without_query().len());
-        // The client's proxy has already resolved the dot segments.
-        let path = request_path::normalize(path);
-        let path = if manager["mergeSlashes"] == true { request_path::normalize_with_slashes(&path) } else { path };
-        Request { path: path + query, ..self.clone() }
+        let manager = items(&chain["filters"]).map(|filter| &filter["typedConfig"]).find(|config| config["normalizePath"] == true);
+        match manager.map(|manager| path::normalized(manager, &self.path)) {
+            Some(Normalized::Path(path) | Normalized::Redirect(path)) => Request { path, ..self.clone() },
+            _ => self.clone(),
+        }
+    }
+
+    /// The request as an HTTP client sends it: the bytes of the path that are not printable are encoded, and repeated headers are joined.
+    pub(crate) fn as_sent(&self) -> Request {
+        let encoded = |byte: u8| if byte.is_ascii_graphic() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+        let mut sent = Request { method: self.method.clone(), path: self.path.bytes().map(encoded).collect(), headers: Vec::new() };
+        self.headers.iter().for_each(|(name, value)| sent.append(name, value));
+        sent
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        self.headers.retain(|(key, _)| !key.eq_ignore_ascii_case(name));
+    }
+
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
+        self.remove(name);
+        self.headers.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Matchers see the values of a repeated header with commas between them.
+    pub(crate) fn append(&mut self, name: &str, value: &str) {
+        let joined = self.header(name).map_or_else(|| value.to_owned(), |known| format!("{known},{value}"));
+        self.set(name, &joined);
     }
 
     pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
@@ -77,12 +104,27 @@ pub(crate) fn all(conditions: impl Iterator<Item = Holds>) -> Holds {
     result
 }
 
+/// An expression of RE2. Compiling one takes much longer than matching it, so the result is cached.
+pub(crate) fn compiled(pattern: &str) -> Option<Arc<Regex>> {
+    static CACHE: Mutex<BTreeMap<String, Arc<Regex>>> = Mutex::new(BTreeMap::new());
+    let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(known) = cache().get(pattern) {
+        return Some(known.clone());
+    }
+    // Only RE2 has `\C`, which is any byte.
+    let pieces: Vec<String> = pattern.split(r"\\").map(|piece| piece.replace(r"\C", "(?s:.)")).collect();
+    let new = Arc::new(RegexBuilder::new(&pieces.join(r"\\")).size_limit(1 << 20).build().ok()?);
+    let mut all = cache();
+    if all.len() >= MAX_EXPRESSIONS {
+        all.pop_first();
+    }
+    all.insert(pattern.to_owned(), new.clone());
+    Some(new)
+}
+
 /// A `RegexMatcher`, which must match the whole text.
 pub(crate) fn regex(matcher: &Value, text: &str) -> Holds {
-    // Only RE2 has `\C`, which is any byte.
-    let pieces: Vec<String> = matcher["regex"].as_str()?.split(r"\\").map(|piece| piece.replace(r"\C", "(?s:.)")).collect();
-    let pattern = format!("^(?:{})$", pieces.join(r"\\"));
-    Some(RegexBuilder::new(&pattern).size_limit(1 << 20).build().ok()?.is_match(text))
+    Some(compiled(&format!("^(?:{})$", matcher["regex"].as_str()?))?.is_match(text))
 }
 
 /// A `StringMatcher`.
@@ -105,7 +147,13 @@ pub(crate) fn string(matcher: &Value, text: &str) -> Holds {
 /// A `HeaderMatcher`.
 pub(crate) fn header(matcher: &Value, request: &Request) -> Holds {
     let inverted = matcher["invertMatch"] == true;
-    let value = request.header(matcher["name"].as_str()?).or((matcher["treatMissingHeaderAsEmpty"] == true).then_some(""));
+    let name = matcher["name"].as_str()?.to_ascii_lowercase();
+    // Every request has a host, and proxies add or remove the other headers with values of their own.
+    let is_implied = ["host", ":authority", "x-request-id", "x-forwarded-for", "x-forwarded-client-cert"].contains(&name.as_str());
+    if name.starts_with("x-envoy-") || is_implied && request.header(&name).is_none() {
+        return None;
+    }
+    let value = request.header(&name).or((matcher["treatMissingHeaderAsEmpty"] == true).then_some(""));
     if let Some(present) = matcher["presentMatch"].as_bool() {
         return Some((value.is_some() == present) != inverted);
     }

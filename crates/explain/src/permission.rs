@@ -7,7 +7,7 @@ use crate::{
 };
 use ikada_api_types::{
     batch::ResourceId,
-    explain::{PermissionDecision, Verdict},
+    explain::{CallEnd, PermissionDecision, Verdict},
 };
 use ikada_envoy::Generated;
 use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
@@ -16,6 +16,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 const MAX_CANDIDATES: usize = 10;
+pub(crate) const NO_CERTIFICATE: &str = "The service requires mTLS, and the client has no certificate.";
 
 /// The listeners that may belong to inbounds. Reading all the others would take long.
 pub(crate) fn inbound_listeners(resources: &[Generated]) -> impl Iterator<Item = &Generated> {
@@ -45,37 +46,33 @@ pub(crate) fn verdict(listener: &Value, caller: Caller<'_>) -> Verdict {
     chain_for(listener, caller).map_or(Verdict::Denied, |chain| rbac::decide(chain, caller).verdict)
 }
 
-/// The decision of an inbound with its reason.
-pub(crate) fn of_inbound(zone: &Zone, server: &Resource, inbound: &Inbound, caller: Caller<'_>) -> PermissionDecision {
-    let listener = match zone.generate(server).map(|resources| listener_of(&resources, inbound)) {
-        Ok(Some(listener)) => listener,
-        Ok(None) => return plain(server, Verdict::Unreachable, format!("The proxy has no listener on port {}.", inbound.port)),
-        Err(e) => return plain(server, Verdict::Unknown, format!("The proxy's configuration cannot be generated: {e}.")),
+/// What the permissions of an inbound decide, with the reason. `resources` is the configuration of the server.
+pub(crate) fn of_inbound(zone: &Zone, server: &Resource, resources: &[Generated], inbound: &Inbound, caller: Caller<'_>) -> PermissionDecision {
+    let Some(listener) = listener_of(resources, inbound) else {
+        return plain(server, Verdict::Unreachable, format!("The proxy has no listener on port {}.", inbound.port));
     };
     match chain_for(&listener, caller) {
-        Some(chain) => of_chain(zone, server, Some(inbound), chain, caller),
-        None => plain(server, Verdict::Denied, "The service requires mTLS, and the client has no certificate.".to_owned()),
+        Some(chain) => explained(zone, server, Some(inbound), chain, rbac::decide(chain, caller), caller),
+        None => plain(server, Verdict::Denied, NO_CERTIFICATE.to_owned()),
     }
-}
-
-/// The decision of an egress about the external service with the caller's server name. It is `None` if the egress only forwards the call.
-pub(crate) fn of_egress(zone: &Zone, egress: &Resource, caller: Caller<'_>) -> Option<PermissionDecision> {
-    let (resources, name) = (zone.generate(egress).ok()?, caller.server_name?);
-    listeners(&resources).filter_map(read).find_map(|listener| {
-        let chain = items(&listener["filterChains"]).find(|chain| items(&chain["filterChainMatch"]["serverNames"]).any(|n| n == name))?;
-        chain.get("transportSocket").map(|_| of_chain(zone, egress, None, chain, caller))
-    })
 }
 
 pub(crate) fn plain(proxy: &Resource, verdict: Verdict, reason: String) -> PermissionDecision {
-    PermissionDecision { verdict, policy: None, reason, candidates: Vec::new(), proxies: vec![proxy.name().to_owned()] }
+    PermissionDecision { verdict, policy: None, reason, candidates: Vec::new(), proxies: vec![proxy.name().to_owned()], end: CallEnd::default() }
 }
 
-fn of_chain(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, chain: &Value, caller: Caller<'_>) -> PermissionDecision {
-    if chain.get("transportSocket").is_none() {
+/// The decision of a filter chain with its reason.
+pub(crate) fn explained(
+    zone: &Zone,
+    server: &Resource,
+    inbound: Option<&Inbound>,
+    chain: &Value,
+    decision: Decision<'_>,
+    caller: Caller<'_>,
+) -> PermissionDecision {
+    if chain.get("transportSocket").is_none() && decision.verdict == Verdict::Allowed {
         return plain(server, Verdict::Allowed, "The call does not use mTLS, so no permission applies.".to_owned());
     }
-    let decision = rbac::decide(chain, caller);
     let policy = responsible(zone, server, inbound, &decision, caller);
     let reason = match (decision.verdict, &policy) {
         (Verdict::Allowed, Some(policy)) => format!("{} {} allows the client.", policy.kind, policy.name),
@@ -87,7 +84,8 @@ fn of_chain(zone: &Zone, server: &Resource, inbound: Option<&Inbound>, chain: &V
     };
     let lacks_permission = decision.verdict == Verdict::Denied && policy.is_none();
     let candidates = inbound.filter(|_| lacks_permission).and_then(|inbound| candidates(zone, server, inbound)).unwrap_or_default();
-    PermissionDecision { policy: policy.as_ref().map(|key| zone.stored_id(key)), candidates, ..plain(server, decision.verdict, reason) }
+    let verdict = if decision.verdict == Verdict::Depends { Verdict::Unknown } else { decision.verdict };
+    PermissionDecision { policy: policy.as_ref().map(|key| zone.stored_id(key)), candidates, ..plain(server, verdict, reason) }
 }
 
 /// The MeshTrafficPermissions of a proxy, and the key under which they have the rules of one inbound.

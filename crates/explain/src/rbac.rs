@@ -16,6 +16,7 @@ pub(crate) struct Caller<'a> {
 }
 
 /// What a filter chain decides, and the name of the RBAC policy or action that does so.
+#[derive(Clone, Copy)]
 pub(crate) struct Decision<'a> {
     pub(crate) verdict: Verdict,
     pub(crate) rule: Option<&'a str>,
@@ -31,20 +32,27 @@ fn filters(chain: &Value) -> Vec<&Value> {
 pub(crate) fn decide<'a>(chain: &'a Value, caller: Caller<'_>) -> Decision<'a> {
     let request = caller.request.map(|request| request.normalized_by(chain));
     let caller = Caller { request: request.as_ref(), ..caller };
-    let mut result = Decision { verdict: Verdict::Allowed, rule: None };
-    for filter in filters(chain) {
-        let decision = match (filter.get("matcher"), filter.get("rules")) {
+    filters(chain).into_iter().fold(Decision::OPEN, |decision, filter| decision.then(filter, caller))
+}
+
+impl<'a> Decision<'a> {
+    /// The decision before any filter.
+    pub(crate) const OPEN: Decision<'a> = Decision { verdict: Verdict::Allowed, rule: None };
+
+    /// The decision after one more RBAC filter.
+    pub(crate) fn then(self, filter: &'a Value, caller: Caller<'_>) -> Decision<'a> {
+        let next = match (filter.get("matcher"), filter.get("rules")) {
+            _ if self.verdict == Verdict::Denied => return self,
             (Some(matcher), _) => by_matcher(matcher, caller),
             (None, Some(rules)) => by_rules(rules, caller),
-            (None, None) => continue,
+            (None, None) => return self,
         };
-        match decision.verdict {
-            Verdict::Denied => return decision,
-            Verdict::Allowed if result.verdict != Verdict::Allowed => {}
-            verdict => result = Decision { verdict, rule: decision.rule.or(result.rule) },
+        match next.verdict {
+            Verdict::Denied => next,
+            Verdict::Allowed if self.verdict != Verdict::Allowed => self,
+            verdict => Decision { verdict, rule: next.rule.or(self.rule) },
         }
     }
-    result
 }
 
 fn by_rules<'a>(rules: &'a Value, caller: Caller<'_>) -> Decision<'a> {
@@ -107,7 +115,8 @@ fn condition(condition_: &Value, caller: Caller<'_>) -> Holds {
     }
 }
 
-fn predicate(predicate_: &Value, caller: Caller<'_>) -> Holds {
+/// A `Predicate` of a matcher.
+pub(crate) fn predicate(predicate_: &Value, caller: Caller<'_>) -> Holds {
     let (kind, body) = predicate_.as_object()?.iter().next()?;
     let parts = || items(&body["predicate"]).map(|part| predicate(part, caller));
     match kind.as_str() {

@@ -1,116 +1,167 @@
-//! Follows a request through a client's listener to its clusters and endpoints.
+//! Evaluates Envoy's route configurations, in their JSON form.
 
 use crate::{
-    matchers::{Holds, Request, all, header, items, regex, string},
-    zone::{find, listeners, read},
+    matchers::{Holds, Request, all, compiled, header, items, regex, string},
+    path::split_query,
 };
-use ikada_api_types::explain::{CallBackend, CallEndpoint, CallRoute};
-use ikada_envoy::{Generated, type_urls};
+use ikada_api_types::explain::CallRoute;
 use serde_json::Value;
 
-/// Where a listener sends a request.
-pub(crate) struct Routed {
-    pub(crate) route: CallRoute,
-    /// Envoy's name of the route, from which its policy is found.
-    pub(crate) name: String,
-    /// The clusters with their weights.
-    pub(crate) clusters: Vec<(String, u64)>,
-}
+/// The timeout of a route that has none.
+const ENVOY_TIMEOUT: &str = "15s";
 
-fn text(value: &Value) -> Option<String> {
+pub(crate) fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-/// The route that a request takes. It is `None` if no route matches.
-pub(crate) fn follow(listener: &Value, request: &Request) -> Option<Routed> {
-    let filter = &items(&listener["filterChains"][0]["filters"]).last()?["typedConfig"];
-    let Some(routes) = filter.get("routeConfig") else {
-        let retries = filter["maxConnectAttempts"].as_u64().unwrap_or(1).saturating_sub(1);
-        let route = CallRoute { idle_timeout: text(&filter["idleTimeout"]), retries, ..CallRoute::default() };
-        return Some(Routed { route, name: String::new(), clusters: clusters(filter) });
-    };
-    let chosen = items(&routes["virtualHosts"][0]["routes"]).find(|route| matches(&route["match"], request) != Some(false))?;
-    let (action, retry) = (&chosen["route"], &chosen["route"]["retryPolicy"]);
-    let route = CallRoute {
-        matches: Some(chosen["match"].clone()),
-        policy: None,
-        timeout: text(&action["timeout"]).or_else(|| action.is_object().then(|| "15s".to_owned())),
-        idle_timeout: text(&action["idleTimeout"]).or_else(|| text(&filter["streamIdleTimeout"])),
-        retries: retry["numRetries"].as_u64().unwrap_or(u64::from(retry.is_object())),
-        retry_on: text(&retry["retryOn"]),
-        per_try_timeout: text(&retry["perTryTimeout"]),
-        response: chosen.get("redirect").or(chosen.get("directResponse")).cloned(),
-    };
-    Some(Routed { route, name: text(&chosen["name"]).unwrap_or_default(), clusters: clusters(action) })
+/// The seconds of a duration that is not 0.
+pub(crate) fn seconds(duration: &str) -> Option<f64> {
+    duration.strip_suffix('s')?.parse().ok().filter(|seconds| *seconds > 0.0)
 }
 
-/// A `RouteMatch`.
-fn matches(matcher: &Value, request: &Request) -> Holds {
-    let path = request.path_without_query();
-    let by_path = match (matcher["prefix"].as_str(), matcher["path"].as_str(), matcher["pathSeparatedPrefix"].as_str()) {
-        (Some(prefix), ..) => Some(request.path.starts_with(prefix)),
-        (_, Some(exact), _) => Some(path == exact),
-        (.., Some(prefix)) => Some(path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))),
-        _ => regex(&matcher["safeRegex"], path),
+pub(crate) fn without_port(host: &str) -> &str {
+    host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit())).map_or(host, |(name, _)| name)
+}
+
+/// The virtual host of a request. An exact domain comes first, then the longest suffix, the longest prefix, and `*`.
+pub(crate) fn virtual_host<'r>(routes: &'r Value, request: &Request) -> Option<&'r Value> {
+    let given = request.header("host").unwrap_or_default().to_ascii_lowercase();
+    let name = if routes["ignorePortInHostMatching"] == true { without_port(&given) } else { given.as_str() };
+    let rank = |domain: &Value| {
+        let domain = domain.as_str()?.to_ascii_lowercase();
+        match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
+            (Some(""), _) => Some((0, 0)),
+            (Some(suffix), _) => (name.len() > suffix.len() && name.ends_with(suffix)).then_some((2, suffix.len())),
+            (_, Some(prefix)) => (name.len() > prefix.len() && name.starts_with(prefix)).then_some((1, prefix.len())),
+            _ => (domain == name).then_some((3, 0)),
+        }
     };
-    let headers = items(&matcher["headers"]).map(|wanted| header(wanted, request));
-    let parameters = items(&matcher["queryParameters"]).map(|wanted| match request.parameter(wanted["name"].as_str()?) {
+    let ranked = items(&routes["virtualHosts"]).filter_map(|host| Some((items(&host["domains"]).filter_map(rank).max()?, host)));
+    ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
+}
+
+/// A `RouteMatch`. `state` evaluates a `FilterStateMatcher`.
+pub(crate) fn matches(matcher: &Value, request: &Request, state: &dyn Fn(&Value) -> Holds) -> Holds {
+    let path = request.path_without_query();
+    let parameter = |wanted: &Value| match request.parameter(wanted["name"].as_str()?) {
         Some(value) => wanted.get("stringMatch").map_or(Some(true), |matcher| string(matcher, value)),
         None => Some(false),
-    });
-    all(std::iter::once(by_path).chain(headers).chain(parameters))
-}
-
-/// The clusters of a route action or a TCP proxy.
-fn clusters(action: &Value) -> Vec<(String, u64)> {
-    let weighted = items(&action["weightedClusters"]["clusters"]).filter_map(|c| Some((text(&c["name"])?, c["weight"].as_u64().filter(|w| *w > 0)?)));
-    text(&action["cluster"]).map(|name| (name, 1)).into_iter().chain(weighted).collect()
-}
-
-fn assignment(resources: &[Generated], cluster: &Value, name: &str) -> Value {
-    cluster.get("loadAssignment").cloned().or_else(|| find(resources, type_urls::ENDPOINT, name)).unwrap_or_default()
-}
-
-/// The addresses to which an ingress passes a connection with this TLS server name. It is `None` if the proxy does not pass that name on.
-pub(crate) fn forwarded(resources: &[Generated], server_name: &str) -> Option<Vec<String>> {
-    let filter = listeners(resources).filter_map(read).find_map(|listener| {
-        let is_named = |chain: &&Value| items(&chain["filterChainMatch"]["serverNames"]).any(|name| name == server_name);
-        let chain = items(&listener["filterChains"]).find(is_named).filter(|chain| chain.get("transportSocket").is_none())?;
-        Some(items(&chain["filters"]).last()?["typedConfig"].clone())
-    })?;
-    let subset = &filter["metadataMatch"]["filterMetadata"]["envoy.lb"];
-    let is_in_subset = |endpoint: &&Value| {
-        subset.as_object().into_iter().flatten().all(|(tag, value)| endpoint["metadata"]["filterMetadata"]["envoy.lb"][tag.as_str()] == *value)
     };
-    let mut addresses = Vec::new();
-    for (name, _) in clusters(&filter) {
-        let assignment = assignment(resources, &find(resources, type_urls::CLUSTER, &name).unwrap_or_default(), &name);
-        let all: Vec<&Value> = items(&assignment["endpoints"]).flat_map(|locality| items(&locality["lbEndpoints"])).collect();
-        let selected: Vec<&Value> = all.iter().copied().filter(is_in_subset).collect();
-        // Envoy takes any endpoint if the subset is empty.
-        let chosen = if selected.is_empty() { all } else { selected };
-        addresses.extend(chosen.into_iter().map(|endpoint| address(&endpoint["endpoint"]["address"])));
+    all(matcher.as_object()?.iter().map(|(field, wanted)| match field.as_str() {
+        "prefix" => Some(path.starts_with(wanted.as_str()?)),
+        "path" => Some(wanted == path),
+        "safeRegex" => regex(wanted, path),
+        "headers" => all(items(wanted).map(|wanted| header(wanted, request))),
+        "queryParameters" => all(items(wanted).map(parameter)),
+        "filterState" => all(items(wanted).map(state)),
+        _ => None,
+    }))
+}
+
+/// The request `base` with a path and a query that a `RouteMatch` accepts. Expressions are not solved.
+pub(crate) fn example(matcher: &Value, base: &Request) -> Option<Request> {
+    let mut request = Request { path: text(&matcher["path"]).or_else(|| text(&matcher["prefix"]))?, ..base.clone() };
+    let parameters = items(&matcher["queryParameters"]).filter_map(|p| Some((p["name"].as_str()?, p["stringMatch"]["exact"].as_str()?)));
+    for (at, (name, value)) in parameters.enumerate() {
+        request.path += &format!("{}{name}={value}", if at == 0 { '?' } else { '&' });
     }
-    Some(addresses)
+    Some(request)
 }
 
-/// A cluster with all its endpoints, and the TLS server name that it sends.
-pub(crate) fn backend(resources: &[Generated], name: &str, weight: u64) -> (CallBackend, Option<String>) {
-    let cluster = find(resources, type_urls::CLUSTER, name).unwrap_or_default();
-    let assignment = assignment(resources, &cluster, name);
-    let of_locality = |locality: &Value| -> Vec<CallEndpoint> {
-        let endpoint = |endpoint: &Value| CallEndpoint {
-            address: address(&endpoint["endpoint"]["address"]),
-            zone: text(&locality["locality"]["zone"]).unwrap_or_default(),
-            priority: locality["priority"].as_u64().unwrap_or_default(),
-            proxy: None,
-        };
-        items(&locality["lbEndpoints"]).map(endpoint).collect()
+/// The clusters of a route's action or of a TCP proxy, each with its weight and its entry in the list of weighted clusters.
+pub(crate) fn clusters(action: &Value) -> impl Iterator<Item = (&str, u64, &Value)> {
+    let weighted = items(&action["weightedClusters"]["clusters"]);
+    let weighted = weighted.filter_map(|entry| Some((entry["name"].as_str()?, entry["weight"].as_u64().filter(|weight| *weight > 0)?, entry)));
+    action["cluster"].as_str().map(|name| (name, 1, &Value::Null)).into_iter().chain(weighted)
+}
+
+/// The timeouts and retries that a request gets on a route.
+pub(crate) fn describe(manager: &Value, host: &Value, route: &Value, request: &Request) -> CallRoute {
+    let action = &route["route"];
+    let response = route.get("redirect").or(route.get("directResponse")).cloned();
+    let described = CallRoute { matches: Some(route["match"].clone()), response, ..CallRoute::default() };
+    if action.is_null() {
+        return described;
+    }
+    let retry = action.get("retryPolicy").unwrap_or(&host["retryPolicy"]);
+    let only = &retry["retriableRequestHeaders"];
+    let is_retried = retry.is_object() && (only.is_null() || items(only).any(|wanted| header(wanted, request) != Some(false)));
+    let statuses: Vec<String> = items(&retry["retriableStatusCodes"]).map(Value::to_string).collect();
+    CallRoute {
+        timeout: text(&action["timeout"]).or_else(|| Some(ENVOY_TIMEOUT.to_owned())),
+        idle_timeout: text(&action["idleTimeout"]).or_else(|| text(&manager["streamIdleTimeout"])),
+        retries: if is_retried { retry["numRetries"].as_u64().unwrap_or(1) } else { 0 },
+        retry_on: retry["retryOn"].as_str().filter(|_| is_retried).map(|on| on.replace("retriable-status-codes", &statuses.join(","))),
+        per_try_timeout: text(&retry["perTryTimeout"]),
+        ..described
+    }
+}
+
+/// A `RegexMatchAndSubstitute`.
+fn substituted(rewrite: &Value, subject: &str) -> Option<String> {
+    let (mut replacement, mut given) = (String::new(), rewrite["substitution"].as_str().unwrap_or_default().chars());
+    while let Some(character) = given.next() {
+        match character {
+            '$' => replacement.push_str("$$"),
+            '\\' => replacement.push_str(&given.next().map(|next| if next.is_ascii_digit() { format!("${{{next}}}") } else { next.to_string() })?),
+            other => replacement.push(other),
+        }
+    }
+    Some(compiled(rewrite["pattern"]["regex"].as_str()?)?.replace_all(subject, replacement.as_str()).into_owned())
+}
+
+/// The path and query after the rewrite of a route's action or redirect. It is `None` if an expression cannot be evaluated.
+fn rewritten(route: &Value, action: &Value, target: &str) -> Option<String> {
+    let (path, query) = split_query(target);
+    let new = match (action["prefixRewrite"].as_str(), action.get("regexRewrite")) {
+        (Some(by), _) => format!("{by}{}", route["match"]["prefix"].as_str().and_then(|prefix| path.strip_prefix(prefix)).unwrap_or_default()),
+        (None, Some(rewrite)) => substituted(rewrite, path)?,
+        (None, None) => path.to_owned(),
     };
-    let endpoints: Vec<_> = items(&assignment["endpoints"]).flat_map(of_locality).collect();
-    let connect_timeout = text(&cluster["connectTimeout"]);
-    let backend = CallBackend { cluster: name.to_owned(), weight, connect_timeout, total_endpoints: endpoints.len(), endpoints };
-    (backend, text(&cluster["transportSocket"]["typedConfig"]["sni"]))
+    Some(new + query)
+}
+
+/// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual host and its configuration, which change the
+/// headers in that order.
+pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -> Option<Request> {
+    let (action, mut sent) = (&route["route"], request.clone());
+    for level in levels {
+        items(&level["requestHeadersToRemove"]).filter_map(Value::as_str).for_each(|name| sent.remove(name));
+        for option in items(&level["requestHeadersToAdd"]) {
+            let (name, value) = (option["header"]["key"].as_str()?, option["header"]["value"].as_str().unwrap_or_default().replace("%%", "%"));
+            if option["appendAction"].is_null() && option["append"] != false { sent.append(name, &value) } else { sent.set(name, &value) }
+        }
+    }
+    match (action["hostRewriteLiteral"].as_str(), action.get("hostRewritePathRegex")) {
+        (Some(host), _) => sent.set("host", host),
+        (None, Some(rewrite)) => sent.set("host", &substituted(rewrite, request.path_without_query())?),
+        // The host then depends on the endpoint.
+        (None, None) if action["autoHostRewrite"] == true => sent.remove("host"),
+        (None, None) => {}
+    }
+    Some(Request { path: rewritten(route, action, &request.path)?, ..sent })
+}
+
+/// The status and the location of a route that redirects. A request without a host gets the placeholder `HOST`.
+pub(crate) fn redirect(route: &Value, request: &Request) -> Option<(u16, String)> {
+    let action = &route["redirect"];
+    let status = match action["responseCode"].as_str() {
+        Some("FOUND") => 302,
+        Some("SEE_OTHER") => 303,
+        Some("TEMPORARY_REDIRECT") => 307,
+        Some("PERMANENT_REDIRECT") => 308,
+        _ => 301,
+    };
+    let old_scheme = request.header("x-forwarded-proto").unwrap_or("http");
+    let scheme = action["schemeRedirect"].as_str().unwrap_or(if action["httpsRedirect"] == true { "https" } else { old_scheme });
+    let port = action["portRedirect"].as_u64().map(|port| format!(":{port}")).unwrap_or_default();
+    let given = request.header("host").unwrap_or("HOST");
+    let had_default_port = given.ends_with(if old_scheme == "https" { ":443" } else { ":80" });
+    let kept = if !port.is_empty() || scheme != old_scheme && had_default_port { without_port(given) } else { given };
+    let target = rewritten(route, action, &request.path)?;
+    let path = if action["stripQuery"] == true { split_query(&target).0 } else { target.as_str() };
+    let host = action["hostRedirect"].as_str().unwrap_or(kept);
+    Some((status, format!("{scheme}://{host}{port}{}{path}", if path.starts_with('/') { "" } else { "/" })))
 }
 
 /// An Envoy `Address` as `host:port`.

@@ -12,7 +12,7 @@ use ikada_policy::{
     identity::{Selected, shown_identity},
     reachable::certificate_names,
 };
-use ikada_world::{World, record::ResourceRecordV1};
+use ikada_world::{Command, EntryMeta, Op, World, record::ResourceRecordV1};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -146,6 +146,13 @@ impl Zone {
     /// Adds what the zone's controllers would derive from its resources.
     pub(crate) fn settled(self, settle: &Settle) -> Zone {
         Zone { world: settle(self.world, &self.settings.zone), ..self }
+    }
+
+    /// The same zone after some writes that have no preconditions.
+    pub(crate) fn edited(&self, ops: Vec<Op>) -> Zone {
+        let entry = EntryMeta { index: self.world.index() + 1, time: ikada_model::now() };
+        let (world, ..) = self.world.apply(entry, &Command { id: u128::from(entry.index).to_be_bytes(), ops });
+        Zone { world, settings: self.settings.clone(), memo: Memo::default(), stored_keys: self.stored_keys.clone() }
     }
 
     /// The same zone without `experimental.autoReachableServices`, if that is on.

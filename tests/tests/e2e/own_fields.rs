@@ -141,7 +141,6 @@ async fn permissions_read_the_path_and_the_method(zone: &Zone, web: u16, raw: u1
             assert_eq!(send(web, request, "").await.0, *status, "{request}");
             let (method, path) = request.split_once(' ').unwrap();
             let why = ctl(Some(&zone.cp), &["why", "cli", "web", "--method", method, "--path", path]).await;
-            // Each redirect here leads to a denied path.
             assert_eq!(why.status.code(), Some(if *status == 200 { 0 } else { 2 }), "{request}: {why:?}");
         }
     };

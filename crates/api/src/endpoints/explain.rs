@@ -33,13 +33,17 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 Param::text("client", "The name of a Dataplane, service or workload.").required(),
                 Param::text("service", "The name of the destination.").required(),
                 Param::new("port", Values::Number(0, 65535), "One port of the destination. The default is all."),
+                Param::new("listener", Values::Number(0, 65535), "The port of one listener of the client, such as a gateway's. The default is all."),
                 Param::text("zone", "On a global, the zone of the client."),
                 Param::text("serviceZone", "The zone of the MeshService, if several zones have one of that name. The default is all."),
                 Param::text("method", "The method of the request. The default is GET."),
-                Param::text("path", "The path and query of the request. The default is `/`."),
-                Param::text("header", "A header of the request, as NAME:VALUE. It can be repeated."),
+                Param::text("path", "The path and query of the request. The default is `/`, or for a gateway a path that leads to the service."),
+                Param::text("header", "A header of the request, as NAME:VALUE. It can be repeated. `host` selects a gateway's host."),
             ])
-            .doc("explainCall", "Says whether a call is allowed and by which policy, which route, timeout and retries apply, and where it goes."),
+            .doc(
+                "explainCall",
+                "Follows a call through the proxies' configuration, and says how it ends, which policies decide, and what is unknown.",
+            ),
         Endpoint::get("/meshes/{mesh}/_service-map", Permission::All(explain::permission), service_map::answer)
             .dialing_out()
             .query(&[

@@ -317,7 +317,10 @@ fn check(seeds: std::ops::Range<u64>) {
             for request in &requests {
                 let question = Question { service: service.clone(), request: request.clone(), ..asking(&client) };
                 let calls = explainer(false).why(&world, &question).unwrap().calls;
-                let allowed = calls.iter().flat_map(|call| &call.permissions).find(|decision| decision.verdict != Verdict::Denied);
+                let allowed = calls
+                    .iter()
+                    .flat_map(|call| &call.permissions)
+                    .find(|decision| !matches!(decision.verdict, Verdict::Denied | Verdict::Unreachable));
                 assert!(allowed.is_none(), "{client} loses {service} with IKADA_SEED={seed}: {allowed:?}");
             }
         }

@@ -2,9 +2,10 @@ use crate::{mesh, permission, policy, shop, sidecar, synced, two_zones, with};
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_explain::{Explainer, Question, Request};
-use ikada_world::World;
+use ikada_model::{Json, Key, Kind};
+use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 fn question(client: &str, service: &str) -> Question {
     Question { mesh: "default".into(), client: client.into(), service: service.into(), ..Question::default() }
@@ -49,7 +50,7 @@ fn a_path_is_judged_in_every_spelling() {
         ("PUT /me/1/a%2bb", yes),
         ("POST /shop/report", yes),
         ("GET /why%3f", yes),
-        ("GET //shop/a%2Fb", if_merged),
+        ("GET //shop/a", if_merged),
         ("GET /why?", no),
         ("GET /shopping", no),
         ("GET /shop;x/a", no),
@@ -58,7 +59,6 @@ fn a_path_is_judged_in_every_spelling() {
         ("GET /shop/..%3b/x", no),
         ("GET /shop/1;a/cost%3Aeur;b/c", no),
         ("GET /shop/~boß/pay/", no),
-        ("GET /shop/~bo%C3%9F%2fpay", no),
         ("HEAD /shop/report?x", no),
         ("PUT /shop/;x/report", no),
     ];
@@ -71,6 +71,9 @@ fn a_path_is_judged_in_every_spelling() {
             let verdict = call(&world, &Question { request, ..question("web", "backend") }).verdict;
             assert_eq!(verdict, if is_allowed[i] { Verdict::Allowed } else { Verdict::Denied }, "{slashes}: {line}");
         }
+        let request = Request { path: "/shop/~bo%C3%9F%2fpay".into(), ..Request::default() };
+        let escaped = call(&world, &Question { request, ..question("web", "backend") });
+        assert_eq!((escaped.verdict, escaped.permissions[0].end.status), [(Verdict::Unreachable, Some(307)), (Verdict::Denied, Some(403))][i]);
     }
 }
 
@@ -105,6 +108,7 @@ fn the_request_selects_the_route_and_its_endpoints() {
     let routed = ask("POST", "/new/thing?x=1");
     let route = routed.route.clone().unwrap();
     assert_eq!((route.policy.unwrap().name.as_str(), route.timeout.as_deref(), route.retries), ("canary", Some("3s"), 2));
+    assert_eq!([route.timeout_policy, route.retry_policy].map(|policy| policy.unwrap().name), ["fast", "twice"]);
     assert_eq!(proxies(&routed), ["backend-2"]);
     assert!(["fast", "twice"].iter().all(|name| routed.policies.iter().any(|policy| policy.name == *name)), "{:?}", routed.policies);
     for other in [ask("GET", "/new"), ask("POST", "/newer")] {
@@ -153,7 +157,7 @@ fn zones_with_services() -> World {
     web["networking"]["transparentProxying"] = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
     let ports = json!([{"port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     let service = |name: &str| {
-        let identities = json!([{"type": "ServiceTag", "value": name}]);
+        let identities = json!([{"type": "ServiceTag", "value": name}, {"type": "SpiffeID", "value": "spiffe://shop/all"}]);
         let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": name}}, "ports": ports, "state": "Available", "identities": identities});
         policy("MeshService", name, spec)
     };
@@ -223,18 +227,22 @@ fn a_gateway_is_followed_to_the_services_of_its_routes() {
     let gateway =
         json!({"type": "MeshGateway", "name": "edge", "selectors": [{"match": tags}], "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}]}});
     let backends = json!({"backendRefs": [{"kind": "MeshService", "name": "backend"}]});
-    let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": backends});
-    let route = json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [{"targetRef": {"kind": "Mesh"}, "rules": [rule]}]});
-    let world = with(&shop(true), [proxy, gateway, policy("MeshHTTPRoute", "edge", route)]);
-    assert_eq!(decision(&world, "edge"), (Verdict::Denied, None));
-    assert_eq!(decision(&with(&world, [permission("edge", &[("edge", "Allow")])]), "edge"), (Verdict::Allowed, Some("edge".into())));
+    let rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": "/api"}}], "default": backends});
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "hostnames": ["a.test", "b.test"], "rules": [rule]}]);
+    let route = policy("MeshHTTPRoute", "api", json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": to}));
+    let world = with(&shop(true), [proxy, gateway, route, permission("edge", &[("edge", "Allow")])]);
+    let calls = Explainer::default().why(&world, &Question { any_path: true, ..question("edge", "backend") }).unwrap().calls;
+    let found: Vec<_> = calls.iter().map(|call| (call.request.as_deref().unwrap(), call.verdict, call.backends.len())).collect();
+    assert_eq!(found, [("GET a.test/api", Verdict::Allowed, 1), ("GET b.test/api", Verdict::Allowed, 1)]);
+    assert_eq!(calls[0].route.clone().unwrap().policy.unwrap().name, "api");
+    assert_eq!(call(&world, &question("edge", "backend")).permissions[0].end.status, Some(404));
     assert_eq!(call(&world, &question("edge", "cron")).reason, "No route of the gateway leads to the service.");
 }
 
 #[test]
 fn many_calls_are_evaluated_across_zones() {
     let verdict = |world: &World| {
-        let [client, server] = ["web-1-of-east", "backend-1-of-west"].map(|name| world.find(ikada_model::Kind::Dataplane, "default", name).unwrap());
+        let [client, server] = ["web-1-of-east", "backend-1-of-west"].map(|name| world.find(Kind::Dataplane, "default", name).unwrap());
         Explainer { is_global: true, ..Explainer::default() }.permissions(world).of_inbound(client, server, 0)
     };
     assert_eq!(verdict(&two_zones()), Verdict::Denied);
@@ -251,4 +259,27 @@ fn a_client_that_no_permission_allows_gets_the_permissions_of_the_service() {
     };
     assert_eq!(candidates("web"), ["backend"]);
     assert!(candidates("cron").is_empty());
+}
+
+#[test]
+fn what_cannot_be_known_is_unknown() {
+    let patch = |name: &str, cluster: &str| {
+        let change = json!({"cluster": {"operation": "Patch", "match": {"name": cluster}, "value": "connectTimeout: 7s"}});
+        policy("MeshProxyPatch", name, json!({"default": {"appendModifications": [change]}}))
+    };
+    assert_eq!(call(&with(&shop(false), [patch("elsewhere", "other")]), &question("web", "backend")).verdict, Verdict::Allowed);
+    let offline = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z", "disconnectTime": "2026-01-02T00:00:00Z"}]});
+    let offline = Op::Put(Put::new(Key::new(Kind::DataplaneInsight, "default", "backend-2"), Default::default(), Json::from_value(&offline)));
+    let world = shop(false);
+    let (left, ..) = world.apply(EntryMeta { index: world.index() + 1, time: ikada_model::now() }, &Command { id: [9; 16], ops: vec![offline] });
+    let hurried = Explainer { time_limit: Duration::ZERO, ..Explainer::default() };
+    for (explainer, world, cause) in [
+        (Explainer::default(), with(&world, [patch("slow", "backend")]), "MeshProxyPatch slow changes the Cluster backend"),
+        (Explainer::default(), with(&world, [patch("slow", "localhost:8080")]), "MeshProxyPatch slow changes the Cluster localhost:8080"),
+        (Explainer::default(), left, "offline"),
+        (hurried, world.clone(), "time ran out"),
+    ] {
+        let call = explainer.why(&world, &question("web", "backend")).unwrap().calls.remove(0);
+        assert!(call.verdict == Verdict::Unknown && call.reason.contains(cause), "{cause}: {call:?}");
+    }
 }

@@ -105,6 +105,15 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
       <span className="muted">{[proxy?.type === "Dataplane" ? proxy.name : proxy?.type, zone].filter(Boolean).join(", ")}</span>
     </div>
   );
+  const setBy = (value: string | null | undefined, policy: Policy | null | undefined) =>
+    value && policy ? (
+      <span>
+        {value}, set by <ResourceLink to={policy} />
+      </span>
+    ) : (
+      value
+    );
+  const ends = (field: "path" | "timeout") => [...new Set(call.permissions.flatMap((decision) => decision[field] ?? []))].join(", ");
   const shown = [...new Map(endpoints.slice(0, 5).map((one) => [one.address, one])).values()];
   return (
     <details className="map-details">
@@ -116,9 +125,11 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
             ["Destination", call.destination],
             ["Listener", call.listener && <code key="listener">{call.listener}</code>],
             ["Route", route && (route.policy ? <ResourceLink key="route" to={route.policy} /> : route.matches ? "The default route" : "TCP")],
-            ["Timeout", limit(route?.timeout)],
+            ["Path at the service", ends("path") || undefined],
+            ["Timeout", setBy(limit(route?.timeout), route?.timeoutPolicy)],
+            ["Timeout of the service", ends("timeout") || undefined],
             ["Idle timeout", limit(route?.idleTimeout)],
-            ["Retries", route && `${route.retries}${route.retryOn ? ` on ${route.retryOn.replaceAll(",", ", ")}` : ""}`],
+            ["Retries", route && setBy(`${route.retries}${route.retryOn ? ` on ${route.retryOn.replaceAll(",", ", ")}` : ""}`, route.retryPolicy)],
             ["Endpoints", total > 0 && [...shown.map(endpoint), total > 5 && `and ${count(total - 5)} more`]],
           ]}
         />
@@ -127,6 +138,9 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
     </details>
   );
 }
+
+/** A gateway has a call for each listener and host. */
+const heading = ({ destination, request, listener }: Schemas["CallPath"]) => (request ? `${request} on ${listener}` : destination);
 
 /** The control plane's explanation of a call. It follows changes of policies. */
 export function Why({ mesh, question }: { mesh: string; question: Question }) {
@@ -141,9 +155,9 @@ export function Why({ mesh, question }: { mesh: string; question: Question }) {
   return (
     <Loaded query={result}>
       {(why) =>
-        [...new Map(why.calls.map((call) => [call.destination, call])).values()].map((call, _, all) => (
-          <div key={call.destination} className="stack">
-            {all.length > 1 && <h3>{call.destination}</h3>}
+        [...new Map(why.calls.map((call) => [heading(call), call]))].map(([title, call], _, all) => (
+          <div key={title} className="stack">
+            {(all.length > 1 || call.request) && <h3>{title}</h3>}
             <Permission mesh={mesh} why={why} call={call} />
             <Path mesh={mesh} why={why} call={call} />
           </div>

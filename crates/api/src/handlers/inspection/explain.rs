@@ -115,7 +115,8 @@ fn question(call: &Call) -> Result<Question, ApiError> {
     let invalid = |what: String| ApiError::bad_request(format!("bad request: {what}"));
     let text = |name| call.query.get(name).filter(|value| !value.is_empty()).map(str::to_owned);
     let required = |name| text(name).ok_or_else(|| invalid(format!("the query parameter {name} is required")));
-    let port = text("port").map(|port| port.parse::<u16>().map(u32::from).map_err(|_| invalid(format!("{port:?} is not a port")))).transpose()?;
+    let number = |name| text(name).map(|port| port.parse::<u16>().map(u32::from).map_err(|_| invalid(format!("{port:?} is not a port")))).transpose();
+    let (port, listener, any_path) = (number("port")?, number("listener")?, text("path").is_none());
     let header = |header: &str| header.split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
     let headers = call.query.all("header").map(|h| header(h).ok_or_else(|| invalid(format!("the header {h:?} must have the form NAME:VALUE"))));
     let Request { method, path, .. } = Request::default();
@@ -126,5 +127,5 @@ fn question(call: &Call) -> Result<Question, ApiError> {
     let request = Request { method, path, headers: headers.collect::<Result<_, _>>()? };
     let (mesh, zone) = (call.target.mesh().to_owned(), text("zone").unwrap_or_default());
     let service_zone = text("serviceZone").unwrap_or_default();
-    Ok(Question { mesh, zone, client: required("client")?, service: required("service")?, service_zone, port, request })
+    Ok(Question { mesh, zone, client: required("client")?, service: required("service")?, service_zone, port, request, any_path, listener })
 }

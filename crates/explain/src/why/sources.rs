@@ -1,0 +1,168 @@
+//! Names the policies behind a client's route.
+
+use super::{
+    Outbound,
+    chain::{Flight, Passage},
+    site::Site,
+};
+use crate::{permission::port_of, route::seconds};
+use ikada_api_types::{batch::ResourceId, explain::CallRoute};
+use ikada_envoy::{match_shared, route_kind, type_urls, virtual_hosts};
+use ikada_model::{Dataplane, Json, Key, Kind, Kri, Resource, Tags, kinds::mesh_gateway::MeshGateway};
+use ikada_policy::{
+    Matched, ToRules,
+    gateway::{ordered, ports},
+    http_route::RULE_MATCHES_HASH_TAG,
+    legacy,
+    select::selected_gateway,
+};
+use ikada_world::{Op, Put};
+use serde_json::Value;
+use std::{collections::BTreeSet, sync::Arc};
+
+/// The first value that stands for a setting. It is above any that a user would write.
+const FIRST_MARK: usize = 1_000_000;
+
+/// Finds the policy that decides a timeout or a number of retries, without repeating the rules of precedence. It replaces each such setting
+/// in the mesh with a value of its own, generates the configuration again, and looks which value has arrived on the route.
+pub(super) struct Tracer {
+    site: Site,
+    /// For each mark, the policy that has the setting, and whether it turns the feature off.
+    settings: Vec<(Key, bool)>,
+}
+
+fn mark(value: &mut Value, policy: &Key, settings: &mut Vec<(Key, bool)>) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| mark(item, policy, settings)),
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                let number = FIRST_MARK + settings.len();
+                let (is_off, marked) = match (name.as_str(), value.as_u64()) {
+                    ("requestTimeout", None) if value.is_string() => (*value == "0s" || *value == "0", Value::from(format!("{number}s"))),
+                    ("numRetries", Some(retries)) => (retries == 0, Value::from(number)),
+                    ("maxConnectAttempt" | "maxConnectAttempts", Some(attempts)) => (attempts <= 1, Value::from(number + 1)),
+                    _ => {
+                        mark(value, policy, settings);
+                        continue;
+                    }
+                };
+                *value = marked;
+                settings.push((policy.clone(), is_off));
+            }
+        }
+        _ => {}
+    }
+}
+
+impl Tracer {
+    pub(super) fn new(site: &Site) -> Tracer {
+        let (mut ops, mut settings) = (Vec::new(), Vec::new());
+        for policy in
+            [Kind::MeshTimeout, Kind::Timeout, Kind::MeshRetry, Kind::Retry].into_iter().flat_map(|k| site.zone.world.list_in(k, &site.mesh))
+        {
+            let mut spec = policy.spec.parsed();
+            mark(&mut spec, &policy.key, &mut settings);
+            let times = Some((policy.creation_time, policy.modification_time));
+            ops.push(Op::Put(Put { times, ..Put::new(policy.key.clone(), policy.labels.clone(), Json::from_value(&spec)) }));
+        }
+        Tracer { site: site.with(site.zone.edited(ops)), settings }
+    }
+
+    /// Adds the deciding policies to the route that a call takes through a listener of the client.
+    pub(super) fn complete(&self, route: &mut CallRoute, client: &Resource, listener: &Value, flight: &Flight) {
+        let Some(marked) = self.route(client, listener, flight) else { return };
+        // A setting that turns its feature off can give way to another one, which its mark does not.
+        let policy = |mark: usize, is_off: bool| {
+            let setting = self.settings.get(mark.checked_sub(FIRST_MARK)?).filter(|setting| setting.1 == is_off)?;
+            Some(self.site.zone.stored_id(&setting.0))
+        };
+        let timeout = marked.timeout.as_deref().and_then(|timeout| timeout.strip_suffix('s')?.parse().ok());
+        route.timeout_policy = timeout.and_then(|mark| policy(mark, route.timeout.as_deref().and_then(seconds).is_none()));
+        route.retry_policy = usize::try_from(marked.retries).ok().and_then(|mark| policy(mark, route.retries == 0));
+    }
+
+    fn route(&self, client: &Resource, listener: &Value, flight: &Flight) -> Option<CallRoute> {
+        if self.settings.is_empty() {
+            return None;
+        }
+        let configuration = self.site.configuration(client).ok()?;
+        let listener = configuration.read(type_urls::LISTENER, listener["name"].as_str()?)?;
+        let (passage, _) = Passage::of(&configuration, &listener, flight, |_| Ok(()));
+        passage.route
+    }
+}
+
+/// The policy that defines a route, and all that configure the client's side of the call.
+type Found = (Option<Arc<Resource>>, Vec<Arc<Resource>>);
+
+/// The policy that defines the route of a passage, and all policies of the client's side. `outbound` is `None` for a gateway's listener.
+pub(super) fn policies(
+    site: &Site,
+    client: &Resource,
+    (listener, outbound): (&Value, Option<&Outbound>),
+    passage: &Passage<'_>,
+) -> (Option<ResourceId>, Vec<ResourceId>) {
+    let Ok(matched) = site.zone.with_context(client, match_shared) else { return Default::default() };
+    let (route, mut all) = match outbound {
+        Some(outbound) => of_outbound(site, client, &matched, outbound, passage),
+        None => of_gateway(site, client, &matched, listener, passage).unwrap_or_default(),
+    };
+    let mut seen = BTreeSet::new();
+    all.retain(|policy| seen.insert(policy.key.clone()));
+    (route.map(|policy| site.zone.stored_id(&policy.key)), all.iter().map(|policy| site.zone.stored_id(&policy.key)).collect())
+}
+
+fn of_outbound(site: &Site, client: &Resource, matched: &Matched, Outbound { kri, service }: &Outbound, passage: &Passage<'_>) -> Found {
+    let (route_name, mesh) = (passage.place.0.as_str(), site.mesh.as_str());
+    let origins = |rules: &ToRules, route: Option<&Kri>| -> Vec<Arc<Resource>> {
+        match kri {
+            Some(kri) => {
+                let levels = [rules.compute(kri), rules.resource_context(route, Some(kri), mesh)];
+                levels.into_iter().flatten().flat_map(|rule| &rule.origins).map(|origin| origin.policy.clone()).collect()
+            }
+            None => rules.for_route(service, route_name).or(rules.for_service(service)).map(|rule| rule.origins.to_vec()).unwrap_or_default(),
+        }
+    };
+    let routes = &matched.of(Kind::MeshHTTPRoute).to;
+    let mut route = match kri {
+        _ if !passage.is_http => origins(&matched.of(Kind::MeshTCPRoute).to, None).pop(),
+        Some(_) => origins(routes, None).into_iter().find(|policy| {
+            let name = Kri::of(policy).to_string();
+            route_name.strip_prefix(name.as_str()).is_some_and(|section| section.is_empty() || section.starts_with("rule_"))
+        }),
+        None => routes.for_service(service).and_then(|rule| rule.origin_by_matches.get(route_name)).cloned(),
+    };
+    let route_kri = route.as_ref().filter(|_| passage.is_http).map(|policy| Kri::of(policy));
+    let mut all: Vec<Arc<Resource>> = matched.iter().flat_map(|(_, of_kind)| origins(&of_kind.to, route_kri.as_ref())).collect();
+    let world = &site.zone.world;
+    // Sidecars apply the legacy policies only while the mesh has a TrafficRoute.
+    if let (None, Some(dataplane), Some(_)) = (kri, client.view::<Dataplane>(), world.list_in(Kind::TrafficRoute, mesh).next()) {
+        let kinds = [Kind::TrafficRoute, Kind::Timeout, Kind::Retry, Kind::HealthCheck, Kind::CircuitBreaker, Kind::TrafficLog];
+        let connections = legacy::Connections::of(kinds.into_iter().flat_map(|kind| world.list_in(kind, mesh)), &legacy::tags_of(dataplane));
+        all.extend(kinds.into_iter().filter_map(|kind| connections.winner(kind, service).cloned()));
+        // Only the routes of a TrafficRoute have no name.
+        if route_name.is_empty() && (passage.is_http || matched.of(Kind::MeshTCPRoute).to.subset.is_empty()) {
+            route = connections.winner(Kind::TrafficRoute, service).cloned();
+        }
+    }
+    (route, all)
+}
+
+fn of_gateway(site: &Site, client: &Resource, matched: &Matched, listener: &Value, passage: &Passage<'_>) -> Option<Found> {
+    let (world, dataplane, (name, host_name, position)) = (&site.zone.world, client.view::<Dataplane>()?, &passage.place);
+    let gateway = selected_gateway(world, client, dataplane)?.view::<MeshGateway>()?;
+    let port = ports(gateway, dataplane).into_iter().find(|port| u64::from(port.key.port) == port_of(listener))?;
+    let older: Vec<&Arc<Resource>> = world.list_in(Kind::MeshGatewayRoute, &site.mesh).collect();
+    let server_name = passage.chain["filterChainMatch"]["serverNames"][0].as_str().unwrap_or("*");
+    let listeners = port.chains().find(|listeners| !port.has_server_names() || listeners.iter().any(|one| one.key.hostname == server_name))?;
+    let hosts = virtual_hosts(route_kind(&port, matched), &port, listeners, matched, &older);
+    let route = match hosts.iter().find(|host| !passage.is_http || host.name == *host_name) {
+        Some(host) if passage.is_http => ordered(&host.rules).get(*position).filter(|entry| entry.rule.name == *name).map(|e| e.rule.route.clone()),
+        host => host.and_then(|host| host.rules.first()).map(|rule| rule.route.clone()),
+    };
+    let of_route = Tags::from([(RULE_MATCHES_HASH_TAG.to_owned(), name.clone())]);
+    let others = matched.iter().filter(|(kind, _)| !matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute));
+    let rules = others.filter_map(|(_, of_kind)| of_kind.gateway.by_listener.get(&port.key)?.for_tags(&of_route));
+    let all = route.iter().cloned().chain(rules.flat_map(|rule| rule.origins.iter().cloned())).collect();
+    Some((route, all))
+}
