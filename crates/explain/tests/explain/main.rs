@@ -1,8 +1,9 @@
-//! Questions about small meshes. The end-to-end tests compare the answers with real Envoys.
+//! Questions about small meshes. The oracle compares the answers with real Envoys.
 
 mod convert;
 mod effective;
 mod impact;
+mod oracle;
 mod reachable;
 mod why;
 

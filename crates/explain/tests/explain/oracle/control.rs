@@ -1,0 +1,170 @@
+//! The control plane's part, in this process: admission, the controllers, certificates and generation.
+
+use super::meshes::{PROXIES, TRUST_DOMAIN};
+use ikada_admission::{Context, Origin, WriteRequest, admit};
+use ikada_api_types::{batch::BatchRequest, explain::Impact};
+use ikada_controllers::{ServiceOptions, settle};
+use ikada_envoy::{Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared};
+use ikada_explain::{
+    Explainer, Scope,
+    convert::{self, Plan},
+};
+use ikada_model::{
+    Dataplane, Json, Key, Kind, Labels, Mesh, Resource, Timestamp, decode,
+    mesh::{builtin_ca_cert_secret, builtin_ca_key_secret},
+    rest,
+};
+use ikada_pki::{Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY};
+use ikada_policy::identity::{Selected, selected_identity};
+use ikada_world::{Command, EntryMeta, Expect, Op, Put, World, secrets};
+use serde_json::{Value, json};
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::Arc,
+    task::{self, Poll, Waker},
+    time::SystemTime,
+};
+use tokio::runtime::{Builder, Runtime};
+
+/// The configuration of each of [`PROXIES`]. That of a proxy which the mesh lacks is empty.
+pub type Configurations = Vec<Vec<Generated>>;
+
+pub struct Control {
+    runtime: Runtime,
+    pub explainer: Explainer,
+    /// An empty mesh with the keys that all cases use.
+    pub empty: World,
+    mesh_ca: (Ca, String),
+    identity_ca: Ca,
+    /// The certificates and keys that were issued, by their names.
+    issued: HashMap<String, (String, String)>,
+}
+
+/// What `convert` says, and the mesh after it.
+pub struct Conversion {
+    pub plan: Plan,
+    pub impact: Impact,
+    pub world: World,
+}
+
+fn apply(world: &World, ops: Vec<Op>) -> World {
+    // Each write is later than the one before, because the age of legacy policies decides between them.
+    let index = world.index() + 1;
+    let entry = EntryMeta { index, time: Timestamp::from_millis(1000 * index) };
+    let (next, _, outcome) = world.apply(entry, &Command { id: u128::from(index).to_be_bytes(), ops });
+    outcome.unwrap();
+    next
+}
+
+fn key_of(body: &Value) -> Key {
+    let kind = Kind::by_name(body["type"].as_str().unwrap()).unwrap();
+    Key::new(kind, if kind.is_mesh_scoped() { "default" } else { "" }, body["name"].as_str().unwrap())
+}
+
+pub fn settled(world: World) -> World {
+    settle(world, &ServiceOptions::default())
+}
+
+impl Control {
+    pub fn new() -> Control {
+        let now = SystemTime::now();
+        let mesh = ikada_pki::builtin_ca("default", 0, DEFAULT_CA_EXPIRY, now).unwrap();
+        let identity = ikada_pki::identity_ca(TRUST_DOMAIN, now).unwrap();
+        let gateway = ikada_pki::self_signed_server(&["*.shop.test".to_owned()], &[], now).unwrap().bundle();
+        let secrets = [
+            (builtin_ca_cert_secret("default", "ca"), &mesh.cert_pem),
+            (builtin_ca_key_secret("default", "ca"), &mesh.key_pem),
+            ("identity-cert".to_owned(), &identity.cert_pem),
+            ("identity-key".to_owned(), &identity.key_pem),
+            ("gateway".to_owned(), &gateway),
+        ];
+        let secrets = secrets.map(|(name, pem)| (Key::new(Kind::Secret, "default", &name), secrets::spec(pem.as_bytes())));
+        let all = std::iter::once((Key::new(Kind::Mesh, "", "default"), Json::default())).chain(secrets);
+        let empty = apply(&World::empty(), all.map(|(key, spec)| Op::Put(Put::new(key, Labels::new(), spec))).collect());
+        // Envoy passes the header with the client's timeout on only for requests from internal addresses.
+        let settings = Settings { known_internal_cidrs: vec!["0.0.0.0/1".into(), "128.0.0.0/1".into()], ..Settings::default() };
+        Control {
+            runtime: Builder::new_current_thread().enable_all().build().unwrap(),
+            explainer: Explainer {
+                settings: Arc::new(settings),
+                settle: Arc::new(|world: World, _: &str| settled(world)),
+                time_limit: std::time::Duration::from_secs(600),
+                ..Explainer::default()
+            },
+            empty,
+            mesh_ca: (Ca::from_pair(&mesh).unwrap(), mesh.cert_pem),
+            identity_ca: Ca::from_pair(&identity).unwrap(),
+            issued: HashMap::new(),
+        }
+    }
+
+    /// Writes a resource as a user would, or an insight as a node would.
+    pub fn write(&self, world: &World, body: &Value) -> Result<World, String> {
+        let key = key_of(body);
+        if key.kind == Kind::DataplaneInsight {
+            return Ok(apply(world, vec![Op::Put(Put::new(key, Labels::new(), Json::from_value(&body["spec"])))]));
+        }
+        let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;
+        let context = Context { world, now: ikada_model::now(), ..Context::offline() };
+        let admitted = self.runtime.block_on(admit(context, WriteRequest::decoded(Origin::Batch, &key, &decoded)));
+        Ok(apply(world, admitted.map_err(|error| error.to_string())?.into_ops()))
+    }
+
+    pub fn delete(&self, world: &World, body: &Value) -> World {
+        let key = key_of(body);
+        if world.get(&key).is_none() { world.clone() } else { apply(world, vec![Op::Delete { key, expect: Expect::Any }]) }
+    }
+
+    fn certificate(&mut self, world: &World, mesh: &Mesh, proxy: &Resource) -> (String, String) {
+        let (dataplane, now) = (proxy.view::<Dataplane>().unwrap(), SystemTime::now());
+        let (services, tags) = (dataplane.identities(&proxy.labels), dataplane.tag_set());
+        let id = match selected_identity(world, mesh, proxy, "default", true) {
+            Selected::Identity(identity, terms) => terms.spec.spiffe_id(identity, proxy, "default").ok(),
+            _ => None,
+        };
+        let issue = || {
+            let issued = match &id {
+                Some(id) => self.identity_ca.identity_certificate(id, DEFAULT_WORKLOAD_EXPIRY, now),
+                None => self.mesh_ca.0.workload_certificate("default", &services, &tags, DEFAULT_WORKLOAD_EXPIRY, now),
+            };
+            issued.map(|issued| (issued.chain_pem, issued.key_pem)).unwrap()
+        };
+        self.issued.entry(format!("{id:?} {services:?} {tags:?}")).or_insert_with(issue).clone()
+    }
+
+    pub fn configurations(&mut self, world: &World) -> Result<Configurations, String> {
+        let (mesh, memo) = (world.mesh("default").and_then(|mesh| mesh.view::<Mesh>()).unwrap(), Memo::default());
+        let of_proxy = |name: &&str| {
+            let Some(dataplane) = world.find(Kind::Dataplane, "default", name) else { return Ok(Vec::new()) };
+            let metadata = ProxyMetadata::from_json(&world.find(Kind::DataplaneInsight, "default", name).unwrap().spec.value()["metadata"]);
+            let identity = Some(self.certificate(world, mesh, dataplane));
+            let secrets = ProxySecrets { identity, mesh_ca: mesh.mtls_enabled().then(|| self.mesh_ca.1.clone()), ..ProxySecrets::default() };
+            let settings = &self.explainer.settings;
+            let context = ProxyContext { world, dataplane, metadata: &metadata, settings, secrets: &secrets, include_shadow: false };
+            generate_shared(&context, &memo).map_err(|error| format!("{name} cannot be configured: {error}"))
+        };
+        PROXIES.iter().map(of_proxy).collect()
+    }
+
+    pub fn impact(&self, before: &World, after: &World) -> Impact {
+        self.explainer.impact(before, after, &Scope { includes: &|_| true, shows_content: &|_| true })
+    }
+
+    /// Converts the legacy policies as `ikadactl convert --apply` does. The error says why a new policy is rejected.
+    pub fn convert(&self, world: &World, accepts_changes: bool) -> Result<Conversion, String> {
+        let stored = convert::kinds().flat_map(|kind| world.list(kind));
+        let all: Vec<Resource> = stored.map(|resource| rest::from_value_verbatim(&rest::to_value(resource, &Value::Null)).unwrap()).collect();
+        let written = |batch: &BatchRequest| {
+            let kept = batch.delete.iter().fold(world.clone(), |world, id| self.delete(&world, &json!(id)));
+            batch.resources.iter().try_fold(kept, |world, body| self.write(&world, body).map_err(|reason| format!("{reason}: {body}")))
+        };
+        let preview = async |batch: BatchRequest| written(&batch).map(|after| self.impact(world, &after));
+        let mesh = world.mesh("default").and_then(|mesh| mesh.view::<Mesh>()).unwrap();
+        // The previews block on the runtime, so the conversion is polled outside of it.
+        let polled = pin!(convert::verified(mesh, &all, accepts_changes, preview)).poll(&mut task::Context::from_waker(Waker::noop()));
+        let Poll::Ready(result) = polled else { panic!("a conversion waits for nothing but its previews") };
+        let (plan, impact) = result?;
+        Ok(Conversion { world: settled(written(&plan.batch())?), plan, impact })
+    }
+}

@@ -1,0 +1,288 @@
+//! Makes the case of a seed: a mesh with its proxies, the requests to send, and a change.
+//!
+//! `client` and the gateway `edge` call `web`, which has two versions, and `api`, whose proxy also has the TCP inbound `db`.
+
+use super::policies::Policies;
+use ikada_testkit::free_port;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use serde_json::{Value, json};
+use std::fmt;
+
+pub const CLIENT: &str = "client-1";
+pub const GATEWAY: &str = "edge-1";
+pub const PROXIES: [&str; 5] = [CLIENT, GATEWAY, "web-1", "web-2", "api-1"];
+/// The last one is a server outside of the mesh.
+pub const APPLICATIONS: [&str; 4] = ["web-1", "web-2", "api-1", "outside"];
+pub const TRUST_DOMAIN: &str = "apps.test";
+const PROBES: usize = 10;
+
+/// The ports that all cases of a run share. Each proxy has a loopback address of its own.
+pub struct Ports {
+    pub http: u16,
+    pub tcp: u16,
+    outbounds: [u16; 9],
+    /// Those of the gateway's listeners for HTTP, HTTPS and TCP.
+    gateway: [u16; 3],
+    pub applications: [u16; APPLICATIONS.len()],
+}
+
+impl Ports {
+    pub fn claim() -> Ports {
+        let port = |_| free_port().unwrap();
+        let (outbounds, gateway, applications) = (std::array::from_fn(port), std::array::from_fn(port), std::array::from_fn(port));
+        Ports { http: port(0), tcp: port(0), outbounds, gateway, applications }
+    }
+}
+
+/// A request to a listener of a client.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    pub client: &'static str,
+    pub port: u16,
+    pub has_tls: bool,
+    /// The service that `why` is asked about.
+    pub service: &'static str,
+    pub method: &'static str,
+    pub path: String,
+    pub headers: Vec<(String, String)>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Case {
+    /// The Mesh, its proxies and their insights.
+    pub base: Vec<Value>,
+    pub policies: Vec<Value>,
+    pub probes: Vec<Probe>,
+    /// The change writes these resources.
+    pub written: Vec<Value>,
+    /// It deletes these policies.
+    pub deleted: Vec<Value>,
+    /// `convert` may change traffic, if it lists the change.
+    pub accepts_changes: bool,
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (title, all) in [("mesh", &self.base), ("policies", &self.policies), ("written", &self.written), ("deleted", &self.deleted)] {
+            writeln!(f, "# {title}")?;
+            all.iter().try_for_each(|resource| writeln!(f, "{resource}"))?;
+        }
+        self.probes.iter().try_for_each(|probe| writeln!(f, "# {probe:?}"))
+    }
+}
+
+pub struct Dice(StdRng);
+
+impl Dice {
+    pub fn below(&mut self, end: usize) -> usize {
+        self.0.random_range(0..end)
+    }
+
+    pub fn percent(&mut self, chance: usize) -> bool {
+        self.below(100) < chance
+    }
+
+    pub fn one<T: Clone>(&mut self, of: &[T]) -> T {
+        of[self.below(of.len())].clone()
+    }
+}
+
+/// The generation of policies that a mesh has.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Style {
+    TargetRef,
+    Legacy,
+    Mixed,
+}
+
+/// What the policies of a mesh must fit.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub style: Style,
+    /// `meshServices.mode`.
+    pub services: &'static str,
+    pub has_identity: bool,
+    pub has_gateway: bool,
+}
+
+fn mesh(shape: Shape, mtls: &str) -> Value {
+    let mut mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": shape.services}});
+    if !mtls.is_empty() {
+        mesh["mtls"] = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin", "mode": mtls}]});
+    }
+    mesh
+}
+
+fn identity(labels: Value) -> Value {
+    let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
+    let bundled = json!({"insecureAllowSelfSigned": true, "meshTrustCreation": "Enabled",
+        "ca": {"certificate": secret("identity-cert"), "privateKey": secret("identity-key")}});
+    json!({"type": "MeshIdentity", "mesh": "default", "name": "apps", "spec": {"selector": {"dataplane": {"matchLabels": labels}},
+        "spiffeID": {"trustDomain": TRUST_DOMAIN, "path": "/{{ label \"app\" }}"}, "provider": {"type": "Bundled", "bundled": bundled}}})
+}
+
+pub fn address_of(proxy: &str) -> String {
+    format!("127.0.0.{}", 1 + PROXIES.iter().position(|name| *name == proxy).unwrap())
+}
+
+fn dataplane(name: &str, mut networking: Value) -> Value {
+    networking["address"] = address_of(name).into();
+    json!({"type": "Dataplane", "mesh": "default", "name": name, "labels": {"app": name.split('-').next()}, "networking": networking})
+}
+
+fn inbound(port: u16, application: u16, service: &str, protocol: &str, version: &str) -> Value {
+    json!({"port": port, "serviceAddress": "127.0.0.1", "servicePort": application,
+        "tags": {"kuma.io/service": service, "kuma.io/protocol": protocol, "version": version}})
+}
+
+/// Some outbounds of the client, each with its service and port.
+fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports, has_external: bool) -> Vec<(&'static str, u16, Value)> {
+    let tags = |service: &'static str| (service, json!({"tags": {"kuma.io/service": service}}));
+    let real = |service: &'static str, port: u16| (service, json!({"backendRef": {"kind": "MeshService", "name": service, "port": port}}));
+    let (by_tags, by_reference) = match shape.services {
+        "Disabled" => (100, 0),
+        "Everywhere" => (70, 70),
+        _ => (20, 100),
+    };
+    let all = [
+        (by_tags, tags("web")),
+        (by_tags / 4, ("web", json!({"tags": {"kuma.io/service": "web", "version": "v2"}}))),
+        (by_tags / 2, tags("api")),
+        (by_tags / 3, tags("db")),
+        (by_reference, real("web", ports.http)),
+        (by_reference / 2, real("api", ports.http)),
+        (by_reference / 3, real("db", ports.tcp)),
+        (if has_external { 100 } else { 0 }, tags("outside")),
+        (if shape.services == "Everywhere" { 100 } else { 0 }, real("api", ports.http)),
+    ];
+    let chosen = all.into_iter().zip(ports.outbounds).filter(|((chance, _), _)| dice.percent(*chance));
+    let complete = |((_, (service, mut outbound)), port): ((usize, (&'static str, Value)), u16)| {
+        outbound["port"] = port.into();
+        (service, port, outbound)
+    };
+    chosen.map(complete).collect()
+}
+
+/// The MeshGateway, and its ports with whether each has TLS.
+fn gateway(dice: &mut Dice, ports: &Ports) -> (Value, Vec<(u16, bool)>) {
+    let [http, https, tcp] = ports.gateway;
+    let (mut listeners, mut open) = (Vec::new(), vec![(http, false); 3]);
+    for (at, hostname) in dice.one(&[&["*"][..], &["*"], &["*.shop.test", "*"], &["www.shop.test", "*.shop.test"]]).iter().enumerate() {
+        listeners.push(json!({"port": http, "protocol": "HTTP", "hostname": hostname, "tags": {"listener": format!("http-{at}")}}));
+    }
+    if dice.percent(20) {
+        let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "gateway"}]});
+        for (at, hostname) in dice.one(&[&["*"][..], &["www.shop.test", "*.shop.test"]]).iter().enumerate() {
+            listeners
+                .push(json!({"port": https, "protocol": "HTTPS", "hostname": hostname, "tls": tls, "tags": {"listener": format!("https-{at}")}}));
+        }
+        open.extend([(https, true); 2]);
+    }
+    if dice.percent(20) {
+        listeners.push(json!({"port": tcp, "protocol": "TCP", "tags": {"listener": "tcp"}}));
+        open.push((tcp, false));
+    }
+    let selectors = json!([{"match": {"kuma.io/service": "edge"}}]);
+    (json!({"type": "MeshGateway", "mesh": "default", "name": "edge", "selectors": selectors, "conf": {"listeners": listeners}}), open)
+}
+
+/// A path that the policies name, or one nearby, often in an odd spelling.
+fn path(dice: &mut Dice) -> String {
+    let plain = dice.one(&["/", "/a", "/a/", "/a/b", "/a/b/c", "/ab", "/admin", "/admin/keys", "/items/7", "/items/x", "/v2/a", "/A"]);
+    let mut path = plain.to_owned();
+    while dice.percent(25) {
+        path = match dice.below(4) {
+            0 => {
+                dice.one(&["/", "/.", "/a/..", "/admin/%2e%2e", "/x/..;y", "/a/%2e%2e;y", "/a%2F..", "/a%5c..", "/a\\..", "/;x", "/.."]).to_owned()
+                    + &path
+            }
+            1 => path + dice.one(&["/", "//", "/.", "/..", ";v=1", "%2f", "%3B", "/{x}|", "/%", "/%%32e", "%00", "#top", "/../admin"]),
+            2 => path.replacen('a', "%61", 1),
+            _ => path.replacen("/b", dice.one(&["//b", "%2Fb", "/./b", "\\b"]), 1),
+        };
+    }
+    path + dice.one(&["", "", "", "?q=1", "?q=12&q=1", "?r=/a//..%2f"])
+}
+
+fn probe(dice: &mut Dice, client: &'static str, (port, has_tls): (u16, bool), service: &'static str) -> Probe {
+    let hosts: &[&str] =
+        if client == GATEWAY { &["www.shop.test", "www.shop.test:80", "API.shop.test", "shop.test", "other.test"] } else { &["service:80"] };
+    let mut headers = vec![("host", dice.one(hosts))];
+    let optional = [(35, ("x-canary", "yes")), (10, ("X-Canary", "yesterday")), (3, ("x_legacy", "1"))];
+    headers.extend(optional.into_iter().filter(|(chance, _)| dice.percent(*chance)).map(|(_, header)| header));
+    let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    Probe { client, port, has_tls, service, method: dice.one(&["GET", "GET", "GET", "POST", "HEAD"]), path: path(dice), headers }
+}
+
+pub fn case(seed: u64, ports: &Ports) -> Case {
+    let mut dice = Dice(StdRng::seed_from_u64(seed));
+    let style = dice.one(&[Style::TargetRef, Style::TargetRef, Style::TargetRef, Style::Legacy, Style::Legacy, Style::Mixed]);
+    let services = match style {
+        Style::Legacy => "Disabled",
+        Style::Mixed => dice.one(&["Disabled", "Everywhere"]),
+        Style::TargetRef => dice.one(&["Disabled", "Everywhere", "Exclusive", "Exclusive", "Exclusive"]),
+    };
+    let shape = Shape { style, services, has_identity: services == "Exclusive" && dice.percent(55), has_gateway: dice.percent(55) };
+    let modes: &[&str] = if shape.has_identity { &["", "", "STRICT"] } else { &["", "STRICT", "STRICT", "STRICT", "PERMISSIVE"] };
+    let mut base = vec![mesh(shape, dice.one(modes))];
+    if shape.has_identity {
+        base.push(identity(dice.one(&[json!({}), json!({}), json!({}), json!({"app": "web"}), json!({"app": "client"})])));
+    }
+    let ([web_1, web_2, api, outside], has_external) = (ports.applications, services != "Exclusive" && dice.percent(10));
+    if has_external {
+        let (networking, tags) =
+            (json!({"address": format!("127.0.0.1:{outside}")}), json!({"kuma.io/service": "outside", "kuma.io/protocol": "http"}));
+        base.push(json!({"type": "ExternalService", "mesh": "default", "name": "outside", "networking": networking, "tags": tags}));
+    }
+    let outbounds = outbounds(&mut dice, shape, ports, has_external);
+    let listed: Vec<&Value> = outbounds.iter().map(|(.., outbound)| outbound).collect();
+    let own = inbound(ports.http, outside, "client", "tcp", dice.one(&["v1", "v2"]));
+    let mut second = inbound(ports.http, web_2, "web", if dice.percent(5) { "tcp" } else { "http" }, "v2");
+    if dice.percent(10) {
+        second["health"] = json!({"ready": false});
+    }
+    base.extend([
+        dataplane(CLIENT, json!({"inbound": [own], "outbound": listed})),
+        dataplane("web-1", json!({"inbound": [inbound(ports.http, web_1, "web", "http", "v1")]})),
+        dataplane("web-2", json!({"inbound": [second]})),
+        dataplane("api-1", json!({"inbound": [inbound(ports.http, api, "api", "http", "v1"), inbound(ports.tcp, api, "db", "tcp", "v1")]})),
+    ]);
+    let mut open = Vec::new();
+    if shape.has_gateway {
+        let (resource, ports) = gateway(&mut dice, ports);
+        base.extend([resource, dataplane(GATEWAY, json!({"gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}))]);
+        open = ports;
+    }
+    let features = if dice.percent(50) { json!(["feature-unified-resource-naming"]) } else { json!([]) };
+    for name in PROXIES.into_iter().filter(|name| shape.has_gateway || *name != GATEWAY) {
+        // Clients in a permissive mesh use mTLS once all instances have reported a certificate.
+        let mtls = json!({"issuedBackend": if dice.percent(85) { "ca" } else { "" }});
+        let spec = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}], "mTLS": mtls, "metadata": {"features": features}});
+        base.push(json!({"type": "DataplaneInsight", "name": name, "spec": spec}));
+    }
+    let mut probes = Vec::new();
+    for _ in 0..PROBES {
+        let (client, listener, service) = if shape.has_gateway && dice.percent(55) {
+            (GATEWAY, dice.one(&open), dice.one(&["web", "web", "api"]))
+        } else {
+            let (service, port, _) = outbounds[dice.below(outbounds.len())];
+            (CLIENT, (port, false), service)
+        };
+        probes.push(probe(&mut dice, client, listener, service));
+    }
+    let mut make = Policies { dice, shape, ports, count: 0 };
+    let policies = make.initial();
+    let (mut written, mut deleted) = (Vec::new(), Vec::new());
+    match make.dice.below(10) {
+        0 => written.push(mesh(shape, make.dice.one(modes))),
+        1 | 2 if !policies.is_empty() => deleted.push(make.dice.one(&policies)),
+        3..=6 if !policies.is_empty() => {
+            let old = make.dice.one(&policies);
+            let mut new = make.of_kind(old["type"].as_str().unwrap());
+            new["name"] = old["name"].clone();
+            written.push(new);
+        }
+        _ => written.push(make.any()),
+    }
+    Case { base, policies, probes, written, deleted, accepts_changes: make.dice.percent(50) }
+}
