@@ -1,11 +1,8 @@
 #!/bin/bash
 # Compiles the programs for the packages into target/TRIPLE/dist. The result does not depend on where the clone or cargo's home is.
-# Further arguments go to cargo, in place of the profile and the programs.
 set -euo pipefail
 
 triple=${1:?Usage: packaging/compile.sh x86_64-unknown-linux-gnu}
-shift
-[[ $# -gt 0 ]] || set -- --profile dist -p ikada-cp -p ikada-dp -p ikadactl
 cd "$(dirname "$0")/.."
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
@@ -37,4 +34,10 @@ zig=$target/zig
 [[ -x $zig/bin/pip ]] || "${PYTHON:-python3}" -m venv "$zig"
 "$zig/bin/pip" install --quiet --disable-pip-version-check -r packaging/requirements.txt
 export PATH=$zig/bin:$PATH CARGO_ZIGBUILD_CACHE_DIR=$zig/wrappers ZIG_GLOBAL_CACHE_DIR=$zig/cache ZIG_LOCAL_CACHE_DIR=$zig/cache
-exec cargo-zigbuild build --locked --target "$triple.$(<packaging/glibc-version)" "$@"
+cargo-zigbuild build --locked --target "$triple.$(<packaging/glibc-version)" --profile dist -p ikada-cp -p ikada-dp -p ikadactl
+
+objcopy=objcopy
+[[ $triple == "$(uname -m)"-* ]] || objcopy=${triple/-unknown/}-objcopy
+for program in ikada-cp ikada-dp ikadactl; do
+  "$objcopy" --strip-debug "$target/$triple/dist/$program"
+done

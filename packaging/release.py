@@ -76,6 +76,8 @@ class Release:
                 header = program.read(20)
             if header[:4] != b"\x7fELF" or int.from_bytes(header[18:], "little") != architecture.elf:
                 raise PackagingError(f"{programs / name} is not a Linux program for {architecture.debian}. Set ARCH to its architecture.")
+            if ".symtab" not in output("readelf", "--section-headers", programs / name):
+                raise PackagingError(f"{programs / name} has no symbol table, which CPU profiles and backtraces need.")
         if release.version not in (found := release.run("ikada-cp", "--version")).split():
             raise PackagingError(f"{programs} has {found.strip()}, and this clone is version {release.version}.")
         return release
