@@ -1,6 +1,6 @@
 """Installs the packages on machines that run systemd, by the commands of the manual. It counts the commands and the failed requests.
 
-It needs root. CI runs the scenarios `short` and `formats`. `make test-system` and `make test-deploy` run all.
+It needs root. CI runs the scenarios `short` and `formats`. `make test-deploy` runs all but `upgrade-0.2`, which `make test-system` adds.
 """
 
 import argparse
@@ -18,12 +18,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import automation
+import autoscaling
+import changes
+import containers
 import examples
 import image
 import lifecycle
 import manual
 import packages
 import upgrade
+import upgrade_0_2
 from bed import HEADING, INSTALL, Bed
 from machines import CGROUP_PREFIX, Failure, Network, cgroup_root, expect, host, remove_cgroups
 from manual import ROOT
@@ -41,6 +45,8 @@ class Scenario:
     claims: tuple[str, ...] = ()
     # It also needs the formats other than .deb.
     all_formats: bool = False
+    # The system that its machines start from.
+    image: str = "plain"
 
 
 SCENARIOS = {
@@ -50,10 +56,16 @@ SCENARIOS = {
     "faults": Scenario(lifecycle.faults, tuple(f"{INSTALL}#{heading}" for heading in ("Install *", "Start *", "Verify", "Undo"))),
     "zones": Scenario(lifecycle.zones, (f"{INSTALL}#Add *",)),
     "chaos": Scenario(lifecycle.chaos),
-    "upgrade": Scenario(upgrade.run, ("docs/operate/upgrade.md#*",)),
+    "removal": Scenario(packages.removal),
+    "changes": Scenario(changes.run),
+    "containers": Scenario(containers.run, all_formats=True, image="cloud"),
+    "autoscaling": Scenario(autoscaling.run, (f"{autoscaling.PAGE}#*",), image="cloud"),
+    "upgrade": Scenario(upgrade.run, (f"{upgrade.PAGE}#Upgrade *",)),
+    "upgrade-0.2": Scenario(upgrade_0_2.run, (f"{upgrade.PAGE}#*",)),
     "ansible": Scenario(automation.run, ("deploy/ansible/*",)),
     "examples": Scenario(examples.run, ("cluster-configs/*", "deploy/systemd/*.service.d/*")),
 }
+DEFAULT = [name for name in SCENARIOS if name != "upgrade-0.2"]
 
 
 def must_run() -> set[str]:
@@ -80,12 +92,15 @@ def prepare(options: argparse.Namespace) -> None:
     else:
         all_formats = any(SCENARIOS[name].all_formats for name in options.scenarios)
         packages.build(options.programs, files / "packages", [] if all_formats else ["deb"])
-    if "upgrade" in options.scenarios:
-        upgrade.fetch_release(options.released, TARGET / "released", files / "released")
+    if {"upgrade", "ansible"} & set(options.scenarios):
+        programs = options.released or upgrade.build_release(upgrade.RELEASE, TARGET / "released")
+        upgrade.package_release(programs, files / "packages", files / "released")
+    if "upgrade-0.2" in options.scenarios:
+        upgrade_0_2.fetch_release(TARGET / "released", files / "0.2.0")
     if "ansible" in options.scenarios:
         automation.install_tools(TARGET / "ansible")
-    if set(options.scenarios) - {"formats"}:
-        (options.out / "image").symlink_to(image.build(TARGET / "deploy-image", "plain"))
+    for name in {SCENARIOS[name].image for name in options.scenarios if name != "formats"}:
+        (options.out / f"{name}-image").symlink_to(image.build(TARGET / "deploy-image", name))
 
 
 def isolate(options: argparse.Namespace) -> int:
@@ -106,7 +121,7 @@ def isolate(options: argparse.Namespace) -> int:
 
 def run(name: str, options: argparse.Namespace) -> bool:
     print(f"\n{HEADING}  {name.upper()}", flush=True)
-    network = Network(options.out / name, (options.out / "image").resolve(), options.out / "files", Path(os.environ[INSIDE]))
+    network = Network(options.out / name, (options.out / f"{SCENARIOS[name].image}-image").resolve(), options.out / "files", Path(os.environ[INSIDE]))
     bed = Bed(network, options.programs, TARGET)
     try:
         SCENARIOS[name].run(bed)
@@ -128,7 +143,7 @@ def run(name: str, options: argparse.Namespace) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tests/deploy", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("scenarios", nargs="*", default=list(SCENARIOS), metavar="SCENARIO", help=f"any of {', '.join(SCENARIOS)}")
+    parser.add_argument("scenarios", nargs="*", default=DEFAULT, metavar="SCENARIO", help=f"any of {', '.join(SCENARIOS)}")
     programs = os.environ.get("IKADA_BIN_DIR") or TARGET / "debug"
     parser.add_argument("--programs", type=Path, default=programs, metavar="DIR", help="the programs to package, and ikada-chaos [%(default)s]")
     parser.add_argument("--packages", type=Path, metavar="DIR", help="test these packages instead")
@@ -141,7 +156,7 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("the machines need root")
     options.out, options.programs = (
-        TARGET / "deploy" / ("all" if options.scenarios == list(SCENARIOS) else "-".join(options.scenarios)),
+        TARGET / "deploy" / ("all" if options.scenarios == DEFAULT else "-".join(options.scenarios)),
         options.programs.resolve(),
     )
     os.umask(0o022)

@@ -9,6 +9,7 @@ from bed import Bed
 from load import start_application
 from machines import Machine, at_once, expect, host
 from manual import ROOT
+from upgrade import RELEASE, expect_running
 
 ANSIBLE = ROOT / "deploy/ansible"
 
@@ -30,10 +31,10 @@ def tool(bed: Bed, *command: str) -> str:
     return host("env", *command, cwd=ANSIBLE, env=env)
 
 
-def play(bed: Bed, inventory: str) -> int:
+def play(bed: Bed, inventory: str, packages: str = "packages") -> int:
     """Runs the playbook, and returns the number of changes."""
     files = bed.network.files
-    variables = f"ikada_install_packages={files}/packages ikada_install_envoy={files}/envoy"
+    variables = f"ikada_install_packages={files}/{packages} ikada_install_envoy={files}/envoy"
     output = tool(bed, "ansible-playbook", "-vv", "-i", f"inventories/{inventory}", "-e", variables, "site.yml")
     bed.phases[-1].commands += 1
     used = {Path(path) for path in re.findall(r"^(?:task path: |Using )(/\S+?)(?::\d+| as config file)$", output, re.MULTILINE)}
@@ -54,20 +55,24 @@ def boot(bed: Bed, *names: str) -> list[Machine]:
 def run(bed: Bed) -> None:
     with bed.phase("ansible-lint"):
         tool(bed, "ansible-lint", "--offline", "--profile", "production", "--project-dir", str(ANSIBLE))
-    with bed.phase("a cluster and two sidecars"):
+    with bed.phase(f"a cluster and two sidecars of {RELEASE}"):
         *nodes, web, app = machines = boot(bed, "cp-1", "cp-2", "cp-3", "web-1", "app-1")
         start_application(web)
-        play(bed, "cluster.yml")
+        play(bed, "cluster.yml", "released")
         bed.wait_until_healthy(nodes)
     call = (app, "web.svc.mesh.local:8080")
+
+    def move_to(packages: str) -> None:
+        play(bed, "cluster.yml", packages)
+        for machine, unit in [*((node, "ikada-cp") for node in nodes), (web, "ikada-dp@web"), (web, "ikada-dp-firewall")]:
+            expect_running(machine, unit, packages)
+
+    with bed.phase("an upgrade restarts the nodes in turn and reloads the sidecars", call), bed.writes(nodes):
+        move_to("packages")
     with bed.phase("a second run changes nothing", call):
         expect((changes := play(bed, "cluster.yml")) == 0, f"the second run made {changes} changes")
-    with bed.phase("a run after new programs were installed restarts the nodes in turn and reloads the sidecars", call), bed.writes(nodes):
-        at_once(lambda machine: machine.run("for p in /usr/bin/ikada-?p; do cp $p /usr/bin/new; mv /usr/bin/new $p; done"), machines)
-        play(bed, "cluster.yml")
-        for machine, unit in [*((node, "ikada-cp") for node in nodes), (web, "ikada-dp@web")]:
-            program = machine.run(f"readlink /proc/$(systemctl show --property MainPID --value {unit})/exe")
-            expect("deleted" not in program, f"{machine.name} still runs the old program")
+    with bed.phase(f"go back to {RELEASE}", call), bed.writes(nodes):
+        move_to("released")
     at_once(Machine.cut_power, machines)
     with bed.phase("a global and two zones"):
         *_, shop, stock = boot(bed, "global-1", "west-1", "east-1", "shop-1", "stock-1")

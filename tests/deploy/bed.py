@@ -49,8 +49,11 @@ class Bed:
         self.covered.add(str(file.relative_to(ROOT)))
 
     @contextlib.contextmanager
-    def phase(self, name: str, *calls: tuple[Machine, str]) -> Iterator[Phase]:
-        """Runs a part of a scenario. Meanwhile each of `calls` is a machine that calls a target, and no request may fail."""
+    def phase(self, name: str, *calls: tuple[Machine, str], may_fail: bool = False) -> Iterator[Phase]:
+        """Runs a part of a scenario. Meanwhile each of `calls` is a machine that calls a target, and no request may fail.
+
+        With `may_fail`, the phase destroys open connections, and its failed requests are only counted.
+        """
         self.phases.append(phase := Phase(name))
         began = time.monotonic()
         clients = [Traffic(machine, target) for machine, target in calls]
@@ -60,7 +63,7 @@ class Bed:
         phase.failed += [result for result in results if result != "ok"]
         phase.seconds = time.monotonic() - began
         print(phase, flush=True)
-        expect(not phase.failed, f"{len(phase.failed)} requests failed:\n" + "\n".join(phase.failed[:10]))
+        expect(may_fail or not phase.failed, f"{len(phase.failed)} requests failed:\n" + "\n".join(phase.failed[:10]))
 
     @contextlib.contextmanager
     def writes(self, nodes: list[Machine], in_zone: bool = False) -> Iterator[Writer]:
@@ -103,12 +106,12 @@ class Bed:
         self.covered.add(f"{page}#{heading}")
         return outputs[-1]
 
-    def download(self, machines: list[Machine]) -> None:
+    def download(self, machines: list[Machine], packages: str = "packages") -> None:
         """Stands for the download of the packages and of Envoy."""
-        at_once(lambda machine: machine.run("ln -sf /mnt/packages/*.deb /mnt/envoy ."), machines)
+        at_once(lambda machine: machine.run(f"rm -f ./*.deb; ln -sf /mnt/{packages}/*.deb /mnt/envoy ."), machines)
 
-    def install(self, nodes: list[Machine], workloads: list[Machine]) -> None:
-        self.download(nodes + workloads)
+    def install(self, nodes: list[Machine], workloads: list[Machine], packages: str = "packages") -> None:
+        self.download(nodes + workloads, packages)
         self.follow(INSTALL, "Install the packages", {"cp-1": nodes, "web-1": workloads}, together=True)
 
     def wait_until_healthy(self, nodes: list[Machine], voters: int = 3) -> None:

@@ -19,10 +19,10 @@ MOST_COMMANDS = 10
 WORST_EXPOSURE = 2.5
 
 
-def start(bed: Bed) -> tuple[list[Machine], Machine, Machine]:
+def start(bed: Bed, packages: str = "packages") -> tuple[list[Machine], Machine, Machine]:
     with bed.phase("boot five machines and install the packages"):
         *nodes, web, app = bed.network.add(*NODES, "web-1", "app-1")
-        bed.install(nodes, [web, app])
+        bed.install(nodes, [web, app], packages)
         start_application(web)
     with bed.phase("from the packages to a request by name") as phase:
         bed.follow(INSTALL, "Start the mesh")
@@ -30,6 +30,26 @@ def start(bed: Bed) -> tuple[list[Machine], Machine, Machine]:
         expect(phase.commands <= MOST_COMMANDS, f"the Install page needs {phase.commands} commands")
         bed.wait_until_healthy(nodes)
     return nodes, web, app
+
+
+def start_small(bed: Bed, *others: str) -> tuple[Machine, Machine, list[Machine]]:
+    """Returns one node, a client in its mesh, and further machines that only have the packages' files."""
+    with bed.phase("start one node and a client"):
+        node, app, *rest = bed.network.add("cp-1", "app-1", *others)
+        bed.install([node], [app])
+        bed.download(rest)
+        for machine, command in (
+            (node, "ikada-cp init"),
+            (node, "ikadactl enroll app --port 8080"),
+            (app, "ikada-dp join TOKEN --transparent-proxy"),
+        ):
+            bed.type(machine, command)
+    return node, app, rest
+
+
+def registered(node: Machine) -> dict[str, str]:
+    """Returns the address of each Dataplane."""
+    return {item["name"]: item["networking"]["address"] for item in json.loads(node.run("ikadactl get dataplanes -o json"))["items"]}
 
 
 def leader_of(nodes: list[Machine]) -> Machine:

@@ -26,13 +26,16 @@ EXT4_IOC_SHUTDOWN, WITHOUT_LOG_FLUSH = 0x8004587D, 2
 CGROUP_PREFIX = "ikada-deploy-"
 
 # The disk is mounted only in the machine's own namespace. Any other copy of the mount would keep a dead file system alive.
+# Container engines need the system calls in the last line.
 BOOT = """\
 set -e
 echo $$ > "$CGROUP/cgroup.procs"
 mount -o loop disk.img disk
 mount -t overlay -o "lowerdir=$IMAGE,upperdir=disk/upper,workdir=disk/work" overlay root
+[ ! -d at-boot ] || { cp -r at-boot/. root/; sync -f root; rm -r at-boot; }
 exec systemd-nspawn --quiet --boot --directory "$PWD/root" --machine "$NAME" --register=no --keep-unit --link-journal=no --console=pipe \
-  --network-namespace-path "/run/netns/$NAME" --capability=CAP_NET_ADMIN,CAP_NET_RAW --resolv-conf=off --timezone=off --bind-ro "$FILES:/mnt"
+  --network-namespace-path "/run/netns/$NAME" --capability=CAP_NET_ADMIN,CAP_NET_RAW --resolv-conf=off --timezone=off --bind-ro "$FILES:/mnt" \
+  --system-call-filter="@keyring bpf"
 """
 # Runs a script on a machine, whether or not its network works.
 ENTER = """\
@@ -110,6 +113,12 @@ class Machine:
         (self.home / "disk.img").unlink(missing_ok=True)
         host("mkfs.ext4", "-q", "-E", "lazy_journal_init=1,assume_storage_prezeroed=1", "-d", "seed", "disk.img", "8G", cwd=self.home)
 
+    def put_at_boot(self, files: dict[str, str]) -> None:
+        """Writes files to the disk before the next boot, as a cloud does."""
+        for path, text in files.items():
+            (file := self.home / "at-boot" / path).parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text.strip() + "\n")
+
     def power_on(self) -> None:
         """Boots with a new network stack, which has no firewall rules, and returns when multi-user.target is reached."""
         name = self.name
@@ -155,6 +164,10 @@ class Machine:
         self.succeeds("systemctl poweroff")
         until(f"{self.name} has shut down", lambda: self.process and self.process.poll() is not None)
         self.cut_power()
+
+    def terminate(self) -> None:
+        self.shut_down()
+        (self.home / "disk.img").unlink()
 
     def reboot(self) -> None:
         self.shut_down()
@@ -222,6 +235,19 @@ class Network:
         at_once(Machine.power_on, added)
         return added
 
+    def copy(self, original: Machine, name: str) -> Machine:
+        """Adds a machine that is switched off, with a snapshot of another one's disk."""
+        self.machines[name] = machine = Machine(self, name, 11 + len(self.machines))
+        for folder in ("disk", "root"):
+            (machine.home / folder).mkdir(parents=True)
+        if original.process:
+            (original.cgroup / "cgroup.freeze").write_text("1")
+            host("sync", "--file-system", f"/proc/{original.process.pid}/cwd/disk")
+        host("cp", "--sparse=always", original.home / "disk.img", machine.home)
+        if original.process:
+            (original.cgroup / "cgroup.freeze").write_text("0")
+        return machine
+
     def save_journals(self) -> None:
         for machine in self.machines.values():
             if machine.process:
@@ -230,7 +256,7 @@ class Network:
     def close(self) -> None:
         for machine in self.machines.values():
             machine.cut_power()
-            (machine.home / "disk.img").unlink()
+            (machine.home / "disk.img").unlink(missing_ok=True)
         self.dns.kill()
         self.dns.wait()
         host("ip", "link", "delete", "switch")

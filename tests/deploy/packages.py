@@ -1,11 +1,13 @@
 """Tests the formats other than .deb."""
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 from bed import Bed
+from load import start_application
 from machines import expect, host, until
 from manual import ROOT
 
@@ -63,6 +65,11 @@ def formats(bed: Bed) -> None:
             page = host("sh", "-c", f"man --warnings -E UTF-8 -l share/man/man1/{name}.1.gz 2>&1", cwd=work / "tarball")
             expect(f"{name} completion" in page and "troff:" not in page, f"the man page of {name} is broken:\n{page[:2000]}")
             host("bash", "-ec", f"source share/bash-completion/completions/{name}; complete -p {name}", cwd=work / "tarball")
+    with bed.phase("each package declares the glibc that its program needs"):
+        for name in PROGRAMS:
+            [declared] = re.findall(r"libc6 \(>= (.+?)\)", host("dpkg-deb", "--field", next(out.glob(f"{name}_*.deb")), "Depends"))
+            required = re.findall(r"libc.so.6\(GLIBC_2\.(\d+)", host("rpm", "--query", "--requires", "--package", next(out.glob(f"{name}-*.rpm"))))
+            expect(declared == f"2.{max(map(int, required))}", f"{name} declares {declared}, and rpmbuild found {required}")
     with bed.phase("find the dashboards and the alerts"):
         # The end-to-end tests run these files with a real Prometheus.
         for file in (file for file in (ROOT / "deploy/monitoring").rglob("*") if file.is_file()):
@@ -93,3 +100,32 @@ def tarball(bed: Bed) -> None:
         host(*rpm, "--erase", *PROGRAMS)
         left = other.run("nft list tables; systemctl list-units --state active --type service --no-legend 'ikada*'")
         expect(not left and other.succeeds("test -s /var/lib/ikada-cp/IDENTITY"), f"the removal left this, or deleted the data: {left}")
+
+
+def removal(bed: Bed) -> None:
+    units = "ikada-cp ikada-dp@web ikada-dp-firewall ikada-dp-dns"
+    secrets = "grep -rlE 'PRIVATE KEY|eyJ[A-Za-z0-9_-]{20}' /etc/ikada /var/lib/ikada-* /var/lib/private 2> /dev/null || true"
+    with bed.phase("start a node and a sidecar on one machine"):
+        [machine] = bed.network.add("cp-1")
+        bed.install([machine], [machine])
+        start_application(machine)
+        for command in ("ikada-cp init", "ikadactl enroll web --port 8080", "ikada-dp join TOKEN --transparent-proxy"):
+            bed.type(machine, command)
+    with bed.phase("remove the packages, install them again, and reboot"):
+        bed.type(machine, "apt remove -y ikada-dp ikada-cp ikadactl")
+        expect(not machine.run("find /etc/systemd -name 'ikada*'"), "the removal left a unit enabled")
+        bed.install([machine], [machine])
+        machine.reboot()
+        machine.wait_for(f"for unit in {units}; do systemctl is-active $unit; done; curl -sf --max-time 10 web.svc.mesh.local:8080")
+    with bed.phase("a unit that the operator has disabled stays so"):
+        machine.run("systemctl disable ikada-cp; dpkg -i ikada-cp_*.deb; apt remove -y ikada-cp; apt install -y ./ikada-cp_*.deb")
+        expect(not machine.succeeds("systemctl is-enabled ikada-cp"), "the installation enabled the unit")
+    with bed.phase("purge the control plane, and then the sidecar"):
+        machine.run("echo backup > /var/backups/ikada/kept; echo key > /etc/ikada/encryption-keys")
+        expect("/var/lib/ikada-cp/" in machine.run(secrets), "the test does not find the node's keys")
+        bed.type(machine, "apt purge -y ikada-cp ikadactl")
+        left = machine.run(secrets).split()
+        expect("/etc/ikada/dp/web.token" in left and not any("ikada-cp" in path for path in left), f"these are left: {left}")
+        bed.type(machine, "apt purge -y ikada-dp")
+        left = machine.run("find /etc /var/lib /var/log /var/backups -path '*ikada*' -not -type d").split()
+        expect(left == ["/var/backups/ikada/kept"], f"these are left: {left}")

@@ -41,7 +41,7 @@ SUITES = {
     "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("access", "journeys", "visit", seconds=240),)),
     "systemd": Suite(
         SYSTEMD_MACHINES,
-        full=(script("deploy", seconds=3000, alone=True),),
+        full=(script("deploy", seconds=4500, alone=True), script("deploy", "upgrade-0.2", seconds=1200, alone=True)),
         short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),

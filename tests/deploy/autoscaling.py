@@ -1,0 +1,80 @@
+"""Runs the page on autoscaling groups. cloud-init reads a seed on each machine's disk, and the network leads nowhere else."""
+
+import re
+from collections.abc import Callable
+
+import manual
+from bed import Bed
+from lifecycle import WEB, registered, start_small
+from load import no_plain_answers, start_application
+from machines import Machine, at_once, expect, until
+from manual import ROOT
+
+PAGE = "docs/operate/autoscaling.md"
+MACHINES, AT_A_TIME = 50, 5
+SEED = "var/lib/cloud/seed/nocloud"
+
+
+def run(bed: Bed) -> None:
+    node, app, [image] = start_small(bed, "image-1")
+    call = (app, WEB)
+    with bed.phase("build the image, and create the token"):
+        start_application(image)
+        image.run("rm /etc/cloud/cloud-init.disabled")
+        bed.follow(PAGE, "Build the image")
+        image.shut_down()
+        bed.follow(PAGE, "Create the group")
+    [snippet] = re.findall(r"```yaml\n(.*?)```", manual.sections(ROOT / PAGE)["Create the group"], re.DOTALL)
+    user_data = snippet.replace("TOKEN", bed.token)
+    names = (f"vm-{number}" for number in range(1, MACHINES + 1))
+
+    def launch(count: int) -> list[Machine]:
+        machines = [bed.network.copy(image, next(names)) for _ in range(count)]
+        for machine in machines:
+            identity = f"instance-id: i-{machine.number}\nlocal-hostname: {machine.name}"
+            machine.put_at_boot({f"{SEED}/user-data": user_data, f"{SEED}/meta-data": identity})
+        return machines
+
+    def enter(machine: Machine) -> None:
+        with no_plain_answers(machine):
+            machine.power_on()
+            machine.wait_for("systemctl --quiet is-active cloud-final")
+            expect("DataSourceNoCloud" in machine.run("cloud-init status --long"), f"cloud-init did not use the seed on {machine.name}")
+            app.wait_for(f"for _ in $(seq 20); do curl -s --max-time 2 {WEB} || true; done | grep -x 'hello from {machine.name}'")
+
+    def expect_only(machines: list[Machine]) -> None:
+        wanted = {"app-1": app.address} | {f"web-{machine.name}": machine.address for machine in machines}
+        until(f"exactly these are registered: {wanted}", lambda: registered(node) == wanted)
+
+    def meanwhile(*groups: tuple[Callable[[Machine], None], list[Machine]]) -> None:
+        at_once(lambda job: job[0](job[1]), [(action, machine) for action, machines in groups for machine in machines])
+
+    with bed.phase("the first machines join"):
+        at_once(enter, first := launch(AT_A_TIME))
+        expect(bed.follow(PAGE, "Verify").count("Online") == AT_A_TIME + 1, "a machine is not online")
+    steady, pool, leaving = first[:1], first[1:3], first[3:]
+    with bed.phase("two machines stop, and wait in the warm pool", call):
+        at_once(Machine.shut_down, pool)
+        expect_only(steady + leaving)
+    with bed.phase(f"{MACHINES - AT_A_TIME} more machines come and go, {AT_A_TIME} at a time", call):
+        for _ in range(MACHINES // AT_A_TIME - 1):
+            meanwhile((enter, coming := launch(AT_A_TIME)), (Machine.terminate, leaving))
+            leaving = coming
+        expect_only(steady + leaving)
+    with bed.phase("the warm pool starts, one machine with a new address", call):
+        pool[0].address = "192.0.2.250"
+        at_once(enter, pool)
+        expect_only(steady + pool + leaving)
+    with bed.phase("five machines lose power, and are cleaned up", call, may_fail=True):
+        at_once(Machine.cut_power, leaving)
+        expect_only(steady + pool)
+    with bed.phase("the node restarts with a short idle timeout", call):
+        node.run("echo KUMA_METRICS_DATAPLANE_IDLE_TIMEOUT=20s >> /etc/ikada/cp.env; systemctl restart ikada-cp; sync")
+        node.wait_for("test $(ikadactl inspect dataplanes | grep -c Online) = 4")
+    with bed.phase("a machine loses power together with the node, and is cleaned up", call, may_fail=True):
+        at_once(Machine.cut_power, [node, pool[0]])
+        node.power_on()
+        node.wait_for("systemctl --quiet is-active ikada-cp")
+        expect_only(steady + pool[1:])
+    with bed.phase("the others serve", call):
+        expect(len(node.run("ikadactl inspect dataplanes").splitlines()) == 4, "something is left of the machines that went")
