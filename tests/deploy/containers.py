@@ -11,7 +11,7 @@ from machines import Machine, at_once, expect
 SETTINGS = {
     "/etc/docker/daemon.json": '{"storage-driver": "vfs"}',
     "/etc/containers/storage.conf": '[storage]\ndriver = "vfs"\nrunroot = "/run/containers/storage"\ngraphroot = "/var/lib/containers/storage"',
-    "/etc/containers/containers.conf": '[containers]\ncgroups = "disabled"\ndefault_ulimits = []\nkeyring = false',
+    "/etc/containers/containers.conf": '[containers]\npids_limit = 0\ndefault_ulimits = []\nkeyring = false\n[network]\nnetwork_backend = "netavark"',
 }
 IMAGE = "mkdir -p image/www; cp /bin/busybox image/; echo hello from a container on $(hostname) > image/www/index.html; tar -cf image.tar -C image ."
 

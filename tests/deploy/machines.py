@@ -130,6 +130,8 @@ class Machine:
         self.cgroup.mkdir(parents=True)
         env = {"CGROUP": str(self.cgroup), "NAME": name, "IMAGE": str(self.network.image), "FILES": str(self.network.files)}
         env |= {"PATH": os.environ["PATH"], "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"}
+        # The machine may change the settings of its own network stack, and no others.
+        env["SYSTEMD_NSPAWN_API_VFS_WRITABLE"] = "network"
         with (self.home / "console.log").open("ab") as log:
             boot = ["unshare", "--mount", "sh", "-c", BOOT]
             self.process = process = subprocess.Popen(boot, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
