@@ -88,9 +88,9 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
     if has_rules_of_kuma() {
         tracing::warn!("this machine also has transparent proxy rules from kumactl: remove them with `kumactl uninstall transparent-proxy`");
     }
-    let families = if families(&config).contains(&Family::V6) { "IPv4 and IPv6" } else { "IPv4" };
+    let versions = if families(&config).contains(&Family::V6) { "IPv4 and IPv6" } else { "IPv4" };
     let done = format!(
-        "{} redirects {families} to the proxy until the machine restarts. Run ikada-dp as user {}, with the same settings.",
+        "{} redirects {versions} to the proxy until the machine restarts. Run ikada-dp as user {}, with the same settings.",
         firewall.name(),
         machine.proxy_user
     );
