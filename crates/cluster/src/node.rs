@@ -16,7 +16,7 @@ use crate::{
     tune,
     wire::Accept,
 };
-use ikada_api_types::generation::Generation;
+use ikada_api_types::incarnation::Incarnation;
 use ikada_model::Timestamp;
 use ikada_raft::{ClusterId, Profile, RaftStore, Settings, Start};
 use ikada_store::DataDir;
@@ -189,8 +189,8 @@ impl ClusterNode {
     }
 
     /// The place of this cluster among those that have had its data. It is `None` until the node has a certificate.
-    pub fn generation(&self) -> Option<Generation> {
-        self.shared.generation()
+    pub fn incarnation(&self) -> Option<Incarnation> {
+        self.shared.incarnation()
     }
 
     /// The nodes of replaced clusters that answered the latest calls.

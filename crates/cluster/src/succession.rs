@@ -11,7 +11,7 @@
 
 use crate::{AbandonedNode, client::Peer, context::NodeContext, proto::LineageResponse, tls::connect_pinned};
 use futures::future::join_all;
-use ikada_api_types::generation::Generation;
+use ikada_api_types::incarnation::Incarnation;
 use ikada_raft::{ClusterId, Lineage};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -96,10 +96,10 @@ impl NodeContext {
         u64::try_from(self.now().0 / 1_000_000).unwrap_or(0)
     }
 
-    pub(crate) fn generation(&self) -> Option<Generation> {
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         let Lineage { name, since, predecessors, .. } = self.lineage();
         let lineage = name.or_else(|| Some(self.tls.ca_hash()?.iter().take(16).map(|byte| format!("{byte:02x}")).collect()))?;
-        Some(Generation { lineage, cluster: self.cluster().to_string(), since, is_recovery: predecessors.last().is_some_and(|p| p.is_recovered) })
+        Some(Incarnation { lineage, cluster: self.cluster().to_string(), since, is_recovery: predecessors.last().is_some_and(|p| p.is_recovered) })
     }
 
     /// Since when this node has been in contact with a quorum, or 0.

@@ -259,8 +259,8 @@ impl Intake {
             }
             claim.lineage.clone_from(&self.end.lineage);
         }
-        if let Some(generation) = self.end.generation.as_ref().filter(|generation| self.sender().is_none() || generation.is_recovery) {
-            claim.generation = Some(generation.clone());
+        if let Some(incarnation) = self.end.incarnation.as_ref().filter(|incarnation| self.sender().is_none() || incarnation.is_recovery) {
+            claim.incarnation = Some(incarnation.clone());
         }
         Ok(self.sender().and_then(|zone| create_zone(world, zone)).into_iter().chain([claim.write(world, self.sender())]).collect())
     }

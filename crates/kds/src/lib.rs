@@ -28,7 +28,7 @@ pub use catalog::{Catalog, Snapshot};
 pub use item::Item;
 pub use machine::{End, Event, Introduction, LinkError, Progress, Receiver, Report, Sender, Step};
 pub use metrics::KdsMetrics;
-pub use net::{AdminRpc, AdminStreams, Global, Observer, Options, Pipe, RenewalObserver, ZoneTokens, keep_history, probe, run_zone};
+pub use net::{AdminRpc, AdminStreams, Global, Observer, Options, Pipe, RenewalObserver, ZoneTokens, current_token, keep_history, probe, run_zone};
 pub use position::{applied_index, applied_index_in};
 pub use protocol::Protocol;
 pub use rules::Direction;

@@ -57,8 +57,8 @@ pub struct End {
     pub cluster: String,
     /// Ids of the Raft clusters that have had the data of the zone, on both ends. Empty if the zone names none.
     pub lineage: Vec<String>,
-    /// Of a receiver: the generation that the sender has announced.
-    pub generation: Option<ikada_zone_state::zones::Generation>,
+    /// Of a receiver: the incarnation that the sender has announced.
+    pub incarnation: Option<ikada_zone_state::zones::Incarnation>,
     /// Different for every stream.
     pub session: String,
     /// This process.

@@ -6,7 +6,7 @@ use crate::{
     holds::{self, HoldReason},
 };
 pub use ikada_api_types::{
-    generation::{self, Generation},
+    incarnation::{self, Incarnation},
     zone::{GlobalAccess, ProbeResult},
 };
 use ikada_model::{Json, Key, Kind, Labels, Mode, labels};
@@ -47,10 +47,10 @@ pub struct Peer {
     /// Of a zone: the clusters that its name belongs to. Empty for zones that name no lineage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<String>,
-    /// Clusters that this generation has replaced are refused. A global notes only the recoveries of a zone, because the restore of a zone may be a
+    /// Clusters that this incarnation has replaced are refused. A global notes only the recoveries of a zone, because the restore of a zone may be a
     /// test that happened to connect while the zone was away.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub generation: Option<Generation>,
+    pub incarnation: Option<Incarnation>,
     /// Of a global: its `kuma-cluster-id`, which a backup keeps.
     pub deployment: String,
     /// The id of another global that has answered in its place, and of which nothing is taken.
@@ -131,14 +131,14 @@ pub enum Superseded {
 }
 
 impl Peer {
-    /// Checks the generation of a zone, if `own` is that of the global, and otherwise that of the global.
+    /// Checks the incarnation of a zone, if `own` is that of the global, and otherwise that of the global.
     ///
     /// # Errors
     /// The other side must not sync.
-    pub fn check_generation(&self, offered: &Generation, own: Option<&Generation>) -> Result<(), Superseded> {
+    pub fn check_incarnation(&self, offered: &Incarnation, own: Option<&Incarnation>) -> Result<(), Superseded> {
         // A frozen zone has not accepted the successor's state, so the operator may still undo the restore.
         let is_undecided = own.is_none() && self.hold.is_some_and(HoldReason::freezes);
-        if let Some(known) = self.generation.as_ref().filter(|known| offered.is_replaced_by(known) && !is_undecided) {
+        if let Some(known) = self.incarnation.as_ref().filter(|known| offered.is_replaced_by(known) && !is_undecided) {
             return Err(Superseded::Replaced { cluster: offered.cluster.clone(), successor: known.cluster.clone() });
         }
         let is_foreign_copy = offered.copy().is_some_and(|first| !self.lineage.iter().any(|id| id == first));
@@ -238,7 +238,7 @@ pub fn join(access: GlobalAccess) -> Vec<Op> {
 pub fn join_deployment(world: &World, access: GlobalAccess, deployment: String) -> Vec<Op> {
     match Peer::read(world, None).filter(|known| !deployment.is_empty() && known.deployment == deployment) {
         Some(known) => {
-            let unlinked = Peer { session: String::new(), heard_by: String::new(), generation: None, ..known };
+            let unlinked = Peer { session: String::new(), heard_by: String::new(), incarnation: None, ..known };
             vec![write_membership(&Membership::Joined(access)), unlinked.write(world, None)]
         }
         // The former record is gone by then.

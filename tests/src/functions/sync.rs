@@ -24,7 +24,7 @@ fn stream(protocol: Protocol, direction: Direction, zone: &str, from: &mut World
         zone: name(),
         cluster: name(),
         lineage: Vec::new(),
-        generation: None,
+        incarnation: None,
         session: name(),
         introduction: own.clone(),
         max_message: 10 << 20,

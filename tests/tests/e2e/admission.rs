@@ -82,7 +82,7 @@ fn sync(resource: &Value, kind: Kind) -> Answer {
             zone,
             cluster,
             lineage: Vec::new(),
-            generation: None,
+            incarnation: None,
             session,
             introduction,
             max_message: 1 << 20,

@@ -32,7 +32,7 @@ async fn end_of(started: Result<Arc<ClusterNode>, StartError>) -> String {
 async fn old_nodes_stop_for_good_when_they_meet_their_successor() {
     let mut lab = Lab::new();
     let nodes = three(&mut lab).await;
-    let (saved, first) = (backup(&nodes[0]).await, nodes[0].generation().unwrap());
+    let (saved, first) = (backup(&nodes[0]).await, nodes[0].incarnation().unwrap());
     stop_all(&nodes).await;
     drop(nodes);
     restore(&mut lab, "c", &saved);
@@ -41,7 +41,7 @@ async fn old_nodes_stop_for_good_when_they_meet_their_successor() {
     let (a, b) = (lab.start("a").await, lab.start("b").await);
     status_is(&a, "a leader", |s| s.health.writable).await;
     let c = lab.start("c").await;
-    let second = c.generation().unwrap();
+    let second = c.incarnation().unwrap();
     assert!(first.is_replaced_by(&second));
     for node in [a, b] {
         let why = end_of(Ok(node)).await;
@@ -54,7 +54,7 @@ async fn old_nodes_stop_for_good_when_they_meet_their_successor() {
     // The way back to the old data makes a cluster that is later again.
     ikada_raft::recover(&lab.options("a").raft).unwrap();
     let a = lab.start("a").await;
-    assert!(second.is_replaced_by(&a.generation().unwrap()));
+    assert!(second.is_replaced_by(&a.incarnation().unwrap()));
     stop_all(&[a]).await;
 }
 
@@ -79,7 +79,7 @@ async fn a_restore_beside_a_running_cluster_never_stops_it() {
     assert!(why.contains("stays in charge"), "{why}");
     write(&nodes[1], "after").await;
     assert!(nodes.iter().chain([&staging]).all(|node| node.ended().borrow().is_none()));
-    assert!(staging.generation().unwrap().is_replaced_by(&nodes[1].generation().unwrap()), "sidecars that met a restore return");
+    assert!(staging.incarnation().unwrap().is_replaced_by(&nodes[1].incarnation().unwrap()), "sidecars that met a restore return");
     nodes.push(staging);
     stop_all(&nodes).await;
 }

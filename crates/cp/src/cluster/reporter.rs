@@ -14,6 +14,7 @@ use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::Survey;
 use ikada_metrics::Expiry;
 use ikada_model::{Key, now};
+use ikada_pki::token::unverified_claims;
 use ikada_proxies::Proxies;
 use ikada_raft::MAX_PROMOTION_LAG;
 use ikada_world::Replicator;
@@ -100,7 +101,9 @@ impl Reporter {
             Some(Credential { purpose: Purpose::Server(server), owner: None, validity: chain.min_by_key(|validity| validity.until)? })
         };
         let mut all: Vec<Credential> = self.servers.lock().iter().filter_map(of_server).collect();
-        let of_zone = self.zone_token().and_then(|token| Validity::of_token(&token));
+        // A renewable token counts too, because it nears its end when the global refuses to renew it.
+        let claims = self.zone_token().and_then(|token| unverified_claims(&ikada_kds::current_token(token, &self.cluster.store().world())));
+        let of_zone = claims.and_then(|claims| Some(Validity { from: claims["iat"].as_i64().unwrap_or(0), until: claims["exp"].as_i64()? }));
         all.extend(of_zone.map(|validity| Credential { purpose: Purpose::ZoneToken, owner: None, validity }));
         all.extend(of_proxies(Purpose::ProxyToken, self.proxies.token_validities()));
         all

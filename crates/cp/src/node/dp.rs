@@ -42,14 +42,14 @@ impl Node {
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let measured = DpRequest::begin(&metrics, &request);
-            let generation = (request.uri().path() == CA_PATH).then(|| cluster.generation()).flatten();
+            let incarnation = (request.uri().path() == CA_PATH).then(|| cluster.incarnation()).flatten();
             async move {
                 let mut response = match server {
                     Some(server) => server.handle(request).await,
                     None => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", NOT_YET),
                 };
-                if let Some(value) = generation.and_then(|generation| generation.header().parse().ok()) {
-                    response.headers_mut().insert(ikada_api_types::generation::HEADER, value);
+                if let Some(value) = incarnation.and_then(|incarnation| incarnation.header().parse().ok()) {
+                    response.headers_mut().insert(ikada_api_types::incarnation::HEADER, value);
                 }
                 if let Some(measured) = measured {
                     measured.finish(&response);

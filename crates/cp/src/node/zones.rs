@@ -67,7 +67,7 @@ impl Node {
         Options {
             store: self.store.clone(),
             cluster: self.store.cluster_id().to_string(),
-            generation: Arc::new(move || cluster.generation()),
+            incarnation: Arc::new(move || cluster.incarnation()),
             introduction: self.introduction(self.agreement.instance()),
             max_message: c.multizone.max_message,
             max_stored: Arc::new(move || agreement.current().multizone.max_stored),

@@ -5,7 +5,7 @@
 
 pub mod call;
 pub mod check_in;
-mod generations;
+mod incarnations;
 mod nodes;
 mod relay;
 mod reroute;

@@ -1,6 +1,6 @@
 //! The addresses of the control plane: those that were configured, and those that its nodes have reported.
 
-use super::generations::Generations;
+use super::incarnations::Incarnations;
 use crate::{cli::Run, input::read_file, workdir::write_secret};
 use parking_lot::Mutex;
 use reqwest::Url;
@@ -27,7 +27,7 @@ struct Known {
 
 pub struct Nodes {
     known: Mutex<Known>,
-    pub(super) generations: Generations,
+    pub(super) incarnations: Incarnations,
     follows: bool,
     file: Option<PathBuf>,
     /// Each proxy starts with a random node, which spreads the proxies over the cluster.
@@ -47,7 +47,7 @@ impl Nodes {
 
     /// Saves which cluster the proxy has reached in its state directory, or else in its work directory.
     pub fn remembering(self, args: &Run) -> Nodes {
-        Nodes { generations: Generations::load(args.state_dir.as_deref().or(args.work_dir.as_deref())), ..self }
+        Nodes { incarnations: Incarnations::load(args.state_dir.as_deref().or(args.work_dir.as_deref())), ..self }
     }
 
     fn with(configured: Vec<String>, follows: bool, file: Option<PathBuf>) -> Nodes {
@@ -55,7 +55,7 @@ impl Nodes {
         let known = saved.filter(|saved| saved.configured == configured).unwrap_or(Known { configured, reported: Vec::new() });
         Nodes {
             known: Mutex::new(known),
-            generations: Generations::default(),
+            incarnations: Incarnations::default(),
             follows,
             file,
             offset: usize::from(RandomState::new().hash_one(0) as u16),

@@ -12,7 +12,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, header::AUTHORIZATIO
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{body::Incoming, client::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use ikada_api_types::generation::{self, Generation};
+use ikada_api_types::incarnation::{self, Incarnation};
 use ikada_enroll::check_in::CA_PATH;
 use ikada_pki::tls::{Trust, client_config};
 use rustls::pki_types::ServerName;
@@ -172,8 +172,8 @@ impl Relay {
         let probe = Request::get(uri(authority, CA_PATH)?).body(body(Vec::new()))?;
         let answer = sender.send_request(probe).await?;
         ensure!(answer.status() != StatusCode::SERVICE_UNAVAILABLE, "the node is not ready");
-        if let Some(offered) = answer.headers().get(generation::HEADER).and_then(|value| Generation::from_header(value.as_bytes())) {
-            self.nodes.generations.admit(offered)?;
+        if let Some(offered) = answer.headers().get(incarnation::HEADER).and_then(|value| Incarnation::from_header(value.as_bytes())) {
+            self.nodes.incarnations.admit(offered)?;
         }
         Ok(sender)
     }

@@ -19,7 +19,7 @@ use ikada_config_types::kds::{Dialing, GlobalAddress, UnreadableFile, parse_addr
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
-use ikada_zone_state::zones::{self, Generation, GlobalAccess, Membership, generation};
+use ikada_zone_state::zones::{self, GlobalAccess, Incarnation, Membership, incarnation};
 use parking_lot::Mutex;
 use std::{fmt, io, sync::Arc, time::Duration};
 use tokio::{net::TcpStream, sync::mpsc};
@@ -76,15 +76,15 @@ async fn closed_early(address: &str, detail: &str) -> LinkError {
     diagnosis::of_early_close(&shortened(detail))
 }
 
-fn metadata(end: &End, generation: Option<Generation>, token: &str) -> Result<MetadataMap, LinkError> {
+fn metadata(end: &End, incarnation: Option<Incarnation>, token: &str) -> Result<MetadataMap, LinkError> {
     let lineage = end.lineage.join(",");
     let bearer = format!("Bearer {token}");
     let version = end.introduction.version["version"].as_str().unwrap_or_default();
     let own = [("client-id", end.zone.as_str()), ("kds-version", "v3"), ("version", version), (CLUSTER, &end.cluster), (LINEAGE, &lineage)];
     let features = ["zone-ping-health", HASH_SUFFIX].map(|feature| ("features", feature));
     let mut all = MetadataMap::new();
-    if let Some(value) = generation.and_then(|generation| generation.header().parse().ok()) {
-        all.insert(generation::HEADER, value);
+    if let Some(value) = incarnation.and_then(|incarnation| incarnation.header().parse().ok()) {
+        all.insert(incarnation::HEADER, value);
     }
     for (name, value) in own.into_iter().chain(features).chain((!token.is_empty()).then_some(("authorization", bearer.as_str()))) {
         all.append(name, value.parse().map_err(|_| "the token must be one line of text")?);
@@ -99,7 +99,7 @@ pub(super) struct Connection {
     /// The token in it changes when it is renewed.
     metadata: Arc<Mutex<MetadataMap>>,
     /// What the global has announced in its health check.
-    pub generation: Option<Generation>,
+    pub incarnation: Option<Incarnation>,
     address: Arc<str>,
     pub activity: Activity,
 }
@@ -111,7 +111,7 @@ fn common_protocol(headers: &tonic::metadata::MetadataMap) -> Protocol {
 }
 
 impl Connection {
-    pub async fn open(address: &str, access: &GlobalAccess, end: &End, own: Option<Generation>) -> Result<Connection, LinkError> {
+    pub async fn open(address: &str, access: &GlobalAccess, end: &End, own: Option<Incarnation>) -> Result<Connection, LinkError> {
         let GlobalAddress { is_secure, host, port } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
@@ -132,7 +132,7 @@ impl Connection {
         let gzip = CompressionEncoding::Gzip;
         let grpc = Grpc::new(channel.clone()).send_compressed(gzip).accept_compressed(gzip).max_decoding_message_size(end.max_message);
         let metadata = Arc::new(Mutex::new(metadata(end, own, &access.token)?));
-        Ok(Connection { channel, grpc, metadata, generation: None, address: address.into(), activity })
+        Ok(Connection { channel, grpc, metadata, incarnation: None, address: address.into(), activity })
     }
 
     /// Adds what the address itself suggests about a failure.
@@ -171,7 +171,7 @@ impl Connection {
     pub async fn check_health(&mut self) -> Result<(Protocol, Bytes), Status> {
         match self.clone().call(HEALTH_CHECK).await {
             Ok(answer) => {
-                self.generation = answer.metadata().get(generation::HEADER).and_then(|value| Generation::from_header(value.as_bytes()));
+                self.incarnation = answer.metadata().get(incarnation::HEADER).and_then(|value| Incarnation::from_header(value.as_bytes()));
                 Ok((common_protocol(answer.metadata()), answer.into_inner()))
             }
             // Kuma makes the Zone when a stream opens, and may not take a health check before.

@@ -25,7 +25,7 @@ use ikada_model::{Kind, ident};
 use ikada_world::World;
 use ikada_zone_state::{
     history::MAX_LINEAGE,
-    zones::{Generation, Peer, generation},
+    zones::{Incarnation, Peer, incarnation},
 };
 use parking_lot::Mutex;
 use std::{
@@ -86,7 +86,7 @@ struct Call {
     caller: Caller,
     source: IpAddr,
     token: Option<String>,
-    generation: Option<Generation>,
+    incarnation: Option<Incarnation>,
     opened: SystemTime,
     turn: Arc<ZoneCalls>,
 }
@@ -215,15 +215,15 @@ impl Global {
         if world.find(Kind::Zone, "", zone).is_none() && world.list(Kind::Zone).count() >= MAX_ZONES {
             return Err(Status::resource_exhausted(format!("the global has {MAX_ZONES} zones: delete one, or create this one by hand")));
         }
-        let generation = headers.get(generation::HEADER).and_then(|value| Generation::from_header(value.as_bytes()));
-        if let Some(((known, offered), own)) = Peer::read(&world, Some(zone)).zip(generation.as_ref()).zip((self.node.options.generation)()) {
-            known.check_generation(offered, Some(&own)).map_err(|why| Status::already_exists(why.to_string()))?;
+        let incarnation = headers.get(incarnation::HEADER).and_then(|value| Incarnation::from_header(value.as_bytes()));
+        if let Some(((known, offered), own)) = Peer::read(&world, Some(zone)).zip(incarnation.as_ref()).zip((self.node.options.incarnation)()) {
+            known.check_incarnation(offered, Some(&own)).map_err(|why| Status::already_exists(why.to_string()))?;
         }
         let cluster = shortened(text(CLUSTER).unwrap_or_default());
         let lineage = text(LINEAGE).unwrap_or_default().split(',').filter(|id| !id.is_empty() && !cluster.is_empty());
         let lineage = lineage.take(MAX_LINEAGE).map(shortened).collect();
         let caller = Caller { cluster, lineage, address: address.to_string(), has_token: token.is_some() };
-        Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), generation, opened, turn: self.turn(zone)? })
+        Ok(Call { zone: zone.to_owned(), caller, source: address, token: token.map(str::to_owned), incarnation, opened, turn: self.turn(zone)? })
     }
 
     /// Makes the Zone, and notes the call in its insight, unless another cluster has that name.
@@ -336,8 +336,8 @@ impl Global {
                 if let Ok(id) = rules::deployment(&self.node.options.store.world()).parse() {
                     response.metadata_mut().insert(DEPLOYMENT, id);
                 }
-                let own = (self.node.options.generation)().map(|own| own.header());
-                for (name, value) in [(generation::HEADER, &own), (RENEWED_TOKEN, &renewed)] {
+                let own = (self.node.options.incarnation)().map(|own| own.header());
+                for (name, value) in [(incarnation::HEADER, &own), (RENEWED_TOKEN, &renewed)] {
                     if let Some(value) = value.as_ref().and_then(|value| value.parse().ok()) {
                         response.metadata_mut().insert(name, value);
                     }
@@ -386,7 +386,7 @@ impl Global {
                 status
             }
             Method::Sync(protocol, direction) => {
-                let end = End { lineage: call.caller.lineage.clone(), generation: call.generation.clone(), ..node.end(direction, zone) };
+                let end = End { lineage: call.caller.lineage.clone(), incarnation: call.incarnation.clone(), ..node.end(direction, zone) };
                 let status = self.supervise(call, receive(node, end, protocol, wire(protocol, pipe), || (), || ())).await;
                 tracing::info!(zone, "no more resources are accepted from a zone: {}", status.message());
                 status

@@ -20,5 +20,5 @@ pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;
 pub use stream::{AdminRpc, AdminStreams, Pipe, methods};
-pub use tokens::ZoneTokens;
+pub use tokens::{ZoneTokens, current_token};
 pub use zone::run_zone;

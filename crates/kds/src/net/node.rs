@@ -13,7 +13,7 @@ use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{Command, Op, ProposeError, Replicator};
 use ikada_zone_state::{
     history::{self, Histories},
-    zones::Generation,
+    zones::Incarnation,
 };
 use parking_lot::Mutex;
 use std::{
@@ -42,7 +42,7 @@ pub struct Options {
     /// Id of its cluster.
     pub cluster: String,
     /// The place of that cluster among those that have had its data.
-    pub generation: Arc<dyn Fn() -> Option<Generation> + Send + Sync>,
+    pub incarnation: Arc<dyn Fn() -> Option<Incarnation> + Send + Sync>,
     /// This process.
     pub introduction: Introduction,
     /// Bytes of a message, unpacked.
@@ -123,7 +123,7 @@ impl Node {
         let own = (self.direction == Direction::ToGlobal).then(|| Histories::read(&self.options.store.world())).flatten();
         let lineage = own.map(|histories| histories.lineage).unwrap_or_default();
         let (session, capabilities) = (uuid::Uuid::new_v4().to_string(), self.options.store.member_capabilities().common());
-        End { direction, zone: zone.to_owned(), cluster, lineage, generation: None, session, introduction, max_message, capabilities }
+        End { direction, zone: zone.to_owned(), cluster, lineage, incarnation: None, session, introduction, max_message, capabilities }
     }
 
     pub fn observe(&self, zone: &str, event: Event) {

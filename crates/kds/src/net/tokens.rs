@@ -127,15 +127,16 @@ pub(super) fn is_renewal(renewed: &str, token: &str) -> bool {
     both.is_some_and(|(new, old)| old["jti"].is_string() && new["jti"] == old["jti"] && new["iat"].as_u64() > old["iat"].as_u64())
 }
 
-/// Replaces the token by its stored renewal. A token with another id is the operator's, and wins.
-pub(super) fn with_renewed(access: GlobalAccess, world: &World) -> GlobalAccess {
+/// The stored renewal of a zone's token, or else that token. A token with another id is the operator's, and wins.
+pub fn current_token(token: String, world: &World) -> String {
     // A limit of the global can make a renewal end before the original does.
     let end = |token: &str| unverified_claims(token).and_then(|claims| claims["exp"].as_i64());
-    let is_usable = |renewed: &str| end(renewed) > Some(ikada_model::now().seconds()) || end(renewed) > end(&access.token);
-    match zones::renewed_token(world).filter(|renewed| is_renewal(renewed, &access.token) && is_usable(renewed)) {
-        Some(token) => GlobalAccess { token, ..access },
-        None => access,
-    }
+    let is_usable = |renewed: &str| end(renewed) > Some(ikada_model::now().seconds()) || end(renewed) > end(&token);
+    zones::renewed_token(world).filter(|renewed| is_renewal(renewed, &token) && is_usable(renewed)).unwrap_or(token)
+}
+
+pub(super) fn with_renewed(access: GlobalAccess, world: &World) -> GlobalAccess {
+    GlobalAccess { token: current_token(access.token, world), ..access }
 }
 
 /// A tenth of the life of a renewable token, once that has passed. A zone can therefore be away for most of its token's life.

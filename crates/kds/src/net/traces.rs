@@ -156,7 +156,7 @@ mod tests {
             zone,
             cluster,
             lineage: Vec::new(),
-            generation: None,
+            incarnation: None,
             session,
             introduction: Introduction::default(),
             max_message: 1 << 20,

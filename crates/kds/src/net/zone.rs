@@ -216,14 +216,14 @@ impl Zone<'_> {
 
     async fn connect(&self, address: &str, access: &GlobalAccess) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
-        let (end, own) = (self.node.end(Direction::ToGlobal, self.name), (self.node.options.generation)());
+        let (end, own) = (self.node.end(Direction::ToGlobal, self.name), (self.node.options.incarnation)());
         let mut connection = Connection::open(address, access, &end, own).await?;
         let health = match connection.check_health().await {
             Ok(health) => health,
             Err(status) => return Err(connection.explain(status).await),
         };
-        if let Some((known, offered)) = Peer::read(&self.node.options.store.world(), None).zip(connection.generation.as_ref()) {
-            known.check_generation(offered, None).map_err(|why| LinkError(why.to_string()))?;
+        if let Some((known, offered)) = Peer::read(&self.node.options.store.world(), None).zip(connection.incarnation.as_ref()) {
+            known.check_incarnation(offered, None).map_err(|why| LinkError(why.to_string()))?;
         }
         Ok((connection, health))
     }
@@ -249,7 +249,7 @@ impl Zone<'_> {
                 (never, ..) = admin => Ok(never),
             }
         };
-        let end = End { generation: connection.generation.clone(), ..node.end(Direction::ToZone, self.name) };
+        let end = End { incarnation: connection.incarnation.clone(), ..node.end(Direction::ToZone, self.name) };
         let Err(why) = tokio::select! {
             ended = receive(node, end, protocol, wire(Direction::ToZone), || known.notify_one(), complete) => ended,
             ended = giving => ended,

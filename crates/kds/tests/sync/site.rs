@@ -136,7 +136,7 @@ impl Site {
             zone: zone.to_owned(),
             cluster,
             lineage: Vec::new(),
-            generation: None,
+            incarnation: None,
             session,
             introduction,
             max_message: self.max_message,

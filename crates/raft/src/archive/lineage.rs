@@ -1,7 +1,7 @@
 //! The record of the clusters that a restored or recovered one has replaced. It is in the first snapshot, so no node ever runs without it.
 
 use crate::types::Membership;
-use ikada_api_types::generation::COPY_PREFIX;
+use ikada_api_types::incarnation::COPY_PREFIX;
 use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
 use ikada_store::ClusterId;
 use ikada_world::{Expect, Op, Put, World};

@@ -131,7 +131,7 @@ async fn a_copy_has_everything_and_is_a_cluster_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_generation_is_later_than_its_predecessors_also_when_the_clock_goes_back() {
+async fn each_incarnation_is_later_than_its_predecessors_also_when_the_clock_goes_back() {
     let disk = ScriptedDisk::new(1);
     let (archive, ..) = filled(&disk, "/a", 3).await;
     let lineage = async |dir: &str| {

@@ -2,7 +2,7 @@
 
 use crate::{input::read_file, workdir::write_secret};
 use anyhow::bail;
-use ikada_api_types::generation::Generation;
+use ikada_api_types::incarnation::Incarnation;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 
@@ -11,21 +11,21 @@ const MAX_LINEAGES: usize = 8;
 
 /// The latest cluster of each lineage that this proxy has connected to.
 #[derive(Default)]
-pub struct Generations {
-    latest: Mutex<Vec<Generation>>,
+pub struct Incarnations {
+    latest: Mutex<Vec<Incarnation>>,
     file: Option<PathBuf>,
 }
 
-impl Generations {
+impl Incarnations {
     /// Without a directory, they are forgotten when the process ends.
-    pub fn load(directory: Option<&Path>) -> Generations {
+    pub fn load(directory: Option<&Path>) -> Incarnations {
         let file = directory.map(|directory| directory.join("cluster.json"));
         let saved = file.as_ref().and_then(|file| serde_json::from_str(&read_file(file, "record of clusters").ok()?).ok());
-        Generations { latest: Mutex::new(saved.unwrap_or_default()), file }
+        Incarnations { latest: Mutex::new(saved.unwrap_or_default()), file }
     }
 
     /// Fails if the cluster of a node was replaced, and otherwise remembers it.
-    pub fn admit(&self, offered: Generation) -> anyhow::Result<()> {
+    pub fn admit(&self, offered: Incarnation) -> anyhow::Result<()> {
         let mut latest = self.latest.lock();
         match latest.iter().find(|known| known.lineage == offered.lineage) {
             Some(known) if offered.is_replaced_by(known) => bail!(
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn a_proxy_never_goes_back_also_after_a_restart_and_a_visit_to_another_lineage() {
         let dir = tempfile::tempdir().unwrap();
-        let admits = |header: &str| Generations::load(Some(dir.path())).admit(Generation::from_header(header.as_bytes()).unwrap()).is_ok();
+        let admits = |header: &str| Incarnations::load(Some(dir.path())).admit(Incarnation::from_header(header.as_bytes()).unwrap()).is_ok();
         for (header, expected) in [
             ("l/a/0/false", true),
             ("l/b/20/true", true),

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The header in which a node sends its [`Generation`] to sidecars and to KDS peers.
-pub const HEADER: &str = "ikada-generation";
+/// The header in which a node sends its [`Incarnation`] to sidecars and to KDS peers.
+pub const HEADER: &str = "ikada-incarnation";
 /// The lineage of a copy is this prefix and the id of the copy's first cluster.
 pub const COPY_PREFIX: &str = "copy-";
 const MAX_ID: usize = 64;
@@ -11,7 +11,7 @@ const MAX_ID: usize = 64;
 /// A recovery or a restore creates a new cluster in the same lineage. The one with the latest `since` is the successor of all others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Generation {
+pub struct Incarnation {
     /// The name of the lineage.
     pub lineage: String,
     /// The id of the Raft cluster.
@@ -22,9 +22,9 @@ pub struct Generation {
     pub is_recovery: bool,
 }
 
-impl Generation {
+impl Incarnation {
     /// Whether `other` has taken the place of this cluster.
-    pub fn is_replaced_by(&self, other: &Generation) -> bool {
+    pub fn is_replaced_by(&self, other: &Incarnation) -> bool {
         self.lineage == other.lineage && self.cluster != other.cluster && self.since < other.since
     }
 
@@ -39,11 +39,11 @@ impl Generation {
     }
 
     /// Reads the value of [`HEADER`]. Later versions may append parts.
-    pub fn from_header(value: &[u8]) -> Option<Generation> {
+    pub fn from_header(value: &[u8]) -> Option<Incarnation> {
         let mut parts = std::str::from_utf8(value).ok()?.split('/');
         let is_id = |id: &&str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         let (lineage, cluster) = (parts.next().filter(is_id)?.to_owned(), parts.next().filter(is_id)?.to_owned());
-        Some(Generation { lineage, cluster, since: parts.next()?.parse().ok()?, is_recovery: parts.next()?.parse().ok()? })
+        Some(Incarnation { lineage, cluster, since: parts.next()?.parse().ok()?, is_recovery: parts.next()?.parse().ok()? })
     }
 }
 
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn only_a_later_cluster_of_the_same_lineage_replaces_one() {
-        let read = |text: &str| Generation::from_header(text.as_bytes());
+        let read = |text: &str| Incarnation::from_header(text.as_bytes());
         let second = read("l/b/5/true/more").unwrap();
         assert_eq!(second.header(), "l/b/5/true");
         for (other, replaces) in [("l/c/6/false", true), ("l/a/0/false", false), ("l/b/6/true", false), ("m/c/6/true", false)] {
