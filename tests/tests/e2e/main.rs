@@ -39,6 +39,7 @@ mod recordings;
 mod recovery;
 mod resilience;
 mod rotation;
+mod succession;
 mod sync;
 mod telemetry;
 mod traffic;

@@ -7,14 +7,20 @@ use base64::{
 };
 use hyper::{Request, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_enroll::Invitation;
+use ikada_pki::token::unverified_claims;
 use ikada_tests::{
     apps::App,
     process::{ControlPlane, envoy, eventually, free_port},
-    zones::{Global, PATIENCE, Traffic, Zone, answers, dataplane, ikadactl, mesh, outbound, permission, shows},
+    zones::{Global, PATIENCE, Traffic, Zone, answers, api_url, dataplane, ikadactl, mesh, outbound, permission, shows},
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{body::Body, transport::Endpoint};
@@ -128,6 +134,55 @@ async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart
     }
     fs::write(&file, global.token("east", "cp").await?)?;
     follows(&global.cp, &east.cp, "Allow").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_zone_outlives_its_first_token_and_a_restart_until_the_id_is_revoked() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (global, file) = (Global::start(dir.path(), &[]).await?, dir.path().join("east.token"));
+    let mut east = global.zone(dir.path(), "east", &[]).await?;
+    let request = json!({"type": "zone", "name": "east", "validFor": "4s", "renewFor": "1h"});
+    let (mut claims, start) = (Value::Null, Instant::now());
+    // On a slow machine a token can expire before the zone has used it.
+    while !east.cp.process.output().contains("renewed the zone's token") {
+        anyhow::ensure!(start.elapsed() < PATIENCE, "no token was renewed: {}", east.cp.process.output());
+        let made = global.cp.api.request("POST", "/enrollments", Some(&request)).await?.json()?;
+        let Invitation::Zone(invitation) = Invitation::decode(made["token"].as_str().unwrap())? else { panic!("{made}") };
+        claims = unverified_claims(&invitation.token).unwrap();
+        fs::write(&file, invitation.token)?;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+    east.cp.process.kill();
+    east.cp.restart().await?;
+    follows(&global.cp, &east.cp, "Deny").await?;
+    let data = STANDARD.encode(claims["jti"].as_str().unwrap());
+    global.cp.api.apply(&json!({"type": "GlobalSecret", "name": "zone-token-revocations", "data": data})).await?;
+    tells(&east.cp, "east", "error", "token is revoked").await.map(drop)
+}
+
+/// The steps of "Move from Kuma" for a zone that goes back.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let global = Global::start(dir.path(), &[OPEN[0], ("KUMA_MULTIZONE_GLOBAL_KDS_AUTH_EXEMPT_ZONES", "west=127.0.0.0/8")]).await?;
+    global.cp.api.apply(&mesh()).await?;
+    let (address, _relay) = as_kuma(&global).await?;
+    let mut kuma = Zone::start(&dir.path().join("kuma"), "west", &[(ADDRESS, &address)]).await?;
+    follows(&global.cp, &kuma.cp, "Allow").await?;
+    let mut ikada = Zone::start(dir.path(), "west", &[]).await?;
+    let (kuma_api, global_api) = (api_url(&kuma.cp), api_url(&global.cp));
+    ikadactl(&ikada.cp, &["migrate", "--from", &kuma_api, "--prune"]).await?;
+    kuma.cp.process.kill();
+    let is_offline = |insight: &Value| insight["subscriptions"].as_array().is_some_and(|all| all.iter().all(|s| s["disconnectTime"].is_string()));
+    shows(&global.cp, "/zone-insights/west", is_offline).await?;
+    ikadactl(&ikada.cp, &["zone", "join", "--global", &global_api, "--sync-address", &plain(global.kds_port), "--yes"]).await?;
+    follows(&global.cp, &ikada.cp, "Deny").await?;
+
+    ikada.cp.process.kill();
+    kuma.cp.restart().await?;
+    tells(&global.cp, "west", "held", "a Kuma").await?;
+    ikadactl(&global.cp, &["zone", "confirm", "west", "--yes"]).await?;
+    follows(&global.cp, &kuma.cp, "Deny").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
