@@ -1,7 +1,7 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
 use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, own_fields, revocations, table};
-use ikada_model::{Decoded, Json, Kind, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
+use ikada_model::{Decoded, Json, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
 use ikada_policy::{
     effect::{Idle, idle},
     legacy,
@@ -151,7 +151,7 @@ impl<'a> Subject<'a> {
         if key.kind != Kind::MeshGateway || self.after.is_some() || self.origin == Origin::Stored {
             return Cow::Borrowed(self.world());
         }
-        Cow::Owned(applied(self.cx.world, Op::Put(Put::new(key.clone(), labels.clone(), spec.clone())), self.cx.now))
+        Cow::Owned(applied(self.cx.world, Op::Put(Put::new(key.clone(), Labels::clone(labels), spec.clone())), self.cx.now))
     }
 
     /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
