@@ -21,6 +21,8 @@ def run(bed: Bed) -> None:
     with bed.phase("build the image, and create the token"):
         start_application(image)
         image.run("rm /etc/cloud/cloud-init.disabled")
+        # The system has no locales, and other kinds of keys take long to create.
+        image.write("/etc/cloud/cloud.cfg.d/99-small.cfg", "locale: false\nssh_genkeytypes: [ed25519]")
         bed.follow(PAGE, "Build the image")
         image.shut_down()
         bed.follow(PAGE, "Create the group")
