@@ -50,6 +50,14 @@ spec: {targetRef: {kind: Dataplane, labels: {app: payments}}, from: [{targetRef:
 ---
 {type: MeshTimeout, mesh: shop, name: payments, spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: 77s}}]}}
 ---
+# As in Kuma, all clients of a mesh send the header x-kuma-tags once any policy there needs it. This one makes them do so from the start.
+type: RateLimit
+mesh: shop
+name: limit
+sources: [{match: {kuma.io/service: client}}]
+destinations: [{match: {kuma.io/service: payments}}]
+conf: {http: {requests: 5, interval: 1s}}
+---
 {type: MeshGateway, mesh: shop, name: edge, selectors: [{match: {kuma.io/service: edge}}], conf: {listeners: [{port: 8080, protocol: HTTP}]}}
 ";
 

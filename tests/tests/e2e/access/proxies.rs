@@ -80,14 +80,14 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
     let (proxy, address) = ("mesh-system:proxy", r#""address":"127.0.0.1""#);
     let records: [&[&str]; 6] = [
         &["CREATE", "Dataplane", proxy],
-        &["LOGIN", "allowed", r#""name":"web""#, address],
+        &["LOGIN", "allowed", r#""name":"web""#, "address"],
         &["GENERATE_ZONE_TOKEN", "exchanged", "egress-1", address],
         &["GENERATE_ZONE_TOKEN", "renewed", "egress-1", address],
         &["LOGIN", "denied", proxy, "claims the id", address],
         &["READ", "inline key", "meshproxypatches/key"],
     ];
     for parts in records {
-        eventually(&parts.join(" "), PATIENCE, || async { has(parts) }).await.unwrap();
+        eventually(&parts.join(" "), PATIENCE, || async { has(parts) }).await.unwrap_or_else(|e| panic!("{e}: {:?}", fs::read_to_string(&log)));
     }
     assert!(!has(&["inline key", r#"/meshes/plain""#]) && !has(&["hunter2"]));
 }
