@@ -1,10 +1,10 @@
 //! The control plane's part, in this process: admission, the controllers, certificates and generation.
 
-use super::meshes::{PROXIES, TRUST_DOMAIN};
+use super::meshes::{EGRESS, PROXIES, TRUST_DOMAIN};
 use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_api_types::{batch::BatchRequest, explain::Impact};
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_envoy::{Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared};
+use ikada_envoy::{EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared};
 use ikada_explain::{
     Explainer, Scope,
     convert::{self, Plan},
@@ -19,7 +19,7 @@ use ikada_policy::identity::{Selected, selected_identity};
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World, secrets};
 use serde_json::{Value, json};
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     pin::pin,
     sync::Arc,
     task::{self, Poll, Waker},
@@ -117,8 +117,11 @@ impl Control {
     }
 
     fn certificate(&mut self, world: &World, mesh: &Mesh, proxy: &Resource) -> (String, String) {
-        let (dataplane, now) = (proxy.view::<Dataplane>().unwrap(), SystemTime::now());
-        let (services, tags) = (dataplane.identities(&proxy.labels), dataplane.tag_set());
+        let (now, egress) = (SystemTime::now(), BTreeSet::from([EGRESS_SERVICE.to_owned()]));
+        let (services, tags) = match proxy.view::<Dataplane>().filter(|_| proxy.kind() == Kind::Dataplane) {
+            Some(dataplane) => (dataplane.identities(&proxy.labels), dataplane.tag_set()),
+            None => (egress.clone(), BTreeMap::from([("kuma.io/service".to_owned(), egress)])),
+        };
         let id = match selected_identity(world, mesh, proxy, "default", true) {
             Selected::Identity(identity, terms) => terms.spec.spiffe_id(identity, proxy, "default").ok(),
             _ => None,
@@ -133,16 +136,21 @@ impl Control {
         self.issued.entry(format!("{id:?} {services:?} {tags:?}")).or_insert_with(issue).clone()
     }
 
-    pub fn configurations(&mut self, world: &World) -> Result<Configurations, String> {
-        let (mesh, memo) = (world.mesh("default").and_then(|mesh| mesh.view::<Mesh>()).unwrap(), Memo::default());
+    pub fn configurations(&mut self, world: &World, memo: &Memo) -> Result<Configurations, String> {
+        let mesh = world.mesh("default").and_then(|mesh| mesh.view::<Mesh>()).unwrap();
         let of_proxy = |name: &&str| {
-            let Some(dataplane) = world.find(Kind::Dataplane, "default", name) else { return Ok(Vec::new()) };
-            let metadata = ProxyMetadata::from_json(&world.find(Kind::DataplaneInsight, "default", name).unwrap().spec.value()["metadata"]);
+            let found = if *name == EGRESS { world.find(Kind::ZoneEgress, "", name) } else { world.find(Kind::Dataplane, "default", name) };
+            let Some(dataplane) = found else { return Ok(Vec::new()) };
+            let insight = world.find(Kind::DataplaneInsight, "default", name);
+            let metadata = ProxyMetadata::from_json(insight.map_or(&Value::Null, |insight| &insight.spec.value()["metadata"]));
             let identity = Some(self.certificate(world, mesh, dataplane));
-            let secrets = ProxySecrets { identity, mesh_ca: mesh.mtls_enabled().then(|| self.mesh_ca.1.clone()), ..ProxySecrets::default() };
+            let mut secrets = ProxySecrets { identity, mesh_ca: mesh.mtls_enabled().then(|| self.mesh_ca.1.clone()), ..ProxySecrets::default() };
+            if *name == EGRESS && mesh.mtls_enabled() {
+                secrets.meshes = [("default".to_owned(), secrets.clone())].into();
+            }
             let settings = &self.explainer.settings;
             let context = ProxyContext { world, dataplane, metadata: &metadata, settings, secrets: &secrets, include_shadow: false };
-            generate_shared(&context, &memo).map_err(|error| format!("{name} cannot be configured: {error}"))
+            generate_shared(&context, memo).map_err(|error| format!("{name} cannot be configured: {error}"))
         };
         PROXIES.iter().map(of_proxy).collect()
     }

@@ -3,11 +3,11 @@
 use super::{
     control::{Configurations, Control, Conversion, settled},
     envoys::Envoys,
-    meshes::{CLIENT, Case, GATEWAY, PROXIES, Ports, Probe},
+    meshes::{CLIENT, Case, EGRESS, GATEWAY, PROXIES, Ports, Probe},
     traffic::{Seen, Traffic},
 };
 use ikada_api_types::explain::{CallPath, CallRoute, Impact, PermissionDecision, Verdict};
-use ikada_envoy::{Generated, type_urls};
+use ikada_envoy::{Generated, Memo, type_urls};
 use ikada_explain::{Question, Request};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
@@ -69,6 +69,8 @@ pub struct Oracle {
     control: Control,
     envoys: Envoys,
     traffic: Traffic,
+    /// The cache of generation, which follows a case from one state to the next as that of a node does.
+    memo: Memo,
 }
 
 fn seconds(duration: Option<&String>) -> Option<u64> {
@@ -85,7 +87,7 @@ fn fits(probe: &Probe, route: Option<&CallRoute>, (decision, proxy): (&Permissio
             let of_client =
                 route.into_iter().flat_map(|route| [&route.timeout, &route.per_try_timeout]).filter_map(|one| seconds(one.as_ref())).min();
             decision.verdict == Verdict::Allowed
-                && application == if proxy == probe.client { "outside" } else { proxy }
+                && application == if proxy == probe.client || proxy == EGRESS { "outside" } else { proxy }
                 && path == end.path.as_ref().unwrap_or(&probe.path)
                 && end.host.as_ref().is_none_or(|predicted| predicted == host)
                 && *timeout == seconds(end.timeout.as_ref()).or(of_client)
@@ -118,7 +120,14 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
 impl Oracle {
     pub fn start() -> Oracle {
         let ports = Ports::claim();
-        Oracle { counts: BTreeMap::new(), control: Control::new(), envoys: Envoys::start(), traffic: Traffic::start(&ports), ports }
+        Oracle {
+            counts: BTreeMap::new(),
+            control: Control::new(),
+            envoys: Envoys::start(),
+            traffic: Traffic::start(&ports),
+            memo: Memo::default(),
+            ports,
+        }
     }
 
     pub fn count(&mut self, what: &str) {
@@ -142,25 +151,25 @@ impl Oracle {
     }
 
     pub fn examine(&mut self, case: &Case) -> Result<(), Difference> {
+        self.memo = Memo::default();
         let write = |world: World, body: &Value| self.control.write(&world, body).unwrap_or_else(|reason| panic!("{reason}: {body}"));
         let world = case.base.iter().fold(self.control.empty.clone(), write);
         let world = settled(self.write(world, &case.policies));
         let before = self.observe(&world, case)?;
-        if !case.written.is_empty() || !case.deleted.is_empty() {
+        if let Some(accepts_changes) = case.conversion {
+            self.check_convert(&world, case, accepts_changes, &before)?;
+        } else if !case.written.is_empty() || !case.deleted.is_empty() {
             let changed = case.deleted.iter().fold(self.write(world.clone(), &case.written), |world, policy| self.control.delete(&world, policy));
             let impact = self.control.impact(&world, &changed);
             let after = self.observe(&settled(changed), case)?;
             self.check_diff(case, [&before, &after], &impact)?;
-        }
-        if world.list(Kind::TrafficRoute).next().is_some() {
-            self.check_convert(&world, case, &before)?;
         }
         Ok(())
     }
 
     /// Loads a mesh, and checks `why` for each probe.
     fn observe(&mut self, world: &World, case: &Case) -> Result<Phase, Difference> {
-        let loaded = self.control.configurations(world).and_then(|all| self.envoys.load(&all).map(|()| all));
+        let loaded = self.control.configurations(world, &self.memo).and_then(|all| self.envoys.load(&all).map(|()| all));
         let configurations = loaded.map_err(|text| Difference { check: "an accepted mesh does not load", text })?;
         let explainer = self.control.explainer.clone();
         let (inquiry, mut observed) = (explainer.inquiry(world), Vec::new());
@@ -178,9 +187,12 @@ impl Oracle {
 
     fn check_why(&mut self, world: &World, probe: &Probe, call: &CallPath) -> Result<Option<Observed>, Difference> {
         if let Some(unknown) = call.permissions.iter().find(|decision| decision.verdict == Verdict::Unknown) {
-            // Only a patch, and an application's support of HTTP/2, are beyond `why` in these meshes.
+            // Only a patch, a repeated header, and an application's support of HTTP/2 are beyond `why` in these meshes.
             let has_patch = world.list(Kind::MeshProxyPatch).chain(world.list(Kind::ProxyTemplate)).next().is_some();
-            let has_cause = has_patch && unknown.reason.contains("patch") || unknown.reason.contains("HTTP/2");
+            let is_repeated = probe.headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case("x-canary")).count() > 1;
+            let has_cause = has_patch && unknown.reason.contains("patch")
+                || is_repeated && unknown.reason.contains("x-canary")
+                || unknown.reason.contains("HTTP/2");
             require!(has_cause && call.verdict != Verdict::Allowed, "why is unknown without a cause", "{}", unknown.reason);
             self.count("calls that are unknown");
             return Ok(None);
@@ -258,8 +270,8 @@ impl Oracle {
     }
 
     /// A conversion must keep the traffic as it is, apart from what it lists.
-    fn check_convert(&mut self, world: &World, case: &Case, before: &Phase) -> Result<(), Difference> {
-        let converted = self.control.convert(world, case.accepts_changes);
+    fn check_convert(&mut self, world: &World, case: &Case, accepts_changes: bool, before: &Phase) -> Result<(), Difference> {
+        let converted = self.control.convert(world, accepts_changes);
         let Conversion { plan, impact, world } = converted.map_err(|text| Difference { check: "convert writes an invalid policy", text })?;
         self.count(if plan.kept.is_empty() { "complete conversions" } else { "conversions that keep a policy" });
         if plan.deleted.is_empty() {

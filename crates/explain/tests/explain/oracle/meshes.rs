@@ -1,6 +1,7 @@
 //! Makes the case of a seed: a mesh with its proxies, the requests to send, and a change.
 //!
 //! `client` and the gateway `edge` call `web`, which has two versions, and `api`, whose proxy also has the TCP inbound `db`.
+//! The server `outside` is called directly or through an egress.
 
 use super::policies::Policies;
 use ikada_testkit::free_port;
@@ -10,7 +11,8 @@ use std::fmt;
 
 pub const CLIENT: &str = "client-1";
 pub const GATEWAY: &str = "edge-1";
-pub const PROXIES: [&str; 5] = [CLIENT, GATEWAY, "web-1", "web-2", "api-1"];
+pub const EGRESS: &str = "egress-1";
+pub const PROXIES: [&str; 6] = [CLIENT, GATEWAY, "web-1", "web-2", "api-1", EGRESS];
 /// The last one is a server outside of the mesh.
 pub const APPLICATIONS: [&str; 4] = ["web-1", "web-2", "api-1", "outside"];
 pub const TRUST_DOMAIN: &str = "apps.test";
@@ -20,7 +22,7 @@ const PROBES: usize = 10;
 pub struct Ports {
     pub http: u16,
     pub tcp: u16,
-    outbounds: [u16; 9],
+    outbounds: [u16; 10],
     /// Those of the gateway's listeners for HTTP, HTTPS and TCP.
     gateway: [u16; 3],
     pub applications: [u16; APPLICATIONS.len()],
@@ -57,8 +59,8 @@ pub struct Case {
     pub written: Vec<Value>,
     /// It deletes these policies.
     pub deleted: Vec<Value>,
-    /// `convert` may change traffic, if it lists the change.
-    pub accepts_changes: bool,
+    /// It is set if the change is a conversion, and says whether that may change traffic.
+    pub conversion: Option<bool>,
 }
 
 impl fmt::Display for Case {
@@ -67,6 +69,7 @@ impl fmt::Display for Case {
             writeln!(f, "# {title}")?;
             all.iter().try_for_each(|resource| writeln!(f, "{resource}"))?;
         }
+        self.conversion.iter().try_for_each(|accepts| writeln!(f, "# convert{}", if *accepts { " --accept-traffic-changes" } else { "" }))?;
         self.probes.iter().try_for_each(|probe| writeln!(f, "# {probe:?}"))
     }
 }
@@ -103,10 +106,14 @@ pub struct Shape {
     pub services: &'static str,
     pub has_identity: bool,
     pub has_gateway: bool,
+    /// The kind of `outside`, if the mesh has it.
+    external: &'static str,
+    has_egress: bool,
 }
 
 fn mesh(shape: Shape, mtls: &str) -> Value {
     let mut mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": shape.services}});
+    mesh["routing"] = json!({"zoneEgress": shape.has_egress && !mtls.is_empty()});
     if !mtls.is_empty() {
         mesh["mtls"] = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin", "mode": mtls}]});
     }
@@ -136,7 +143,7 @@ fn inbound(port: u16, application: u16, service: &str, protocol: &str, version: 
 }
 
 /// Some outbounds of the client, each with its service and port.
-fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports, has_external: bool) -> Vec<(&'static str, u16, Value)> {
+fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports) -> Vec<(&'static str, u16, Value)> {
     let tags = |service: &'static str| (service, json!({"tags": {"kuma.io/service": service}}));
     let real = |service: &'static str, port: u16| (service, json!({"backendRef": {"kind": "MeshService", "name": service, "port": port}}));
     let (by_tags, by_reference) = match shape.services {
@@ -152,7 +159,11 @@ fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports, has_external: bool) -
         (by_reference, real("web", ports.http)),
         (by_reference / 2, real("api", ports.http)),
         (by_reference / 3, real("db", ports.tcp)),
-        (if has_external { 100 } else { 0 }, tags("outside")),
+        (if shape.external == "ExternalService" { 100 } else { 0 }, tags("outside")),
+        (
+            if shape.external == "MeshExternalService" { 100 } else { 0 },
+            ("outside", json!({"backendRef": {"kind": shape.external, "name": "outside", "port": 80}})),
+        ),
         (if shape.services == "Everywhere" { 100 } else { 0 }, real("api", ports.http)),
     ];
     let chosen = all.into_iter().zip(ports.outbounds).filter(|((chance, _), _)| dice.percent(*chance));
@@ -208,7 +219,8 @@ fn probe(dice: &mut Dice, client: &'static str, (port, has_tls): (u16, bool), se
     let hosts: &[&str] =
         if client == GATEWAY { &["www.shop.test", "www.shop.test:80", "API.shop.test", "shop.test", "other.test"] } else { &["service:80"] };
     let mut headers = vec![("host", dice.one(hosts))];
-    let optional = [(35, ("x-canary", "yes")), (10, ("X-Canary", "yesterday")), (3, ("x_legacy", "1"))];
+    let optional =
+        [(40, dice.one(&[("x-canary", "yes"), ("x-canary", "yes"), ("X-Canary", "yesterday")])), (3, ("x-canary", "no")), (3, ("x_legacy", "1"))];
     headers.extend(optional.into_iter().filter(|(chance, _)| dice.percent(*chance)).map(|(_, header)| header));
     let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     Probe { client, port, has_tls, service, method: dice.one(&["GET", "GET", "GET", "POST", "HEAD"]), path: path(dice), headers }
@@ -222,19 +234,30 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
         Style::Mixed => dice.one(&["Disabled", "Everywhere"]),
         Style::TargetRef => dice.one(&["Disabled", "Everywhere", "Exclusive", "Exclusive", "Exclusive"]),
     };
-    let shape = Shape { style, services, has_identity: services == "Exclusive" && dice.percent(55), has_gateway: dice.percent(55) };
+    let (has_identity, has_gateway) = (services == "Exclusive" && dice.percent(55), dice.percent(55));
+    let kind = if services == "Disabled" { "ExternalService" } else { "MeshExternalService" };
+    let external = if dice.percent(15) { kind } else { "" };
+    let shape = Shape { style, services, has_identity, has_gateway, external, has_egress: !external.is_empty() && dice.percent(70) };
     let modes: &[&str] = if shape.has_identity { &["", "", "STRICT"] } else { &["", "STRICT", "STRICT", "STRICT", "PERMISSIVE"] };
     let mut base = vec![mesh(shape, dice.one(modes))];
     if shape.has_identity {
         base.push(identity(dice.one(&[json!({}), json!({}), json!({}), json!({"app": "web"}), json!({"app": "client"})])));
     }
-    let ([web_1, web_2, api, outside], has_external) = (ports.applications, services != "Exclusive" && dice.percent(10));
-    if has_external {
-        let (networking, tags) =
-            (json!({"address": format!("127.0.0.1:{outside}")}), json!({"kuma.io/service": "outside", "kuma.io/protocol": "http"}));
-        base.push(json!({"type": "ExternalService", "mesh": "default", "name": "outside", "networking": networking, "tags": tags}));
+    let [web_1, web_2, api, outside] = ports.applications;
+    if external == "ExternalService" {
+        let tags = json!({"kuma.io/service": "outside", "kuma.io/protocol": "http"});
+        base.push(
+            json!({"type": external, "mesh": "default", "name": "outside", "networking": {"address": format!("127.0.0.1:{outside}")}, "tags": tags}),
+        );
+    } else if !external.is_empty() {
+        let spec = json!({"match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"}, "direct": dice.percent(25),
+            "endpoints": [{"address": "127.0.0.1", "port": outside}]});
+        base.push(json!({"type": external, "mesh": "default", "name": "outside", "spec": spec}));
     }
-    let outbounds = outbounds(&mut dice, shape, ports, has_external);
+    if shape.has_egress {
+        base.push(json!({"type": "ZoneEgress", "name": EGRESS, "networking": {"address": address_of(EGRESS), "port": ports.http}}));
+    }
+    let outbounds = outbounds(&mut dice, shape, ports);
     let listed: Vec<&Value> = outbounds.iter().map(|(.., outbound)| outbound).collect();
     let own = inbound(ports.http, outside, "client", "tcp", dice.one(&["v1", "v2"]));
     let mut second = inbound(ports.http, web_2, "web", if dice.percent(5) { "tcp" } else { "http" }, "v2");
@@ -254,7 +277,7 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
         open = ports;
     }
     let features = if dice.percent(50) { json!(["feature-unified-resource-naming"]) } else { json!([]) };
-    for name in PROXIES.into_iter().filter(|name| shape.has_gateway || *name != GATEWAY) {
+    for name in PROXIES.into_iter().filter(|name| *name != EGRESS && (has_gateway || *name != GATEWAY)) {
         // Clients in a permissive mesh use mTLS once all instances have reported a certificate.
         let mtls = json!({"issuedBackend": if dice.percent(85) { "ca" } else { "" }});
         let spec = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}], "mTLS": mtls, "metadata": {"features": features}});
@@ -273,7 +296,10 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
     let mut make = Policies { dice, shape, ports, count: 0 };
     let policies = make.initial();
     let (mut written, mut deleted) = (Vec::new(), Vec::new());
+    // A case has a conversion or another change.
+    let converts = style != Style::TargetRef && make.dice.percent(65);
     match make.dice.below(10) {
+        _ if converts => {}
         0 => written.push(mesh(shape, make.dice.one(modes))),
         1 | 2 if !policies.is_empty() => deleted.push(make.dice.one(&policies)),
         3..=6 if !policies.is_empty() => {
@@ -284,5 +310,5 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
         }
         _ => written.push(make.any()),
     }
-    Case { base, policies, probes, written, deleted, accepts_changes: make.dice.percent(50) }
+    Case { base, policies, probes, written, deleted, conversion: converts.then(|| make.dice.percent(50)) }
 }

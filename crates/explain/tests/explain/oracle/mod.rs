@@ -60,7 +60,7 @@ fn run(seeds: Range<u64>) {
 
 #[test]
 fn predictions_hold_on_real_envoys() {
-    run(seeds(16));
+    run(seeds(20));
 }
 
 #[test]

@@ -160,7 +160,7 @@ impl Policies<'_> {
                 let default = json!({"http": [{"abort": {"httpStatus": 418, "percentage": p.dice.one(&[0, 50, 100, 100])}}]});
                 match p.dice.below(2) {
                     _ if at_gateway => json!({"targetRef": p.listeners(), "to": [{"targetRef": {"kind": "Mesh"}, "default": default}]}),
-                    0 => json!({"targetRef": p.servers(), "from": [{"targetRef": p.callers(), "default": default}]}),
+                    0 => json!({"targetRef": {"kind": "Mesh", "proxyTypes": ["Sidecar"]}, "from": [{"targetRef": p.callers(), "default": default}]}),
                     _ => json!({"targetRef": p.servers(), "rules": [{"matches": [{"spiffeID": p.spiffe_id()}], "default": default}]}),
                 }
             }),

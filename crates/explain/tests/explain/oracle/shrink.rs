@@ -32,7 +32,8 @@ fn with_shorter_item(items: &[Value]) -> Vec<Vec<Value>> {
 /// The smaller cases, with the largest steps first.
 fn smaller(case: &Case) -> Vec<Case> {
     let single = case.probes.iter().filter(|_| case.probes.len() > 1).map(|probe| Case { probes: vec![probe.clone()], ..case.clone() });
-    let unchanged = (case.written.len() + case.deleted.len() > 0).then(|| Case { written: Vec::new(), deleted: Vec::new(), ..case.clone() });
+    let has_change = case.conversion.is_some() || !case.written.is_empty() || !case.deleted.is_empty();
+    let unchanged = has_change.then(|| Case { written: Vec::new(), deleted: Vec::new(), conversion: None, ..case.clone() });
     let fewer = (0..case.policies.len()).map(|at| [&case.policies[..at], &case.policies[at + 1..]].concat());
     let policies = fewer.chain(with_shorter_item(&case.policies)).map(|policies| Case { policies, ..case.clone() });
     let written = with_shorter_item(&case.written).into_iter().map(|written| Case { written, ..case.clone() });
