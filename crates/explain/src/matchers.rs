@@ -54,12 +54,10 @@ impl Request {
         }
     }
 
-    /// The request as an HTTP client sends it: the bytes of the path that are not printable are encoded, and repeated headers are joined.
+    /// The request as an HTTP client sends it, which encodes the bytes of the path that are not printable.
     pub(crate) fn as_sent(&self) -> Request {
         let encoded = |byte: u8| if byte.is_ascii_graphic() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-        let mut sent = Request { method: self.method.clone(), path: self.path.bytes().map(encoded).collect(), headers: Vec::new() };
-        self.headers.iter().for_each(|(name, value)| sent.append(name, value));
-        sent
+        Request { path: self.path.bytes().map(encoded).collect(), ..self.clone() }
     }
 
     pub(crate) fn remove(&mut self, name: &str) {
@@ -69,12 +67,6 @@ impl Request {
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         self.remove(name);
         self.headers.push((name.to_owned(), value.to_owned()));
-    }
-
-    /// Matchers see the values of a repeated header with commas between them.
-    pub(crate) fn append(&mut self, name: &str, value: &str) {
-        let joined = self.header(name).map_or_else(|| value.to_owned(), |known| format!("{known},{value}"));
-        self.set(name, &joined);
     }
 
     pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
@@ -146,14 +138,25 @@ pub(crate) fn string(matcher: &Value, text: &str) -> Holds {
 
 /// A `HeaderMatcher`.
 pub(crate) fn header(matcher: &Value, request: &Request) -> Holds {
-    let inverted = matcher["invertMatch"] == true;
     let name = matcher["name"].as_str()?.to_ascii_lowercase();
     // Every request has a host, and proxies add or remove the other headers with values of their own.
     let is_implied = ["host", ":authority", "x-request-id", "x-forwarded-for", "x-forwarded-client-cert"].contains(&name.as_str());
     if name.starts_with("x-envoy-") || is_implied && request.header(&name).is_none() {
         return None;
     }
-    let value = request.header(&name).or((matcher["treatMissingHeaderAsEmpty"] == true).then_some(""));
+    let values: Vec<&str> = request.headers.iter().filter(|(key, _)| key.eq_ignore_ascii_case(&name)).map(|(_, value)| value.as_str()).collect();
+    if values.len() < 2 {
+        return header_value(matcher, request.header(&name));
+    }
+    // Depending on its version, Envoy compares the values of a repeated header one by one, or joined with commas.
+    let joined = header_value(matcher, Some(&values.join(",")));
+    let each = values.iter().map(|value| header_value(matcher, Some(value)));
+    joined.filter(|_| joined == if matcher["invertMatch"] == true { all(each) } else { any(each) })
+}
+
+fn header_value(matcher: &Value, value: Option<&str>) -> Holds {
+    let inverted = matcher["invertMatch"] == true;
+    let value = value.or((matcher["treatMissingHeaderAsEmpty"] == true).then_some(""));
     if let Some(present) = matcher["presentMatch"].as_bool() {
         return Some((value.is_some() == present) != inverted);
     }

@@ -121,7 +121,7 @@ fn rewritten(route: &Value, action: &Value, target: &str) -> Option<String> {
     Some(new + query)
 }
 
-/// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual host and its configuration, which change the
+/// The request that a route sends on. `levels` are the route, its virtual host, its configuration and the weighted cluster, which change the
 /// headers in that order.
 pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -> Option<Request> {
     let (action, mut sent) = (&route["route"], request.clone());
@@ -129,7 +129,11 @@ pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -
         items(&level["requestHeadersToRemove"]).filter_map(Value::as_str).for_each(|name| sent.remove(name));
         for option in items(&level["requestHeadersToAdd"]) {
             let (name, value) = (option["header"]["key"].as_str()?, option["header"]["value"].as_str().unwrap_or_default().replace("%%", "%"));
-            if option["appendAction"].is_null() && option["append"] != false { sent.append(name, &value) } else { sent.set(name, &value) }
+            if option["appendAction"].is_null() && option["append"] != false {
+                sent.headers.push((name.to_owned(), value))
+            } else {
+                sent.set(name, &value)
+            }
         }
     }
     match (action["hostRewriteLiteral"].as_str(), action.get("hostRewritePathRegex")) {

@@ -210,11 +210,6 @@ pub(crate) fn read(resource: &Generated) -> Option<Value> {
     (resource.bytes.len() <= MAX_READ_BYTES).then(|| json::to_value(resource.type_url, &resource.bytes).ok())?
 }
 
-/// The JSON form of the resource with this type and name.
-pub(crate) fn find(resources: &[Generated], type_url: &str, name: &str) -> Option<Value> {
-    resources.iter().find(|r| r.type_url == type_url && *r.name == *name).and_then(read)
-}
-
 /// The listeners of a configuration.
 pub(crate) fn listeners(resources: &[Generated]) -> impl Iterator<Item = &Generated> {
     resources.iter().filter(|r| r.type_url == type_urls::LISTENER)

@@ -316,7 +316,7 @@ impl<'c> Passage<'c> {
             Ok(Onward {
                 cluster: cluster.to_owned(),
                 weight,
-                request: route::forwarded(chosen, [entry, chosen, host, routes], &request).ok_or_else(unknown)?,
+                request: route::forwarded(chosen, [chosen, host, routes, entry], &request).ok_or_else(unknown)?,
                 subset: Value::Null,
                 status_if_missing: if action["clusterNotFoundResponseCode"] == "INTERNAL_SERVER_ERROR" { 500 } else { 503 },
             })

@@ -3,7 +3,7 @@
 use super::{
     Inquiry,
     chain::{Flight, Onward, Passage, Stop, Tls},
-    site::{Configuration, Port, Site},
+    site::{Configuration, Port, Site, doubt_about},
 };
 use crate::{
     matchers::{items, string},
@@ -134,6 +134,12 @@ impl Hop<'_> {
         }
         if let Some(reason) = self.site.patch_of(self.proxy, self.configuration, &passage.used) {
             decisions = vec![self.unknown(reason)];
+        } else if let Some(doubt) = doubt_about(&self.site.zone.world, self.proxy) {
+            for decision in decisions.iter_mut().filter(|decision| decision.verdict != Verdict::Unknown) {
+                let reason =
+                    format!("{} may behave differently, because {doubt}. By its current configuration: {}", self.proxy.name(), decision.reason);
+                (decision.verdict, decision.reason) = (Verdict::Unknown, reason);
+            }
         }
         (backends, decisions)
     }
@@ -198,9 +204,6 @@ impl Hop<'_> {
     fn delivered(&self, received: &Flight, passage: &Passage<'_>, sent: &Flight) -> PermissionDecision {
         if self.inbound.is_some() && sent.is_http2 && !passage.is_http {
             return self.unknown("The client's proxy speaks HTTP/2, and the inbound passes it on as TCP. Set the inbound's protocol.".to_owned());
-        }
-        if self.site.has_left(self.proxy) && self.number > 0 {
-            return self.unknown("The proxy is offline, so it may not be running, or may have an older configuration.".to_owned());
         }
         let timeout = passage.route.as_ref().and_then(|route| route.timeout.clone()).filter(|timeout| self.number > 0 && timeout != "0s");
         let (path, host) = (Some(sent.request.path.clone()), sent.request.header("host").map(str::to_owned));

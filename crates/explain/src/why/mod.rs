@@ -43,7 +43,7 @@ const DESTINATION_KINDS: [Kind; 3] = [Kind::MeshService, Kind::MeshMultiZoneServ
 pub struct Question {
     /// The mesh of the client.
     pub mesh: String,
-    /// The name of a Dataplane, or of a service or workload whose first Dataplane is taken.
+    /// The name of a Dataplane, or of a service or workload whose first healthy Dataplane is taken.
     pub client: String,
     /// On a global, the zone in which to look for the client. Any zone will do if it is empty.
     pub zone: String,
@@ -150,7 +150,8 @@ impl Explainer {
     fn client<'w>(&self, world: &'w World, question: &Question) -> Option<&'w Arc<Resource>> {
         let all = || world.list_in(Kind::Dataplane, &question.mesh).filter(|r| question.zone.is_empty() || self.zone_of(r) == question.zone);
         let by_name = all().find(|r| r.name() == question.client).or_else(|| all().find(|r| r.display_name() == question.client));
-        by_name.or_else(|| all().find(|r| r.view::<Dataplane>().is_some_and(|d| d.identities(&r.labels).contains(&question.client))))
+        let instances = || all().filter(|r| r.view::<Dataplane>().is_some_and(|d| d.identities(&r.labels).contains(&question.client)));
+        by_name.or_else(|| instances().find(|r| site::doubt_about(world, r).is_none())).or_else(|| instances().next())
     }
 }
 

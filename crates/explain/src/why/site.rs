@@ -6,9 +6,10 @@ use crate::{
     zone::{Zone, listeners, read},
 };
 use ikada_envoy::{GenerateError, Generated, Settings};
-use ikada_model::{Dataplane, DataplaneInsight, Key, Kind, Resource, dataplane::Inbound};
+use ikada_health::{ProxyHealth, Vantage};
+use ikada_model::{Dataplane, Key, Kind, Resource, dataplane::Inbound};
 use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
-use ikada_world::{Expect, Op};
+use ikada_world::{Expect, Op, World};
 use serde_json::Value;
 use std::{
     cell::{OnceCell, RefCell},
@@ -25,6 +26,12 @@ const OUTBOUND_NAMES: [&str; 4] = ["outbound:", "kri_msvc_", "kri_extsvc_", "kri
 
 /// The type URL and the name of an Envoy resource.
 pub(super) type Name = (&'static str, String);
+
+/// Why a proxy may not behave as its generated configuration says. One that has never connected is taken as it will be.
+pub(super) fn doubt_about(world: &World, proxy: &Resource) -> Option<String> {
+    let health = Vantage { zone: None, is_current: true, has_insights: true, instances: None }.last_report(world, proxy);
+    (!matches!(health, ProxyHealth::Healthy | ProxyHealth::NeverConnected | ProxyHealth::NotReady { .. })).then(|| health.status().reason)
+}
 
 /// The Envoy resources of a proxy. Each is converted to JSON when it is first read.
 pub(super) struct Configuration {
@@ -147,14 +154,6 @@ impl Site {
             }
             found
         })
-    }
-
-    /// Whether a Dataplane has been connected to the control plane, and is not any more.
-    pub(super) fn has_left(&self, proxy: &Resource) -> bool {
-        let insight = self.zone.world.find(Kind::DataplaneInsight, proxy.mesh(), proxy.name());
-        insight
-            .and_then(|insight| insight.view::<DataplaneInsight>())
-            .is_some_and(|insight| !insight.subscriptions.is_empty() && !insight.is_online())
     }
 
     /// The configuration that a proxy would have without patches. It is `None` if the mesh has none.

@@ -276,10 +276,20 @@ fn what_cannot_be_known_is_unknown() {
     for (explainer, world, cause) in [
         (Explainer::default(), with(&world, [patch("slow", "backend")]), "MeshProxyPatch slow changes the Cluster backend"),
         (Explainer::default(), with(&world, [patch("slow", "localhost:8080")]), "MeshProxyPatch slow changes the Cluster localhost:8080"),
-        (Explainer::default(), left, "offline"),
+        (Explainer::default(), left, "backend-2 may behave differently, because it is not connected"),
         (hurried, world.clone(), "time ran out"),
     ] {
         let call = explainer.why(&world, &question("web", "backend")).unwrap().calls.remove(0);
         assert!(call.verdict == Verdict::Unknown && call.reason.contains(cause), "{cause}: {call:?}");
     }
+}
+
+#[test]
+fn a_destination_by_tags_gets_mtls_under_a_mesh_identity() {
+    let provider = json!({"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}});
+    let spec = json!({"selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": {"trustDomain": "shop", "path": "/all"}, "provider": provider});
+    let allow = json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://shop/all"}}]}}]});
+    let mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}});
+    let world = with(&shop(false), [mesh, policy("MeshIdentity", "id", spec), policy("MeshTrafficPermission", "by-id", allow)]);
+    assert_eq!(decision(&settle(world, &ServiceOptions::default()), "web"), (Verdict::Allowed, Some("by-id".into())));
 }
