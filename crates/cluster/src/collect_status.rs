@@ -144,11 +144,14 @@ pub(crate) async fn cluster_status(shared: &Arc<NodeContext>, warnings: Vec<Stri
     let claims = |a: &Answer| a.as_ref().ok().filter(|(s, _)| s.role == NodeRole::Leader.as_str()).map(|(s, _)| (s.term, s.node));
     let claimed = answers.values().filter_map(claims).max();
     let lease = shared.settings.election.1;
-    let leader = match (claimed, cluster::leader(&shared.store.contact())) {
-        (Some((_, node)), _) => Some(node).filter(|node| has_quorum(&status, *node, &answers, lease)),
-        // The leader is too slow for the probe. A linearizable read succeeds only if a quorum follows it.
-        (None, Some(node)) => timeout(2 * lease, shared.store.linearizable()).await.is_ok_and(|read| read.is_ok()).then_some(node),
-        (None, None) => None,
+    let leader = match claimed.map(|(_, node)| node).or(cluster::leader(&shared.store.contact())) {
+        Some(node) if has_quorum(&status, node, &answers, lease) => Some(node),
+        // The leader or its followers may only be slow. A linearizable read succeeds only if a quorum follows the leader.
+        Some(node) if may_have_quorum(&status, node, &answers) => {
+            let is_confirmed = timeout(2 * shared.answer_timeout(), shared.store.linearizable()).await.is_ok_and(|read| read.is_ok());
+            shared.store.contact().leader.filter(|_| is_confirmed)
+        }
+        _ => None,
     };
     let abandoned = shared.succession.abandoned.lock().clone();
     let warnings = [abandoned.iter().map(ToString::to_string).collect(), shared.capability_warnings(), warnings].concat();
@@ -161,18 +164,23 @@ fn last_ack(answers: &BTreeMap<u64, Answer>, leader: u64, member: u64) -> Option
     of_leader.progress.iter().find(|progress| progress.node == member)?.last_ack_ms.map(Duration::from_millis)
 }
 
-/// Whether a quorum has acknowledged a node that calls itself the leader, within the lease.
-fn has_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, lease: Duration) -> bool {
-    let follows = |id: u64| match (answers.get(&id), last_ack(answers, leader, id)) {
-        // The leader itself cannot connect to it any more, which is newer than its last ACK.
-        (Some(Err(error)), _) if leader == status.node && !error.starts_with(TIMED_OUT) => false,
-        (_, Some(ago)) => ago <= lease,
-        // The leader was elected a moment ago.
-        (Some(Ok((said, _))), None) => said.leader == leader,
-        (_, None) => false,
-    };
+fn is_quorum(status: &RaftStatus, counts: impl Fn(u64) -> bool) -> bool {
     let voters = || status.members.iter().filter(|m| m.voter);
-    voters().filter(|m| follows(m.member.id)).count() > voters().count() / 2
+    voters().filter(|m| counts(m.member.id)).count() > voters().count() / 2
+}
+
+/// Whether the leader has just failed to connect to a member, which is newer than any ACK.
+fn is_lost(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, member: u64) -> bool {
+    leader == status.node && matches!(answers.get(&member), Some(Err(error)) if !error.starts_with(TIMED_OUT))
+}
+
+fn may_have_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>) -> bool {
+    is_quorum(status, |id| !is_lost(status, leader, answers, id))
+}
+
+/// Whether a quorum has acknowledged a leader within the lease.
+fn has_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, lease: Duration) -> bool {
+    is_quorum(status, |id| !is_lost(status, leader, answers, id) && last_ack(answers, leader, id).is_some_and(|ago| ago <= lease))
 }
 
 /// Why a member takes no entries, if that is so. Programs up to 0.1.0 have no word for it but their alarm.

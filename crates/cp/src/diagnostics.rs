@@ -168,7 +168,7 @@ impl Diagnostics {
         }
         if let Some((store, agreement)) = self.store.get().zip(self.agreement.get()) {
             let config = agreement.current();
-            self.metrics.zones.observe(&store.world(), config.mode, &config.zone, store.contact().is_recent());
+            self.metrics.zones.observe(&store.world(), config.mode, &config.zone, ikada_health::cluster::leader(&store.contact()).is_some());
             self.metrics.differing_settings.set(agreement.differences().len().try_into().unwrap_or(i64::MAX));
         }
         if let Some(proxies) = self.proxies.get() {

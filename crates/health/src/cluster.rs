@@ -4,9 +4,12 @@ use ikada_api_types::cluster_status::{Health, MemberInfo};
 use ikada_world::Contact;
 use std::collections::BTreeMap;
 
+/// The leases after which a silent leader is gone. A failover takes about as long, and an overloaded node misses a single lease now and then.
+const SILENT_LEASES: u32 = 3;
+
 /// The leader at present. Raft keeps naming the last one that it knew, also after that one has lost its quorum or has fallen silent.
 pub fn leader(contact: &Contact) -> Option<u64> {
-    contact.leader.filter(|_| contact.is_recent())
+    contact.leader.filter(|_| contact.since.is_some_and(|since| since <= contact.lease.saturating_mul(SILENT_LEASES)))
 }
 
 /// What Raft says about its ability to commit.

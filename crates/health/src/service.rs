@@ -64,7 +64,7 @@ impl Tally<'_> {
             () if connected == 0 => HealthState::Failing.because(format!("0 of {proxies} proxies are connected")),
             () if ready == 0 => HealthState::Failing.because(format!("0 of {proxies} proxies are ready")),
             () if ready < proxies => HealthState::Degraded.because(format!("{ready} of {proxies} proxies are ready")),
-            () if impaired > 0 => HealthState::Degraded.because(format!("{impaired} of {proxies} proxies have a fault")),
+            () if impaired > 0 => HealthState::Degraded.because(format!("{impaired} of {proxies} proxies report a fault")),
             () => HealthStatus::HEALTHY,
         }
     }

@@ -96,7 +96,7 @@ impl ApiState {
     /// What the store alone says. It knows nothing about the other members' processes.
     pub(crate) fn own_vantage(&self) -> Vantage {
         let zone = (self.options.mode != Mode::Global).then(|| self.options.zone.clone());
-        Vantage { zone, is_current: self.replicator.contact().is_recent(), has_insights: true, instances: None }
+        Vantage { zone, is_current: ikada_health::cluster::leader(&self.replicator.contact()).is_some(), has_insights: true, instances: None }
     }
     /// With a budget for bodies that others share.
     #[must_use]

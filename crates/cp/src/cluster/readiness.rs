@@ -59,7 +59,7 @@ pub async fn watch(store: Arc<RaftStore>, readiness: watch::Sender<Readiness>, g
         alarms.difference(&now).for_each(|alarm| tracing::info!("no longer: {alarm}"));
         alarms = now;
         let contact = store.contact();
-        let serves = *ready.borrow_and_update() && ikada_health::cluster::leader(&contact).is_some();
+        let serves = *ready.borrow_and_update() && contact.is_recent();
         let since = if serves { None } else { Some(*lost.get_or_insert_with(tokio::time::Instant::now)) };
         lost = since;
         let waits_for = since.filter(|since| since.elapsed() >= grace).map(|_| reason(&status, contact));
