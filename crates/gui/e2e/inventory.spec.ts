@@ -126,6 +126,13 @@ test("a configuration that Envoy rejects appears with its cause", async ({ page,
     await tab(page, "Envoy configuration").click();
     await expect(row(page, "Envoy resources", "Rejected")).toContainText(/inbound:.*script load error/);
     await gui.check("rejected");
+    await gui.open(`${M}/services/mesh-services`);
+    await expect(row(page, "Mesh Services", "recommendations")).toContainText("Degraded");
+    await gui.open(`${M}/policies/meshproxypatches/broken-lua`);
+    await expect(page.locator(".notice").filter({ hasText: "Proxies may lack this policy" })).toContainText("script load error");
+    await expect(page.getByText("In effect")).toHaveCount(0);
+    await gui.open(`${M}/data-planes?status=failing`);
+    await expect(row(page, "Dataplanes", "recommendations")).toContainText(/Failing.*Configuration not applied/);
   } finally {
     await shop.api("DELETE", path);
   }

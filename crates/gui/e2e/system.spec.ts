@@ -9,6 +9,7 @@ test("a killed node and a cut zone appear by themselves", async ({ page, gui, sh
   await expect(row("Zones", "west")).toContainText("Online");
   await expect(page.getByRole("link", { name: /^Nodes/ })).toContainText("Healthy");
   await expect(page.getByRole("list", { name: "Recent changes" }).getByRole("listitem").first()).toContainText(/Created|Updated|Deleted/);
+  await expect(row("Services with problems", "catalog")).toContainText("calls from recommendations: denied");
   await gui.check("overview");
 
   await page.getByRole("link", { name: "Cluster", exact: true }).click();

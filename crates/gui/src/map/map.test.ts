@@ -1,7 +1,7 @@
 import { describe, expect, test } from "vitest";
 import { historyOf, record } from "./history";
 import { CARD, type Layout, layOut } from "./layout";
-import { type Call, callHealth, indexOf, type Service, type ServiceMap, type Traffic } from "./model";
+import { type Call, callHealth, indexOf, problemsOf, type Service, type ServiceMap, type Traffic } from "./model";
 import { type Scene, sceneOf } from "./scene";
 import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
 
@@ -63,6 +63,13 @@ test("a call's health says why it fails", () => {
   expect(health({ traffic: { ...http(0), http: null, connections: 4, failedConnections: 1 } })).toBe("bad 25% errors");
   expect(health({ verdict: "denied" })).toBe("bad denied");
   expect(health({ verdict: "denied", state: "declared" })).toBe("neutral denied");
+  expect(health({ client: "a-1", state: "idle", traffic: http(0) })).toBe("neutral checking permission");
+});
+
+test("a service has a problem if its proxies or the calls to it fail", () => {
+  const failing = [service("slow", "east", { traffic: http(100, 15) }), service("gone", "east", { health: { state: "failing", reason: "" } })];
+  const found = problemsOf(indexOf(mapOf([...SHOP.nodes, ...failing], SHOP.edges))).map(({ service, health }) => `${service.name} ${health.text}`);
+  expect(found).toEqual(["api calls from cron: denied", "any-db calls from api: 20% errors", "slow 15% errors", "gone down"]);
 });
 
 describe("filters", () => {

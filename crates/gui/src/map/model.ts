@@ -58,18 +58,24 @@ function failures(traffic?: Traffic | null): Health | undefined {
 /** A denied outbound that nobody calls is marked, but it is not a problem. */
 export function callHealth(call: Call): Health {
   if (call.verdict === "denied") return { tone: call.state === "declared" ? "neutral" : "bad", text: "denied" };
-  if (call.state === "active") return failures(call.traffic) ?? { tone: "ok", text: "healthy" };
   if (call.state === "declared") return { tone: "neutral", text: "declared" };
+  const failing = call.state === "active" ? failures(call.traffic) : undefined;
+  if (failing) return failing;
+  // A denied connection is closed without an error, so the statistics alone can show it as idle or healthy.
+  if (call.client && !call.verdict) return { tone: "neutral", text: "checking permission" };
+  if (call.state === "active") return { tone: "ok", text: "healthy" };
   return { tone: "neutral", text: call.traffic ? "idle" : "measuring" };
 }
 
 function serviceHealth(service: Service, isCutOff: boolean): Health {
   const { total, online, read } = service.proxies;
   if (isCutOff) return { tone: "neutral", text: "zone offline" };
-  if (total > 0 && online === 0) return { tone: "bad", text: "offline" };
+  const { state, reason = "" } = service.health ?? {};
+  if (state === "unknown") return { tone: "neutral", text: "unknown" };
+  if (state === "failing") return { tone: "bad", text: total > 0 && online === 0 ? "offline" : "down" };
   const failing = failures(service.traffic);
   if (failing) return failing;
-  if (online < total) return { tone: "warn", text: `${online} of ${total} online` };
+  if (state === "degraded") return { tone: "warn", text: online < total ? `${online} of ${total} online` : reason.replace(" proxies", "") };
   if (isBusy(service.traffic)) return { tone: "ok", text: "healthy" };
   if (service.remote) return { tone: "neutral", text: "other zone" };
   if (service.kind === "service" && total === 0 && !service.members?.length) return { tone: "neutral", text: "no proxies" };
@@ -86,6 +92,23 @@ export interface Index {
 export function indexOf(map: ServiceMap): Index {
   const cutOff = new Set(map.zones.filter((zone) => !zone.connected).map((zone) => zone.name));
   return { map, services: new Map(map.nodes.map((node) => [node.id, node])), health: (service) => serviceHealth(service, cutOff.has(service.zone)) };
+}
+
+export interface ServiceProblem {
+  service: Service;
+  health: Health;
+}
+
+/** The services that are unwell, each with its own problem or else with that of its worst incoming call. */
+export function problemsOf({ map, services, health }: Index): ServiceProblem[] {
+  const worst = new Map(map.nodes.map((service) => [service.id, { service, health: health(service) }]));
+  for (const call of map.edges) {
+    const [known, own] = [worst.get(call.to), callHealth(call)];
+    if (known && isProblem(own) && severity(own) > severity(known.health)) {
+      known.health = { tone: own.tone, text: `calls from ${services.get(call.from)?.name}: ${own.text}` };
+    }
+  }
+  return [...worst.values()].filter((problem) => isProblem(problem.health));
 }
 
 /** The calls to and from some services. A call to a multi-zone service counts for its members. */

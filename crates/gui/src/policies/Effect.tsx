@@ -1,4 +1,7 @@
 import type { Resource, Schemas } from "../api/client";
+import { HEALTH_POLL, type HealthStatus, TONES } from "../inventory/common/health";
+import { useGet } from "../live/hooks";
+import { useCan } from "../session/permissions";
 import { Notice, Status } from "../ui";
 import { sentence } from "./summary";
 
@@ -16,11 +19,41 @@ const REASONS: Record<string, string> = {
 
 export const isShadow = ({ labels }: Pick<Resource, "labels">) => labels?.["kuma.io/effect"] === "shadow";
 
-export function EffectStatus({ policy, effect }: { policy: Pick<Resource, "labels">; effect: Effect }) {
+/** The policies that their proxies lack, and the health of each policy. Both are undefined until they are known. */
+export function usePolicyHealth(mesh: string, query: { type?: string; name?: string }) {
+  const live = { watch: [...EFFECT_SOURCES, "DataplaneInsight"], poll: HEALTH_POLL, mesh, enabled: useCan(mesh).action("INSPECT") };
+  const { data, error } = useGet("/meshes/{mesh}/_policy-health", { path: { mesh }, query }, live);
+  const items = error ? undefined : data?.items;
+  const of = (name: string): HealthStatus | undefined =>
+    items && (items.find((item) => item.name === name)?.health ?? { state: "healthy", reason: "" });
+  return { lacking: items?.filter(({ health }) => isLacking(health)), of };
+}
+
+const isLacking = ({ state }: HealthStatus) => state === "failing" || state === "degraded";
+
+export function HealthText({ health = { state: "unknown", reason: "" } }: { health?: HealthStatus }) {
+  const text = { healthy: "In effect", unknown: "Unconfirmed", degraded: "May be missing", offline: "Not applied", failing: "Not applied" };
+  return (
+    <Status tone={TONES[health.state]} title={health.reason}>
+      {text[health.state]}
+    </Status>
+  );
+}
+
+export function EffectStatus({ policy, effect, health }: { policy: Pick<Resource, "labels">; effect: Effect; health?: HealthStatus }) {
   if (effect.idle) return <Status tone="warn">{REASONS[effect.reason ?? ""] ?? "No effect"}</Status>;
   if (isShadow(policy)) return <Status tone="neutral">Shadow</Status>;
-  if (effect.warnings?.length) return <Status tone="info">Has warnings</Status>;
-  return <Status tone="ok">In effect</Status>;
+  if (effect.warnings?.length && !(health && isLacking(health))) return <Status tone="info">Has warnings</Status>;
+  return <HealthText health={health} />;
+}
+
+export function HealthNotice({ health }: { health?: HealthStatus }) {
+  if (!health || health.state === "healthy") return null;
+  return (
+    <Notice tone={TONES[health.state]} title={isLacking(health) ? "Proxies may lack this policy" : "No proxy has confirmed this policy"}>
+      {sentence(health.reason)}
+    </Notice>
+  );
 }
 
 export function EffectReasons({ effect: { message, warnings = [] } }: { effect: Effect }) {

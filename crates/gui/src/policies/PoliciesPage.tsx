@@ -11,12 +11,12 @@ import { useCan } from "../session/permissions";
 import { NotFound } from "../shell/Problems";
 import { Card, Empty, LinkButton, Loaded, Notice, Page, PagedTable, ResourceLink, Table, Time } from "../ui";
 import { useListParams, usePathParam } from "../url";
-import { EFFECT_SOURCES, EffectReasons, EffectStatus } from "./Effect";
+import { EFFECT_SOURCES, EffectReasons, EffectStatus, HealthText, usePolicyHealth } from "./Effect";
 import { HistoryTable } from "./HistoryTable";
 import { historyLink } from "./links";
 import { displayName } from "./ownership";
 import { CreateButton } from "./ResourceActions";
-import { appliesTo, type Policy, PURPOSES, traffic } from "./summary";
+import { appliesTo, type Policy, PURPOSES, sentence, traffic } from "./summary";
 
 function useEffects(mesh: string, type?: string) {
   const enabled = useCan(mesh).action("INSPECT");
@@ -64,10 +64,11 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
   const list = useListParams();
   const query = useJson<List<Policy>>(listPath(kind.name, mesh), list.query, { watch: [kind.name], mesh, keepPrevious: true });
   const effects = useEffects(mesh, kind.name);
-  const found = effects.query.data;
+  const [found, health] = [effects.query.data, usePolicyHealth(mesh, { type: kind.name })];
   const effect = (policy: Policy) => {
     const own = found?.items.find((item) => item.policy.name === policy.name)?.effect;
-    return own || found?.unchecked === 0 ? <EffectStatus policy={policy} effect={own ?? { idle: false }} /> : <span className="muted">–</span>;
+    if (!own && found?.unchecked !== 0) return <span className="muted">–</span>;
+    return <EffectStatus policy={policy} effect={own ?? { idle: false }} health={health.of(policy.name)} />;
   };
   const origin = ({ labels }: Policy) => (labels?.["kuma.io/origin"] === "zone" ? `Zone ${labels["kuma.io/zone"]}` : "Global");
   return (
@@ -142,10 +143,31 @@ function WithoutEffect({ mesh }: { mesh: string }) {
   );
 }
 
+function NotApplied({ mesh }: { mesh: string }) {
+  const { lacking } = usePolicyHealth(mesh, {});
+  if (!lacking?.length) return null;
+  return (
+    <Card flush title="Policies that proxies may lack" description="A proxy that rejects its configuration keeps the one that it had before.">
+      <Table
+        label="Policies that proxies may lack"
+        rows={lacking.slice(0, 100)}
+        rowKey={({ type, name }) => `${type} ${name}`}
+        columns={[
+          { header: "Name", cell: ({ type, name }) => <ResourceLink to={{ type, mesh, name }} /> },
+          { header: "Type", cell: ({ type }) => type },
+          { header: "Effect", cell: ({ health }) => <HealthText health={health} /> },
+          { header: "Why", cell: ({ health }) => sentence(health.reason) },
+        ]}
+      />
+    </Card>
+  );
+}
+
 function Summary({ mesh }: { mesh: string }) {
   const changes = useGet("/_history", { query: { mesh, size: 8 } }, { watch: ["*"], mesh });
   return (
     <div className="stack">
+      <NotApplied mesh={mesh} />
       <WithoutEffect mesh={mesh} />
       <Card flush title="Recent changes" actions={<Link to={historyLink({ mesh })}>All changes</Link>}>
         <Loaded query={changes}>{({ items }) => <HistoryTable entries={items.slice(0, 8)} mesh={mesh} />}</Loaded>

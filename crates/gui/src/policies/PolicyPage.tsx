@@ -3,6 +3,7 @@ import { Copy } from "lucide-react";
 import type { List, Schemas } from "../api/client";
 import { kindByPath, type ResourceRef, resourcePath } from "../api/kinds";
 import { config } from "../config";
+import type { HealthStatus } from "../inventory/common/health";
 import { listLink, meshLink, resourceLink } from "../links";
 import { useJson } from "../live/hooks";
 import { useCan } from "../session/permissions";
@@ -11,7 +12,7 @@ import { Badge, Card, Empty, Facts, Labels, LinkButton, Loaded, Notice, Page, Pa
 import { YamlText } from "../ui/CodeView";
 import { ResourceYaml, toYaml } from "../ui/YamlView";
 import { useListParams, usePathParam } from "../url";
-import { EFFECT_SOURCES, EffectNotice, EffectStatus, isShadow } from "./Effect";
+import { EFFECT_SOURCES, EffectNotice, EffectStatus, HealthNotice, isShadow, usePolicyHealth } from "./Effect";
 import { editable } from "./editor/document";
 import { Changes } from "./HistoryTable";
 import { createLink } from "./links";
@@ -48,13 +49,14 @@ function AffectedProxies({ policy }: { policy: Policy }) {
   );
 }
 
-function Overview({ policy, effect }: { policy: Policy; effect?: Schemas["Effect"] }) {
+function Overview({ policy, effect, health }: { policy: Policy; effect?: Schemas["Effect"]; health?: HealthStatus }) {
   const { type, mesh, name, labels, ...content } = editable(policy);
   const lines = (all: string[]) => all.length > 0 && all.map((line) => <div key={line}>{line}</div>);
   const foreign = foreignReason(policy);
   const mayInspect = useCan(policy.mesh).action("INSPECT");
   return (
     <>
+      {effect && !effect.idle && !isShadow(policy) && <HealthNotice health={health} />}
       {effect && <EffectNotice effect={effect} />}
       {isShadow(policy) && <Notice title="This is a shadow policy">Proxies do not get it until you remove the label kuma.io/effect.</Notice>}
       {foreign && (
@@ -92,6 +94,7 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
   const policy = query.error ? undefined : query.data;
   const enabled = useCan(mesh).action("INSPECT") && !!policy;
   const effect = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, { watch: EFFECT_SOURCES, mesh, enabled }).data;
+  const health = usePolicyHealth(mesh, { type, name }).of(name);
   const { ready, whyNot } = useAccess(mesh);
   const here = resourceLink(resource);
   return (
@@ -104,7 +107,7 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
       badges={
         <>
           <Badge>{type}</Badge>
-          {policy && effect && <EffectStatus policy={policy} effect={effect} />}
+          {policy && effect && <EffectStatus policy={policy} effect={effect} health={health} />}
         </>
       }
       actions={
@@ -135,7 +138,9 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
           <Changes filter={resource} mesh={mesh} />
         </Card>
       )}
-      {tab !== "yaml" && tab !== "history" && <Loaded query={query}>{(policy) => <Overview policy={policy} effect={effect} />}</Loaded>}
+      {tab !== "yaml" && tab !== "history" && (
+        <Loaded query={query}>{(policy) => <Overview policy={policy} effect={effect} health={health} />}</Loaded>
+      )}
     </Page>
   );
 }

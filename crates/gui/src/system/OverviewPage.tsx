@@ -6,12 +6,13 @@ import { count, plural } from "../format";
 import { meshLink } from "../links";
 import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
-import { Card, type Column, Empty, Forbidden, Loaded, Page, ResourceLink, Stat, Status, Table, Time } from "../ui";
+import { Badge, Card, type Column, Empty, Forbidden, Loaded, Page, ResourceLink, Stat, Status, Table, Time } from "../ui";
 import { Findings, Verdict } from "./Findings";
 import { type Link as KdsLink, linksOf } from "./kds";
 import { Meter } from "./Meter";
 import { RecentChanges } from "./RecentChanges";
 import { useChecks, useCluster, useZones } from "./reads";
+import { ServiceProblems, useServiceProblems } from "./Services";
 import "./system.css";
 
 const SHOWN = 8;
@@ -28,12 +29,22 @@ export function OverviewPage() {
   const report = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading);
   const seesMeshes = can.type("read", "Mesh");
   const seesChanges = can.readable !== "";
+  const meshes = useMeshes(seesMeshes);
+  const mapped = can.action("INSPECT") ? (meshes.data?.items ?? []).filter(({ dataplanes }) => dataplanes?.total).map(({ name }) => name) : [];
+  const problems = useServiceProblems(mapped);
+  const [worst] = problems.rows;
+  const badges = (
+    <>
+      {report.data && !(worst && report.data.status === "ok") && <Verdict report={report.data} />}
+      {worst && <Badge tone={worst.health.tone}>{plural(problems.rows.length, "service with problems", "services with problems")}</Badge>}
+    </>
+  );
   return (
-    <Page title="Overview" badges={report.data && <Verdict report={report.data} />}>
+    <Page title="Overview" badges={badges}>
       {(cluster.data || totals.data) && (
         <div className="stats">
           {cluster.data && <ClusterStat cluster={cluster.data} />}
-          {totals.data && <Totals totals={totals.data} />}
+          {totals.data && <Totals totals={totals.data} report={report.data} />}
         </div>
       )}
       {totals.data && proxiesOf(totals.data).total === 0 && (
@@ -48,12 +59,13 @@ export function OverviewPage() {
         {(isAdmin || zones.enabled || seesMeshes) && (
           <div className="stack">
             {isAdmin && <Findings query={report} />}
+            {mapped.length > 0 && <ServiceProblems problems={problems} otherMeshes={(meshes.data?.total ?? 0) - SHOWN} />}
             {zones.enabled && links.length > 0 && (
               <Card title="Zones" actions={<Link to="/zones">All zones</Link>} flush>
                 <Table label="Zones" columns={ZONE_COLUMNS} rows={links.slice(0, SHOWN)} rowKey={({ name }) => name} />
               </Card>
             )}
-            {seesMeshes && <Meshes />}
+            {seesMeshes && <Meshes meshes={meshes} />}
           </div>
         )}
         {seesChanges && <RecentChanges />}
@@ -81,7 +93,7 @@ interface OnlineProps {
   total?: number;
   online?: number;
   to: string;
-  /** A zone is offline, so the global has only its last report. */
+  /** A zone or a node is down, so the insights may still show streams that have ended. */
   isUncertain?: boolean;
 }
 
@@ -94,13 +106,14 @@ function OnlineStat({ label, total = 0, online = 0, to, isUncertain }: OnlinePro
   );
 }
 
-function Totals({ totals }: { totals: Schemas["GlobalInsight"] }) {
+function Totals({ totals, report }: { totals: Schemas["GlobalInsight"]; report?: Schemas["CheckReport"] }) {
   const { zones, services, meshes, policies, resources } = totals;
   const stored = (type: string) => resources[type]?.total ?? 0;
   const external = (services.external.total ?? 0) + stored("MeshExternalService");
   // A mesh that is moving to MeshServices has each service in both forms.
   const internal = Math.max(services.internal.total ?? 0, stored("MeshService")) + stored("MeshMultiZoneService");
-  const isUncertain = zones.controlPlanes.online !== zones.controlPlanes.total;
+  const isOld = report?.checks.some(({ findings }) => findings.some(({ id }) => id === "proxy-offline" || id === "state-unknown"));
+  const isUncertain = isOld || zones.controlPlanes.online !== zones.controlPlanes.total;
   const [ingresses, egresses] = [zones.zoneIngresses, zones.zoneEgresses];
   const zoneProxies = { total: (ingresses.total ?? 0) + (egresses.total ?? 0), online: (ingresses.online ?? 0) + (egresses.online ?? 0) };
   return (
@@ -151,8 +164,9 @@ const MESH_COLUMNS: Column<Schemas["MeshInsight"]>[] = [
   { header: "Policies", numeric: true, cell: ({ policies = {} }) => count(Object.values(policies).reduce((sum, { total = 0 }) => sum + total, 0)) },
 ];
 
-function Meshes() {
-  const meshes = useGet("/mesh-insights", { query: { size: SHOWN } }, { watch: COUNTED });
+const useMeshes = (enabled: boolean) => useGet("/mesh-insights", { query: { size: SHOWN } }, { watch: COUNTED, enabled });
+
+function Meshes({ meshes }: { meshes: ReturnType<typeof useMeshes> }) {
   const empty = <Empty title="There is no mesh" command={`printf 'type: Mesh\\nname: default' | ikadactl apply -f -`} />;
   return (
     <Card title="Meshes" actions={<Link to="/meshes">All meshes</Link>} flush>

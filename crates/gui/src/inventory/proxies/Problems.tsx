@@ -1,6 +1,7 @@
 import { CircleAlert, TriangleAlert } from "lucide-react";
 import { Badge, Notice, Status, Time } from "../../ui";
-import { type Insight, isConnected, type Problem, type State } from "./status";
+import { useMeshHealth } from "../common/health";
+import { type Dataplane, type Insight, isConnected, type Problem, proxyProblems, proxyState, type State } from "./status";
 
 export const StateBadge = ({ state }: { state: State }) => <Badge tone={state.tone}>{state.text}</Badge>;
 
@@ -18,6 +19,22 @@ export function StateWithProblems({ state, problems }: { state: State; problems:
         </Badge>
       )}
     </span>
+  );
+}
+
+const useProxyHealth = ({ mesh, name }: Dataplane) => useMeshHealth(mesh)?.proxies.find((proxy) => proxy.name === name)?.health;
+
+export function ProxyStatus({ proxy }: { proxy: Dataplane }) {
+  return <StateWithProblems state={proxyState(proxy, useProxyHealth(proxy))} problems={proxyProblems(proxy)} />;
+}
+
+export function ProxyBadge({ proxy }: { proxy: Dataplane }) {
+  const health = useProxyHealth(proxy);
+  const { tone, text } = proxyState(proxy, health);
+  return (
+    <Badge tone={tone} title={health?.reason}>
+      {text}
+    </Badge>
   );
 }
 

@@ -5,15 +5,15 @@ import { type Column, Labels, SelectFilter, Time } from "../../ui";
 import { useParam } from "../../url";
 import { Chips, None, ownLabels } from "../common/names";
 import { ResourceList } from "../common/ResourceList";
-import { ProblemNotices, StateWithProblems } from "./Problems";
-import { type Dataplane, proxyProblems, proxyState, proxyType, servicesOf, sidecarVersion } from "./status";
+import { ProblemNotices, ProxyStatus } from "./Problems";
+import { type Dataplane, proxyProblems, proxyType, servicesOf, sidecarVersion } from "./status";
 
 const STATUSES = [
   ["", "Any status"],
   ["online", "Online"],
   ["degraded", "Degraded"],
   ["offline", "Offline or unhealthy"],
-  ["failing", "Configuration not applied"],
+  ["failing", "Failing"],
 ] as const;
 
 const TYPES = [
@@ -36,7 +36,7 @@ export function ProxyList({ mesh, query, empty }: Props) {
   const [[status], [type]] = [useParam("status"), useParam("type")];
   const columns: Column<Dataplane>[] = [
     { header: "Mesh", cell: (proxy) => proxy.mesh, hidden: mesh !== undefined },
-    { header: "Status", cell: (proxy) => <StateWithProblems state={proxyState(proxy)} problems={proxyProblems(proxy)} /> },
+    { header: "Status", cell: (proxy) => <ProxyStatus proxy={proxy} /> },
     { header: "Type", cell: (proxy) => <span className="nowrap">{proxyType(proxy)}</span> },
     { header: "Services", cell: (proxy) => <Chips values={servicesOf(proxy)} max={2} />, hidden: query !== undefined },
     { header: "Labels", cell: ({ labels }) => <Labels labels={ownLabels(labels)} max={2} />, hidden: query === undefined },

@@ -3,11 +3,11 @@ import { useCan } from "../../session/permissions";
 import { Badge } from "../../ui";
 import { DetailPage, EffectNotices, useRouteResource, yamlTab } from "../common/DetailPage";
 import { envoyTabs } from "../envoy/EnvoyViews";
-import { OfflineNotice, ProblemNotices, StateBadge } from "./Problems";
+import { OfflineNotice, ProblemNotices, ProxyBadge } from "./Problems";
 import { ProxyOverview } from "./ProxyOverview";
 import { ProxyPolicies } from "./ProxyPolicies";
 import { BundleButton, connectionsTab } from "./shared";
-import { isConnected, proxyProblems, proxyState, proxyType } from "./status";
+import { isConnected, proxyProblems, proxyType } from "./status";
 
 export function ProxyPage() {
   const resource = useRouteResource("Dataplane");
@@ -19,7 +19,7 @@ export function ProxyPage() {
       {(proxy) => ({
         badges: (
           <>
-            <StateBadge state={proxyState(proxy)} />
+            <ProxyBadge proxy={proxy} />
             <Badge>{proxyType(proxy)}</Badge>
           </>
         ),

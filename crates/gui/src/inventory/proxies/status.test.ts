@@ -21,6 +21,11 @@ test("the state follows from the streams and the inbounds", () => {
     proxy([false], online),
   ];
   expect(all.map((one) => proxyState(one).text)).toEqual(["Never connected", "Offline", "Online", "Degraded", "Unhealthy"]);
+  expect((["offline", "unknown"] as const).map((state) => proxyState(proxy([true], online), { state, reason: "" }).text)).toEqual([
+    "Offline",
+    "Unknown",
+  ]);
+  expect(proxyState(proxy([true], { subscriptions: [open], lastError: "cannot bind" })).tone).toBe("bad");
 });
 
 test("a certificate is reported once its renewal is overdue", () => {

@@ -2,6 +2,7 @@
 
 import type { Schemas } from "../../api/client";
 import type { Tone } from "../../ui";
+import type { HealthStatus } from "../common/health";
 import { SERVICE } from "../common/names";
 
 export type Dataplane = Schemas["DataplaneOverview"];
@@ -40,10 +41,14 @@ function readiness({ inbound = [], listeners = [], gateway }: Networking = {}) {
   return { unready: gateway ? [] : unready.map(({ port }) => port), total: inbound.length + listeners.length };
 }
 
-/** The same states as the control plane counts. It counts a connected proxy without any healthy inbound as offline. */
-export function proxyState({ dataplane, dataplaneInsight }: Dataplane): State {
+/** The state by the insight. `health` is the control plane's, which also knows of dead nodes, cut zones and a lost quorum. */
+export function proxyState({ dataplane, dataplaneInsight }: Dataplane, health?: HealthStatus): State {
+  if (health?.state === "unknown") return { text: "Unknown", tone: "neutral" };
+  if (!isConnected(dataplaneInsight)) return connectionState(dataplaneInsight);
+  if (health?.state === "offline") return { text: "Offline", tone: "bad" };
+  if (dataplaneInsight?.lastError || dataplaneInsight?.staleAddress) return { text: "Failing", tone: "bad" };
   const { unready, total } = readiness(dataplane.networking);
-  if (!isConnected(dataplaneInsight) || !unready.length) return connectionState(dataplaneInsight);
+  if (!unready.length) return connectionState(dataplaneInsight);
   return unready.length === total ? { text: "Unhealthy", tone: "bad" } : { text: "Degraded", tone: "warn" };
 }
 
@@ -80,7 +85,14 @@ export function insightProblems(insight: Insight | undefined, now = Date.now()):
   if (!insight || !isConnected(insight)) return [];
   const { kumaDp, envoy } = insight.subscriptions?.at(-1)?.version ?? {};
   const problems = certificateProblem(insight, now);
-  if (insight.lastError) problems.unshift({ tone: "bad", title: "Configuration not applied", detail: insight.lastError });
+  if (insight.lastError) {
+    const title = insight.lastError.startsWith("two proxies are called") ? "Duplicate name" : "Configuration not applied";
+    problems.unshift({ tone: "bad", title, detail: insight.lastError });
+  }
+  if (insight.staleAddress) {
+    const detail = `It now connects from another address, but its clients are sent to ${insight.staleAddress}. Correct its address, and restart it.`;
+    problems.unshift({ tone: "bad", title: "Stale address", detail });
+  }
   for (const detail of insight.warnings ?? []) problems.push({ tone: "warn", title: "Envoy is too old for a policy", detail });
   if (kumaDp?.version?.startsWith("2.") && !kumaDp.kumaCpCompatible) {
     problems.push({

@@ -11,10 +11,8 @@ import { useCan } from "../../session/permissions";
 import { Badge, Card, type Column, Empty, Facts, Labels, Loaded, Notice, Table } from "../../ui";
 import { DetailPage, EffectNotices, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
 import { Chips, displayName, labelsFact, type Named, None, ownLabels, zoneOf } from "../common/names";
-import { StateBadge } from "../proxies/Problems";
 import { ProxyList } from "../proxies/ProxyList";
 import {
-  availability,
   COUNTED_FROM,
   EXTERNAL_SERVICE,
   type ExternalService,
@@ -26,8 +24,8 @@ import {
   type MultiZoneService,
   TAG_SERVICE,
   type TagService,
-  tagServiceState,
 } from "./columns";
+import { ServiceBadge } from "./Health";
 
 function useService<T>(type: string, watch = [type]) {
   const resource = useRouteResource(type);
@@ -136,7 +134,7 @@ export function MeshServicePage() {
           </>
         );
         return {
-          badges: <StateBadge state={availability(service)} />,
+          badges: <ServiceBadge service={service} />,
           notices: <EffectNotices resource={resource} />,
           tabs: [{ path: "", label: "Overview", content: overview }, yamlTab(resource)],
         };
@@ -265,7 +263,7 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
           </>
         );
         return {
-          badges: <StateBadge state={tagServiceState(service)} />,
+          badges: <ServiceBadge service={service} />,
           notices: service.serviceType === "external" && <Notice>An ExternalService defines this service, so it has no proxies.</Notice>,
           tabs: [{ path: "", label: "Overview", content: overview }],
         };

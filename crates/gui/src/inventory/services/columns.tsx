@@ -1,10 +1,9 @@
 // What lists and pages show of each kind of service.
 
 import type { Schemas } from "../../api/client";
-import { type Column, Labels, Status } from "../../ui";
-import { Share } from "../common/counts";
+import { type Column, Labels } from "../../ui";
 import { Chips, None, SERVICE } from "../common/names";
-import type { State } from "../proxies/status";
+import { ReadyProxies, ServiceStatus } from "./Health";
 
 export type MeshService = Schemas["MeshService"];
 export type MultiZoneService = Schemas["MeshMultiZoneService"];
@@ -20,21 +19,13 @@ const hostnames = (status?: { addresses?: { hostname?: string }[] }) => (
   <Chips values={status?.addresses?.flatMap(({ hostname }) => hostname ?? []) ?? []} max={1} />
 );
 
-export const availability = ({ spec }: MeshService): State =>
-  spec.state === "Available" ? { text: "Available", tone: "ok" } : { text: "Unavailable", tone: "bad" };
-
-const TAG_STATES: Record<string, State> = {
-  online: { text: "Online", tone: "ok" },
-  partially_degraded: { text: "Degraded", tone: "warn" },
-  offline: { text: "Offline", tone: "bad" },
-};
-export const tagServiceState = ({ status = "" }: TagService): State => TAG_STATES[status] ?? { text: "No proxies", tone: "neutral" };
-
-const state = ({ tone, text }: State) => <Status tone={tone}>{text}</Status>;
+const HEALTH: Column<MeshService | TagService>[] = [
+  { header: "Status", cell: (service) => <ServiceStatus service={service} /> },
+  { header: "Ready proxies", cell: (service) => <ReadyProxies service={service} /> },
+];
 
 export const MESH_SERVICE: Column<MeshService>[] = [
-  { header: "Status", cell: (service) => state(availability(service)) },
-  { header: "Healthy proxies", cell: ({ status }) => <Share good={status?.dataplaneProxies?.healthy} total={status?.dataplaneProxies?.total} /> },
+  ...HEALTH,
   { header: "Ports", cell: ({ spec }) => ports(spec.ports) },
   { header: "Host name", cell: ({ status }) => hostnames(status) },
   { header: "mTLS", cell: ({ status }) => (status?.tls?.status === "Ready" ? "Ready" : status?.tls?.status ? "Not ready" : <None />) },
@@ -57,8 +48,7 @@ export const MESH_EXTERNAL_SERVICE: Column<MeshExternalService>[] = [
 ];
 
 export const TAG_SERVICE: Column<TagService>[] = [
-  { header: "Status", cell: (service) => state(tagServiceState(service)) },
-  { header: "Online proxies", cell: ({ dataplanes }) => <Share good={dataplanes.online} total={dataplanes.total} /> },
+  ...HEALTH,
   { header: "Zones", cell: ({ zones }) => <Chips values={zones ?? []} max={3} /> },
   { header: "Address", cell: ({ addressPort }) => (addressPort ? <code>{addressPort}</code> : <None />) },
 ];

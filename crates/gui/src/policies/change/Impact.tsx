@@ -172,7 +172,9 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
   const { resources, impact } = preview;
   if (!changesSomething(preview)) return <Notice title="Nothing would change">What is stored is already as you ask.</Notice>;
   const failing = impact.proxies.filter((proxy) => proxy.error);
-  const denied = impact.permissions.filter(({ after, example }) => after === "denied" || after === "unreachable" || example?.allowed === false).length;
+  const denied = impact.permissions.filter(
+    ({ after, example }) => after === "denied" || after === "unreachable" || example?.allowed === false,
+  ).length;
   const warnings = resources.flatMap(({ name, warnings = [] }) => warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)));
   const lines = (texts: readonly string[]) => <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>;
   const soFar = impact.incomplete.length ? " in what was compared" : "";
