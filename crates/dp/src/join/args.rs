@@ -2,6 +2,7 @@
 
 use clap::Args;
 use ikada_enroll::MachineArgs;
+use serde_json::{Value, json};
 use std::{net::IpAddr, path::PathBuf};
 
 #[derive(Debug, Args)]
@@ -32,6 +33,9 @@ pub struct Join {
     /// Forward inbound connections to this address [default: 127.0.0.1, or with --transparent-proxy the machine's address]
     #[arg(long, value_name = "IP")]
     pub service_address: Option<IpAddr>,
+    /// Get requests only while the application passes this probe: tcp, or an HTTP path such as /healthz
+    #[arg(long, value_name = "tcp|PATH", value_parser = probe)]
+    pub service_probe: Option<Value>,
     /// Give the proxy this name, which must be unique in its zone [default: SERVICE-HOSTNAME]
     #[arg(long)]
     pub name: Option<String>,
@@ -68,6 +72,15 @@ pub struct Outbound {
     pub local_port: u16,
     pub service: String,
     pub port: u16,
+}
+
+/// Returns the `serviceProbe` of an inbound.
+fn probe(text: &str) -> Result<Value, String> {
+    match text {
+        "tcp" => Ok(json!({"tcp": {}})),
+        path if path.starts_with('/') => Ok(json!({"http": {"path": path}})),
+        _ => Err("write tcp, or a path that begins with /".to_owned()),
+    }
 }
 
 fn outbound(text: &str) -> Result<Outbound, String> {

@@ -24,7 +24,8 @@ pub fn instance(role: &ProxyRole) -> &str {
 }
 
 pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
-    let for_sidecar = args.transparent_proxy || !args.outbound.is_empty() || args.service_port.is_some() || args.service_address.is_some();
+    let for_service = args.service_port.is_some() || args.service_address.is_some() || args.service_probe.is_some();
+    let for_sidecar = args.transparent_proxy || !args.outbound.is_empty() || for_service;
     let is_sidecar = matches!(role, ProxyRole::Sidecar { .. });
     ensure!(is_sidecar || !for_sidecar, "this token is not for a sidecar, so --transparent-proxy, --outbound and --service-… do not apply");
     let for_ingress = args.advertised_address.is_some() || args.advertised_port.is_some();
@@ -53,6 +54,9 @@ pub fn build(role: &ProxyRole, args: &Join, name: &str, address: IpAddr, admin_p
         ProxyRole::Sidecar { workload, port, protocol } => {
             let mut inbound = json!({"port": port, "servicePort": args.service_port.unwrap_or(*port), "tags": tags(workload)});
             inbound["tags"]["kuma.io/protocol"] = json!(protocol);
+            if let Some(probe) = &args.service_probe {
+                inbound["serviceProbe"] = probe.clone();
+            }
             // Without redirection Envoy listens on the machine's address itself, and would forward to its own port.
             if let Some(to) = args.service_address.or((!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into())) {
                 let is_loop = !args.transparent_proxy && to == address && inbound["servicePort"] == *port;
