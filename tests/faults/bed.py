@@ -13,6 +13,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -45,7 +46,7 @@ def until(what: str, problems: Callable[[], object]) -> None:
             return
         if time.monotonic() > end:
             raise Failure(f"waited {DEADLINE} s until {what}: {found}")
-        time.sleep(0.4)
+        time.sleep(0.7)
 
 
 def run(*command: object, env: dict[str, str] | None = None, check: bool = True) -> str:
@@ -86,7 +87,7 @@ class Process:
     def launch(self) -> None:
         with self.home.with_suffix(".log").open("ab") as log:
             command, env = list(map(str, self.command)), os.environ | {"TMPDIR": str(self.home)} | self.env
-            self.child = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.child = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
 
     def stop(self, number: int = signal.SIGTERM) -> None:
         if self.child and self.child.poll() is None:
@@ -169,10 +170,13 @@ class Node(Process):
                 "delete", one["type"].lower().replace("globalsecret", "global-secret"), one["name"], *(["-m", one["mesh"]] if "mesh" in one else [])
             )
 
-    def write_entries(self, count: int) -> None:
-        for number in range(count):
-            body = secret("written", str(number), mesh=None)
-            until("a write succeeds", lambda body=body: http(f"{self.api}/global-secrets/written", "PUT", body) and None)  # type: ignore[misc]
+    def write_entries(self, count: int, writers: int = 1) -> None:
+        def write(number: int) -> None:
+            body = secret(f"written-{number % writers}", str(number), mesh=None)
+            until("a write succeeds", lambda: http(f"{self.api}/global-secrets/{body['name']}", "PUT", body) and None)
+
+        with ThreadPoolExecutor(writers) as pool:
+            list(pool.map(write, range(count)))
 
     def old_token(self, kind: str, key_path: str, *arguments: str, age: str = "-345d") -> str:
         """A token for a year that was signed this long ago, with the key in the secret at `key_path`."""
@@ -224,6 +228,9 @@ class Observation:
 class Bed:
     """A subclass creates its nodes, calls `monitor`, and starts them."""
 
+    # It is also the time that a scrape may take.
+    scrape_interval = "2s"
+
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         # `ikadactl check` runs on each of these, with these flags and variables.
@@ -236,7 +243,7 @@ class Bed:
     def monitor(self, nodes: list[Node], discovery: Node | None = None) -> None:
         self.targets += len(nodes)
         urls = [f"http://127.0.0.1:{discovery.mads_port}/http_sd"] if discovery else []
-        config = monitoring.write_configuration(self.folder, [f"127.0.0.1:{node.diagnostics_port}" for node in nodes], urls)
+        config = monitoring.write_configuration(self.folder, [f"127.0.0.1:{node.diagnostics_port}" for node in nodes], urls, self.scrape_interval)
         flags = (f"--config.file={config}", "--storage.tsdb.path=data", "--web.listen-address=127.0.0.1:9090")
         Process(self.folder, "prometheus", PROMETHEUS, *flags).launch()
 

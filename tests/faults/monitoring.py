@@ -20,17 +20,17 @@ def runbook_entry(alert: str) -> str:
 
 
 def shortened(rule: dict[str, Any]) -> dict[str, Any]:
-    """A range lasts 10 to 30 seconds, and `for` one second. The thresholds stay. alerts.test.yml tests the real durations."""
+    """A range lasts 15 to 40 seconds, and `for` one second. The thresholds stay. alerts.test.yml tests the real durations."""
 
     def seconds(found: re.Match[str]) -> str:
-        return f"[{min(max(int(found[1]) * (2 if found[2] == 'm' else 120), 10), 30)}s]"
+        return f"[{min(max(int(found[1]) * (3 if found[2] == 'm' else 180), 15), 40)}s]"
 
     return rule | {"expr": re.sub(r"\[(\d+)([mh])\]", seconds, rule["expr"])} | ({"for": "1s"} if "for" in rule else {})
 
 
-def write_configuration(folder: Path, nodes: list[str], discovery: list[str]) -> Path:
+def write_configuration(folder: Path, nodes: list[str], discovery: list[str], interval: str) -> Path:
     config = yaml.safe_load((SHIPPED / "prometheus.yml").read_text())
-    config["global"] = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
+    config["global"] = {"scrape_interval": interval, "evaluation_interval": "1s"}
     of_nodes, of_proxies = config["scrape_configs"]
     of_nodes["static_configs"] = [{"targets": nodes}]
     of_proxies["http_sd_configs"] = [{"url": url, "refresh_interval": "1s"} for url in discovery]

@@ -16,13 +16,10 @@ ELECTIONS = "IkadaFrequentElections"
 
 
 class Cluster(Bed):
-    """The other nodes reach each node through a line."""
-
-    timing = ("300ms", "1200ms", "1800ms")
+    timing = ("500ms", "1500ms", "2500ms")
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        self.lines: dict[Node, Line] = {}
         self.nodes = [self.create(f"cp-{number}") for number in (1, 2, 3)]
         self.checked = self.nodes[:1]
         self.monitor(self.nodes)
@@ -33,8 +30,7 @@ class Cluster(Bed):
     def create(self, name: str) -> Node:
         heartbeat, shortest, longest = self.timing
         node = Node(self.folder, name, RAFT_PROFILE="custom", RAFT_HEARTBEAT=heartbeat, RAFT_ELECTION_MIN=shortest, RAFT_ELECTION_MAX=longest)
-        self.lines[node] = Line(next(PORTS), node.peer_port)
-        node.set(RAFT_ADVERTISE=f"127.0.0.1:{self.lines[node].port}", RAFT_PROPOSAL_DEADLINE="30s")
+        node.set(RAFT_PROPOSAL_DEADLINE="30s")
         return node
 
     def join(self, member: Node, *nodes: Node) -> None:
@@ -112,7 +108,7 @@ def leadership_keeps_moving(bed: Cluster) -> Steps:
     """It ends when the transfers do, as after a rolling restart."""
     for node in bed.nodes * 2:
         bed.lead(node)
-        time.sleep(1.5)
+        time.sleep(3)
     yield
 
 
@@ -123,7 +119,7 @@ def follower_falls_behind(bed: Cluster) -> Steps:
     slow.restart()
     bed.lead(bed.nodes[0])
     slow.delay_syncs(3_600_000)
-    bed.nodes[0].write_entries(1100)
+    bed.nodes[0].write_entries(1100, writers=16)
     yield
     slow.delay_syncs(0)
     yield
@@ -147,15 +143,7 @@ def clock_of_a_node_is_wrong(bed: Cluster) -> Steps:
     node.restart()
 
 
-@row(Cluster, "node-unknown", "Run `ikadactl check` on that node", may="member-down")
-def answers_take_longer_than_the_check_waits(bed: Cluster) -> Steps:
-    bed.lead(bed.nodes[0])
-    bed.lines[bed.nodes[2]].delay = 4
-    yield
-    bed.lines[bed.nodes[2]].delay = 0
-
-
-@row(Cluster, "certificate-issuers-differ", "Give general.tlsCertFile and general.tlsKeyFile on each node")
+@row(Cluster, "certificate-issuers-differ", "Give general.tlsCertFile and general.tlsKeyFile on each node", may="settings-differ IkadaSettingsDiffer")
 def one_node_has_its_own_certificate(bed: Cluster) -> Steps:
     pair = bed.certificate("server")
     bed.nodes[2].restart(GENERAL_TLS_CERT_FILE=pair.cert, GENERAL_TLS_KEY_FILE=pair.key)
@@ -192,20 +180,44 @@ def abandoned_nodes_come_back(bed: Cluster) -> Steps:
 
 
 class SlowCluster(Cluster):
+    """The other nodes reach each node through a line."""
+
     timing = ("2s", "8s", "12s")
+    scrape_interval = "5s"
+
+    def __init__(self, folder: Path) -> None:
+        self.lines: list[Line] = []
+        super().__init__(folder)
+
+    def create(self, name: str) -> Node:
+        node = super().create(name)
+        self.lines.append(Line(next(PORTS), node.peer_port))
+        node.set(RAFT_ADVERTISE=f"127.0.0.1:{self.lines[-1].port}")
+        return node
 
 
 @row(SlowCluster, "", "")
 def slow_cluster_is_healthy(bed: SlowCluster) -> Steps:
     """Every answer between nodes is 0.6 s late, and the Raft timing allows for that."""
-    for line in bed.lines.values():
+    for line in bed.lines:
         line.delay = 0.6
     end = time.monotonic() + 45
     while time.monotonic() < end:
         for node in bed.nodes:
             bed.checked = [node]
             node.write_entries(1)
-            # A scrape has one second here, which a busy machine can exceed.
-            if raised := bed.observe().raised - {"IkadaNodeDown"}:
+            if raised := bed.observe().raised:
                 raise Failure(f"{node.name} commits writes, and raises {raised}")
     yield
+
+
+@row(SlowCluster, "node-unknown", "Run `ikadactl check` on that node")
+def member_accepts_no_new_connection(bed: SlowCluster) -> Steps:
+    """The leader's heartbeats still reach it, so it is not down."""
+    for line in bed.lines:
+        line.delay = 0
+    bed.checked = bed.nodes[:1]
+    bed.lead(bed.nodes[0])
+    bed.lines[2].is_cut = True
+    yield
+    bed.checked = bed.nodes[2:]

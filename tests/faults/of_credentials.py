@@ -5,6 +5,7 @@ from matrix import Steps, row
 from of_node import OneNode, external_service, gateway, secure_mesh
 
 WARNING, CRITICAL = "IkadaCredentialExpiring", "IkadaCredentialExpiring IkadaCredentialExpiryImminent"
+EXCLUSIVE = {"type": "Mesh", "name": "spiffe", "meshServices": {"mode": "Exclusive"}}
 
 
 class Credentials(OneNode):
@@ -33,7 +34,7 @@ def identity_ca_expires(bed: Credentials) -> Steps:
         provider = {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": True, "ca": inline}}
         return resource("MeshIdentity", "apps", {"selector": {"dataplane": {"matchLabels": {}}}, "provider": provider}, mesh="spiffe")
 
-    bed.node.apply({"type": "Mesh", "name": "spiffe", "meshServices": {"mode": "Exclusive"}}, identity(bed.certificate("ca", left=4, is_ca=True)))
+    bed.node.apply(EXCLUSIVE, identity(bed.certificate("ca", left=4, is_ca=True)))
     yield
     bed.node.apply(identity(bed.certificate("new-ca", is_ca=True)))
 
@@ -42,10 +43,10 @@ def identity_ca_expires(bed: Credentials) -> Steps:
 def trusted_ca_expires(bed: Credentials) -> Steps:
     def trust(*cas: Pair) -> Json:
         bundles = [{"type": "Pem", "pem": {"value": ca.cert.read_text()}} for ca in cas]
-        return resource("MeshTrust", "partner", {"trustDomain": "partner.example.org", "caBundles": bundles})
+        return resource("MeshTrust", "partner", {"trustDomain": "partner.example.org", "caBundles": bundles}, mesh="spiffe")
 
     old = bed.certificate("ca", left=20, is_ca=True)
-    bed.node.apply(trust(old))
+    bed.node.apply(EXCLUSIVE, trust(old))
     yield
     bed.node.apply(trust(old, bed.certificate("new-ca", is_ca=True)))
 
@@ -60,7 +61,7 @@ def envoy_admin_ca_expires(bed: Credentials) -> Steps:
     bed.node.get("/global-secrets/envoy-admin-ca")
 
 
-@row(Credentials, f"server-certificate-expiring {CRITICAL}", "Replace the file in tlsCertFile and restart the node", short=True)
+@row(Credentials, f"server-certificate-expiring {CRITICAL}", "Replace the file in tlsCertFile and restart the node")
 def server_certificate_expires(bed: Credentials) -> Steps:
     pair = bed.certificate("server", left=3)
     bed.node.restart(GENERAL_TLS_CERT_FILE=pair.cert, GENERAL_TLS_KEY_FILE=pair.key)
@@ -84,6 +85,8 @@ def gateway_certificate_expires(bed: Credentials) -> Steps:
     bed.node.apply(secure_mesh(), secret("edge", bed.certificate("edge", left=20).text(), "secure"), edge)
     yield
     bed.node.apply(secret("edge", bed.certificate("edge").text(), "secure"))
+    yield
+    bed.node.delete(edge)
 
 
 def calling(name: str, **sources: str) -> Json:

@@ -139,14 +139,13 @@ def application_fails(bed: Mesh) -> Steps:
     bed.app.status = 200
 
 
-@row(Mesh, "proxy-rejects IkadaConfigRejected", "free the port", may="IkadaSlowPropagation IkadaProxyDisconnected")
+@row(Mesh, "proxy-rejects IkadaConfigRejected", "free the port", may="IkadaSlowPropagation")
 def port_of_a_listener_is_taken(bed: Mesh) -> Steps:
-    port, usual = next(PORTS), bed.client.dataplane["networking"]
-    other = App(port)
-    bed.node.apply(bed.client.dataplane | {"networking": usual | {"outbound": [*usual["outbound"], usual["outbound"][0] | {"port": port}]}})
-    until("the listener is rejected", lambda: "IkadaConfigRejected" not in bed.observe().firing)
-    # The next node has seen no change that the proxy would lack.
-    bed.node.restart()
+    """The proxy rejects its first configuration, so it lacks no change."""
+    other = App(next(PORTS))
+    bed.client.dataplane["networking"]["outbound"].append({"port": other.server_port, "tags": {"kuma.io/service": "web"}})
+    bed.client.stop()
+    bed.client.launch()
     yield
     other.shutdown()
     other.server_close()
@@ -168,7 +167,7 @@ def envoy_gets_no_cpu(bed: Mesh) -> Steps:
     """The time of a change is known once it is acknowledged. The range of the alert must hold no faster change."""
     bed.web.signal_envoy(signal.SIGSTOP)
     bed.node.apply(for_web("MeshTimeout", {"rules": [{"default": {"idleTimeout": "1h1s"}}]}))
-    time.sleep(14)
+    time.sleep(18)
     bed.web.signal_envoy(signal.SIGCONT)
     yield
     bed.node.apply(for_web("MeshTimeout", {"rules": [{"default": {"idleTimeout": "1h2s"}}]}))
