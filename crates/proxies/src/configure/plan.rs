@@ -154,7 +154,10 @@ impl Plan {
                 self.proxies.recreate_insight(c);
                 self.proxies.close_if_deregistered(c);
             });
-            set.status.iter().for_each(|c| self.proxies.reopen_insight(c));
+            set.status.iter().for_each(|c| {
+                self.proxies.progress.departed.follow(c);
+                self.proxies.reopen_insight(c);
+            });
         }
         if sets.is_empty() {
             self.proxies.record_affected(last, &connected(affected.iter().flat_map(|(_, ids)| ids).collect()));

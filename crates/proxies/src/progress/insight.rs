@@ -297,7 +297,8 @@ impl Proxies {
         }
         if let Some(source) = last.peer {
             let registered = || world.get(&id.key())?.spec.parsed().pointer("/networking/address")?.as_str()?.parse().ok();
-            super::source::record(&mut spec, &stored, source, registered);
+            let earlier = super::source::earlier(&stored).or_else(|| self.progress.departed.address(&id.insight()));
+            super::source::record(&mut spec, earlier, source, registered);
         }
         if let Some(conflict) = &state.name_conflict {
             spec[name_conflict::FIELD] = json!(conflict);

@@ -4,7 +4,7 @@ pub(crate) mod changes;
 pub(crate) mod insight;
 pub(crate) mod report;
 mod rollout;
-mod source;
+pub(crate) mod source;
 pub(crate) mod sync;
 mod traces;
 
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 pub(crate) struct Progress {
     pub(super) commits: sync::Commits,
     pub(super) changes: changes::Changes,
+    pub(super) departed: source::Departed,
     /// It is set if traces are exported.
     traces: OnceLock<traces::Traces>,
     pub(super) insight_wake: Notify,

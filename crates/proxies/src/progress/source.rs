@@ -2,17 +2,51 @@
 //!
 //! A source that differs from `networking.address` is normal behind NAT or a load balancer. It is a sign only if the two were equal before.
 
+use ikada_model::{Key, Kind};
+use ikada_world::Change;
+use parking_lot::Mutex;
 use serde_json::Value;
-use std::net::IpAddr;
+use std::{collections::HashMap, net::IpAddr};
 
 const SOURCE: &str = "sourceAddress";
 const STALE: &str = "staleAddress";
+/// The most deleted insights that are remembered.
+const MAX_DEPARTED: usize = 10_000;
 
-/// Sets the fields of `spec` from those of the `stored` insight. `registered` reads `networking.address`.
-pub(crate) fn record(spec: &mut Value, stored: &Value, source: IpAddr, registered: impl FnOnce() -> Option<IpAddr>) {
+/// The address that a proxy last had, by its insight.
+pub(crate) fn earlier(insight: &Value) -> Option<IpAddr> {
+    [STALE, SOURCE].into_iter().find_map(|field| insight[field].as_str()?.parse().ok())
+}
+
+/// The addresses in deleted insights. A machine that loses its address looks dead, so its proxy is often deregistered before it connects again.
+#[derive(Default)]
+pub(crate) struct Departed(Mutex<HashMap<Key, IpAddr>>);
+
+impl Departed {
+    /// Every node follows the changes of insights, because the proxy may return to any of them.
+    pub fn follow(&self, change: &Change) {
+        match (&change.before, &change.after) {
+            (Some(deleted), None) if deleted.kind() == Kind::DataplaneInsight => {
+                let mut all = self.0.lock();
+                if all.len() >= MAX_DEPARTED {
+                    all.clear();
+                }
+                all.extend(earlier(&deleted.spec.parsed()).map(|address| (deleted.key.clone(), address)));
+            }
+            (None, Some(created)) => _ = self.0.lock().remove(&created.key),
+            _ => {}
+        }
+    }
+
+    pub fn address(&self, insight: &Key) -> Option<IpAddr> {
+        self.0.lock().get(insight).copied()
+    }
+}
+
+/// Sets the fields of `spec`. `registered` reads `networking.address`.
+pub(crate) fn record(spec: &mut Value, earlier: Option<IpAddr>, source: IpAddr, registered: impl FnOnce() -> Option<IpAddr>) {
     spec[SOURCE] = source.to_string().into();
-    let address = |field: &str| stored[field].as_str()?.parse::<IpAddr>().ok();
-    let Some(earlier) = address(STALE).or(address(SOURCE)) else { return };
+    let Some(earlier) = earlier else { return };
     // A node on the proxy's own machine, or one of the other address family, sees another source of a proxy that has not changed.
     let has_moved = earlier != source && earlier.is_ipv4() == source.is_ipv4() && !source.is_loopback() && !earlier.is_loopback();
     if has_moved && registered() == Some(earlier) {
@@ -30,7 +64,7 @@ mod tests {
         let mut stored = json!({});
         let step = |stream: &str| {
             let ((registered, source), mut spec) = (stream.split_once('<').unwrap(), json!({}));
-            record(&mut spec, &stored, source.parse().unwrap(), || registered.parse().ok());
+            record(&mut spec, earlier(&stored), source.parse().unwrap(), || registered.parse().ok());
             stored = spec;
             stored.get(STALE).is_some()
         };
