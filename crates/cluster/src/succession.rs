@@ -113,6 +113,15 @@ impl NodeContext {
         quorum.map_or(0, |(since, _)| since)
     }
 
+    /// Takes over the longer contact of other members, so that a rolling restart is no interruption.
+    fn inherit_quorum(&self, answers: &[Answer]) {
+        let members = answers.iter().filter(|answer| answer.cluster == self.cluster()).filter_map(|answer| answer.lineage.as_ref());
+        let earliest = members.map(|member| member.quorum_since).filter(|since| *since > 0).min();
+        if let Some(((since, _), earliest)) = self.succession.quorum.lock().as_mut().zip(earliest) {
+            *since = earliest.min(*since);
+        }
+    }
+
     pub(crate) fn own_lineage(&self) -> LineageResponse {
         let Lineage { name, since, predecessors, overruled, .. } = self.lineage();
         let recovered = predecessors.into_iter().filter(|p| p.is_recovered).map(|p| p.cluster).collect();
@@ -161,6 +170,7 @@ impl NodeContext {
         let calls = all.map(|(address, is_member)| async move { timeout(within, self.ask_lineage(&address, is_member)).await.ok()? });
         let answers: Vec<Answer> = join_all(calls).await.into_iter().flatten().collect();
         self.note_abandoned(&answers);
+        self.inherit_quorum(&answers);
         match judge(self.cluster(), &self.own_lineage(), &answers)? {
             Verdict::Stop(why) => Some(why),
             Verdict::Overrule { cluster, since } => {
@@ -188,13 +198,15 @@ impl NodeContext {
             }
         };
         let looking = async {
-            let mut last = Instant::now();
+            let (mut last, mut had_quorum) = (Instant::now(), false);
             loop {
                 sleep(MEMBERS_INTERVAL).await;
-                let misses_member = self.misses_member();
-                if misses_member || last.elapsed() + TICK >= PREDECESSORS_INTERVAL {
+                let has_quorum = self.observe_quorum() > 0;
+                let with_members = self.misses_member() || (has_quorum && !had_quorum);
+                had_quorum = has_quorum;
+                if with_members || last.elapsed() + TICK >= PREDECESSORS_INTERVAL {
                     last = Instant::now();
-                    if let Some(why) = self.look_for_successor(misses_member, CALL).await {
+                    if let Some(why) = self.look_for_successor(with_members, CALL).await {
                         return why;
                     }
                 }

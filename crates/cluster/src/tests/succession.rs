@@ -68,8 +68,15 @@ async fn a_restore_beside_a_running_cluster_never_stops_it() {
     let seen = status_is(&staging, "three abandoned nodes", |s| s.abandoned.len() == 3).await;
     assert!(seen.warnings.iter().all(|warning| warning.contains("--copy")), "{seen:#?}");
 
+    // A restarted node learns for how long its cluster has been running.
+    let (mut nodes, restarted) = (nodes, u64::try_from(lab.clock.now().0 / 1_000_000).unwrap());
+    stop_all(&nodes.split_off(2)).await;
+    nodes.push(lab.start("c").await);
+    let since = |node: &Arc<ClusterNode>| node.shared.own_lineage().quorum_since;
+    let is_inherited = || (1..restarted).contains(&since(&nodes[2])) || nodes.iter().all(|node| since(node) >= restarted);
+    eventually("the restarted node has the others' time", || async { is_inherited() }).await;
+
     // Somebody tries the backup on one of the cluster's own machines.
-    let mut nodes = nodes;
     stop_all(&nodes.split_off(2)).await;
     write(&nodes[0], "before").await;
     eventually("contact with a quorum", || async { nodes.iter().all(|node| node.shared.own_lineage().quorum_since > 0) }).await;
