@@ -36,8 +36,9 @@ pub fn as_written(key: &str, value: &Value) -> Option<Value> {
 
 /// What clients trust in a certificate: its issuer, or its key if it is self-signed.
 fn trusted_part(path: &Path) -> Result<String> {
-    let chain = ikada_pki::parse_chain(&ikada_model::text::read(path)?)?;
-    let certificate = chain.first().context("it has no certificate")?;
+    let chain = ikada_pki::parse_chain(&ikada_model::text::read(path)?).unwrap_or_default();
+    // A server can show certificates that this parser rejects.
+    let Some(certificate) = chain.first() else { return Ok("of an unknown form".to_owned()) };
     let key: String = ikada_pki::sha256(&certificate.public_key).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     Ok(if certificate.is_self_issued { format!("self-signed with the key {key}") } else { format!("issued by {}", certificate.issuer) })
 }

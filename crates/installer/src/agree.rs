@@ -15,11 +15,9 @@ impl Node {
             let name = ikada_config::SETTINGS.iter().find(|setting| setting.key == key).map_or("", |setting| setting.env);
             ["KUMA_", "IKADA_"].iter().any(|prefix| variables.get(&format!("{prefix}{name}")).is_some_and(|value| !value.is_empty()))
         };
-        let mut missing = BTreeMap::new();
-        for (key, path) in
-            settings.files.iter().filter(|(key, _)| !has_variable(key) && (*key != ENCRYPTION || !self.has_key_credential())).collect::<Vec<_>>()
-        {
-            if self.file.get(key).is_some() {
+        let (mut missing, has_credential) = (BTreeMap::new(), self.has_key_credential());
+        for (key, path) in &settings.files {
+            if self.file.get(key).is_some() || has_variable(key) || (key == ENCRYPTION && has_credential) {
                 continue;
             }
             if Path::new(path).exists() {
@@ -39,25 +37,26 @@ impl Node {
         drop_ins.filter_map(|entry| std::fs::read_to_string(entry.path()).ok()).any(|text| text.lines().any(is_credential))
     }
 
-    /// Fails with all the settings in which the node would differ. `missing` is the result of [`Node::take_files`].
-    pub(crate) fn require_agreement(&self, settings: &ClusterSettings, missing: BTreeMap<String, String>) -> Result<()> {
-        let mut found = missing;
-        // A certificate without its key is no valid configuration, so missing files come first.
-        if found.is_empty() && settings.is_complete {
-            found = self.config()?.disagreements(&settings.shared, &settings.certificates)?;
-            if self.has_key_credential() && settings.shared.contains_key(ENCRYPTION) {
-                found.remove(ENCRYPTION);
-            }
+    /// The settings in which the node would differ from its cluster.
+    pub(crate) fn disagreements(&self, settings: &ClusterSettings) -> Result<BTreeMap<String, String>> {
+        let mut found = self.config()?.disagreements(&settings.shared, &settings.certificates)?;
+        if self.has_key_credential() && settings.shared.contains_key(ENCRYPTION) {
+            found.remove(ENCRYPTION);
         }
-        let lines: String = found.iter().map(|(key, difference)| format!("\n* {key}: {difference}")).collect();
-        ensure!(
-            found.is_empty(),
-            "this node has not joined, because it would differ from its cluster. Correct these settings in {} and run this command again, or give \
-             --allow-differences{lines}",
-            file::PATH
-        );
-        Ok(())
+        Ok(found)
     }
+}
+
+/// Fails with a line for each of these settings.
+pub(crate) fn require_none(differences: &BTreeMap<String, String>) -> Result<()> {
+    let lines: String = differences.iter().map(|(key, difference)| format!("\n* {key}: {difference}")).collect();
+    ensure!(
+        differences.is_empty(),
+        "this node has not joined, because it would differ from its cluster. Correct these settings in {} and run this command again, or give \
+         --allow-differences{lines}",
+        file::PATH
+    );
+    Ok(())
 }
 
 #[cfg(test)]

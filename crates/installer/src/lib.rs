@@ -108,11 +108,15 @@ impl Node {
     /// Gives a new node the settings of the cluster that it joins.
     fn adopt(&mut self, settings: &ClusterSettings, advertise: Option<&str>, peers: &[String], allows_differences: bool) -> Result<()> {
         let missing = self.take_files(settings)?;
-        if !missing.is_empty() && !allows_differences {
-            return self.require_agreement(settings, missing);
+        // A certificate without its key is no valid configuration, so missing files come first.
+        if !allows_differences {
+            agree::require_none(&missing)?;
         }
         self.configure(settings, advertise, peers)?;
-        if allows_differences { Ok(()) } else { self.require_agreement(settings, missing) }
+        if !allows_differences && settings.is_complete {
+            agree::require_none(&self.disagreements(settings)?)?;
+        }
+        Ok(())
     }
 
     fn keep_comments(&self) -> Result<()> {
