@@ -229,16 +229,17 @@ impl<'a> Search<'_, 'a> {
         }
     }
 
-    /// Names the values that lose the merge to a default policy. A policy that loses all of them is left to [`crate::effect::idle`].
+    /// Names the values that lose the merge to a default policy. One that loses all of them on sidecars is left to [`crate::effect::idle`].
     fn overridden(&self) {
-        let (kind, mut lost, mut has_effect) = (self.own.kind(), Vec::<(Arc<Value>, String, String)>::new(), false);
+        let (kind, mut lost, mut is_told) = (self.own.kind(), Vec::<(Arc<Value>, String, String)>::new(), false);
         let is_own = |source: &Source| matches!(source, Source::Resource(policy) if self.is_own(policy));
         for proxy in self.proxies(kind, |_| true) {
             let own = self.matched(&proxy, kind);
+            is_told |= proxy.gateway.is_some();
             let outgoing = self.destinations(&proxy, &own, &TypedMatch::default()).into_iter().map(|to| to.own);
             for layers in outgoing.chain(own.inbound.values().take(DESTINATIONS).map(|rules| incoming(rules))) {
                 for value in attribute(&layers) {
-                    has_effect |= is_own(&value.source);
+                    is_told |= is_own(&value.source);
                     let Source::Resource(winner) = &value.source else { continue };
                     if self.is_rival(winner) && value.overridden.iter().any(|(source, _)| is_own(source)) {
                         let written = layers.iter().rfind(|layer| is_own(&layer.source) && layer.conf.pointer(&value.path).is_some());
@@ -252,7 +253,7 @@ impl<'a> Search<'_, 'a> {
                 }
             }
         }
-        lost.iter().filter(|_| has_effect).for_each(|(conf, pointer, message)| self.tell(conf, pointer, message));
+        lost.iter().filter(|_| is_told).for_each(|(conf, pointer, message)| self.tell(conf, pointer, message));
     }
 }
 
