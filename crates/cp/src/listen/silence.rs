@@ -4,7 +4,8 @@
 //! goes on asking while the control plane is paused. `TCP_USER_TIMEOUT` is no substitute, since it also ends a connection whose window is full.
 //!
 //! Every read postpones the check, and Envoy pings every 10 s. With the default timeout, an idle connection therefore costs one probe in that time,
-//! and neither a system call nor a wake-up.
+//! and neither a system call nor a wake-up. Only an acknowledgement shows that the network works in both directions, so a few writes a second are
+//! checked for one.
 
 use ikada_proxies::Liveness;
 use nix::{
@@ -28,6 +29,8 @@ use tokio::{
 
 /// The time between two probes, and between two checks of a connection that does not answer.
 const RECHECK: Duration = Duration::from_secs(1);
+/// The time in which a sampled write must be acknowledged.
+const ROUND_TRIP: Duration = Duration::from_millis(500);
 /// How late the kernel may send the first probe.
 const SLACK: Duration = Duration::from_millis(1500);
 /// One packet without an answer may just be on its way.
@@ -45,6 +48,8 @@ struct Watch {
     is_local: bool,
     check: Pin<Box<Sleep>>,
     evidence: Evidence,
+    /// The time of a write whose acknowledgement the next check looks for.
+    sample: Option<Instant>,
 }
 
 /// What is known about a silent connection.
@@ -59,23 +64,34 @@ enum Evidence {
 }
 
 /// What the kernel knows of the other side.
+#[derive(Default)]
 struct Answers {
     silence: Duration,
     /// The probes and retransmissions since its last answer.
     unanswered: u16,
+    /// It has acknowledged everything that was written.
+    has_all: bool,
+    /// Its last packet was the answer to a probe.
+    is_probed: bool,
 }
 
 #[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
 fn answers(stream: &TcpStream) -> Option<Answers> {
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
-    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length` bytes, and the stream keeps the socket open.
-    let (result, info) = unsafe {
+    let (socket, mut queued): (_, libc::c_int) = (stream.as_raw_fd(), 0);
+    // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length` bytes and one `int`, and the stream keeps the
+    // socket open.
+    let (results, info) = unsafe {
         let mut info: libc::tcp_info = std::mem::zeroed();
-        (libc::getsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length), info)
+        let of_info = libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, (&raw mut info).cast(), &raw mut length);
+        ([of_info, libc::ioctl(socket, libc::TIOCOUTQ, &raw mut queued)], info)
     };
-    (result == 0).then(|| Answers {
-        silence: Duration::from_millis(info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv).into()),
+    let [ack, data] = [info.tcpi_last_ack_recv, info.tcpi_last_data_recv].map(|millis| Duration::from_millis(millis.into()));
+    (results == [0, 0]).then(|| Answers {
+        silence: ack.min(data),
         unanswered: u16::from(info.tcpi_probes) + u16::from(info.tcpi_retransmits),
+        has_all: queued == 0,
+        is_probed: ack + RECHECK < data,
     })
 }
 
@@ -92,7 +108,14 @@ impl Watched {
             if !is_local {
                 liveness.count_remote(true);
             }
-            Box::new(Watch { liveness: liveness.clone(), peer, is_local, check: Box::pin(sleep(first_check(liveness))), evidence: Evidence::None })
+            Box::new(Watch {
+                liveness: liveness.clone(),
+                peer,
+                is_local,
+                check: Box::pin(sleep(first_check(liveness))),
+                evidence: Evidence::None,
+                sample: None,
+            })
         });
         Watched { stream, watch }
     }
@@ -109,19 +132,31 @@ fn first_check(liveness: &Liveness) -> Duration {
 }
 
 impl Watch {
-    fn heard(&mut self, at: Instant) {
-        self.liveness.heard(self.is_local, at);
+    fn received(&mut self, at: Instant) {
         self.evidence = Evidence::None;
-        self.check.as_mut().reset(at + first_check(&self.liveness));
+        if self.sample.is_none() {
+            self.check.as_mut().reset(at + first_check(&self.liveness));
+        }
+    }
+
+    fn writing(&mut self) {
+        let now = Instant::now();
+        if self.sample.is_none() && matches!(self.evidence, Evidence::None) && self.liveness.wants_sample(self.is_local, now) {
+            self.sample = Some(now);
+            self.check.as_mut().reset(now + ROUND_TRIP);
+        }
     }
 
     /// Checks the connection, and sets the time of the next check.
     fn is_dead(&mut self, stream: &TcpStream) -> bool {
         let now = Instant::now();
-        let Answers { silence, unanswered } = answers(stream).unwrap_or(Answers { silence: Duration::ZERO, unanswered: 0 });
+        let Answers { silence, unanswered, has_all, is_probed } = answers(stream).unwrap_or_default();
         let last = now.checked_sub(silence).unwrap_or(now);
+        if let Some(at) = self.sample.take().or(is_probed.then_some(last)).filter(|_| has_all) {
+            self.liveness.heard(self.is_local, at);
+        }
         if silence + RECHECK < first_check(&self.liveness) {
-            self.heard(last);
+            self.received(last);
             return false;
         }
         self.check.as_mut().reset(now + RECHECK);
@@ -163,7 +198,7 @@ impl AsyncRead for Watched {
                 }
             }
         } else if buf.filled().len() > before {
-            watch.heard(Instant::now());
+            watch.received(Instant::now());
         } else if answers(stream).is_some_and(|answers| answers.unanswered >= MIN_UNANSWERED) {
             // The proxy has given up, because nothing of this node reaches it.
             watch.liveness.silent(watch.peer, false);
@@ -174,10 +209,12 @@ impl AsyncRead for Watched {
 
 impl AsyncWrite for Watched {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.watch.iter_mut().for_each(|watch| watch.writing());
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        self.watch.iter_mut().for_each(|watch| watch.writing());
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 
@@ -217,7 +254,8 @@ mod tests {
         assert_eq!(result, 0);
     }
 
-    /// Returns the socket of a machine, and the task that serves it until its connection fails. The task first sends this many bytes.
+    /// Returns the socket of a machine, and the task that serves it until its connection fails. The task first sends this many bytes,
+    /// and then answers each byte.
     async fn connect(liveness: &Arc<Liveness>, machine: u8, bytes: usize) -> (TcpStream, JoinHandle<io::Error>) {
         let (listener, socket) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpSocket::new_v4().unwrap());
         socket.bind(SocketAddr::from(([127, 0, 0, machine], 0))).unwrap();
@@ -225,15 +263,16 @@ mod tests {
         let (stream, peer) = listener.accept().await.unwrap();
         super::super::keep_alive(&stream);
         let (mut reader, mut writer) = tokio::io::split(Watched::new(stream, peer, Some(liveness)));
-        tokio::spawn(async move { writer.write_all(&vec![0; bytes]).await });
-        let read = async move {
+        let serve = async move {
+            let mut answer = vec![0; bytes];
             loop {
-                if let Err(error) = reader.read_u8().await {
+                if let Err(error) = tokio::try_join!(writer.write_all(&answer), reader.read_u8()) {
                     return error;
                 }
+                answer = vec![0];
             }
         };
-        (client, tokio::spawn(read))
+        (client, tokio::spawn(serve))
     }
 
     #[tokio::test]
@@ -242,7 +281,12 @@ mod tests {
         let (idle, busy) = (connect(&liveness, 2, 0).await, connect(&liveness, 3, 1).await);
         cut(&idle.0);
         cut(&busy.0);
-        sleep(2 * TIMEOUT).await;
+        sleep(TIMEOUT).await;
+        // The packets of this machine arrive, and the node's do not.
+        let (mut deaf, _of_deaf) = connect(&liveness, 6, 0).await;
+        cut(&deaf);
+        deaf.write_u8(0).await.unwrap();
+        sleep(TIMEOUT).await;
         assert!(!idle.1.is_finished() && !busy.1.is_finished(), "a node that hears nobody may be the one that is cut off");
 
         // This one never reads, so its window is full. Its kernel still answers.

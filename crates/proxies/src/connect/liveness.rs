@@ -18,6 +18,8 @@ pub(crate) const GRACE: Duration = Duration::from_secs(45);
 const PULSE: Duration = Duration::from_secs(4);
 /// Envoy closes its connection when a ping has no answer for 10 s. A longer gap than this between two pulses may have caused that.
 const STALL: Duration = Duration::from_secs(8);
+/// The shortest time between two writes whose acknowledgement is checked, in milliseconds.
+const SAMPLING: u64 = 250;
 /// How long a silence is remembered.
 const MEMORY: Duration = Duration::from_secs(30);
 /// Within this time, all connections notice a fault of the network, and every proxy that works sends something.
@@ -33,6 +35,8 @@ pub struct Liveness {
     start: Instant,
     /// When another machine was last heard, and when this one was, in milliseconds since `start`.
     heard: [AtomicU64; 2],
+    /// When the next write is chosen to find that out, in the same form.
+    sampled: [AtomicU64; 2],
     /// The open connections from other machines.
     remote: AtomicUsize,
     state: Mutex<State>,
@@ -68,7 +72,14 @@ pub(crate) enum Departure {
 impl Liveness {
     /// A machine that is silent for `timeout` may be found dead.
     pub fn new(timeout: Duration) -> Self {
-        Liveness { timeout, start: Instant::now(), heard: Default::default(), remote: AtomicUsize::new(0), state: Mutex::default() }
+        Liveness {
+            timeout,
+            start: Instant::now(),
+            heard: Default::default(),
+            sampled: Default::default(),
+            remote: AtomicUsize::new(0),
+            state: Mutex::default(),
+        }
     }
 
     /// How long a dead machine is silent. Zero turns the detection off.
@@ -85,7 +96,13 @@ impl Liveness {
         };
     }
 
-    /// Notes that a packet arrived at this time. `is_local` means that it came from this machine.
+    /// Whether the listener is to check that the write which it makes now is acknowledged. It is true a few times a second at most.
+    pub fn wants_sample(&self, is_local: bool, now: Instant) -> bool {
+        let now = self.millis(now);
+        self.sampled[usize::from(is_local)].fetch_update(Relaxed, Relaxed, |next| (now >= next).then_some(now + SAMPLING)).is_ok()
+    }
+
+    /// Notes that a machine has answered what this node sent at this time. `is_local` means that it is this machine.
     pub fn heard(&self, is_local: bool, at: Instant) {
         self.heard[usize::from(is_local)].fetch_max(self.millis(at), Relaxed);
     }
