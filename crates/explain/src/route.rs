@@ -121,7 +121,7 @@ fn rewritten(route: &Value, action: &Value, target: &str) -> Option<String> {
     Some(new + query)
 }
 
-/// The request that a route sends on. `levels` are the route, its virtual host, its configuration and the weighted cluster, which change the
+/// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual host and its configuration, which change the
 /// headers in that order.
 pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -> Option<Request> {
     let (action, mut sent) = (&route["route"], request.clone());

@@ -220,6 +220,10 @@ impl<'c> Passage<'c> {
         } else if is(config, ".ExtensionWithMatcher") {
             for matcher in items(&config["xdsMatcher"]["matcherList"]["matchers"]) {
                 let skips = is(&matcher["onMatch"]["action"]["typedConfig"], ".SkipFilter");
+                // Without TLS, Envoy cannot evaluate a condition on the client's certificate, and then runs the filter for everybody.
+                if self.chain.get("transportSocket").is_none() && matcher["predicate"].to_string().contains(".UriSanInput") {
+                    break;
+                }
                 if predicate(&matcher["predicate"], caller).filter(|_| skips).ok_or_else(unknown)? {
                     return Ok(());
                 }
@@ -316,7 +320,7 @@ impl<'c> Passage<'c> {
             Ok(Onward {
                 cluster: cluster.to_owned(),
                 weight,
-                request: route::forwarded(chosen, [chosen, host, routes, entry], &request).ok_or_else(unknown)?,
+                request: route::forwarded(chosen, [entry, chosen, host, routes], &request).ok_or_else(unknown)?,
                 subset: Value::Null,
                 status_if_missing: if action["clusterNotFoundResponseCode"] == "INTERNAL_SERVER_ERROR" { 500 } else { 503 },
             })

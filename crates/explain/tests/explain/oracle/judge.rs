@@ -292,6 +292,7 @@ impl Oracle {
             let is_odd = probe.path.split('?').next().unwrap().contains(['.', '%', '\\', '{']);
             has_more |= is_odd && plan.differences.iter().any(|difference| difference.change.path.contains("normalizePath"));
             has_more |= impact.permissions.iter().any(|change| probe.client.starts_with(&change.client));
+            has_more |= probe.client == GATEWAY && plan.notes.iter().any(|note| note.contains("faults") && note.contains("gateways"));
             if has_more {
                 self.count("calls for which a conversion lists a change");
                 continue;
