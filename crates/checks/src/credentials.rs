@@ -105,11 +105,12 @@ impl Credential {
                 (Cause::ProxyCertificateExpiring, "its certificate", fix)
             }
             Purpose::AdminToken => {
-                let fix = "Run `ikadactl generate user-token --group mesh-system:admin` for each administrator, then delete this secret.";
+                let fix = "Run `ikadactl generate user-token --name NAME --group mesh-system:admin --valid-for 720h` for each administrator, then delete this secret.";
                 (Cause::AdminTokenExpiring, "the token", fix)
             }
             Purpose::ZoneToken => {
-                let fix = "Run `ikadactl generate zone-token --scope cp` on the global, and give this zone the new token.";
+                let fix =
+                    "Run `ikadactl generate zone-token --zone ZONE --scope cp --valid-for 8760h` on the global, and give this zone the new token.";
                 (Cause::ZoneTokenExpiring, "the zone's token for the global", fix)
             }
             Purpose::ProxyToken => {

@@ -86,7 +86,14 @@ fn own_token(root: &Root, now: i64) -> Option<Finding> {
     let left = until.saturating_sub(now);
     let message = format!("the token of this command expires at {}", Timestamp(until.saturating_mul(1_000_000_000)));
     let is_ending = left < (until.saturating_sub(from) / 6).min(30 * 86_400);
-    is_ending.then(|| Cause::AdminTokenExpiring.finding(Severity::Warning, "this machine", message, "Replace it: `ikadactl generate user-token`."))
+    is_ending.then(|| {
+        Cause::AdminTokenExpiring.finding(
+            Severity::Warning,
+            "this machine",
+            message,
+            "Replace it: `ikadactl generate user-token --name NAME --group GROUP --valid-for 720h`.",
+        )
+    })
 }
 
 fn word(severity: Severity) -> &'static str {

@@ -210,7 +210,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let export: ZoneExport = get(zone, "/zone/export").await?;
     let [own, without_keys] = [export.items, export.without_keys].map(|list| Vec::from_iter(list.into_iter().filter_map(Item::of)));
     if let Some(rotation) = own.iter().find(|item| item.kind == Kind::Secret && item.stays() && item.name == ca_rotation_secret(&item.mesh)) {
-        bail!("the CA of mesh {:?} is being rotated: finish that first (`ikadactl ca --help`)", rotation.mesh);
+        bail!("the CA of mesh {0:?} is being rotated: finish that first (`ikadactl ca status --mesh {0}`)", rotation.mesh);
     }
     let global_id = get::<ServerInfo>(global, "/").await?.cluster_id;
     // A token is only signed, and not stored: making one changes nothing.
