@@ -116,7 +116,8 @@ impl Bed {
     async fn ctl(&self, args: &[&str], resource: &Value) -> Answer {
         fs::write(&self.file, resource.to_string()).unwrap();
         let out = ctl(Some(&self.zone), &[args, &["-f", self.file.to_str().unwrap()]].concat()).await;
-        Answer { is_accepted: out.status.success(), text: String::from_utf8_lossy(&out.stderr).into_owned() }
+        // `diff` exits with 3 for an accepted change whose effect on permissions is unknown.
+        Answer { is_accepted: matches!(out.status.code(), Some(0 | 3)), text: String::from_utf8_lossy(&out.stderr).into_owned() }
     }
 
     /// An import puts the resource into the history, if it can be stored at all.

@@ -74,7 +74,7 @@ fn permission_text(p: &PermissionChange) -> String {
     let proxies = if p.client_proxy.is_empty() {
         "the client has no Dataplane here".to_owned()
     } else {
-        format!("such as {} to {}", p.client_proxy, p.inbound)
+        format!("such as {} to {}", p.client_proxy, p.inbound.trim_matches(['(', ')']))
     };
     format!("{} -> {} in mesh {}: {verdicts}{} ({proxies})", p.client, p.service, p.mesh, example.unwrap_or_default())
 }

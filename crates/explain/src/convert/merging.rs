@@ -7,8 +7,8 @@ use super::draft::{Draft, Unconvertible};
 use ikada_model::Kind;
 use serde_json::{Value, json};
 
-/// The value that has the same effect as leaving out the field at this JSON Pointer.
-fn neutral(kind: Kind, pointer: &str) -> Option<Value> {
+/// The value that has the same effect as leaving out the field at this JSON Pointer, to which a weaker policy gives `weak`.
+fn neutral(kind: Kind, pointer: &str, weak: &Value) -> Option<Value> {
     let field = pointer.rsplit('/').next().unwrap_or_default();
     Some(match (kind, field) {
         (Kind::MeshRetry, "http" | "grpc") => json!({"numRetries": 0}),
@@ -17,7 +17,8 @@ fn neutral(kind: Kind, pointer: &str) -> Option<Value> {
         (Kind::MeshRetry, "backOff") => json!({"baseInterval": "25ms", "maxInterval": "250ms"}),
         (Kind::MeshCircuitBreaker, "maxConnections" | "maxPendingRequests" | "maxRequests") => json!(1024),
         (Kind::MeshCircuitBreaker, "maxRetries") => json!(3),
-        (Kind::MeshCircuitBreaker, "outlierDetection") => json!({"disabled": true}),
+        // Validation demands detectors even here.
+        (Kind::MeshCircuitBreaker, "outlierDetection") => json!({"disabled": true, "detectors": weak["detectors"]}),
         (Kind::MeshCircuitBreaker, "interval") => json!("10s"),
         (Kind::MeshCircuitBreaker, "baseEjectionTime") => json!("30s"),
         (Kind::MeshCircuitBreaker, "maxEjectionPercent") => json!(10),
@@ -39,7 +40,7 @@ fn shield(kind: Kind, pointer: &str, strong: &mut Value, weak: &Value) -> Option
         // A detector is switched on by its mere presence.
         let is_section = value.is_object() && !pointer.contains("/detectors/");
         if !own.contains_key(field) {
-            let Some(filler) = neutral(kind, &pointer).or_else(|| is_section.then(|| json!({}))) else {
+            let Some(filler) = neutral(kind, &pointer, value).or_else(|| is_section.then(|| json!({}))) else {
                 inherited = Some(pointer);
                 continue;
             };

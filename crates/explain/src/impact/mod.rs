@@ -126,10 +126,11 @@ impl Explainer {
             }
         }
         comparison.impact.checked -= skipped;
+        let trust = keys.iter().find(|key| key.kind == Kind::MeshTrust && !comparison.impact.proxies.is_empty());
         let limits = [
             (skipped > 0).then(|| format!("{skipped} proxies were not compared, because the answer reached its limit of time or size.")),
             (zones.len() < names.len()).then(|| format!("{} zones were not compared, because the time ran out.", names.len() - zones.len())),
-            keys.iter().find(|key| key.kind == Kind::MeshTrust).map(|key| format!("{key} changes whose certificates the proxies accept.")),
+            trust.map(|key| format!("{key} changes whose certificates the proxies accept.")),
         ];
         let (permissions, unknown) = comparison.permissions.finish();
         let incomplete = limits.into_iter().flatten().chain(unknown).take(MAX_REASONS).collect();

@@ -107,10 +107,11 @@ fn describe(path: &str, request: &Request) -> String {
 fn accepts_paths(matcher: &Value, paths: &BTreeSet<String>) -> Option<Vec<bool>> {
     let compile = |pattern: &str| RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(1 << 20).build();
     let pattern: Option<Regex> = matcher["safeRegex"]["regex"].as_str().map(compile).transpose().ok()?;
-    let accepts = |path: &String| match (&pattern, matcher["prefix"].as_str()) {
-        (Some(pattern), _) => pattern.is_match(path),
-        (_, Some(prefix)) => path.starts_with(prefix),
-        _ => matcher["path"] == **path,
+    // Only a prefix is compared with the query too.
+    let accepts = |path: &String| match (&pattern, matcher["prefix"].as_str(), path.split('?').next().unwrap_or_default()) {
+        (_, Some(prefix), _) => path.starts_with(prefix),
+        (Some(pattern), _, bare) => pattern.is_match(bare),
+        (.., bare) => matcher["path"] == bare,
     };
     Some(paths.iter().map(accepts).collect())
 }

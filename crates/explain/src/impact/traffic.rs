@@ -97,7 +97,7 @@ impl Differences {
 
     /// Adds the values that differ. An absent object is the same as an empty one.
     fn compare(&mut self, request: &str, path: &str, old: &Value, new: &Value) {
-        let is_whole = path.ends_with("/clusters") || path.ends_with("/tracing");
+        let is_whole = path.ends_with("/clusters") || (path.ends_with("/tracing") && (old.is_null() || new.is_null()));
         match (old, new) {
             _ if old == new => {}
             (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_)) if !is_whole => {
@@ -154,12 +154,22 @@ impl Differences {
             for probe in probes::probes([&matches[0], &matches[1]], self.deadline)? {
                 let [old, new] = [0, 1].map(|side| outcome(tables[side], hosts[side], probe.routes[side], &probe.path));
                 let host = if name == "*" { String::new() } else { format!(" for {name}") };
-                self.compare(&format!("{}{host}", probe.description), "", &old, &new);
+                let (request, answers) = (format!("{}{host}", probe.description), [&old, &new].map(answer));
+                if answers[0] == answers[1] {
+                    self.compare(&request, "", &old, &new);
+                } else {
+                    self.add(&request, "/answer", &answers[0], &answers[1]);
+                }
             }
             (Instant::now() < self.deadline).then_some(())?;
         }
         Some(())
     }
+}
+
+/// Who answers a request with this [`outcome`]: the proxy with a status or a redirect, or else a backend.
+fn answer(outcome: &Value) -> Value {
+    outcome.get("status").cloned().unwrap_or_else(|| if outcome["redirect"].is_null() { "forwarded" } else { "redirected" }.into())
 }
 
 fn domains(table: &Value) -> impl Iterator<Item = (&str, &Value)> {
