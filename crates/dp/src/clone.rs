@@ -28,8 +28,11 @@ use std::{
 
 /// The record's file in the state directory.
 pub const RECORD_FILE: &str = "machine.json";
-/// A proxy that stays connected for this long is alive. The control plane notices a dead machine in half that time.
-const PROOF_OF_LIFE: Duration = Duration::from_secs(30);
+/// A proxy that stays connected for this long is alive, if a machine answers at its address. Had that machine only inherited the address, it would
+/// have reset the connection at the control plane's next probe.
+const PROOF_OF_LIFE: Duration = Duration::from_secs(20);
+/// The same if nothing answers there, perhaps because of a firewall. The control plane takes up to 72 seconds to notice a dead machine.
+const PROOF_OF_SILENT_LIFE: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -117,6 +120,14 @@ pub async fn other_holder(args: &Run, identity: &Identity, token: &Token, own: &
     Ok(response.context("cannot learn whether another machine has this proxy's name")?.holder.filter(|holder| !own.contains(&holder.as_str())))
 }
 
+/// Whether a machine accepts or refuses a connection to the port that this proxy would have there.
+async fn answers(address: &str, identity: &Identity) -> bool {
+    let port = |pointer: &str| u16::try_from(identity.resource.as_ref()?.pointer(pointer)?.as_u64()?).ok();
+    let Some(port) = port("/networking/inbound/0/port").or_else(|| port("/networking/port")) else { return false };
+    let outcome = tokio::time::timeout(PAUSE, tokio::net::TcpStream::connect((address, port))).await;
+    outcome.is_ok_and(|connected| connected.err().is_none_or(|e| e.kind() == std::io::ErrorKind::ConnectionRefused))
+}
+
 async fn is_taken(args: &Run, identity: &Identity, token: &Token, own: &[&str]) -> anyhow::Result<bool> {
     let mut since = None;
     while let Some(holder) = other_holder(args, identity, token, own).await? {
@@ -124,7 +135,7 @@ async fn is_taken(args: &Run, identity: &Identity, token: &Token, own: &[&str]) 
             tracing::info!("a proxy at {holder} has the name {}; waiting to see whether that was this machine", identity.name);
             Instant::now()
         });
-        if since.elapsed() > PROOF_OF_LIFE {
+        if since.elapsed() > PROOF_OF_SILENT_LIFE || (since.elapsed() > PROOF_OF_LIFE && answers(&holder, identity).await) {
             return Ok(true);
         }
         tokio::time::sleep(PAUSE).await;

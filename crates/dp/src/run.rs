@@ -114,21 +114,20 @@ impl Runner<'_> {
                     let drain_time = if is_drained { Duration::ZERO } else { self.args.drain_time };
                     supervise::stop(&mut envoy, &mut self.signals.exit, &prepared.readiness, prepared.admin.as_ref(), drain_time).await.map(|()| None)
                 }
-                (Ok(End::Exited(status)), Came::After(previous)) if handover::is_running(previous) => {
+                (Ok(End::Failed(failure)), Came::After(previous)) if handover::is_running(previous) => {
                     // An exit would close the connections of the previous Envoy too.
-                    tracing::error!("Envoy exited ({status}), and is started once more beside the previous one");
+                    tracing::error!("{failure}; it is started once more beside the previous one");
                     match self.take_over(&prepared, None, handover::DEFAULT_TIMEOUT).await {
                         Ok(envoy) => {
                             next = Some(Running { envoy, prepared, came: Came::Started });
                             continue;
                         }
                         Err(TakeoverError::Stopping) => Ok(None),
-                        Err(error) => Err(anyhow!("Envoy exited: {status}, and then {error}")),
+                        Err(error) => Err(anyhow!("{failure}; then {error}")),
                     }
                 }
-                (Ok(End::Exited(status)), _) => Err(anyhow!("Envoy exited: {status}")),
                 (Ok(End::Restart(plan)), _) => envoy.stop().await.map(|()| Some(*plan)),
-                (Err(error), _) => Err(error),
+                (Ok(End::Failed(error)) | Err(error), _) => Err(error),
             };
             envoy.finish_output().await;
             prepared.services.tasks.shutdown().await;

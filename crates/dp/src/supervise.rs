@@ -14,11 +14,11 @@ use crate::{
     watchdog,
     workdir::WorkDir,
 };
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{anyhow, ensure};
 use futures::future::{FutureExt, LocalBoxFuture, OptionFuture};
 use nix::{sys::signal::Signal, unistd::Pid};
 use sd_notify::NotifyState;
-use std::{os::unix::process::ExitStatusExt, path::Path, process::ExitStatus, time::Duration};
+use std::{os::unix::process::ExitStatusExt, path::Path, time::Duration};
 
 /// Longest wait for Envoy's admin to take an order.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,10 +30,9 @@ const RETRY: Duration = Duration::from_secs(10);
 /// Why the supervision has ended.
 pub enum End {
     /// A signal asks for a stop. After SIGUSR2 the connections have had their time already.
-    Stop {
-        is_drained: bool,
-    },
-    Exited(ExitStatus),
+    Stop { is_drained: bool },
+    /// Envoy has exited, or was killed because it hung.
+    Failed(anyhow::Error),
     /// The machine has changed, and no hot restart is possible.
     Restart(Box<Plan>),
 }
@@ -90,10 +89,11 @@ impl Supervision<'_> {
                 // A signal to the whole unit stops Envoy too, and that is not a failure.
                 biased;
                 () = exit.received() => return Ok(End::Stop { is_drained }),
-                status = envoy.wait() => return status.map(End::Exited),
+                status = envoy.wait() => return Ok(End::Failed(anyhow!("Envoy exited: {}", status?))),
                 () = &mut hang => {
-                    envoy.signal(Signal::SIGKILL);
-                    bail!("Envoy was killed: its admin API has not responded for {:?} (--envoy-hang-timeout)", args.envoy_hang_timeout);
+                    envoy.kill().await;
+                    let limit = args.envoy_hang_timeout;
+                    return Ok(End::Failed(anyhow!("Envoy was killed: its admin API has not responded for {limit:?} (--envoy-hang-timeout)")));
                 }
                 // Envoy reopens its log files.
                 _ = user1.recv() => envoy.signal(Signal::SIGUSR1),

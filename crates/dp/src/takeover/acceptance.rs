@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-/// The counters of every subscription, and the uptime.
-const STATISTICS: &str = "/stats?usedonly&filter=%5C.update_(attempt%7Csuccess%7Crejected)$%7C%5Eserver%5C.uptime$";
+/// The counters of every subscription.
+const STATISTICS: &str = "/stats?usedonly&filter=%5C.update_(attempt%7Csuccess%7Crejected)$";
 const LISTENERS: &str = "listener_manager.lds";
 const CLUSTERS: &str = "cluster_manager.cds";
 /// Envoy does not answer while it loads clusters.
@@ -69,7 +69,11 @@ impl Served {
     pub async fn of(admin: &AdminAddress) -> anyhow::Result<Option<Served>> {
         let is_closed = |e: &io::Error| matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
         match get(admin, STATISTICS).await {
-            Ok(statistics) => Served::parse(&statistics).with_names(admin).await.map(Some),
+            Ok(statistics) => {
+                let info = get_json(admin, "/server_info").await?;
+                let uptime = info["uptime_all_epochs"].as_str().and_then(|text| text.trim_end_matches('s').parse().ok()).unwrap_or(0);
+                Served { uptime, ..Served::parse(&statistics) }.with_names(admin).await.map(Some)
+            }
             Err(e) if e.downcast_ref().is_some_and(is_closed) => Ok(None),
             Err(e) => Err(e),
         }
@@ -83,10 +87,7 @@ impl Served {
         let mut served = Served::default();
         for (name, value) in statistics.lines().filter(|line| !line.contains(gate::NAME)).filter_map(|line| line.rsplit_once(": ")) {
             let value: u64 = value.parse().unwrap_or(0);
-            let Some((subscription, event)) = name.rsplit_once(".update_") else {
-                served.uptime = value;
-                continue;
-            };
+            let Some((subscription, event)) = name.rsplit_once(".update_") else { continue };
             let updates = served.subscriptions.entry(subscription.to_owned()).or_default();
             updates.accepted |= event == "success" && value > 0;
             updates.rejected |= event == "rejected" && value > 0;

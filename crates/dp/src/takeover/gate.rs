@@ -74,6 +74,11 @@ impl Gate {
             "address": {"pipe": {"path": self.listener, "mode": 0o600}},
             "filterChains": [{"filters": [{"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}]}],
         });
+        // The gate would add 400 series to the proxy's metrics.
+        let prefixes = ["cluster", "listener", "http"].map(|kind| json!({"prefix": format!("{kind}.{NAME}.")}));
+        if let Some(statistics) = config.get_mut("statsConfig").and_then(Value::as_object_mut) {
+            statistics.entry("statsMatcher").or_insert_with(|| json!({"exclusionList": {"patterns": prefixes}}));
+        }
         let resources = config.get_mut("staticResources").and_then(Value::as_object_mut).context("the bootstrap configuration has no clusters")?;
         for (list, item) in [("clusters", cluster), ("listeners", listener)] {
             let items = resources.entry(list).or_insert_with(|| json!([])).as_array_mut();
