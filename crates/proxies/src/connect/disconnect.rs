@@ -5,6 +5,7 @@ use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, connect::abandoned::Absence
 use ikada_model::{ProxyKind, Resource, Timestamp, dataplane_insight::Subscription};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, World};
 use std::{
+    collections::HashMap,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -83,35 +84,47 @@ impl Proxies {
     pub(crate) fn deregister(self: Arc<Self>, id: ProxyId, departure: Departure, delay: Duration) {
         // Streams also end when the runtime does.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let own = Arc::new(());
+        self.connect.deregistrations.lock().insert(id.clone(), own.clone());
         runtime.spawn(async move {
             self.liveness.outwait(departure, delay).await;
-            while !self.stopping.load(Ordering::Relaxed) && self.connected(&id).is_none() {
-                if self.outwait_own_fault().await {
-                    continue;
-                }
-                let world = self.store.world();
-                let Some(dataplane) = world.get(&id.key()) else { return };
-                if self.is_elsewhere(&world, &id) {
-                    return;
-                }
-                let insight = world.get(&id.insight());
-                // This node's world may be old: the insight must still say what was read here.
-                let unmoved = Op::Require { key: id.insight(), expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)) };
-                let delete = Op::Delete { key: dataplane.key.clone(), expect: Expect::Version(dataplane.version) };
-                match self.store.propose(Command { id: self.store.new_id(), ops: vec![unmoved, delete] }).await {
-                    Ok(_) => {
-                        tracing::info!(proxy = %id, "deregistered");
-                        return;
-                    }
-                    // The Dataplane or its insight has changed meanwhile.
-                    Err(ProposeError::Rejected(_)) => tokio::time::sleep(CONFLICT_PAUSE).await,
-                    Err(error) => {
-                        tracing::warn!(proxy = %id, %error, "cannot deregister the proxy; retrying later");
-                        tokio::time::sleep(RETRY).await;
-                    }
-                }
+            let is_own = |pending: &HashMap<ProxyId, Arc<()>>| pending.get(&id).is_some_and(|latest| Arc::ptr_eq(latest, &own));
+            self.delete_unless_back(&id, || is_own(&self.connect.deregistrations.lock())).await;
+            let mut pending = self.connect.deregistrations.lock();
+            if is_own(&pending) {
+                pending.remove(&id);
             }
         });
+    }
+
+    /// A proxy that has come back and left again has the whole delay of its latest deregistration.
+    async fn delete_unless_back(&self, id: &ProxyId, is_latest: impl Fn() -> bool) {
+        while !self.stopping.load(Ordering::Relaxed) && self.connected(id).is_none() && is_latest() {
+            if self.outwait_own_fault().await {
+                continue;
+            }
+            let world = self.store.world();
+            let Some(dataplane) = world.get(&id.key()) else { return };
+            if self.is_elsewhere(&world, id) {
+                return;
+            }
+            let insight = world.get(&id.insight());
+            // This node's world may be old: the insight must still say what was read here.
+            let unmoved = Op::Require { key: id.insight(), expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)) };
+            let delete = Op::Delete { key: dataplane.key.clone(), expect: Expect::Version(dataplane.version) };
+            match self.store.propose(Command { id: self.store.new_id(), ops: vec![unmoved, delete] }).await {
+                Ok(_) => {
+                    tracing::info!(proxy = %id, "deregistered");
+                    return;
+                }
+                // The Dataplane or its insight has changed meanwhile.
+                Err(ProposeError::Rejected(_)) => tokio::time::sleep(CONFLICT_PAUSE).await,
+                Err(error) => {
+                    tracing::warn!(proxy = %id, %error, "cannot deregister the proxy; retrying later");
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+        }
     }
 
     /// Gives proxies time to come back if this node was stalled or has no leader. Either can close the streams of healthy proxies, and hide that

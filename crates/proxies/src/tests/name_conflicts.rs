@@ -116,3 +116,16 @@ async fn a_proxy_that_moves_or_restarts_is_not_locked_out_by_its_own_streams() {
     assert_eq!((address(&b), insight(&b).get("nameConflict")), ("10.0.0.7".to_owned(), None));
     stop.cancel();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_that_restarts_twice_has_the_whole_delay_each_time() {
+    let b = Bench::new(Duration::from_secs(10)).await;
+    b.mesh(json!({})).await;
+    for _ in 0..2 {
+        b.connect("web").await.closed(&client_left());
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        assert!(b.dataplane("web").is_some());
+    }
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert!(b.dataplane("web").is_none() && b.proxies.connect.deregistrations.lock().is_empty());
+}
