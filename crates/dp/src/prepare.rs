@@ -24,6 +24,7 @@ use std::{
     sync::Arc,
     time::Instant,
 };
+use tokio::sync::oneshot;
 
 /// The plan that the check before a hot restart has made.
 const CHECKED_PLAN: &str = "checked-plan.json";
@@ -36,9 +37,11 @@ pub struct Prepared {
     pub token: Option<Token>,
     /// The bootstrap configuration that Envoy starts with.
     pub config: String,
+    /// The previous Envoy can reach the control plane until this is taken.
+    pub predecessor: Option<oneshot::Sender<()>>,
 }
 
-/// Each Envoy has its own socket. The previous one of a hot restart must not reconnect, or the two would replace each other's xDS stream.
+/// Each Envoy has its own socket, so that the two of a hot restart do not replace each other's xDS stream.
 fn relay_socket(dir: &WorkDir, epoch: u32) -> PathBuf {
     dir.socket(&format!("kuma-xds-{epoch}"))
 }
@@ -66,25 +69,33 @@ fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
     Ok(listener)
 }
 
-/// Starts the relay, and returns the configuration that leads Envoy to it.
-fn start_relay(
+/// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own. The previous Envoy has one until `replaced`.
+fn start_relays(
     args: &Run,
-    name: &str,
-    token: Option<Token>,
+    (name, token): (&str, Option<Token>),
     bootstrap: &Bootstrap,
-    socket: &Path,
+    (dir, epoch): (&WorkDir, u32),
+    replaced: oneshot::Receiver<()>,
     services: &mut Services,
 ) -> anyhow::Result<String> {
-    let rerouted = control_plane::reroute(&bootstrap.yaml, socket)?;
+    let rerouted = control_plane::reroute(&bootstrap.yaml, &relay_socket(dir, epoch))?;
     let endpoint = |url: &str| reqwest::Url::parse(url).ok().map(|url| (url.host_str().map(str::to_owned), url.port_or_known_default()));
     // With bootstrapServer.params.xdsHost or xdsPort, the control plane names another address for xDS than the one that was dialled.
-    let nodes = if endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url) {
-        Nodes::new(args)
-    } else {
-        Nodes::fixed(vec![rerouted.server]).remembering(args)
-    };
-    let relay = Relay::new(nodes, token, &rerouted.ca_pem)?;
-    services.tasks.spawn(relay.clone().serve(listen_privately(socket)?));
+    let is_dialled = endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url);
+    let nodes = || if is_dialled { Nodes::new(args) } else { Nodes::fixed(vec![rerouted.server.clone()]).remembering(args) };
+    let new_relay = || Relay::new(nodes(), token.clone(), &rerouted.ca_pem);
+    let (relay, earlier) = (new_relay()?, |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch)));
+    services.tasks.spawn(relay.clone().serve(listen_privately(&relay_socket(dir, epoch))?));
+    if let Some(socket) = earlier(1) {
+        services.tasks.spawn(new_relay()?.serve_predecessor(listen_privately(&socket)?, relay.clone(), replaced));
+    }
+    // That Envoy stops only when this one has taken over.
+    if let Some(socket) = earlier(2) {
+        services.tasks.spawn(control_plane::park(listen_privately(&socket)?));
+    }
+    if let Some(socket) = earlier(3) {
+        let _ = std::fs::remove_file(socket);
+    }
     services.tasks.spawn(check_in::run(relay, name.to_owned()));
     Ok(rerouted.config)
 }
@@ -102,20 +113,14 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     };
     proxy.identity = plan.identity.clone();
     let (identity, bootstrap, token) = (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
-    // Until a takeover has succeeded, two earlier Envoys may be alive.
-    for earlier in epoch.saturating_sub(2)..epoch {
-        services.tasks.spawn(control_plane::park(listen_privately(&relay_socket(dir, earlier))?));
-    }
-    if let Some(gone) = epoch.checked_sub(3) {
-        let _ = std::fs::remove_file(relay_socket(dir, gone));
-    }
+    let (predecessor, replaced) = oneshot::channel();
     let is_renewable = token.as_ref().is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
     let needs_relay = is_renewable || args.hot_restart || args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
     if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {
         services.tasks.spawn(token.follow());
     }
     let config = match needs_relay {
-        true => start_relay(args, &identity.name, token.clone(), &bootstrap, &relay_socket(dir, epoch), &mut services)?,
+        true => start_relays(args, (&identity.name, token.clone()), &bootstrap, (dir, epoch), replaced, &mut services)?,
         false => bootstrap.yaml.clone(),
     };
     let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
@@ -135,7 +140,7 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     }
     let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
     services.tasks.spawn(readiness::serve(listener, readiness.clone()));
-    Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config })
+    Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config, predecessor: Some(predecessor) })
 }
 
 /// Beside a TCP admin; with the admin on a socket on loopback, of the proxy's address family.

@@ -100,6 +100,7 @@ impl Runner<'_> {
         let mut next = if self.epoch() > 0 { Some(self.resume().await?) } else { self.start(None).await? };
         while let Some(Running { mut envoy, mut prepared, came }) = next.take() {
             envoy.keep_output();
+            drop(prepared.predecessor.take());
             prepared.services.tasks.spawn(report_ready(prepared.readiness.clone(), Instant::now()));
             let end = match came {
                 Came::StayedToStop => Ok(End::Stop { is_drained: false }),

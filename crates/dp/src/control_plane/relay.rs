@@ -19,7 +19,7 @@ use rustls::pki_types::ServerName;
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpStream, UnixListener},
-    sync::{Mutex, Notify},
+    sync::{Mutex, Notify, oneshot, watch},
 };
 use tokio_rustls::TlsConnector;
 
@@ -27,6 +27,8 @@ use tokio_rustls::TlsConnector;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node is pinged at this interval, and given up when a ping has no answer for as long.
 const PING: Duration = Duration::from_secs(10);
+/// The new Envoy of a hot restart usually has its stream within this time, so that the previous one needs none.
+const HEAD_START: Duration = Duration::from_secs(3);
 
 type Body = BoxBody<Bytes, hyper::Error>;
 
@@ -51,6 +53,8 @@ pub struct Relay {
     pub token: Option<Token>,
     /// Signals each new connection.
     pub connected: Notify,
+    /// Each open xDS stream holds a receiver.
+    xds_streams: watch::Sender<()>,
     tls: TlsConnector,
     upstream: Mutex<Upstream>,
     warning: ThrottledWarning,
@@ -58,6 +62,10 @@ pub struct Relay {
 
 fn uri(authority: &str, path: &str) -> anyhow::Result<Uri> {
     Ok(format!("https://{authority}{path}").parse()?)
+}
+
+fn is_xds<B>(request: &Request<B>) -> bool {
+    request.uri().path().contains("AggregatedDiscoveryService")
 }
 
 /// Accepts the streams of the previous Envoy of a hot restart, and never answers them. It would otherwise log each retry for as long as it lingers.
@@ -78,7 +86,15 @@ impl Relay {
         let mut tls = client_config(Trust::Bundle(ca_pem)).context("the control plane's CA cannot be used")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let (tls, connected) = (Arc::new(tls).into(), Notify::new());
-        Ok(Arc::new(Relay { nodes, token, connected, tls, upstream: Mutex::default(), warning: ThrottledWarning::default() }))
+        Ok(Arc::new(Relay {
+            nodes,
+            token,
+            connected,
+            xds_streams: watch::channel(()).0,
+            tls,
+            upstream: Mutex::default(),
+            warning: ThrottledWarning::default(),
+        }))
     }
 
     /// Serves Envoy until dropped.
@@ -92,9 +108,41 @@ impl Relay {
         accept_all(|| listener.accept(), serve).await;
     }
 
+    /// Serves the previous Envoy of a hot restart until it is `replaced`, and then parks it. The control plane would deregister a proxy without a
+    /// stream, but it keeps only one. So this Envoy may open one only while its `successor` has none.
+    pub async fn serve_predecessor(self: Arc<Self>, listener: UnixListener, successor: Arc<Relay>, replaced: oneshot::Receiver<()>) {
+        let serve = |stream: tokio::net::UnixStream| {
+            let (relay, successor) = (self.clone(), successor.clone());
+            let service = service_fn(move |request| {
+                let (relay, successor) = (relay.clone(), successor.clone());
+                async move {
+                    successor.xds_streams.closed().await;
+                    relay.forward(request).await
+                }
+            });
+            let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);
+            async move { anyhow::Ok(connection.await?) }
+        };
+        tokio::select! {
+            biased;
+            _ = replaced => {}
+            () = async {
+                tokio::time::sleep(HEAD_START).await;
+                accept_all(|| listener.accept(), serve).await;
+            } => {}
+        }
+        drop((self, successor));
+        park(listener).await;
+    }
+
     async fn forward(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        let open = is_xds(&request).then(|| self.xds_streams.subscribe());
+        let while_open = move |frame: hyper::body::Frame<Bytes>| {
+            let _open = &open;
+            frame
+        };
         match self.send(request.map(BodyExt::boxed)).await {
-            Ok(response) => Ok(response.map(BodyExt::boxed)),
+            Ok(response) => Ok(response.map(|body| body.map_frame(while_open).boxed())),
             Err(e) => {
                 self.warning.log(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {e:#}"));
                 let mut response = Response::new(body(Vec::new()));
@@ -108,7 +156,7 @@ impl Relay {
 
     /// Sends a request with the current token. Envoy opens a second xDS stream only after the first has failed, so that one goes to the next node.
     pub async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
-        let is_xds = request.uri().path().contains("AggregatedDiscoveryService");
+        let is_xds = is_xds(&request);
         let mut sender = {
             let mut upstream = self.upstream.lock().await;
             let usable = upstream.connection.take().filter(|open| !(open.sender.is_closed() || is_xds && open.has_carried_xds));

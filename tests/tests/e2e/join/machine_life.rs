@@ -49,7 +49,8 @@ async fn the_old_envoy_serves_until_a_new_one_has_accepted_everything() -> Resul
         server.install_envoy(&format!("(cd '{}'; {started}; kill -9 $$) & :", server.root.display()))?;
         server.fails(RELOAD, "the new Envoy exited").await;
         server.install_envoy("exec sleep 600")?;
-        server.fails(&format!("{RELOAD} --timeout 3s"), "runs as before").await;
+        // This lasts longer than the control plane keeps the Dataplane of a proxy without a stream.
+        server.fails(&format!("{RELOAD} --timeout 15s"), "runs as before").await;
 
         // Envoy keeps the cluster that it has, and a new one would have none.
         server.install_envoy(":")?;
