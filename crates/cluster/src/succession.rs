@@ -21,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The time between two observations of the quorum.
 const TICK: Duration = Duration::from_secs(1);
+/// A cluster counts as running if it has no quorum for this long beyond a failover, so that overload is no outage.
+const STALL: Duration = Duration::from_secs(10);
 /// The time between two rounds of calls while a member is silent.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between two rounds of calls to the addresses of predecessors.
@@ -104,7 +106,7 @@ impl NodeContext {
 
     /// Since when this node has been in contact with a quorum, or 0.
     fn observe_quorum(&self) -> u64 {
-        let (now, gap) = (self.millis(), self.settings.derived().worst_failover + 2 * TICK);
+        let (now, gap) = (self.millis(), self.settings.derived().worst_failover + STALL);
         let mut quorum = self.succession.quorum.lock();
         *quorum = quorum.filter(|(_, last)| Duration::from_millis(now.saturating_sub(*last)) <= gap);
         if self.store.contact().is_recent() {
