@@ -259,14 +259,15 @@ impl Hop<'_> {
         next.leave(flight, passage, onward).1
     }
 
-    /// Why a listener that was not found may exist all the same, or may be missing only because of a patch.
+    /// Why a listener or route that was not found may exist all the same, or may be missing only because of a patch.
     pub(super) fn doubt_about_listeners(&self) -> Option<PermissionDecision> {
         if self.configuration.has_unreadable() {
             return Some(self.unknown("A listener of the proxy is too large to read.".to_owned()));
         }
         let unpatched = self.site.unpatched(self.proxy)?;
-        let all = listeners(&self.configuration.resources).chain(listeners(&unpatched.resources));
-        let names: Vec<_> = all.map(|listener| (listener.type_url, listener.name.to_string())).collect();
+        let removed = unpatched.resources.iter().filter(|resource| self.configuration.get(resource.type_url, &resource.name).is_none());
+        let all = listeners(&self.configuration.resources).chain(removed);
+        let names: Vec<_> = all.map(|resource| (resource.type_url, resource.name.to_string())).collect();
         self.site.patch_of(self.proxy, self.configuration, &names).map(|reason| self.unknown(reason))
     }
 

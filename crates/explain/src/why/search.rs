@@ -8,7 +8,7 @@ use crate::{
     matchers::{Request, items},
     permission::port_of,
     route::{self, without_port},
-    zone::listeners,
+    zone::{listeners, service_name},
 };
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_envoy::type_urls;
@@ -40,7 +40,12 @@ impl Investigation<'_> {
         let resources = DESTINATION_KINDS.into_iter().flat_map(|kind| world.list_in(kind, &question.mesh)).map(|resource| &**resource);
         let destinations = Destinations::new([question.service.as_str()], resources.filter(|resource| question.names(&Kri::of(resource))));
         let clusters = self.hop.configuration.resources.iter().filter(|resource| resource.type_url == type_urls::CLUSTER);
+        // The name of the gateway's own service stands for whatever the gateway routes the request to.
+        let is_own = self.is_gateway() && service_name(self.hop.proxy) == question.service;
         let wanted = clusters.filter_map(|cluster| {
+            if is_own {
+                return Some((cluster.name.to_string(), question.service.clone()));
+            }
             let description = match destinations.of_cluster(&cluster.name).first()? {
                 Destination::Service(service) => service.clone(),
                 Destination::Resource { port, .. } if question.port.is_some_and(|wanted| wanted != *port) => return None,

@@ -236,6 +236,7 @@ fn a_gateway_is_followed_to_the_services_of_its_routes() {
     assert_eq!(found, [("GET a.test/api", Verdict::Allowed, 1), ("GET b.test/api", Verdict::Allowed, 1)]);
     assert_eq!(calls[0].route.clone().unwrap().policy.unwrap().name, "api");
     assert_eq!(call(&world, &question("edge", "backend")).permissions[0].end.status, Some(404));
+    assert_eq!(call(&world, &Question { any_path: true, ..question("edge", "edge") }).verdict, Verdict::Allowed);
     assert_eq!(call(&world, &question("edge", "cron")).reason, "No route of the gateway leads to the service.");
 }
 
