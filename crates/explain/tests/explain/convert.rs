@@ -188,13 +188,15 @@ fn a_closer_policy_inherits_nothing_from_a_wider_one() {
 
 #[test]
 fn a_kind_whose_successors_change_traffic_stays_unless_that_is_accepted() {
+    let mut fault = policy("FaultInjection", "f", service("cli"), "web", json!({"abort": {"httpStatus": 500, "percentage": 5}}));
+    fault["destinations"][0]["match"]["kuma.io/protocol"] = "http".into();
     // The MeshRetry overrides the Retry, but not its successor.
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"numRetries": 5}}}]);
     let policies = [
         crate::policy("MeshRetry", "mesh-retry-all", json!({"to": to})),
         policy("Retry", "r", service("cli"), "web", json!({"http": {"numRetries": 2}})),
         policy("Timeout", "t", service("cli"), "web", json!({"http": {"requestTimeout": "2s"}})),
-        policy("FaultInjection", "f", service("cli"), "web", json!({"abort": {"httpStatus": 500, "percentage": 5}})),
+        fault,
         policy("RateLimit", "l", service("*"), "web", json!({"http": {"requests": 1, "interval": "1s"}})),
     ];
     let plan = verified(&policies, false);
