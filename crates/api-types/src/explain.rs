@@ -211,6 +211,10 @@ pub struct PermissionChange {
     /// If a verdict depends on the request, one request that is decided differently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub example: Option<ChangedRequest>,
+    /// The inbound also accepts calls without mTLS, before or after the change. No permission applies to those, and clients send them until
+    /// all instances have certificates.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub permissive: bool,
 }
 
 /// A request whose permission changes.

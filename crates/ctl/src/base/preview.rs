@@ -76,7 +76,8 @@ fn permission_text(p: &PermissionChange) -> String {
     } else {
         format!("such as {} to {}", p.client_proxy, p.inbound.trim_matches(['(', ')']))
     };
-    format!("{} -> {} in mesh {}: {verdicts}{} ({proxies})", p.client, p.service, p.mesh, example.unwrap_or_default())
+    let unless = if p.permissive { "; mTLS is permissive, so calls without it are not checked" } else { "" };
+    format!("{} -> {} in mesh {}: {verdicts}{} ({proxies}){unless}", p.client, p.service, p.mesh, example.unwrap_or_default())
 }
 
 fn write_change(out: &mut String, change: &EnvoyChange, limit: usize) -> std::fmt::Result {

@@ -247,15 +247,22 @@ impl<'a> Permissions<'a> {
         let (paths, deadline) = (&self.paths, self.deadline);
         let example =
             verdicts.contains(&Verdict::Depends).then(|| self.examples.entry(formulas).or_insert_with_key(|it| example(it, paths, deadline)).clone());
-        self.add(server, client, verdicts, example.flatten());
+        let is_permissive = guards.iter().any(|guard| guard.with_certificate.is_some() && guard.without.is_some());
+        self.add(server, client, verdicts, example.flatten()).permissive |= is_permissive;
         true
     }
 
-    fn add(&mut self, server: &Server<'_>, (client, proxy): (&str, &str), [before, after]: [Verdict; 2], example: Option<ChangedRequest>) {
+    fn add(
+        &mut self,
+        server: &Server<'_>,
+        (client, proxy): (&str, &str),
+        [before, after]: [Verdict; 2],
+        example: Option<ChangedRequest>,
+    ) -> &mut PermissionChange {
         let (mesh, client, service) = (server.mesh.to_owned(), client.to_owned(), server.service.to_owned());
         let (client_proxy, inbound) = (proxy.to_owned(), server.inbound.clone());
         let call = (mesh.clone(), client.clone(), service.clone(), before, after);
-        self.found.entry(call).or_insert(PermissionChange { mesh, client, service, before, after, client_proxy, inbound, example });
+        self.found.entry(call).or_insert(PermissionChange { mesh, client, service, before, after, client_proxy, inbound, example, permissive: false })
     }
 }
 

@@ -259,7 +259,7 @@ impl Oracle {
                 self.count("calls whose permission changes");
                 require!(is_listed || !impact.incomplete.is_empty(), "diff misses a permission", "{application}: {}", context());
             }
-            for change in pairs().filter(|change| change.service == "web") {
+            for change in pairs().filter(|change| change.service == "web" && !change.permissive) {
                 for (verdict, reached) in [(change.before, &reached_before), (change.after, &reached_after)] {
                     let is_false = verdict == Verdict::Denied && reached.iter().any(|application| change.inbound.starts_with(application));
                     require!(!is_false, "diff calls an allowed client denied", "{}", context());

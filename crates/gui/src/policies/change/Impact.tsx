@@ -51,6 +51,8 @@ function Disclosure({ summary, isOpen = false, children }: { summary: ReactNode;
 const exampleOf = ({ example }: Impact["permissions"][number]) =>
   example ? `${example.method} ${example.path} becomes ${example.allowed ? "allowed" : "denied"}` : "";
 
+const uncheckedOf = ({ permissive }: Impact["permissions"][number]) => (permissive ? "Not checked, as mTLS is permissive" : "");
+
 function Permissions({ changes }: { changes: Impact["permissions"] }) {
   const deniedFirst = changes.toSorted((a, b) => Number(a.after === "allowed") - Number(b.after === "allowed"));
   const verdicts = ({ before, after }: Impact["permissions"][number]) => (
@@ -74,6 +76,7 @@ function Permissions({ changes }: { changes: Impact["permissions"] }) {
               { header: "Service", cell: (change) => change.service },
               { header: "Permission", cell: verdicts },
               ...(changes.some(({ example }) => example) ? [{ header: "For example", cell: exampleOf }] : []),
+              ...(changes.some(({ permissive }) => permissive) ? [{ header: "Without mTLS", cell: uncheckedOf }] : []),
             ]}
           />
         </div>
