@@ -250,7 +250,7 @@ impl Investigation<'_> {
         let (mut route, mut policies) = (passage.route.clone(), Vec::new());
         if let Some(route) = &mut route {
             (route.policy, policies) = sources::policies(site, proxy, (listener, self.outbound(listener).as_ref()), &passage);
-            inquiry.tracer(site).complete(route, proxy, listener, flight);
+            inquiry.tracer(site).complete(site, route, proxy, listener, flight);
         }
         // A gateway that passes the client's TLS through sends it inside its own.
         let (backends, permissions) = self.hop.leave(&Flight { tls: None, ..flight.clone() }, passage, onward);

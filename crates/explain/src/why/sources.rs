@@ -18,7 +18,7 @@ use ikada_policy::{
 };
 use ikada_world::{Op, Put};
 use serde_json::Value;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 
 /// The first value that stands for a setting. It is above any that a user would write.
 const FIRST_MARK: usize = 1_000_000;
@@ -29,11 +29,13 @@ pub(super) struct Tracer {
     site: Site,
     /// For each mark, the policy that has the setting, and whether it turns the feature off.
     settings: Vec<(Key, bool)>,
+    /// A setting that turns its feature off can give way to a legacy policy, which its mark does not. This tracer leaves those as they are.
+    fallback: OnceCell<Box<Tracer>>,
 }
 
-fn mark(value: &mut Value, policy: &Key, settings: &mut Vec<(Key, bool)>) {
+fn mark(value: &mut Value, policy: &Key, marks_off: bool, settings: &mut Vec<(Key, bool)>) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| mark(item, policy, settings)),
+        Value::Array(items) => items.iter_mut().for_each(|item| mark(item, policy, marks_off, settings)),
         Value::Object(fields) => {
             for (name, value) in fields {
                 let number = FIRST_MARK + settings.len();
@@ -42,12 +44,14 @@ fn mark(value: &mut Value, policy: &Key, settings: &mut Vec<(Key, bool)>) {
                     ("numRetries", Some(retries)) => (retries == 0, Value::from(number)),
                     ("maxConnectAttempt" | "maxConnectAttempts", Some(attempts)) => (attempts <= 1, Value::from(number + 1)),
                     _ => {
-                        mark(value, policy, settings);
+                        mark(value, policy, marks_off, settings);
                         continue;
                     }
                 };
-                *value = marked;
-                settings.push((policy.clone(), is_off));
+                if marks_off || !is_off {
+                    *value = marked;
+                    settings.push((policy.clone(), is_off));
+                }
             }
         }
         _ => {}
@@ -56,29 +60,38 @@ fn mark(value: &mut Value, policy: &Key, settings: &mut Vec<(Key, bool)>) {
 
 impl Tracer {
     pub(super) fn new(site: &Site) -> Tracer {
+        Tracer::marking(site, true)
+    }
+
+    fn marking(site: &Site, marks_off: bool) -> Tracer {
         let (mut ops, mut settings) = (Vec::new(), Vec::new());
-        for policy in
-            [Kind::MeshTimeout, Kind::Timeout, Kind::MeshRetry, Kind::Retry].into_iter().flat_map(|k| site.zone.world.list_in(k, &site.mesh))
-        {
+        let kinds = [Kind::MeshTimeout, Kind::Timeout, Kind::MeshRetry, Kind::Retry];
+        for policy in kinds.into_iter().flat_map(|kind| site.zone.world.list_in(kind, &site.mesh)) {
             let mut spec = policy.spec.parsed();
-            mark(&mut spec, &policy.key, &mut settings);
+            mark(&mut spec, &policy.key, marks_off, &mut settings);
             let times = Some((policy.creation_time, policy.modification_time));
             ops.push(Op::Put(Put { times, ..Put::new(policy.key.clone(), policy.labels.clone(), Json::from_value(&spec)) }));
         }
-        Tracer { site: site.with(site.zone.edited(ops)), settings }
+        Tracer { site: site.with(site.zone.edited(ops)), settings, fallback: OnceCell::new() }
     }
 
-    /// Adds the deciding policies to the route that a call takes through a listener of the client.
-    pub(super) fn complete(&self, route: &mut CallRoute, client: &Resource, listener: &Value, flight: &Flight) {
-        let Some(marked) = self.route(client, listener, flight) else { return };
-        // A setting that turns its feature off can give way to another one, which its mark does not.
-        let policy = |mark: usize, is_off: bool| {
-            let setting = self.settings.get(mark.checked_sub(FIRST_MARK)?).filter(|setting| setting.1 == is_off)?;
-            Some(self.site.zone.stored_id(&setting.0))
-        };
-        let timeout = marked.timeout.as_deref().and_then(|timeout| timeout.strip_suffix('s')?.parse().ok());
-        route.timeout_policy = timeout.and_then(|mark| policy(mark, route.timeout.as_deref().and_then(seconds).is_none()));
-        route.retry_policy = usize::try_from(marked.retries).ok().and_then(|mark| policy(mark, route.retries == 0));
+    /// Adds the deciding policies to the route that a call takes through a listener of the client. `site` is the one without marks.
+    pub(super) fn complete(&self, site: &Site, route: &mut CallRoute, client: &Resource, listener: &Value, flight: &Flight) {
+        let are_off = [route.timeout.as_deref().and_then(seconds).is_none(), route.retries == 0];
+        let mut found = self.deciding(client, listener, flight);
+        if found.iter().zip(are_off).any(|(setting, is_off)| setting.is_some_and(|setting| setting.1 && !is_off)) {
+            let others = self.fallback.get_or_init(|| Box::new(Tracer::marking(site, false))).deciding(client, listener, flight);
+            found = [0, 1].map(|at| if are_off[at] { found[at] } else { others[at] });
+        }
+        [route.timeout_policy, route.retry_policy] =
+            [0, 1].map(|at| found[at].filter(|setting| setting.1 == are_off[at]).map(|setting| site.zone.stored_id(&setting.0)));
+    }
+
+    /// The settings whose marks arrive as the timeout and as the retries of the route.
+    fn deciding(&self, client: &Resource, listener: &Value, flight: &Flight) -> [Option<&(Key, bool)>; 2] {
+        let marked = self.route(client, listener, flight).unwrap_or_default();
+        let timeout = marked.timeout.as_deref().and_then(|timeout| timeout.strip_suffix('s')?.parse::<usize>().ok());
+        [timeout, usize::try_from(marked.retries).ok()].map(|mark| self.settings.get(mark?.checked_sub(FIRST_MARK)?))
     }
 
     fn route(&self, client: &Resource, listener: &Value, flight: &Flight) -> Option<CallRoute> {
