@@ -70,7 +70,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help="run only these rows, the rows of these beds, or those that raise these alerts or findings")
     parser.add_argument("--short", action="store_true", help="run the few rows that CI runs")
     parser.add_argument("--list", action="store_true", help="print the matrix, and fail if an alert or a finding has no row")
-    parser.add_argument("--beds", type=int, default=3, help="how many beds run at a time [%(default)s]")
+    parser.add_argument("--beds", type=int, default=6, help="how many beds run at a time [%(default)s]")
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.list:

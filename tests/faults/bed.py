@@ -24,7 +24,7 @@ from monitoring import ROOT
 PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").absolute()
 ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").absolute()
 PROMETHEUS = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus").absolute() / "prometheus"
-DEADLINE = 240
+DEADLINE = 300
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PORTS = itertools.count(20_000)
 Json = dict[str, Any]

@@ -15,6 +15,8 @@ class Line:
         # Bytes per second, or 0 for no limit.
         self.rate = 0
         self.is_cut = False
+        # New connections get no answer, and open ones go on.
+        self.ignores_new = False
         self.sockets: list[socket.socket] = []
         threading.Thread(target=self.accept, args=(socket.create_server(("127.0.0.1", port)),), daemon=True).start()
 
@@ -30,6 +32,9 @@ class Line:
     def accept(self, listener: socket.socket) -> None:
         while True:
             client, server = listener.accept()[0], socket.socket()
+            if self.ignores_new:
+                self.sockets += (client, server)
+                continue
             if self.is_cut or server.connect_ex(("127.0.0.1", self.to)):
                 client.close()
                 server.close()

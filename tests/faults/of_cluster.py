@@ -16,7 +16,7 @@ ELECTIONS = "IkadaFrequentElections"
 
 
 class Cluster(Bed):
-    timing = ("500ms", "1500ms", "2500ms")
+    timing = ("500ms", "2s", "2500ms")
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -164,11 +164,13 @@ def fourth_node_votes(bed: Cluster) -> Steps:
 
 @row(Cluster, "other-cluster IkadaOtherCluster", "Stop that node and move its data directory away", may=f"{ELECTIONS} IkadaMemberUnreachable")
 def abandoned_nodes_come_back(bed: Cluster) -> Steps:
+    """The recovered node has another address. Old nodes that reach it stop by themselves."""
     survivor, lost = bed.nodes[0], bed.nodes[1:]
     for node in bed.nodes:
         node.kill()
     survivor.ctl("cluster", "recover", "--data-dir", survivor.data, "--yes")
-    survivor.start()
+    survivor.peer_port = next(PORTS)
+    survivor.restart(RAFT_LISTEN=f"127.0.0.1:{survivor.peer_port}")
     for node in lost:
         node.launch()
     yield
@@ -218,6 +220,7 @@ def member_accepts_no_new_connection(bed: SlowCluster) -> Steps:
         line.delay = 0
     bed.checked = bed.nodes[:1]
     bed.lead(bed.nodes[0])
-    bed.lines[2].is_cut = True
+    bed.nodes[0].write_entries(1)
+    bed.lines[2].ignores_new = True
     yield
     bed.checked = bed.nodes[2:]

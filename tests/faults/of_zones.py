@@ -74,6 +74,7 @@ def token_of_the_zone_expires(bed: Zones) -> Steps:
 
 @row(Zones, "zone-duplicate-name", "or stop it")
 def two_clusters_have_one_name(bed: Zones) -> Steps:
+    """The finding stays for three minutes after the last attempt."""
     copy = Node(bed.folder, "copy")
     bed.connect(copy, "west", bed.kds_port)
     copy.start()
