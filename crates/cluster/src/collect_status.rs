@@ -21,7 +21,7 @@ use tokio::time::timeout;
 /// How long a member may take to say how it is. With a slower profile it gets as long as Raft gives it, up to the maximum.
 const ANSWER: Duration = Duration::from_secs(1);
 const MAX_ANSWER: Duration = Duration::from_secs(10);
-/// The error of a member that may only be slow begins with this.
+/// The error of a member that may only be slow contains this, whether the connection or the call has timed out.
 const TIMED_OUT: &str = "no answer within";
 /// Calls of which a round trip is measured, so many that one that was late is not the 99th percentile; and the most time for them.
 const MEASURED_CALLS: usize = 200;
@@ -171,7 +171,7 @@ fn is_quorum(status: &RaftStatus, counts: impl Fn(u64) -> bool) -> bool {
 
 /// Whether the leader has just failed to connect to a member, which is newer than any ACK.
 fn is_lost(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>, member: u64) -> bool {
-    leader == status.node && matches!(answers.get(&member), Some(Err(error)) if !error.starts_with(TIMED_OUT))
+    leader == status.node && matches!(answers.get(&member), Some(Err(error)) if !error.contains(TIMED_OUT))
 }
 
 fn may_have_quorum(status: &RaftStatus, leader: u64, answers: &BTreeMap<u64, Answer>) -> bool {
@@ -206,7 +206,7 @@ fn summarize(
             let id = m.member.id;
             let answer = answers.get(&id).and_then(|a| a.as_ref().ok());
             let is_heard = leader.is_some_and(|leader| leader == id || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease));
-            let is_slow = |error: &&String| is_heard && error.starts_with(TIMED_OUT);
+            let is_slow = |error: &&String| is_heard && error.contains(TIMED_OUT);
             let error = answers.get(&id).and_then(|a| a.as_ref().err()).filter(|error| !is_slow(error)).cloned();
             let progress = of_leader.and_then(|l| l.progress.iter().find(|p| p.node == id));
             let said = answer.and_then(|(s, _)| role(&s.role));
@@ -381,7 +381,10 @@ mod tests {
             let health = summarize(&status, (leader, ANSWER), &answers, Timestamp(0), Vec::new()).health;
             (health.writable, health.healthy)
         };
-        assert_eq!([of(TIMED_OUT, 900), of(TIMED_OUT, 1100), of("refused", 900)], [(true, true), (false, false), (false, false)]);
+        assert_eq!(
+            [of(&format!("node 2: {TIMED_OUT} 5 s"), 900), of(TIMED_OUT, 1100), of("refused", 900)],
+            [(true, true), (false, false), (false, false)]
+        );
     }
 
     #[test]
