@@ -104,7 +104,8 @@ def zone_has_its_own_meshes(bed: Zones) -> Steps:
     east.restart()
     bed.checked.append(east)
     seen = yield
-    seen.run_fix(east, "--global", bed.top.api, "--global-ca-cert-file", bed.ca, "--yes")
+    # The command waits only 30 s for the first sync, and is safe to repeat.
+    until("the zone has joined", lambda: seen.run_fix(east, "--global", bed.top.api, "--global-ca-cert-file", bed.ca, "--yes"))
 
 
 @row(Zones, "proxies-unknown", "Set metrics.dataplane.subscriptionLimit above 0", may="proxy-offline IkadaProxiesOffline")
