@@ -9,6 +9,7 @@ use ikada_envoy::type_urls::{CLUSTER, LISTENER};
 use serde_json::{Value, json};
 
 const HTTP: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+const KEEPALIVE: &str = "explicitHttpConfig/http2ProtocolOptions/connectionKeepalive";
 
 fn policy(w: &mut Filler, kind: &str, spec: Value) {
     w.put(&json!({"type": kind, "mesh": "default", "name": "p", "spec": spec}));
@@ -57,7 +58,8 @@ fn a_patch_displaces_only_the_additions_that_it_contests() {
         (edited("replace", "/outlierDetection/baseEjectionTime", json!("20s")), &[]),
         (merged("cluster", json!({"commonLbConfig": {"zoneAwareLbConfig": {"failTrafficOnPanic": true}}})), &[2]),
         (merged("cluster", json!({"upstreamConnectionOptions": {"tcpKeepalive": {"keepaliveTime": 300}}})), &[3]),
-        (merged("cluster", json!({"typedExtensionProtocolOptions": {HTTP: pings}})), &[4]),
+        (merged("cluster", json!({"typedExtensionProtocolOptions": {HTTP: pings}})), &[0, 4]),
+        (edited("add", &format!("/typedExtensionProtocolOptions/{HTTP}/{KEEPALIVE}/timeout"), json!("9s")), &[4]),
     ];
     let mut w = east();
     for (modification, displaced) in &cases {
