@@ -18,9 +18,12 @@ pub fn parse() -> Cli {
     let mut command = ikada_cli::environment(Cli::command(), false);
     let matches = command.try_get_matches_from_mut(std::env::args_os());
     matches.and_then(|matches| Cli::from_arg_matches(&matches).map_err(|e| e.format(&mut command))).unwrap_or_else(|error| {
-        // The code is the same if the text cannot be written. Clap's own is 2, which some commands use for a result.
+        // The code is the same if the text cannot be written.
         let _ = error.print();
-        std::process::exit(if error.use_stderr() { exit::USAGE.into() } else { 0 })
+        // Clap's code is 2. It stays for the commands that do not use it for a result, because scripts may expect it.
+        let named = std::env::args_os().skip(1).find_map(|word| command.find_subcommand(word));
+        let is_ambiguous = named.is_none_or(|named| ["why", "diff", "check", "auth"].contains(&named.get_name()));
+        std::process::exit(if error.use_stderr() && is_ambiguous { exit::USAGE.into() } else { error.exit_code() })
     })
 }
 

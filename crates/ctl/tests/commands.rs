@@ -414,7 +414,7 @@ fn a_full_standard_error_changes_neither_the_output_nor_the_exit_status() {
 #[test]
 fn a_usage_error_has_an_exit_code_that_no_result_has() {
     let wrong = ["why a b --methd POST", "--adress x why a b", "wyh a b", "diff --exit-code", "check --ignore nothing", "auth can-i --nothing"];
-    for (line, code) in wrong.map(|line| (line, 64)).into_iter().chain([("why --help", 0)]) {
+    for (line, code) in wrong.map(|line| (line, 64)).into_iter().chain([("why --help", 0), ("get --nothing", 2)]) {
         let result = Command::new(env!("CARGO_BIN_EXE_ikadactl")).arg("--no-config").args(line.split(' ')).output().unwrap();
         assert_eq!(result.status.code(), Some(code), "{line}: {result:?}");
     }
