@@ -50,7 +50,10 @@ impl Shop {
     }
 
     fn put(&mut self, kind: Kind, name: &str, spec: Value) {
-        let (index, put) = (self.0.index() + 1, Put::new(key(kind, "m", name), Labels::new(), Json::from(spec)));
+        let (key, spec) = (key(kind, "m", name), Json::from(spec));
+        // The labels that a write computes decide which policy wins.
+        let labels = Labels::clone(&WriteRequest::new(Origin::Rest, &key, &Labels::new(), &spec).resource(&Default::default()).labels);
+        let (index, put) = (self.0.index() + 1, Put::new(key, labels, spec));
         let command = Command { id: u128::from(index).to_be_bytes(), ops: vec![Op::Put(put)] };
         let (world, _, outcome) = self.0.apply(EntryMeta { index, time: ikada_model::Timestamp::from_millis(index) }, &command);
         outcome.unwrap();
