@@ -407,6 +407,9 @@ async fn a_proxy_that_died_unseen_is_found_once_others_have_been_connected_for_a
     assert!(found(0).is_empty() && found(5).is_empty(), "no proxy reaches the control plane");
     let _alive = b.connect("alive").await;
     b.proxies.flush_insights().await;
+    assert!(found(0).is_empty() && found(5).is_empty(), "most proxies are away");
+    let _other = b.connect("other").await;
+    b.proxies.flush_insights().await;
     assert!(found(6).is_empty(), "the outage does not count");
     let _slow = b.connect_with("slow", &ours("slow")).await;
     b.proxies.flush_insights().await;

@@ -17,13 +17,17 @@ pub(crate) const SELF_REGISTERED: &str = "selfRegistered";
 pub(crate) struct Absences(HashMap<ProxyId, (u64, Instant)>);
 
 impl Absences {
-    /// Returns the proxies that have stayed away for `patience` while others were connected, with the versions of their resources.
+    /// Returns the proxies that have stayed away for `patience` while most others were connected, with the versions of their resources.
     pub(crate) fn abandoned(&mut self, world: &World, now: Instant, patience: Duration) -> Vec<(ProxyId, u64)> {
         let is_online = |insight: &Resource| subscriptions(insight).iter().any(|s| s.disconnect_time.is_none());
         let (online, offline): (Vec<_>, Vec<_>) = ProxyKind::ALL.into_iter().flat_map(|kind| world.list(kind.insight())).partition(|i| is_online(i));
         let before = std::mem::take(&mut self.0);
-        // If no proxy is connected, the control plane may be at fault.
-        for insight in offline.into_iter().filter(|i| !online.is_empty() && i.spec.parsed()[SELF_REGISTERED] == true) {
+        let absent: Vec<_> = offline.into_iter().filter(|insight| insight.spec.parsed()[SELF_REGISTERED] == true).collect();
+        // If most proxies are away, the network or the control plane may be at fault.
+        if absent.len() > online.len() {
+            return Vec::new();
+        }
+        for insight in absent {
             let Some(id) = ProxyId::of(&insight.key) else { continue };
             let since = before.get(&id).filter(|(version, _)| *version == insight.version).map_or(now, |(_, since)| *since);
             self.0.insert(id, (insight.version, since));

@@ -168,7 +168,8 @@ impl Proxies {
             }
             let world = self.store.world();
             let old: Vec<_> = ProxyKind::ALL.into_iter().flat_map(|kind| offline(&world, kind, age(kind).0)).collect();
-            let abandoned = absences.abandoned(&world, Instant::now(), self.options.insights.idle_timeout);
+            let abandoned =
+                absences.abandoned(&world, Instant::now(), self.options.insights.idle_timeout.max(self.options.insights.deregistration_delay));
             for (is_old, (id, version)) in old.into_iter().map(|proxy| (true, proxy)).chain(abandoned.into_iter().map(|proxy| (false, proxy))) {
                 if stop.is_cancelled() || self.connected(&id).is_some() {
                     continue;

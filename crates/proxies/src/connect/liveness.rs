@@ -138,9 +138,12 @@ impl Liveness {
     pub(crate) fn departure(&self, peer: Option<SocketAddr>, connected: usize) -> Departure {
         let mut state = self.state.lock();
         state.prune();
-        match peer.and_then(|peer| state.silent.get(&peer.ip())?.get(&peer.port())) {
+        let ports = peer.and_then(|peer| state.silent.get(&peer.ip()));
+        // A load balancer or a NAT gateway that fails says nothing about the machines behind it.
+        let is_one_machine = ports.is_some_and(|ports| ports.len() <= CONNECTIONS_OF_MACHINE);
+        match peer.and_then(|peer| ports?.get(&peer.port())) {
             None => Departure::Closed,
-            Some(silence) if silence.is_dead && state.silent.len() <= (connected / CROWD).max(1) => Departure::Dead,
+            Some(silence) if silence.is_dead && is_one_machine && state.silent.len() <= (connected / CROWD).max(1) => Departure::Dead,
             Some(_) => Departure::Lost,
         }
     }
@@ -209,5 +212,17 @@ impl State {
                 !ports.is_empty()
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_proxies_behind_a_silent_load_balancer_are_not_dead() {
+        let (liveness, peer) = (Liveness::new(Duration::from_secs(15)), |machine, port| SocketAddr::from(([192, 0, 2, machine], port)));
+        (0..250).map(|port| peer(1, port)).chain([peer(2, 0)]).for_each(|peer| liveness.silent(peer, true));
+        assert_eq!([1, 2].map(|machine| liveness.departure(Some(peer(machine, 0)), 250)), [Departure::Lost, Departure::Dead]);
     }
 }
