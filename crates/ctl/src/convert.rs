@@ -114,6 +114,10 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         args.accept_permission_changes || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
         "nothing was written, because permissions would change, or that is unknown. Add --accept-permission-changes to write anyway"
     );
+    ensure!(
+        args.accept_traffic_changes || impact.incomplete.is_empty(),
+        "nothing was written, because it is unknown whether the traffic stays the same. Add --accept-traffic-changes to write anyway"
+    );
     let message = args.write.message.clone().unwrap_or_else(|| "Convert legacy policies".to_owned());
     batch::write(&client, "/_batch", &BatchRequest { message, ..plan.batch() }, false, &args.write).await
 }

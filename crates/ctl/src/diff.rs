@@ -103,6 +103,11 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         Format::Table => {
             let resources = changed.iter().map(|resource| resource_diff(resource)).collect::<anyhow::Result<String>>()?;
             let impact = if args.no_impact { String::new() } else { impact_text(&preview.impact, args.full)? };
+            let impact = if args.proxy.is_some() {
+                impact.replace("No permission would change.", "No permission would change at these proxies.")
+            } else {
+                impact
+            };
             let scope = args.proxy.as_ref().map(|text| format!("Only the proxies whose names contain {text:?} were compared.\n"));
             output::shown(&(resources + &impact + &scope.unwrap_or_default()))
         }

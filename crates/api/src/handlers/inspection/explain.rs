@@ -19,7 +19,7 @@ use crate::{
 use http::StatusCode;
 use ikada_api_types::{
     batch::{BatchItem, ItemOutcome},
-    explain::{Impact, Preview, PreviewRequest, PreviewedResource, Why},
+    explain::{Impact, PermissionsOutcome, Preview, PreviewRequest, PreviewedResource, Why},
     reachable::{ReachableProposals, ReachableRequest},
 };
 use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
@@ -66,16 +66,27 @@ pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result
 
 fn impact(call: &Call, [before, after]: [&World; 2], name: &str, abandoned: &CancellationToken) -> Impact {
     let may_inspect = |mesh: &str| call.caller.may(Action::Inspect { mesh: Some(mesh).filter(|mesh| !mesh.is_empty()) });
-    let is_hiding = Cell::new(false);
+    let (hides_meshes, hides_zone_proxies) = (Cell::new(false), Cell::new(false));
     let includes = |proxy: &Key| {
-        let is_allowed = may_inspect(&proxy.mesh);
+        let (is_allowed, is_hiding) = (may_inspect(&proxy.mesh), if proxy.mesh.is_empty() { &hides_zone_proxies } else { &hides_meshes });
         is_hiding.set(is_hiding.get() || !is_allowed);
         is_allowed && proxy.name.contains(name) && !abandoned.is_cancelled()
     };
     let shows_content = |proxy: &Key| call.caller.may(Action::ConfigDump { mesh: &proxy.mesh, name: &proxy.name });
     let mut impact = explainer(&call.state).impact(before, after, &Scope { includes: &includes, shows_content: &shows_content });
-    impact.incomplete.extend(is_hiding.get().then(|| "Some proxies were not compared, because you may not inspect them.".to_owned()));
-    impact.concluded()
+    // Zone proxies serve every mesh, so a user of one mesh is told only whether a permission changes on them.
+    let zone_proxies_matter = || {
+        let scope = Scope { includes: &|proxy| proxy.mesh.is_empty() && !abandoned.is_cancelled(), shows_content: &|_| false };
+        explainer(&call.state).impact(before, after, &scope).permissions_outcome != PermissionsOutcome::Unchanged
+    };
+    if hides_meshes.get() || (hides_zone_proxies.get() && zone_proxies_matter()) {
+        impact.incomplete.push("Some proxies were not compared, because you may not inspect them.".to_owned());
+    }
+    match impact.concluded() {
+        // The proxies that the caller has left out may have changes.
+        impact if !name.is_empty() && impact.permissions.is_empty() => Impact { permissions_outcome: PermissionsOutcome::Unknown, ..impact },
+        impact => impact,
+    }
 }
 
 fn compared(call: &Call, worlds: [&World; 2], item: BatchItem) -> PreviewedResource {
