@@ -61,11 +61,12 @@ pub fn name(token: &str) -> Option<String> {
 
 /// Returns `renewed` if it is a renewal of `token`, and otherwise `token`.
 pub fn newest(token: String, renewed: Option<String>) -> String {
-    let expires = |token: &str| Lifetime::of_renewable(token).map(|lifetime| lifetime.expires);
+    // A later token may end sooner, if the control plane has got a limit meanwhile.
+    let order = |token: &str| Lifetime::of_renewable(token).map(|lifetime| (lifetime.issued, lifetime.expires));
     // A clone's token replaces that of its original, whenever that ends.
     let is_newer = |renewed: &str| match name(&token).zip(name(renewed)).filter(|(old, new)| old != new) {
         Some((old, new)) => may_renew_as(&old, &new),
-        None => expires(renewed) > expires(&token),
+        None => order(renewed) > order(&token),
     };
     renewed.filter(|renewed| id(renewed) == id(&token) && is_newer(renewed)).unwrap_or(token)
 }

@@ -19,7 +19,9 @@ impl Proxies {
     fn audit(&self, peer: Option<SocketAddr>, record: Record<'_>) {
         let Some(audit) = self.authentication.audit.get() else { return };
         let address = peer.map(|peer| peer.ip().to_canonical().to_string()).unwrap_or_default();
-        audit.record(&self.store.world(), Record { user: Some(Actor { name: AUTHOR, groups: &[] }), address: &address, ..record });
+        // Anybody can cause refusals, so they must not take the share of the proxies' other records.
+        let name = if record.result == Outcome::Denied { "mesh-system:anonymous" } else { AUTHOR };
+        audit.record(&self.store.world(), Record { user: Some(Actor { name, groups: &[] }), address: &address, ..record });
     }
 
     /// Records that a request was refused for its token. It ignores other failures. `id` is the proxy that the request names.

@@ -114,16 +114,25 @@ pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, s
     Ok(())
 }
 
+fn has(values: &[String], value: &str) -> bool {
+    values.iter().any(|allowed| allowed == value)
+}
+
+/// Checks that a Dataplane has the labels that its token binds. One that `is_replaced` may lack them, as after an earlier enrollment.
+pub fn check_bound_labels(claims: &DataplaneClaims, dataplane: &Resource, is_replaced: bool) -> Result<(), AuthError> {
+    for (label, values) in claims.labels.iter().flatten() {
+        if !has(values, "*") && !dataplane.label(label).map_or(is_replaced, |value| has(values, value)) {
+            return Err(AuthError::MissingLabel { label: label.clone(), values: values.clone() });
+        }
+    }
+    Ok(())
+}
+
 /// Checks the Dataplane that a proxy has sent against a token that binds labels. MeshServices and policies select by labels and by tags, so any
 /// one that the token does not list could put the proxy into another service.
 pub fn check_labels(claims: &DataplaneClaims, dataplane: &Resource, zone: &str) -> Result<(), AuthError> {
     let Some(bound) = &claims.labels else { return Ok(()) };
-    let has = |values: &Vec<String>, value: &str| values.iter().any(|allowed| allowed == value);
-    for (label, values) in bound {
-        if !has(values, "*") && dataplane.label(label).is_none_or(|value| !has(values, value)) {
-            return Err(AuthError::MissingLabel { label: label.clone(), values: values.clone() });
-        }
-    }
+    check_bound_labels(claims, dataplane, false)?;
     let is_allowed = |name: &str, value: &str| {
         let is_true = match name {
             labels::TAG_PROTOCOL => true,

@@ -166,7 +166,8 @@ impl Authentication {
         };
         sent.map_or(Ok(()), check)?;
         sent.map_or(Ok(()), |sent| grant::check_labels(&token.claims, sent, &self.zone))?;
-        stored.map_or(Ok(()), check).map_err(|error| if sent.is_some() { AuthError::Override(Box::new(error)) } else { error })
+        let check_stored = |stored| check(stored).and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()));
+        stored.map_or(Ok(()), check_stored).map_err(|error| if sent.is_some() { AuthError::Override(Box::new(error)) } else { error })
     }
 
     /// Checks that the grant of an open stream still holds.

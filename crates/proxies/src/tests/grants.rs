@@ -84,6 +84,10 @@ async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
         assert!(refusal.as_ref().map_or(reason.is_empty(), |status| !reason.is_empty() && status.message().contains(reason)), "{n}: {refusal:?}");
         assert_eq!(b.dataplane(&format!("proxy-{n}")).is_some(), reason.is_empty());
     }
+    // The first case has stored a Dataplane with app=payments.
+    let (id, token) = (b.id("proxy-0"), token(&b, json!({"Labels": bound})));
+    let principal = b.proxies.authenticate(&id, Some(&token)).await.unwrap();
+    assert!(b.proxies.authorize(&id, &principal, None).unwrap_err().message().contains("needs the label"));
 }
 
 #[tokio::test]

@@ -83,7 +83,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
         &["LOGIN", "allowed", r#""name":"web""#, "address"],
         &["GENERATE_ZONE_TOKEN", "exchanged", "egress-1", address],
         &["GENERATE_ZONE_TOKEN", "renewed", "egress-1", address],
-        &["LOGIN", "denied", proxy, "claims the id", address],
+        &["LOGIN", "denied", "claims the id", address],
         &["READ", "inline key", "meshproxypatches/key"],
     ];
     for parts in records {
