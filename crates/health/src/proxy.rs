@@ -13,6 +13,7 @@ use ikada_model::{
     labels::ORIGIN,
 };
 use ikada_world::World;
+use serde_json::Value;
 use std::{collections::BTreeSet, fmt};
 
 /// Earlier releases and synced insights report a duplicate name only with a `lastError` that begins with this.
@@ -124,13 +125,22 @@ fn subscriptions(insight: &Resource) -> &[Subscription] {
     insight.view::<DataplaneInsight>().map(|insight| &insight.subscriptions[..]).or_else(of_zone_proxy).unwrap_or_default()
 }
 
-/// The fault that the proxy's node has recorded. The search of the text spares parsing the insights of healthy proxies.
-fn recorded_fault(insight: &Resource) -> Option<ProxyHealth> {
-    let text = insight.spec.text();
-    let insight = (text.contains("\"lastError\"") || text.contains("\"staleAddress\"")).then(|| insight.spec.parsed())?;
-    if let Some(address) = insight["staleAddress"].as_str() {
-        return Some(ProxyHealth::StaleAddress(address.to_owned()));
-    }
+pub(crate) fn insight_of<'w>(world: &'w World, proxy: &Resource) -> Option<&'w Resource> {
+    world.get(&ProxyId::of(&proxy.key)?.insight()).map(|insight| &**insight)
+}
+
+/// The insight, if it may have the field. The search of the text spares parsing the insights of healthy proxies.
+fn parsed_for(insight: &Resource, quoted_field: &str) -> Option<Value> {
+    insight.spec.text().contains(quoted_field).then(|| insight.spec.parsed())
+}
+
+fn stale_address(insight: &Resource) -> Option<ProxyHealth> {
+    Some(ProxyHealth::StaleAddress(parsed_for(insight, "\"staleAddress\"")?["staleAddress"].as_str()?.to_owned()))
+}
+
+/// The error that the proxy's node has recorded. A proxy can have one beside a stale address.
+pub(crate) fn recorded_error(insight: &Resource) -> Option<ProxyHealth> {
+    let insight = parsed_for(insight, "\"lastError\"")?;
     let error = insight["lastError"].as_str()?.to_owned();
     Some(if error.starts_with(DUPLICATE_NAME) {
         ProxyHealth::DuplicateName(error)
@@ -169,6 +179,15 @@ impl Vantage {
         }
     }
 
+    /// Why a zone may have other resources than this global, although it is connected. The health of its proxies is still known.
+    pub fn out_of_sync(&self, world: &World, zone: &str) -> Option<&'static str> {
+        let health = self.zone.is_none().then(|| ZoneHealth::of(world, zone))?;
+        if health.is_frozen {
+            return Some("its zone is frozen, and gets no policy changes");
+        }
+        (health.sync["held"].is_object() || health.sync["heldByPeer"].is_object()).then_some("changes between its zone and the global are held")
+    }
+
     /// The health of a Dataplane, ZoneIngress or ZoneEgress.
     pub fn proxy(&self, world: &World, proxy: &Resource) -> ProxyHealth {
         self.blind(world, self.zone_of(proxy)).map_or_else(|| self.last_report(world, proxy), ProxyHealth::Unknown)
@@ -176,7 +195,7 @@ impl Vantage {
 
     /// The health of a proxy as it was last recorded, even if that may be old.
     pub fn last_report(&self, world: &World, proxy: &Resource) -> ProxyHealth {
-        let insight = ProxyId::of(&proxy.key).and_then(|id| world.get(&id.insight())).filter(|insight| !subscriptions(insight).is_empty());
+        let insight = insight_of(world, proxy).filter(|insight| !subscriptions(insight).is_empty());
         let Some(insight) = insight else { return ProxyHealth::NeverConnected };
         let mut open = subscriptions(insight).iter().filter(|stream| stream.connect_time.is_some() && stream.disconnect_time.is_none()).peekable();
         if open.peek().is_none() {
@@ -185,6 +204,6 @@ impl Vantage {
         if !open.any(|stream| self.instances.as_ref().is_none_or(|running| running.contains(&*stream.control_plane_instance_id))) {
             return ProxyHealth::NodeLost;
         }
-        recorded_fault(insight).or_else(|| readiness(proxy)).unwrap_or(ProxyHealth::Healthy)
+        stale_address(insight).or_else(|| recorded_error(insight)).or_else(|| readiness(proxy)).unwrap_or(ProxyHealth::Healthy)
     }
 }

@@ -148,3 +148,32 @@ fn a_nack_counts_against_the_policies_that_came_after_the_last_ack() {
     assert_eq!([state("new", &["acked-1"]), state("new", &["acked-1", "well-1"])], [Failing, Degraded]);
     assert_eq!([state("old", &["unsure-1", "well-1"]), state("old", &["off-1"])], [Degraded, Unknown]);
 }
+
+fn of_policy(world: &World, vantage: &Vantage) -> HealthState {
+    let world = apply(world, [put(Kind::MeshTimeout, "new", "", json!({}))]);
+    Rollout::of(&world, vantage, "m").policy(world.find(Kind::MeshTimeout, "m", "new").unwrap(), |_| true).state
+}
+
+#[test]
+fn a_stale_address_does_not_hide_a_nack() {
+    let stale = with(stream("cp-1"), "staleAddress", "192.0.2.1".into());
+    assert_eq!(of_policy(&world(sidecar("web-1", "Ready", stale.clone())), &east()), Healthy);
+    let both = with(with(stale, "lastError", "no".into()), "ackedRevision", 0.into());
+    assert_eq!(of_policy(&world(sidecar("web-1", "Ready", both)), &east()), Failing);
+}
+
+#[test]
+fn a_global_doubts_its_policies_in_a_zone_that_is_frozen_or_holds_changes() {
+    let global = Vantage { zone: None, instances: None, ..east() };
+    for (sync, expected) in [
+        (json!({}), Healthy),
+        (json!({"heldByPeer": {"frozen": true}}), Unknown),
+        (json!({"heldByPeer": {"cause": "incomplete"}}), Unknown),
+        (json!({"withheld": "the global was restored"}), Unknown),
+    ] {
+        let zone = put(Kind::ZoneInsight, "east", "", with(stream("global"), "sync", sync));
+        let world = world(sidecar("web-1", "Ready", stream("cp-1")).into_iter().chain([zone]));
+        assert_eq!([of_policy(&world, &global), of_policy(&world, &east())], [expected, Healthy]);
+        assert_services(&world, global.clone(), &[("web", Healthy)]);
+    }
+}
