@@ -21,6 +21,7 @@ mod zone;
 pub use effective::EffectiveError;
 pub use gateway::gateway_routes;
 pub use ikada_envoy::Settings;
+pub use ikada_health::Vantage;
 pub use impact::Scope;
 pub use matchers::Request;
 pub use verdicts::Permissions;
@@ -43,10 +44,18 @@ pub struct Explainer {
     pub is_global: bool,
     /// After this time an answer is returned as incomplete.
     pub time_limit: Duration,
+    /// What the node knows about proxies and zones. Without it, the stored insights are taken as current.
+    pub vantage: Option<Vantage>,
 }
 
 impl Default for Explainer {
     fn default() -> Self {
-        Explainer { settings: Arc::default(), settle: Arc::new(|world, _| world), is_global: false, time_limit: Duration::from_secs(20) }
+        Explainer {
+            settings: Arc::default(),
+            settle: Arc::new(|world, _| world),
+            is_global: false,
+            time_limit: Duration::from_secs(20),
+            vantage: None,
+        }
     }
 }

@@ -27,6 +27,8 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 Param::text("name", "Checks only the policies of this name."),
             ])
             .doc("getPolicyHealth", "Lists the policies of a mesh that some of their proxies lack, or that no connected proxy has."),
+        Endpoint::get("/_zone-proxy-health", Permission::Do(Action::Inspect { mesh: None }), health::of_zone_proxies)
+            .doc("getZoneProxyHealth", "Lists the zone ingresses and egresses that are not healthy. It works without a quorum."),
         Endpoint::get("/cluster/storage", ADMIN, check::storage)
             .doc("listStorage", "Lists the disk and the backups of each member that answers. It works without a quorum."),
         Endpoint::post("/_import", ADMIN, import::answer)

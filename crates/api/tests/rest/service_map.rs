@@ -177,4 +177,7 @@ async fn the_map_the_services_and_the_policies_show_one_health() {
     assert_eq!(states(&health["proxies"]), json!([["web-1", "failing"], ["api-1", "offline"]]));
     assert_eq!(states(&policies["items"]), json!([["of-api", "unknown"], ["of-web", "failing"]]));
     assert_eq!(app.get("/meshes/missing/_health").await.status, 404);
+
+    app.store.apply(vec![put(Kind::ZoneEgress, "out", Labels::new(), json!({"networking": {"address": "192.0.2.9", "port": 10002}}))]);
+    assert_eq!(states(&app.get("/_zone-proxy-health").await.json()["proxies"]), json!([["out", "offline"]]));
 }

@@ -3,7 +3,7 @@
 use super::{
     Inquiry,
     chain::{Flight, Onward, Passage, Stop, Tls},
-    site::{Configuration, Port, Site, doubt_about},
+    site::{Configuration, Port, Site},
 };
 use crate::{
     matchers::{items, string},
@@ -16,6 +16,7 @@ use ikada_api_types::{
     explain::{CallBackend, CallEnd, CallEndpoint, PermissionDecision, Verdict},
 };
 use ikada_envoy::type_urls;
+use ikada_health::ProxyHealth;
 use ikada_model::{Kind, Resource, dataplane::Inbound};
 use serde_json::Value;
 use std::rc::Rc;
@@ -132,9 +133,13 @@ impl Hop<'_> {
         for fault in std::mem::take(&mut passage.faults) {
             combine(&mut decisions, self.stopped(fault, flight, &passage));
         }
+        let health = self.inquiry.explainer.reliable(self.inquiry.world, self.site.zone.name(), &self.site.zone.world, self.proxy);
+        if health == Ok(ProxyHealth::NeverConnected) {
+            self.inquiry.never_connected.borrow_mut().insert(self.proxy.name().to_owned());
+        }
         if let Some(reason) = self.site.patch_of(self.proxy, self.configuration, &passage.used) {
             decisions = vec![self.unknown(reason)];
-        } else if let Some(doubt) = doubt_about(&self.site.zone.world, self.proxy) {
+        } else if let Err(doubt) = health {
             for decision in decisions.iter_mut().filter(|decision| decision.verdict != Verdict::Unknown) {
                 let reason =
                     format!("{} may behave differently, because {doubt}. By its current configuration: {}", self.proxy.name(), decision.reason);

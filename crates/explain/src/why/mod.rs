@@ -118,6 +118,8 @@ pub struct Inquiry<'a> {
     started: Cell<Instant>,
     sites: BySite<Site>,
     tracers: BySite<Tracer>,
+    /// The proxies on the way of the current call that have never connected.
+    never_connected: RefCell<BTreeSet<String>>,
 }
 
 struct Investigation<'a> {
@@ -137,7 +139,8 @@ impl Explainer {
 
     /// Prepares to follow several calls.
     pub fn inquiry<'a>(&'a self, world: &'a World) -> Inquiry<'a> {
-        Inquiry { explainer: self, world, started: Cell::new(Instant::now()), sites: BySite::default(), tracers: BySite::default() }
+        let (sites, tracers, never_connected) = Default::default();
+        Inquiry { explainer: self, world, started: Cell::new(Instant::now()), sites, tracers, never_connected }
     }
 
     /// Follows a call from the client `stored`, which runs in `zone`.
@@ -151,7 +154,7 @@ impl Explainer {
         let all = || world.list_in(Kind::Dataplane, &question.mesh).filter(|r| question.zone.is_empty() || self.zone_of(r) == question.zone);
         let by_name = all().find(|r| r.name() == question.client).or_else(|| all().find(|r| r.display_name() == question.client));
         let instances = || all().filter(|r| r.view::<Dataplane>().is_some_and(|d| d.identities(&r.labels).contains(&question.client)));
-        by_name.or_else(|| instances().find(|r| site::doubt_about(world, r).is_none())).or_else(|| instances().next())
+        by_name.or_else(|| instances().find(|r| self.reliable(world, self.zone_of(r), world, r).is_ok())).or_else(|| instances().next())
     }
 }
 
@@ -254,7 +257,11 @@ impl Investigation<'_> {
         }
         // A gateway that passes the client's TLS through sends it inside its own.
         let (backends, permissions) = self.hop.leave(&Flight { tls: None, ..flight.clone() }, passage, onward);
-        let (verdict, reason) = conclusion(&permissions);
+        let (verdict, mut reason) = conclusion(&permissions);
+        let never_connected = inquiry.never_connected.take();
+        if matches!(verdict, Verdict::Allowed | Verdict::Depends) {
+            reason.extend(note_about(&never_connected));
+        }
         CallPath {
             destination,
             verdict,
@@ -353,6 +360,18 @@ fn conclusion(decisions: &[PermissionDecision]) -> (Verdict, String) {
             let verdict = verdicts.first().copied().unwrap_or(Verdict::Unreachable);
             (verdict, reason_of(verdict).unwrap_or_else(|| "The route has no backend.".to_owned()))
         }
+    }
+}
+
+/// The sentence that follows the reason of a call through proxies that have never connected.
+fn note_about(never_connected: &BTreeSet<String>) -> Option<String> {
+    const MAX_NAMED: usize = 5;
+    let names = Vec::from_iter(never_connected.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
+    let more = if never_connected.len() > MAX_NAMED { format!(" and {} more", never_connected.len() - MAX_NAMED) } else { String::new() };
+    match never_connected.len() {
+        0 => None,
+        1 => Some(format!(" NOTE: The proxy {names} has never connected, and a call through it fails until it does.")),
+        _ => Some(format!(" NOTE: The proxies {names}{more} have never connected, and a call through them fails until they do.")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! One mesh in one zone: which proxy has an address, and the configuration of each proxy.
 
 use crate::{
+    Explainer,
     permission::port_of,
     route::host_and_port,
     zone::{Zone, listeners, read},
@@ -27,10 +28,23 @@ const OUTBOUND_NAMES: [&str; 4] = ["outbound:", "kri_msvc_", "kri_extsvc_", "kri
 /// The type URL and the name of an Envoy resource.
 pub(super) type Name = (&'static str, String);
 
-/// Why a proxy may not behave as its generated configuration says. One that has never connected is taken as it will be.
-pub(super) fn doubt_about(world: &World, proxy: &Resource) -> Option<String> {
-    let health = Vantage { zone: None, is_current: true, has_insights: true, instances: None }.last_report(world, proxy);
-    (!matches!(health, ProxyHealth::Healthy | ProxyHealth::NeverConnected | ProxyHealth::NotReady { .. })).then(|| health.status().reason)
+impl Explainer {
+    /// The health of a proxy of `zone`, or why it may not behave as its generated configuration says.
+    /// One that has never connected is taken as it will be. `stored` has this control plane's resources, and `own` the proxy and its insight.
+    pub(super) fn reliable(&self, stored: &World, zone: &str, own: &World, proxy: &Resource) -> Result<ProxyHealth, String> {
+        let health = match &self.vantage {
+            Some(vantage) => match (vantage.blind(stored, zone), vantage.out_of_sync(stored, zone)) {
+                (Some(blind), _) => ProxyHealth::Unknown(blind),
+                (None, Some(why)) => return Err(why.to_owned()),
+                (None, None) => vantage.last_report(own, proxy),
+            },
+            None => Vantage { zone: None, is_current: true, has_insights: true, instances: None }.last_report(own, proxy),
+        };
+        match health {
+            ProxyHealth::Healthy | ProxyHealth::NeverConnected | ProxyHealth::NotReady { .. } => Ok(health),
+            _ => Err(health.status().reason),
+        }
+    }
 }
 
 /// The Envoy resources of a proxy. Each is converted to JSON when it is first read.

@@ -1,7 +1,7 @@
 use crate::{mesh, permission, policy, shop, sidecar, synced, two_zones, with};
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_explain::{Explainer, Question, Request};
+use ikada_explain::{Explainer, Question, Request, Vantage};
 use ikada_model::{Json, Key, Kind};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
@@ -282,6 +282,33 @@ fn what_cannot_be_known_is_unknown() {
     ] {
         let call = explainer.why(&world, &question("web", "backend")).unwrap().calls.remove(0);
         assert!(call.verdict == Verdict::Unknown && call.reason.contains(cause), "{cause}: {call:?}");
+    }
+}
+
+#[test]
+fn the_answer_follows_what_the_node_knows_about_proxies_and_zones() {
+    let with_insight = |world: &World, kind, name, sync: Value| {
+        let spec = json!({"subscriptions": [{"controlPlaneInstanceId": "cp-1", "connectTime": "2026-01-01T00:00:00Z"}], "sync": sync});
+        let ops = vec![Op::Put(Put::new(Key::new(kind, "default", name), Default::default(), Json::from_value(&spec)))];
+        let index = world.index() + 1;
+        world.apply(EntryMeta { index, time: ikada_model::now() }, &Command { id: [100 + index as u8; 16], ops }).0
+    };
+    let running = |id: &str| Vantage { zone: Some("default".into()), is_current: true, has_insights: true, instances: Some([id.to_owned()].into()) };
+    let global = Vantage { zone: None, instances: None, ..running("") };
+    let connected = with_insight(&shop(false), Kind::DataplaneInsight, "web-1", Value::Null);
+    let zones = with_insight(&with(&two_zones(), [permission("backend", &[("web", "Allow")])]), Kind::ZoneInsight, "east", Value::Null);
+    let west = |sync| with_insight(&zones, Kind::ZoneInsight, "west", sync);
+    for (vantage, world, verdict, cause) in [
+        (running("cp-1"), connected.clone(), Verdict::Allowed, "backend-1, backend-2 have never connected"),
+        (running("cp-2"), connected.clone(), Verdict::Unknown, "its node has stopped"),
+        (Vantage { is_current: false, ..running("cp-1") }, connected, Verdict::Unknown, "no quorum"),
+        (global.clone(), west(Value::Null), Verdict::Allowed, "have never connected"),
+        (global.clone(), west(json!({"heldByPeer": {"frozen": true}})), Verdict::Unknown, "its zone is frozen"),
+        (global, zones.clone(), Verdict::Unknown, "not connected to the global"),
+    ] {
+        let explainer = Explainer { is_global: vantage.zone.is_none(), vantage: Some(vantage), ..Explainer::default() };
+        let call = explainer.why(&world, &question("web", "backend")).unwrap().calls.remove(0);
+        assert!(call.verdict == verdict && call.reason.contains(cause), "{cause}: {call:?}");
     }
 }
 

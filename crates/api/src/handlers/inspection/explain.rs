@@ -11,9 +11,12 @@ use crate::{
         require::require_mesh,
         state::ApiState,
     },
-    handlers::writes::{
-        batch::{self, Checked},
-        rollback,
+    handlers::{
+        inspection::health,
+        writes::{
+            batch::{self, Checked},
+            rollback,
+        },
     },
 };
 use http::StatusCode;
@@ -109,7 +112,8 @@ pub fn permission(target: &Target) -> Vec<Action<'_>> {
 pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
     let (world, question) = (call.world(), question(&call)?);
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
-    compute(call, move |_, explainer| explainer.why(&world, &question)).await?.map(Json).map_err(|e| {
+    let vantage = Some(health::survey(&call).await?.vantage.clone());
+    compute(call, move |_, explainer| Explainer { vantage, ..explainer.clone() }.why(&world, &question)).await?.map(Json).map_err(|e| {
         let status = if matches!(e, WhyError::Generation(_)) { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
         ApiError::new(status, "Could not explain the call", e.to_string())
     })

@@ -1,4 +1,4 @@
-//! `GET /meshes/{mesh}/_health` and `GET /meshes/{mesh}/_policy-health`.
+//! `GET /meshes/{mesh}/_health`, `GET /meshes/{mesh}/_policy-health` and `GET /_zone-proxy-health`.
 
 use crate::{
     base::{
@@ -27,8 +27,7 @@ const LIST_TIME: Duration = Duration::from_secs(3);
 
 static QUEUE: FairQueue = FairQueue::new(1, 64);
 
-async fn survey(call: &Call) -> Result<Arc<Survey>, ApiError> {
-    require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
+pub(super) async fn survey(call: &Call) -> Result<Arc<Survey>, ApiError> {
     call.state.survey().await.ok_or_else(|| ApiError::internal(title::GET, "computing the health has panicked"))
 }
 
@@ -38,9 +37,20 @@ fn item(key: &Key, health: HealthStatus) -> ResourceHealth {
 
 /// `GET /meshes/{mesh}/_health`
 pub async fn of_mesh(call: Call) -> Result<Json<MeshHealth>, ApiError> {
+    let mesh = call.target.mesh().to_owned();
+    require_mesh(&call.world(), Kind::Dataplane, &mesh)?;
+    surveyed(call, mesh).await
+}
+
+/// `GET /_zone-proxy-health`
+pub async fn of_zone_proxies(call: Call) -> Result<Json<MeshHealth>, ApiError> {
+    surveyed(call, String::new()).await
+}
+
+async fn surveyed(call: Call, mesh: String) -> Result<Json<MeshHealth>, ApiError> {
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.queue_name(), move |_| {
-        let mesh = survey.meshes.get(call.target.mesh())?;
+        let mesh = survey.meshes.get(&mesh)?;
         let mut unhealthy = Vec::from_iter(mesh.unhealthy.iter().filter(|(proxy, _)| call.caller.reads(proxy)));
         unhealthy.sort_by_key(|(_, health)| Reverse(health.state()));
         let proxies = unhealthy.iter().take(MAX_PROXIES).map(|(proxy, health)| item(proxy, health.status())).collect();
@@ -62,6 +72,7 @@ fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &
 
 /// `GET /meshes/{mesh}/_policy-health`
 pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
+    require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| {
         let (world, mesh, start) = (call.world(), call.target.mesh(), Instant::now());
