@@ -1,7 +1,7 @@
 //! What happens to a machine after it has joined: failed upgrades, damaged files, copies and new addresses.
 
 use super::*;
-use ikada_tests::machines::{Machine, in_own_network, shared_directory};
+use ikada_tests::machines::{HUB, Machine, in_own_network, shared_directory};
 
 const RELOAD: &str = "ikada-dp reload --work-dir run/ikada-dp-web";
 
@@ -129,7 +129,8 @@ async fn a_copy_gets_a_name_of_its_own_and_a_readdressed_machine_keeps_its_name(
     let dir = shared_directory(&envoy())?;
     let node = Host::new(dir.path(), "cp-1")?;
     node.run("ikada-cp init").await?;
-    let token = node.run("ikadactl enroll db --port 5432 --protocol tcp").await?.stdout;
+    let address = format!("https://{HUB}:{}", node.variables["KUMA_DP_SERVER_PORT"]);
+    let token = node.run(&format!("ikadactl enroll db --port 5432 --protocol tcp --cp-address {address}")).await?.stdout;
     let disks = [Host::new(dir.path(), "a")?, Host::new(dir.path(), "b")?, Host::new(dir.path(), "c")?];
     let machines = [Machine::start(dir.path(), "a", 2).await?, Machine::start(dir.path(), "b", 3).await?, Machine::start(dir.path(), "c", 4).await?];
     let boot = |n: usize| {
