@@ -60,7 +60,8 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
             // Without it Envoy does not know the name.
             inbound.inspect_tls();
         }
-        for chain in &mut inbound.chains {
+        // A chain without filters closes its connections, and Envoy rejects one that has only this filter.
+        for chain in inbound.chains.iter_mut().filter(|chain| !chain.filters.is_empty()) {
             remember(chain, &values);
             for host in chain.hcms_mut().flat_map(|h| &mut h.routes.virtual_hosts) {
                 self.condition(mesh, host, &effective);
