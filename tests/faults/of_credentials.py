@@ -127,7 +127,7 @@ def first_admin_token_expires(bed: Credentials) -> Steps:
     stored = secret("admin-user-token", old_admin_token(bed), mesh=None)
     bed.node.apply(stored)
     seen = yield
-    seen.run_fix(bed.node, "--name=jane", "--valid-for=24h")
+    seen.run_fix(bed.node)
     bed.node.delete(stored)
 
 
