@@ -150,6 +150,9 @@ def one_node_has_its_own_certificate(bed: Cluster) -> Steps:
     yield
     for node in bed.nodes[:2]:
         node.restart(GENERAL_TLS_CERT_FILE=pair.cert, GENERAL_TLS_KEY_FILE=pair.key)
+    yield
+    for node in bed.nodes:
+        node.restart(GENERAL_TLS_CERT_FILE="", GENERAL_TLS_KEY_FILE="")
 
 
 @row(Cluster, "even-voters", "remove one")
