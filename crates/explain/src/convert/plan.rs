@@ -205,7 +205,7 @@ impl Plan {
             }
             Kind::TrafficPermission => "A client that is denied by an HTTP service will get status 403, where its connection was closed.",
             Kind::RateLimit | Kind::FaultInjection => {
-                "Limits and faults for all clients will also apply to the calls of gateways, and of callers without a sidecar."
+                "Limits and faults for all clients will also apply to the calls of gateways, TCP outbounds and callers without a sidecar."
             }
             Kind::ProxyTemplate if drafts.len() > 1 => {
                 "A proxy has only its closest ProxyTemplate, but will get every MeshProxyPatch that selects it."

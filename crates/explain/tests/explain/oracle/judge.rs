@@ -39,6 +39,8 @@ struct Observed {
     ends: BTreeSet<Seen>,
     /// The attempts for a request that fails, if all requests arrive.
     attempts: Option<u64>,
+    /// The client is a sidecar with an HTTP listener. Only such a client tells the server its tags.
+    sends_tags: bool,
 }
 
 impl Observed {
@@ -201,7 +203,7 @@ impl Oracle {
         if call.listener.is_none() {
             let seen = self.traffic.send(probe);
             require!(seen == Seen::Stopped { status: None, location: None }, "why misses a listener", "{seen:?}");
-            return Ok(Some(Observed { ends: [seen].into(), attempts: None }));
+            return Ok(Some(Observed { ends: [seen].into(), attempts: None, sends_tags: false }));
         }
         let predicted: Vec<(&PermissionDecision, &str)> =
             call.permissions.iter().flat_map(|decision| decision.proxies.iter().map(move |proxy| (decision, proxy.as_str()))).collect();
@@ -232,7 +234,8 @@ impl Oracle {
             require!(attempts == 1 + if is_retried { route.retries } else { 0 }, "why has the wrong retries", "{attempts} attempts");
             check_sources(world, route)?;
         }
-        Ok(Some(Observed { ends, attempts }))
+        let sends_tags = probe.client == CLIENT && route.is_some_and(|route| route.matches.is_some());
+        Ok(Some(Observed { ends, attempts, sends_tags }))
     }
 
     fn check_diff(&mut self, case: &Case, [before, after]: [&Phase; 2], impact: &Impact) -> Result<(), Difference> {
@@ -292,7 +295,7 @@ impl Oracle {
             let is_odd = probe.path.split('?').next().unwrap().contains(['.', '%', '\\', '{']);
             has_more |= is_odd && plan.differences.iter().any(|difference| difference.change.path.contains("normalizePath"));
             has_more |= impact.permissions.iter().any(|change| probe.client.starts_with(&change.client));
-            has_more |= probe.client == GATEWAY && plan.notes.iter().any(|note| note.contains("faults") && note.contains("gateways"));
+            has_more |= !old.sends_tags && plan.notes.iter().any(|note| note.contains("faults") && note.contains("TCP outbounds"));
             if has_more {
                 self.count("calls for which a conversion lists a change");
                 continue;
