@@ -163,6 +163,7 @@ test("zones, their ingresses and the other resources can be browsed", async ({ p
   await page.getByRole("searchbox", { name: "Search in the settings" }).fill("environment");
   await expect(page.getByRole("region", { name: "the settings" })).toContainText("environment: universal");
   await tab(page, "Ingresses").click();
+  await expect(page.getByRole("row", { name: /ingress/ })).toContainText("Online");
   await link(page, /ingress/).click();
   await expect(row(page, "Destinations", "payments")).toContainText(/1 of 1.*open/);
   await gui.check("zone-ingress");

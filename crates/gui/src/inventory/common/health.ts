@@ -19,3 +19,10 @@ export function useMeshHealth(mesh = "") {
   const { data, error } = useGet("/meshes/{mesh}/_health", { path: { mesh } }, live);
   return error ? undefined : data;
 }
+
+/** The same for zone ingresses and egresses. */
+export function useZoneProxyHealth() {
+  const watch = ["ZoneIngress", "ZoneIngressInsight", "ZoneEgress", "ZoneEgressInsight", "ZoneInsight"];
+  const { data, error } = useGet("/_zone-proxy-health", {}, { watch, poll: HEALTH_POLL, enabled: useCan().action("INSPECT") });
+  return error ? undefined : data;
+}

@@ -1,7 +1,7 @@
 import { CircleAlert, TriangleAlert } from "lucide-react";
 import { Badge, Notice, Status, Time } from "../../ui";
 import { useMeshHealth } from "../common/health";
-import { type Dataplane, type Insight, isConnected, type Problem, proxyProblems, proxyState, type State } from "./status";
+import { type Dataplane, healthIn, type Insight, isConnected, type Problem, proxyProblems, proxyState, type State } from "./status";
 
 export const StateBadge = ({ state }: { state: State }) => <Badge tone={state.tone}>{state.text}</Badge>;
 
@@ -22,7 +22,7 @@ export function StateWithProblems({ state, problems }: { state: State; problems:
   );
 }
 
-const useProxyHealth = ({ mesh, name }: Dataplane) => useMeshHealth(mesh)?.proxies.find((proxy) => proxy.name === name)?.health;
+const useProxyHealth = ({ mesh, name }: Dataplane) => healthIn(useMeshHealth(mesh), "Dataplane", name);
 
 export function ProxyStatus({ proxy }: { proxy: Dataplane }) {
   return <StateWithProblems state={proxyState(proxy, useProxyHealth(proxy))} problems={proxyProblems(proxy)} />;

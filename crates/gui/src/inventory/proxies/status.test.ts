@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { type Dataplane, type Insight, proxyProblems, proxyState } from "./status";
+import { type Dataplane, healthIn, type Insight, proxyProblems, proxyState, stateOf } from "./status";
 
 const open = { connectTime: "2026-01-01T00:00:00Z" };
 const closed = { ...open, disconnectTime: "2026-01-01T01:00:00Z" };
@@ -20,12 +20,28 @@ test("the state follows from the streams and the inbounds", () => {
     proxy([true, false], online),
     proxy([false], online),
   ];
-  expect(all.map((one) => proxyState(one).text)).toEqual(["Never connected", "Offline", "Online", "Degraded", "Unhealthy"]);
+  expect(all.map((one) => proxyState(one, { state: "healthy", reason: "" }).text)).toEqual([
+    "Never connected",
+    "Offline",
+    "Online",
+    "Degraded",
+    "Unhealthy",
+  ]);
   expect((["offline", "unknown"] as const).map((state) => proxyState(proxy([true], online), { state, reason: "" }).text)).toEqual([
     "Offline",
     "Unknown",
   ]);
   expect(proxyState(proxy([true], { subscriptions: [open], lastError: "cannot bind" })).tone).toBe("bad");
+});
+
+test("a connected proxy is online only if a complete list of unhealthy ones lacks it", () => {
+  const proxies = [{ type: "ZoneIngress", name: "a", health: { state: "unknown" as const, reason: "" } }];
+  const lists = [{ services: [], proxies, omittedProxies: 0 }, { services: [], proxies, omittedProxies: 1 }, undefined];
+  const texts = (type: string, lastError?: string) =>
+    lists.map((list) => stateOf({ subscriptions: [open], lastError }, healthIn(list, type, "a")).text);
+  expect(texts("ZoneEgress")).toEqual(["Online", "Unknown", "Unknown"]);
+  expect(texts("ZoneIngress")).toEqual(["Unknown", "Unknown", "Unknown"]);
+  expect(texts("ZoneEgress", "cannot bind")).toEqual(["Failing", "Failing", "Failing"]);
 });
 
 test("a certificate is reported once its renewal is overdue", () => {

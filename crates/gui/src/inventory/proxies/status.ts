@@ -41,16 +41,30 @@ function readiness({ inbound = [], listeners = [], gateway }: Networking = {}) {
   return { unready: gateway ? [] : unready.map(({ port }) => port), total: inbound.length + listeners.length };
 }
 
-/** The state by the insight. `health` is the control plane's, which also knows of dead nodes, cut zones and a lost quorum. */
-export function proxyState({ dataplane, dataplaneInsight }: Dataplane, health?: HealthStatus): State {
-  if (health?.state === "unknown") return { text: "Unknown", tone: "neutral" };
-  if (!isConnected(dataplaneInsight)) return connectionState(dataplaneInsight);
+/** The list has the proxies that are not healthy. Only a complete one proves that another proxy is healthy. */
+export function healthIn(list: Schemas["MeshHealth"] | undefined, type: string, name: string): HealthStatus | undefined {
+  const listed = list?.proxies.find((proxy) => proxy.type === type && proxy.name === name);
+  return listed?.health ?? (list?.omittedProxies === 0 ? { state: "healthy", reason: "" } : undefined);
+}
+
+const UNKNOWN: State = { text: "Unknown", tone: "neutral" };
+
+/**
+ * The state of a proxy of any kind. `health` is the control plane's, which also knows of dead nodes, cut zones and a lost quorum.
+ * Without it, the insight can only prove a fault.
+ */
+export function stateOf(insight: Insight | undefined, health: HealthStatus | undefined, networking?: Networking): State {
+  if (health?.state === "unknown") return UNKNOWN;
+  if (!isConnected(insight)) return connectionState(insight);
   if (health?.state === "offline") return { text: "Offline", tone: "bad" };
-  if (dataplaneInsight?.lastError || dataplaneInsight?.staleAddress) return { text: "Failing", tone: "bad" };
-  const { unready, total } = readiness(dataplane.networking);
-  if (!unready.length) return connectionState(dataplaneInsight);
+  if (insight?.lastError || insight?.staleAddress) return { text: "Failing", tone: "bad" };
+  const { unready, total } = readiness(networking);
+  if (!unready.length) return health?.state === "healthy" ? connectionState(insight) : UNKNOWN;
   return unready.length === total ? { text: "Unhealthy", tone: "bad" } : { text: "Degraded", tone: "warn" };
 }
+
+export const proxyState = ({ dataplane, dataplaneInsight }: Dataplane, health?: HealthStatus) =>
+  stateOf(dataplaneInsight, health, dataplane.networking);
 
 export function proxyType({ dataplane: { networking } }: Dataplane): string {
   if (networking?.gateway) return networking.gateway.type === "BUILTIN" ? "Builtin gateway" : "Delegated gateway";

@@ -6,11 +6,12 @@ import { TabbedPage } from "../common/TabbedPage";
 import { ProblemNotices, StateWithProblems } from "../proxies/Problems";
 import { ProxyList } from "../proxies/ProxyList";
 import { insightProblems, sidecarVersion } from "../proxies/status";
-import { insightOf, socket, specOf, type ZoneProxy, type ZoneProxyType, zoneProxyState } from "./zoneProxy";
+import { insightOf, socket, specOf, useZoneProxyState, type ZoneProxy, type ZoneProxyType } from "./zoneProxy";
 
 const address = (text?: string) => (text ? <code>{text}</code> : <None />);
 
 export function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: string }) {
+  const zoneProxyState = useZoneProxyState(type);
   const isIngress = type === "ZoneIngress";
   const advertised: Column<ZoneProxy> = {
     header: "Advertised address",

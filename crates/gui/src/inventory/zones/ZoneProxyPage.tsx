@@ -16,7 +16,7 @@ import { TrafficCharts, trafficColumns } from "../envoy/Traffic";
 import { OfflineNotice, ProblemNotices, StateBadge } from "../proxies/Problems";
 import { BundleButton, connectionFacts, connectionsTab } from "../proxies/shared";
 import { insightProblems, isConnected } from "../proxies/status";
-import { insightOf, isOfOtherZone, socket, specOf, type ZoneProxy, type ZoneProxyType, zoneProxyState } from "./zoneProxy";
+import { insightOf, isOfOtherZone, socket, specOf, useZoneProxyState, type ZoneProxy, type ZoneProxyType } from "./zoneProxy";
 
 /** The listener and the destinations of a zone proxy, with their rates. */
 function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string }) {
@@ -122,6 +122,7 @@ const OFFER_COLUMNS: Column<Offer>[] = [
 
 function ZoneProxyPage({ type }: { type: ZoneProxyType }) {
   const resource = useRouteResource(type);
+  const zoneProxyState = useZoneProxyState(type);
   const can = useCan();
   const query = useJson<ZoneProxy>(`${resourcePath(resource)}/_overview`, undefined, { watch: [type, `${type}Insight`] });
   return (

@@ -1,6 +1,7 @@
 import type { Schemas } from "../../api/client";
 import { config } from "../../config";
-import { connectionState, type Insight, type State } from "../proxies/status";
+import { useZoneProxyHealth } from "../common/health";
+import { healthIn, type Insight, type State, stateOf } from "../proxies/status";
 
 export type ZoneProxyType = "ZoneIngress" | "ZoneEgress";
 export type ZoneProxy = Schemas["ZoneIngressOverview"] | Schemas["ZoneEgressOverview"];
@@ -14,7 +15,11 @@ export const insightOf = (proxy: ZoneProxy): Insight | undefined => ("zoneIngres
 /** A zone has the ingresses of the other zones, but not their insights. */
 export const isOfOtherZone = ({ labels }: ZoneProxy) => config.mode !== "global" && labels?.["kuma.io/origin"] === "global";
 
-export const zoneProxyState = (proxy: ZoneProxy): State =>
-  isOfOtherZone(proxy) ? { text: "In another zone", tone: "neutral" } : connectionState(insightOf(proxy));
+/** Returns a function that gives the state of an ingress or egress. */
+export function useZoneProxyState(type: ZoneProxyType) {
+  const list = useZoneProxyHealth();
+  return (proxy: ZoneProxy): State =>
+    isOfOtherZone(proxy) ? { text: "In another zone", tone: "neutral" } : stateOf(insightOf(proxy), healthIn(list, type, proxy.name));
+}
 
 export const socket = (address?: string, port?: number) => address && `${address.includes(":") ? `[${address}]` : address}:${port ?? ""}`;
