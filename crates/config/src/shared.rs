@@ -232,6 +232,7 @@ mod tests {
                 Merge::FirstOf([only]) => ((*only).into(), "none".into()),
                 Merge::FirstOf(order) => (order[0].into(), order[1].into()),
                 Merge::Lowest => (1_000_000.into(), 2_000_000.into()),
+                Merge::Shortest => ("1h0m0s".into(), "0s".into()),
                 Merge::Members | Merge::Exemptions => continue,
             };
             let mode = if key.starts_with("multizone.global.") { "global" } else { "zone" };

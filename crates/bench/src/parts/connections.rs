@@ -114,6 +114,8 @@ async fn server(args: &[String]) -> Result<(), Failure> {
     let address = listener.local_addr()?;
     let ads = ikada_xds::service(Arc::new(Ready { interner: Interner::default() }), ikada_xds::Options::default());
     let options = listen::Options {
+        liveness: None,
+        rejections: None,
         is_grpc: false,
         name: "example",
         tls: Some(Arc::new(tls)),

@@ -148,6 +148,7 @@ mod tests {
         let options = Options {
             store: store.clone(),
             cluster: "cluster".to_owned(),
+            incarnation: Arc::new(|| None),
             introduction: Default::default(),
             max_message: 1 << 20,
             max_stored: Arc::new(|| usize::MAX),

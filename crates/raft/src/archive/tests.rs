@@ -205,7 +205,7 @@ fn the_layout_is_frozen() {
         let at = bytes.iter().zip(golden).position(|(a, b)| a != b);
         panic!("differs at {at:?}: {} bytes, {} in the file", bytes.len(), golden.len());
     }
-    let (contents, mark, world) = read(&mut golden.as_slice()).unwrap();
+    let (contents, mark, world, _) = read(&mut golden.as_slice()).unwrap();
     assert_eq!((contents.cluster, contents.node, contents.index, contents.time, contents.resources), (identity.cluster, 2, 2, Timestamp(5), 2));
     assert_eq!((mark, contents.program.as_str()), (Mark { index: 2, term: 1 }, "1.2"));
     assert!(world.get(&put(0).key).is_some() && world.get(&put(1).key).is_some());

@@ -110,7 +110,7 @@ fn is_in_sample(path: Path, value: &Value) -> bool {
     select(&SAMPLE, path) == [value]
 }
 
-fn select<'v>(value: &'v Value, path: Path) -> Vec<&'v Value> {
+fn select(value: &Value, path: Path) -> Vec<&Value> {
     match path.split_first() {
         None => vec![value],
         Some((&EACH, rest)) => value.as_array().into_iter().flatten().flat_map(|item| select(item, rest)).collect(),
