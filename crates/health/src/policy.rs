@@ -22,10 +22,10 @@ impl<'w> Rollout<'w> {
         for proxy in world.list_in(Kind::Dataplane, mesh) {
             let health = vantage.proxy(world, proxy);
             if !health.is_connected() {
-                rollout.in_doubt.extend(matches!(health, ProxyHealth::Unknown(_)).then_some((proxy, health)));
+                rollout.in_doubt.extend(matches!(health, ProxyHealth::Unknown(_)).then_some((&**proxy, health)));
                 continue;
             }
-            rollout.out_of_sync.extend(vantage.out_of_sync(world, vantage.zone_of(proxy)).map(|why| (proxy, why)));
+            rollout.out_of_sync.extend(vantage.out_of_sync(world, vantage.zone_of(proxy)).map(|why| (&**proxy, why)));
             match insight_of(world, proxy).and_then(recorded_error) {
                 // The revisions of a zone are not those of its global.
                 Some(ProxyHealth::Rejects { error, .. }) if vantage.zone.is_none() => {
