@@ -573,10 +573,7 @@ pub mod cluster_server {
         async fn lineage(
             &self,
             request: tonic::Request<super::LineageRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LineageResponse>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::LineageResponse>, tonic::Status>;
         /// What a member knows of itself.
         async fn status(
             &self,

@@ -42,7 +42,10 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
             properties["sourceAddress"] = json!({"type": "string", "description": "The IP address from which the proxy connects."});
             properties["staleAddress"] = json!({"type": "string", "description": "Its registered address, if it no longer connects from that."});
             properties["nameConflict"] = json!({"type": "object", "description": "Another proxy with this name is turned away.",
-                "properties": {"address": {"type": "string"}, "otherAddress": {"type": "string"}, "lastSeen": {"type": "string"}}});
+                "properties": {
+                    "address": {"type": "string", "description": "The address of the proxy that has the name."},
+                    "otherAddress": {"type": "string", "description": "The address of the proxy that is turned away."},
+                    "lastSeen": {"type": "string", "description": "When that proxy last tried to connect."}}});
         }
         _ => {}
     }
