@@ -195,7 +195,7 @@ fn names_inside_confs_are_checked() {
     );
     let locality = json!({"crossZone": {"failover": [{"to": {"zones": ["east", "esat"]}}]}, "localZone": {"affinityTags": [{"key": "version"}, {"key": "rack"}]}});
     let policy = resource(Kind::MeshLoadBalancingStrategy, "new", json!({}), to(json!({"kind": "Mesh"}), json!({"localityAwareness": locality})));
-    assert_warns(&warnings(&secured(), Mode::Global, &policy), &["zones[1]: zone \"esat\"", "affinityTags[1].key"]);
+    assert_warns(&warnings(&secured(), Mode::Global, &policy), &["zones[1]: zone \"esat\"", "affinityTags[1].key", "no MeshMultiZoneService"]);
 }
 
 #[test]
