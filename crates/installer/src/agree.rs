@@ -40,7 +40,8 @@ impl Node {
     /// The settings in which the node would differ from its cluster.
     pub(crate) fn disagreements(&self, settings: &ClusterSettings) -> Result<BTreeMap<String, String>> {
         let mut found = self.config()?.disagreements(&settings.shared, &settings.certificates)?;
-        if self.has_key_credential() && settings.shared.contains_key(ENCRYPTION) {
+        // Encryption is turned on one node at a time, so a node may have it before its cluster does.
+        if self.has_key_credential() || settings.shared.get(ENCRYPTION).is_none_or(|value| value != "set") {
             found.remove(ENCRYPTION);
         }
         Ok(found)
