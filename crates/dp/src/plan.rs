@@ -1,4 +1,4 @@
-//! Decides as whom an Envoy starts, and fetches its bootstrap configuration. None of this disturbs an Envoy that is serving.
+//! Decides the name and address of a new Envoy, and fetches its bootstrap configuration. None of this disturbs an Envoy that is serving.
 
 use crate::{
     bootstrap::{self, Bootstrap, Origin, Request},

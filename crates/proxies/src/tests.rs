@@ -393,7 +393,7 @@ async fn a_proxy_that_left_is_deregistered_also_when_the_store_refuses_at_first(
 
 #[tokio::test]
 async fn a_proxy_that_died_unseen_is_found_once_others_have_been_connected_for_a_while() {
-    const PATIENCE: Duration = Duration::from_secs(300);
+    const TIMEOUT: Duration = Duration::from_secs(300);
     let b = Bench::new(Duration::from_secs(3600)).await;
     b.mesh(json!({})).await;
     let ours = |name: &str| json!({"dataplane.type": "dataplane", "dataplane.resource": resource(name).to_string(), "version": "ikada-dp-1"});
@@ -403,7 +403,7 @@ async fn a_proxy_that_died_unseen_is_found_once_others_have_been_connected_for_a
     }
     b.proxies.flush_insights().await;
     let (mut absences, start) = (crate::connect::abandoned::Absences::default(), std::time::Instant::now());
-    let mut found = |rounds: u32| absences.abandoned(&b.store.world(), start + PATIENCE * rounds, PATIENCE);
+    let mut found = |rounds: u32| absences.abandoned(&b.store.world(), start + TIMEOUT * rounds, TIMEOUT);
     assert!(found(0).is_empty() && found(5).is_empty(), "no proxy reaches the control plane");
     let _alive = b.connect("alive").await;
     b.proxies.flush_insights().await;

@@ -17,8 +17,8 @@ pub(crate) const SELF_REGISTERED: &str = "selfRegistered";
 pub(crate) struct Absences(HashMap<ProxyId, (u64, Instant)>);
 
 impl Absences {
-    /// Returns the proxies that have stayed away for `patience` while most others were connected, with the versions of their resources.
-    pub(crate) fn abandoned(&mut self, world: &World, now: Instant, patience: Duration) -> Vec<(ProxyId, u64)> {
+    /// Returns the proxies that have stayed away for `timeout` while most others were connected, with the versions of their resources.
+    pub(crate) fn abandoned(&mut self, world: &World, now: Instant, timeout: Duration) -> Vec<(ProxyId, u64)> {
         let is_online = |insight: &Resource| subscriptions(insight).iter().any(|s| s.disconnect_time.is_none());
         let (online, offline): (Vec<_>, Vec<_>) = ProxyKind::ALL.into_iter().flat_map(|kind| world.list(kind.insight())).partition(|i| is_online(i));
         let before = std::mem::take(&mut self.0);
@@ -32,7 +32,7 @@ impl Absences {
             let since = before.get(&id).filter(|(version, _)| *version == insight.version).map_or(now, |(_, since)| *since);
             self.0.insert(id, (insight.version, since));
         }
-        let late = self.0.iter().filter(|(_, (_, since))| now.duration_since(*since) >= patience);
+        let late = self.0.iter().filter(|(_, (_, since))| now.duration_since(*since) >= timeout);
         late.filter_map(|(id, _)| Some((id.clone(), world.get(&id.key())?.version))).collect()
     }
 }
