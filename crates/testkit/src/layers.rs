@@ -33,8 +33,8 @@ const LAYERS: [(Layer, &[Layer], &str); 7] = [
     (
         Base,
         &[],
-        "access api-types base2histogram ca cli config-types connection-limiter enroll go-compat health http-client log log-rotation model model-derive \
-         otlp otlp-client pki request-budget store tcp-connect trace world xds zone-state",
+        "access api-types base2histogram ca cli config-types connection-limiter enroll first-use go-compat health http-client log log-rotation model \
+         model-derive otlp otlp-client pki request-budget store tcp-connect trace world xds zone-state",
     ),
     (Node, &[Base], "config metrics"),
     (Core, &[Base], "admission envoy explain policy traffic xds-planner"),
