@@ -1,6 +1,8 @@
 //! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
-use crate::{admin::AdminAddress, cli::Run, control_plane::Nodes, envoy::EnvoyVersion, host, metrics::Application, proxy::Proxy, token::Token};
+use crate::{
+    admin::AdminAddress, cli::Run, control_plane::Nodes, envoy::EnvoyVersion, first_use, host, metrics::Application, proxy::Proxy, token::Token,
+};
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_cli::{ServerTrust, client_builder, parse_yaml};
@@ -138,6 +140,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (proxy.redirect.is_some(), "feature-transparent-proxy-in-dataplane-metadata"),
         (args.bind_outbounds, "feature-bind-outbounds"),
         (args.spire, "feature-spire"),
+        (first_use::is_asked_for(args, proxy), ikada_first_use::FEATURE),
     ];
     all.into_iter().filter_map(|(on, name)| on.then_some(name)).collect()
 }

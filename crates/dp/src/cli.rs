@@ -1,6 +1,7 @@
 //! Flags and environment variables. Every `KUMA_…` variable can also be written `IKADA_…`, which takes precedence. Flags override both.
 
 use crate::{
+    first_use::LoadServices,
     flags::Switch,
     join::args::{Join, Leave},
     redirect::args::{Guard, Install, Uninstall},
@@ -107,6 +108,10 @@ pub struct Run {
     /// After a hot restart, keep the previous Envoy and its connections for this long
     #[arg(long, env = "IKADA_DATAPLANE_HOT_RESTART_LINGER", default_value = "1h", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub hot_restart_linger: Duration,
+    /// Give Envoy each service when it is first used, or all at once. On first use a transparent sidecar needs far less memory and CPU in a
+    /// large mesh, and has no statistics of services that it has not called
+    #[arg(long, env = "IKADA_DP_LOAD_SERVICES", value_enum, default_value_t, value_name = "WHEN")]
+    pub load_services: LoadServices,
     #[arg(long, hide = true, default_value = "/etc/machine-id")]
     pub machine_id_file: PathBuf,
     #[arg(long, hide = true, value_enum)]

@@ -284,6 +284,10 @@ impl Envoy {
     pub fn pid(&self) -> Pid {
         self.group
     }
+    /// Whether it has exited, and not because it was asked to.
+    pub fn has_crashed(&self) -> bool {
+        self.status.is_some_and(|status| !status.success())
+    }
     /// Sends a signal to Envoy.
     pub fn signal(&self, signal: Signal) {
         if let Err(e) = killpg(self.group, signal) {

@@ -9,6 +9,7 @@
 
 use crate::{
     cli::{Reload, ReloadStep},
+    first_use::Loader,
     input::read_file,
     plan::Plan,
     workdir::write_secret,
@@ -178,7 +179,7 @@ impl Handover {
     }
 
     /// Has the new program try everything that can fail. Then replaces this process, and returns only if that did not happen.
-    pub async fn reload(&self, envoy: Pid, serving: &Plan) -> anyhow::Result<std::convert::Infallible> {
+    pub async fn reload(&self, envoy: Pid, serving: &Plan, loader: &Loader) -> anyhow::Result<std::convert::Infallible> {
         self.write_state(envoy, serving)?;
         let mut check = tokio::process::Command::new(&self.program);
         check.args(Handover::arguments("check")).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
@@ -190,6 +191,9 @@ impl Handover {
             let log = String::from_utf8_lossy(&output.stderr);
             let reason = log.split_once("Error: ").map_or(&*log, |(_, reason)| reason).trim();
             bail!("{}", if reason.is_empty() { format!("the new program failed its check ({})", output.status) } else { reason.to_owned() });
+        }
+        if let Some(saved) = loader.save() {
+            saved.pass_on(self.state.epoch).context("cannot pass the configuration on to the new program")?;
         }
         self.write_state(envoy, serving)?;
         let arguments = [self.program.clone().into_os_string()].into_iter().chain(Handover::arguments("resume"));

@@ -55,13 +55,14 @@ fn other_change(args: &Run, plan: &Plan) -> Option<Change> {
     name.map(Change::HostName).or_else(|| (args.ipv6_enabled && host::has_ipv6() != plan.has_ipv6).then_some(Change::Ipv6))
 }
 
-async fn name_taken(args: &Run, Prepared { plan, token, admin, .. }: &Prepared) -> Change {
+async fn name_taken(args: &Run, Prepared { plan, token, admin, services, .. }: &Prepared) -> Change {
     let Some(token) = token.as_ref().filter(|_| plan.identity.may_be_copy) else { return std::future::pending().await };
     let (args, own) = (Run { retry_max_duration: Duration::ZERO, ..args.clone() }, Vec::from_iter(plan.identity.address.as_deref()));
     loop {
         sleep(HOLDER_INTERVAL).await;
         // The control plane is asked only while it turns Envoy away.
         if let Some(admin) = admin
+            && services.loader.is_connected() != Some(false)
             && admin::fetch(admin, http::Request::get(CONNECTED), HOLDER_INTERVAL).await.is_ok_and(|answer| answer.body().ends_with(b": 1\n"))
         {
             continue;

@@ -15,6 +15,7 @@ mod dns;
 mod dynamic;
 mod envoy;
 mod envoy_output;
+mod first_use;
 mod flags;
 mod handover;
 mod host;

@@ -5,7 +5,9 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::{self, Nodes, Relay, check_in},
-    envoy, handover,
+    envoy,
+    first_use::{self, Saved},
+    handover,
     input::read_file,
     net::listen_at,
     plan::Plan,
@@ -28,6 +30,8 @@ use tokio::sync::oneshot;
 
 /// The plan that the check before a hot restart has made.
 const CHECKED_PLAN: &str = "checked-plan.json";
+const HOLD_SOCKET: &str = "kuma-hold";
+const RETURN_SOCKET: &str = "kuma-back";
 
 pub struct Prepared {
     pub plan: Plan,
@@ -46,13 +50,17 @@ fn relay_socket(dir: &WorkDir, epoch: u32) -> PathBuf {
     dir.socket(&format!("kuma-xds-{epoch}"))
 }
 
+fn with_detour(config: String, dir: &WorkDir) -> anyhow::Result<String> {
+    if first_use::applies_to(&config) { first_use::add_detour(&config, &dir.socket(HOLD_SOCKET), &dir.socket(RETURN_SOCKET)) } else { Ok(config) }
+}
+
 /// The check before a hot restart. It changes nothing that the running proxy uses.
 pub async fn check_reload(args: &Run, binary: &Path, dir: &WorkDir, state: &handover::State) -> anyhow::Result<()> {
     let (running, new) = (&state.hot_restart_version, envoy::hot_restart_version(binary).await?);
     ensure!(*running == new, "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: restart the proxy instead");
     let plan = Plan::make_next(args, binary, dir, state.serving().as_ref()).await?;
     let rerouted = control_plane::reroute(&plan.bootstrap()?.yaml, &relay_socket(dir, state.epoch))?;
-    envoy::validate(binary, &dir.write_secret("checked-bootstrap.yaml", rerouted.config.as_bytes())?).await?;
+    envoy::validate(binary, &dir.write_secret("checked-bootstrap.yaml", with_detour(rerouted.config, dir)?.as_bytes())?).await?;
     dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?).map(drop)
 }
 
@@ -69,6 +77,12 @@ fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
     Ok(listener)
 }
 
+/// The next program inherits the socket, so that Envoy's questions wait in it during a reload.
+fn listen_for_held_connections(dir: &WorkDir) -> anyhow::Result<tokio::net::UnixListener> {
+    let open = || listen_privately(&dir.socket(HOLD_SOCKET)).map_err(|e| std::io::Error::other(format!("{e:#}")))?.into_std();
+    Ok(tokio::net::UnixListener::from_std(handover::descriptor(HOLD_SOCKET, open)?)?)
+}
+
 /// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own. The previous Envoy has one until `replaced`.
 fn start_relays(
     args: &Run,
@@ -76,6 +90,7 @@ fn start_relays(
     bootstrap: &Bootstrap,
     (dir, epoch): (&WorkDir, u32),
     replaced: oneshot::Receiver<()>,
+    saved: Option<&Saved>,
     services: &mut Services,
 ) -> anyhow::Result<String> {
     let rerouted = control_plane::reroute(&bootstrap.yaml, &relay_socket(dir, epoch))?;
@@ -84,10 +99,26 @@ fn start_relays(
     let is_dialled = endpoint(&rerouted.server) == endpoint(&bootstrap.origin.url);
     let nodes = || if is_dialled { Nodes::new(args) } else { Nodes::fixed(vec![rerouted.server.clone()]).remembering(args) };
     let new_relay = || Relay::new(nodes(), token.clone(), &rerouted.ca_pem);
-    let (relay, earlier) = (new_relay()?, |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch)));
-    services.tasks.spawn(relay.clone().serve(listen_privately(&relay_socket(dir, epoch))?));
+    let (relay, earlier) = (Arc::new(new_relay()?), |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch)));
+    let (mut session, mut previous_session) = (None, None);
+    if first_use::applies_to(&bootstrap.yaml) {
+        let (own, previous) = services.loader.start(args.state_dir.as_deref().unwrap_or(dir.path()), epoch, saved);
+        (session, previous_session) = (Some(own), previous);
+        services.tasks.spawn(services.loader.clone().run());
+        services.tasks.spawn(first_use::hold(listen_for_held_connections(dir)?, services.loader.clone()));
+    }
+    let (listener, own) = (listen_privately(&relay_socket(dir, epoch))?, relay.clone());
+    services.tasks.spawn(async move { first_use::serve(&listener, own, session).await });
     if let Some(socket) = earlier(1) {
-        services.tasks.spawn(new_relay()?.serve_predecessor(listen_privately(&socket)?, relay.clone(), replaced));
+        let (listener, previous) = (listen_privately(&socket)?, Arc::new(new_relay()?.yielding_to(relay.clone())));
+        services.tasks.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = replaced => {}
+                () = first_use::serve(&listener, previous, previous_session) => {}
+            }
+            control_plane::park(listener).await;
+        });
     }
     // That Envoy stops only when this one has taken over.
     if let Some(socket) = earlier(2) {
@@ -97,11 +128,11 @@ fn start_relays(
         let _ = std::fs::remove_file(socket);
     }
     services.tasks.spawn(check_in::run(relay, name.to_owned()));
-    Ok(rerouted.config)
+    with_detour(rerouted.config, dir)
 }
 
 /// `epoch` counts the hot restarts so far. Without a plan, this waits for the control plane and makes one.
-pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan: Option<Plan>) -> anyhow::Result<Prepared> {
+pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan: Option<Plan>, saved: Option<&Saved>) -> anyhow::Result<Prepared> {
     let mut proxy = Proxy::read(args, plan.as_ref().map(|plan| plan.identity.clone())).await?;
     let hint = proxy.check_user()?;
     let give_hint = || hint.iter().for_each(|hint| tracing::warn!("{hint}"));
@@ -115,12 +146,13 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     let (identity, bootstrap, token) = (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
     let (predecessor, replaced) = oneshot::channel();
     let is_renewable = token.as_ref().is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
-    let needs_relay = is_renewable || args.hot_restart || args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
+    let has_several_nodes = args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
+    let needs_relay = is_renewable || args.hot_restart || has_several_nodes || first_use::applies_to(&bootstrap.yaml);
     if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {
         services.tasks.spawn(token.follow());
     }
     let config = match needs_relay {
-        true => start_relays(args, (&identity.name, token.clone()), &bootstrap, (dir, epoch), replaced, &mut services)?,
+        true => start_relays(args, (&identity.name, token.clone()), &bootstrap, (dir, epoch), replaced, saved, &mut services)?,
         false => bootstrap.yaml.clone(),
     };
     let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
@@ -139,7 +171,7 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
         services.start_reporting(args, &proxy, &bootstrap, dir)?;
     }
     let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
-    services.tasks.spawn(readiness::serve(listener, readiness.clone()));
+    services.tasks.spawn(readiness::serve(listener, readiness.clone(), services.loader.clone()));
     Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config, predecessor: Some(predecessor) })
 }
 

@@ -4,6 +4,7 @@ use crate::{
     admin::{self, AdminAddress},
     dns::Records,
     dynamic::Latest,
+    first_use::Loader,
     net::{accept_all, serve_http},
 };
 use anyhow::Context;
@@ -114,16 +115,21 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     })
 }
 
-/// Serves until dropped. Only `/ready` exists: the port may be reachable from outside, so nothing else of Envoy's admin may be.
-pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>) {
+/// Serves until dropped. The port may be reachable from outside, so it has only `/ready`, and the counts of `/services`.
+pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<Loader>) {
     let serve = |stream| {
-        let readiness = readiness.clone();
-        serve_http(stream, move |request| answer(request.uri().clone(), readiness.clone()))
+        let (readiness, loader) = (readiness.clone(), loader.clone());
+        serve_http(stream, move |request| answer(request.uri().clone(), readiness.clone(), loader.clone()))
     };
     accept_all(|| listener.accept(), serve).await;
 }
 
-async fn answer(uri: http::Uri, readiness: Arc<Readiness>) -> Response<Full<Bytes>> {
+async fn answer(uri: http::Uri, readiness: Arc<Readiness>, loader: Arc<Loader>) -> Response<Full<Bytes>> {
+    if uri.path() == "/services" {
+        let mut response = Response::new(Full::from(serde_json::json!(loader.status()).to_string()));
+        response.headers_mut().insert("content-type", http::HeaderValue::from_static("application/json"));
+        return response;
+    }
     let (status, text) = match uri.path() {
         "/ready" => readiness.state().await,
         _ => (StatusCode::NOT_FOUND, "404 page not found\n"),
@@ -152,11 +158,11 @@ mod tests {
         let envoy = Readiness::new(None, None);
         let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let envoy_port = listener.local_addr().unwrap().port();
-        tokio::spawn(serve(listener, envoy.clone()));
+        tokio::spawn(serve(listener, envoy.clone(), Arc::default()));
         let readiness = Readiness::new(Some(AdminAddress::Tcp("127.0.0.1".parse().unwrap(), envoy_port)), None);
         let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        tokio::spawn(serve(listener, readiness.clone()));
+        tokio::spawn(serve(listener, readiness.clone(), Arc::default()));
         assert_eq!(get(port, "/ready").await, StatusCode::OK);
         assert_eq!(get(port, "/config_dump").await, StatusCode::NOT_FOUND);
         envoy.terminate();

@@ -4,6 +4,7 @@ use crate::{
     admin::AdminAddress,
     cli::{ReloadStep, Run},
     envoy::{self, Envoy, HotRestart, Launch},
+    first_use::Saved,
     handover::{self, Handover},
     plan::Plan,
     prepare::{Prepared, check_reload, checked_plan, prepare},
@@ -27,6 +28,8 @@ use std::{
 const SLOW_START: Duration = Duration::from_secs(15);
 /// After a failed takeover, a change of the machine is followed again only after this long.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);
+/// An Envoy that crashes again within this time is not started once more.
+const CRASH_LOOP: Duration = Duration::from_secs(10);
 
 struct Runner<'a> {
     args: &'a Run,
@@ -35,6 +38,8 @@ struct Runner<'a> {
     log_level: &'a str,
     signals: Signals,
     handover: Option<Handover>,
+    /// The configuration of the last Envoy, until the next one serves.
+    saved: Option<Saved>,
 }
 
 /// An Envoy that serves, and what runs beside it.
@@ -74,7 +79,7 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         (Some(_), None) => bail!("--reload-step needs --hot-restart"),
     };
     let log_level = args.envoy_log_level.as_deref().unwrap_or(log_level.name());
-    let mut runner = Runner { args: &args, binary, dir, log_level, signals, handover };
+    let mut runner = Runner { args: &args, binary, dir, log_level, signals, handover, saved: Saved::inherit() };
     let result = runner.run().await;
     if args.hot_restart {
         hot_restart(&args, runner.dir.path(), 0).clean_up();
@@ -98,7 +103,9 @@ impl Runner<'_> {
 
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut next = if self.epoch() > 0 { Some(self.resume().await?) } else { self.start(None).await? };
+        let mut last_crash = None::<Instant>;
         while let Some(Running { mut envoy, mut prepared, came }) = next.take() {
+            self.saved = None;
             envoy.keep_output();
             drop(prepared.predecessor.take());
             prepared.services.tasks.spawn(report_ready(prepared.readiness.clone(), Instant::now()));
@@ -127,6 +134,16 @@ impl Runner<'_> {
                         Err(error) => Err(anyhow!("{failure}; then {error}")),
                     }
                 }
+                (Ok(End::Failed(failure)), _) if envoy.has_crashed() && last_crash.is_none_or(|at| at.elapsed() > CRASH_LOOP) => {
+                    // With services on first use this program has the whole configuration, which an exit would lose.
+                    (self.saved, last_crash) = (prepared.services.loader.save(), Some(Instant::now()));
+                    if self.saved.is_some() {
+                        tracing::error!("{failure}; it is started again with the configuration that ikada-dp holds");
+                        Ok(Some(prepared.plan.clone()))
+                    } else {
+                        Err(failure)
+                    }
+                }
                 (Ok(End::Restart(plan)), _) => envoy.stop().await.map(|()| Some(*plan)),
                 (Ok(End::Failed(error)) | Err(error), _) => Err(error),
             };
@@ -143,7 +160,7 @@ impl Runner<'_> {
     /// Starts an Envoy that has no predecessor. Returns `None` if a stop is asked for before that.
     async fn start(&mut self, plan: Option<Plan>) -> anyhow::Result<Option<Running>> {
         let prepared = tokio::select! {
-            prepared = prepare(self.args, &self.binary, &self.dir, 0, plan) => prepared?,
+            prepared = prepare(self.args, &self.binary, &self.dir, 0, plan, self.saved.as_ref()) => prepared?,
             () = self.signals.exit.received() => {
                 tracing::info!("ikada-dp stopped before the control plane responded");
                 return Ok(None);
@@ -167,6 +184,7 @@ impl Runner<'_> {
             config: &prepared.config,
             admin: prepared.admin.as_ref(),
             served,
+            loader: &prepared.services.loader,
             timeout,
             hang_timeout: self.args.envoy_hang_timeout,
         };
@@ -175,7 +193,7 @@ impl Runner<'_> {
 
     /// Starts the checked plan beside the Envoy of the `serving` one.
     async fn attempt(&mut self, checked: Plan, serving: &Plan, old: Pid) -> Result<Running, TakeoverError> {
-        let mut prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(checked)).await?;
+        let mut prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(checked), self.saved.as_ref()).await?;
         prepared.readiness.inherit();
         let taken = async {
             let served = match serving.bootstrap()?.admin {
@@ -215,7 +233,7 @@ impl Runner<'_> {
             Err(error) => error,
         };
         self.handover.iter_mut().for_each(Handover::step_back);
-        let prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(serving)).await?;
+        let prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(serving), self.saved.as_ref()).await?;
         prepared.readiness.inherit();
         prepared.readiness.set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
         let came = if matches!(error, TakeoverError::Stopping) { Came::StayedToStop } else { Came::Stayed };
@@ -242,7 +260,7 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
             _ if !told && start.elapsed() > SLOW_START => {
                 told = true;
                 tracing::warn!(
-                    "the proxy is not ready after {SLOW_START:?}: a large mesh takes a while to load, but if Envoy logs \"authentication failed\", \
+                    "the proxy is not ready after {SLOW_START:?}: a large mesh takes a while to load, but if the log has \"authentication failed\", \
                      the token is not valid for this proxy"
                 );
             }

@@ -6,6 +6,7 @@ use crate::{
     cli::Run,
     dns::{self, Records, Upstream},
     dynamic::{self, Latest, Source},
+    first_use::Loader,
     host,
     metrics::{self, Metrics, Scraper},
     net::listen_at,
@@ -30,6 +31,7 @@ pub struct Services {
     pub tasks: JoinSet<()>,
     /// The names of the mesh, where applications cannot do without them.
     pub needed_records: Option<Latest<Records>>,
+    pub loader: Arc<Loader>,
     source: Source,
     dns_counters: Arc<dns::Counters>,
 }
@@ -38,7 +40,7 @@ impl Services {
     /// Starts what needs no control plane: a machine whose DNS is redirected must resolve other names while that is away.
     pub fn start(args: &Run, proxy: &Proxy, dir: &WorkDir) -> Services {
         let source = Source { socket: dir.socket("kuma-mesh-metric-config"), interval: args.dynamic_configuration_interval };
-        let mut services = Services { tasks: JoinSet::new(), needed_records: None, source, dns_counters: Arc::default() };
+        let mut services = Services { tasks: JoinSet::new(), needed_records: None, loader: Arc::default(), source, dns_counters: Arc::default() };
         if let Some(port) = proxy.dns_port {
             services.start_dns(args, proxy, port);
         }
@@ -60,7 +62,7 @@ impl Services {
         let records = self.source.follow("/dns", &mut self.tasks);
         let mut first = records.clone();
         self.needed_records = proxy.is_transparent().then(|| records.clone());
-        let server = dns::Server::new(Vec::new(), records, upstream, self.dns_counters.clone(), args.dns.dns_enable_logging);
+        let server = dns::Server::new(Vec::new(), records, upstream, self.dns_counters.clone(), self.loader.clone(), args.dns.dns_enable_logging);
         let (is_transparent, is_resumed) = (proxy.is_transparent(), args.reload_step.is_some());
         self.tasks.spawn(async move {
             // After a hot restart the previous Envoy has the names, and queries wait in the inherited socket meanwhile.
@@ -80,6 +82,7 @@ impl Services {
             admin: bootstrap.admin.clone(),
             address: bootstrap.address.clone(),
             dns: self.dns_counters.clone(),
+            loader: self.loader.clone(),
             warning: Default::default(),
         };
         let metrics = Metrics::new(name, scraper, policy.clone(), bootstrap.aggregate.clone());

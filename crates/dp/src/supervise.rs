@@ -66,7 +66,7 @@ impl Supervision<'_> {
         let is_ready = self.prepared.readiness.state().await.1 == "READY";
         if let Some(handover) = self.handover.filter(|_| is_ready && (change.is_none() || self.can_reload())) {
             tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
-            let Err(error) = handover.reload(envoy, &self.prepared.plan).await;
+            let Err(error) = handover.reload(envoy, &self.prepared.plan, &self.prepared.services.loader).await;
             return Err(error);
         }
         if !change.is_some_and(|change| change.is_outage()) {

@@ -19,7 +19,8 @@ use rustls::pki_types::ServerName;
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpStream, UnixListener},
-    sync::{Mutex, Notify, oneshot, watch},
+    sync::{Mutex, Notify, watch},
+    time::Instant,
 };
 use tokio_rustls::TlsConnector;
 
@@ -30,7 +31,7 @@ const PING: Duration = Duration::from_secs(10);
 /// The new Envoy of a hot restart usually has its stream within this time, so that the previous one needs none.
 const HEAD_START: Duration = Duration::from_secs(3);
 
-type Body = BoxBody<Bytes, hyper::Error>;
+pub type Body = BoxBody<Bytes, hyper::Error>;
 
 pub fn body(bytes: Vec<u8>) -> Body {
     Full::from(bytes).map_err(|never| match never {}).boxed()
@@ -55,6 +56,8 @@ pub struct Relay {
     pub connected: Notify,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
+    /// The relay of the next Envoy, and the end of its head start.
+    successor: Option<(Arc<Relay>, Instant)>,
     tls: TlsConnector,
     upstream: Mutex<Upstream>,
     warning: ThrottledWarning,
@@ -82,23 +85,38 @@ pub async fn park(listener: UnixListener) {
 }
 
 impl Relay {
-    pub fn new(nodes: Nodes, token: Option<Token>, ca_pem: &str) -> anyhow::Result<Arc<Relay>> {
+    pub fn new(nodes: Nodes, token: Option<Token>, ca_pem: &str) -> anyhow::Result<Relay> {
         let mut tls = client_config(Trust::Bundle(ca_pem)).context("the control plane's CA cannot be used")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let (tls, connected) = (Arc::new(tls).into(), Notify::new());
-        Ok(Arc::new(Relay {
+        Ok(Relay {
             nodes,
             token,
             connected,
             xds_streams: watch::channel(()).0,
+            successor: None,
             tls,
             upstream: Mutex::default(),
             warning: ThrottledWarning::default(),
-        }))
+        })
+    }
+
+    /// Makes this the relay of the previous Envoy of a hot restart. The control plane would deregister a proxy without a stream, but it keeps only
+    /// one. So this Envoy may open one only while its `successor` has none.
+    pub fn yielding_to(self, successor: Arc<Relay>) -> Relay {
+        Relay { successor: Some((successor, Instant::now() + HEAD_START)), ..self }
+    }
+
+    /// Waits until this relay's Envoy may open a stream.
+    pub async fn turn(&self) {
+        if let Some((successor, from)) = &self.successor {
+            tokio::time::sleep_until(*from).await;
+            successor.xds_streams.closed().await;
+        }
     }
 
     /// Serves Envoy until dropped.
-    pub async fn serve(self: Arc<Self>, listener: UnixListener) {
+    pub async fn serve(self: Arc<Self>, listener: &UnixListener) {
         let serve = |stream: tokio::net::UnixStream| {
             let relay = self.clone();
             let service = service_fn(move |request| relay.clone().forward(request));
@@ -108,41 +126,20 @@ impl Relay {
         accept_all(|| listener.accept(), serve).await;
     }
 
-    /// Serves the previous Envoy of a hot restart until it is `replaced`, and then parks it. The control plane would deregister a proxy without a
-    /// stream, but it keeps only one. So this Envoy may open one only while its `successor` has none.
-    pub async fn serve_predecessor(self: Arc<Self>, listener: UnixListener, successor: Arc<Relay>, replaced: oneshot::Receiver<()>) {
-        let serve = |stream: tokio::net::UnixStream| {
-            let (relay, successor) = (self.clone(), successor.clone());
-            let service = service_fn(move |request| {
-                let (relay, successor) = (relay.clone(), successor.clone());
-                async move {
-                    successor.xds_streams.closed().await;
-                    relay.forward(request).await
-                }
-            });
-            let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service);
-            async move { anyhow::Ok(connection.await?) }
-        };
-        tokio::select! {
-            biased;
-            _ = replaced => {}
-            () = async {
-                tokio::time::sleep(HEAD_START).await;
-                accept_all(|| listener.accept(), serve).await;
-            } => {}
-        }
-        drop((self, successor));
-        park(listener).await;
-    }
-
-    async fn forward(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    /// Opens a stream for Envoy, or in its place.
+    pub async fn open(&self, request: Request<Body>) -> anyhow::Result<Response<Body>> {
         let open = is_xds(&request).then(|| self.xds_streams.subscribe());
         let while_open = move |frame: hyper::body::Frame<Bytes>| {
             let _open = &open;
             frame
         };
-        match self.send(request.map(BodyExt::boxed)).await {
-            Ok(response) => Ok(response.map(|body| body.map_frame(while_open).boxed())),
+        Ok(self.send(request).await?.map(|body| body.map_frame(while_open).boxed()))
+    }
+
+    pub async fn forward(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        self.turn().await;
+        match self.open(request.map(BodyExt::boxed)).await {
+            Ok(response) => Ok(response),
             Err(e) => {
                 self.warning.log(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {e:#}"));
                 let mut response = Response::new(body(Vec::new()));

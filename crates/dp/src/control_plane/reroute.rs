@@ -1,4 +1,4 @@
-//! Rewrites a bootstrap configuration so that Envoy sends xDS and health reports to the relay's socket.
+//! Rewrites a bootstrap configuration so that Envoy sends xDS and health reports to the relay's socket, and adds to it.
 
 use anyhow::{Context, anyhow};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -24,6 +24,37 @@ fn address_of(cluster: &Value) -> Option<String> {
     Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
+/// A cluster that leads to a Unix socket.
+pub fn pipe_cluster(name: &str, socket: &Path, is_grpc: bool) -> Value {
+    let mut cluster = json!({
+        "name": name,
+        "type": "STATIC",
+        "connectTimeout": "60s",
+        "loadAssignment": {"clusterName": name, "endpoints": [{"lbEndpoints": [{"endpoint": {"address": {"pipe": {"path": socket}}}}]}]},
+    });
+    if is_grpc {
+        let options = json!({"@type": format!("type.googleapis.com/{HTTP_OPTIONS}"), "explicitHttpConfig": {"http2ProtocolOptions": {}}});
+        cluster["typedExtensionProtocolOptions"] = json!({HTTP_OPTIONS: options});
+    }
+    cluster
+}
+
+/// Adds resources of `ikada-dp`'s own, and switches off the statistics with these prefixes.
+pub fn add_static(config: &mut Value, clusters: Vec<Value>, listener: Value, hidden: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
+    if let Some(statistics) = config.get_mut("statsConfig").and_then(Value::as_object_mut) {
+        let matcher = statistics.entry("statsMatcher").or_insert_with(|| json!({"exclusionList": {"patterns": []}}));
+        if let Some(patterns) = matcher.pointer_mut("/exclusionList/patterns").and_then(Value::as_array_mut) {
+            patterns.extend(hidden.into_iter().map(|prefix| json!({"prefix": prefix})));
+        }
+    }
+    let resources = config.get_mut("staticResources").and_then(Value::as_object_mut).context("the bootstrap configuration has no clusters")?;
+    for (list, added) in [("clusters", clusters), ("listeners", vec![listener])] {
+        let items = resources.entry(list).or_insert_with(|| json!([])).as_array_mut();
+        items.with_context(|| format!("the {list} of the bootstrap configuration are not a list"))?.extend(added);
+    }
+    Ok(())
+}
+
 pub fn reroute(yaml: &str, socket: &Path) -> anyhow::Result<Rerouted> {
     let mut config = ikada_cli::parse_yaml(yaml).map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
     let unexpected = |what: &str| format!("the bootstrap configuration has no {what}");
@@ -38,16 +69,7 @@ pub fn reroute(yaml: &str, socket: &Path) -> anyhow::Result<Rerouted> {
     let direct = clusters.iter().find(|cluster| cluster["name"] == name).and_then(address_of);
     let server = ads["googleGrpc"]["targetUri"].as_str().map(str::to_owned).or(direct).with_context(|| unexpected("xDS address"))?;
     clusters.retain(|cluster| cluster["name"] != name);
-    clusters.push(json!({
-        "name": name,
-        "type": "STATIC",
-        "connectTimeout": "1s",
-        "loadAssignment": {"clusterName": name, "endpoints": [{"lbEndpoints": [{"endpoint": {"address": {"pipe": {"path": socket}}}}]}]},
-        "typedExtensionProtocolOptions": {HTTP_OPTIONS: {
-            "@type": format!("type.googleapis.com/{HTTP_OPTIONS}"),
-            "explicitHttpConfig": {"http2ProtocolOptions": {}},
-        }},
-    }));
+    clusters.push(pipe_cluster(name, socket, true));
     for path in [ADS, HDS] {
         if let Some(service) = config.pointer_mut(path) {
             // Envoy's backoff would grow to 30 s, and each attempt moves on by only one node that rejects streams.

@@ -10,7 +10,7 @@ pub use records::Records;
 pub use sockets::fallback;
 pub use upstream::Upstream;
 
-use crate::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
+use crate::{dynamic::Latest, first_use::Loader, logging::ThrottledWarning, net::accept_all};
 use hickory_proto::op::{Message, ResponseCode};
 use parking_lot::Mutex;
 use std::{
@@ -55,6 +55,7 @@ pub struct Server {
     records: Latest<Records>,
     upstream: Upstream,
     counters: Arc<Counters>,
+    loader: Arc<Loader>,
     logs_questions: bool,
     handed_on: Semaphore,
 }
@@ -65,9 +66,18 @@ impl Server {
         records: Latest<Records>,
         upstream: Upstream,
         counters: Arc<Counters>,
+        loader: Arc<Loader>,
         logs_questions: bool,
     ) -> Arc<Server> {
-        Arc::new(Server { addresses: Mutex::new(addresses), records, upstream, counters, logs_questions, handed_on: Semaphore::new(MAX_HANDED_ON) })
+        Arc::new(Server {
+            addresses: Mutex::new(addresses),
+            records,
+            upstream,
+            counters,
+            loader,
+            logs_questions,
+            handed_on: Semaphore::new(MAX_HANDED_ON),
+        })
     }
 
     /// Serves each address that is ever `wanted`, until dropped. Unless `at_once`, no port is taken before there are records, which only a proxy
@@ -138,8 +148,12 @@ impl Server {
         }
         let Ok(question) = Message::from_vec(bytes) else { return records::format_error(bytes) };
         let room = if transport == Transport::Udp { question.max_payload() } else { u16::MAX };
+        let known = self.records.borrow().clone();
         let local = records::unsupported_version(&question)
-            .or_else(|| self.records.borrow().as_ref().map_or_else(|| records::not_yet(&question), |records| records.answer(&question, room)));
+            .or_else(|| known.as_ref().map_or_else(|| records::not_yet(&question), |records| records.answer(&question, room)));
+        if let Some(addresses) = known.as_ref().and_then(|records| records.addresses(&question)) {
+            self.loader.load_for_query(addresses).await;
+        }
         let (source, counter, answer) = match local {
             Some(answer) => ("local", &self.counters.local, answer),
             None => match self.hand_on(bytes, transport).await {

@@ -96,15 +96,21 @@ impl Records {
         Record::from_rdata(name.clone(), self.ttl, RData::SOA(data))
     }
 
-    /// The answer in at most `room` bytes; `None` when the name is not the mesh's.
-    pub fn answer(&self, question: &Message, room: u16) -> Option<Vec<u8>> {
+    /// All addresses of the name that is asked for; `None` when it is not the mesh's.
+    pub fn addresses(&self, question: &Message) -> Option<&[IpAddr]> {
         let [query] = question.queries() else { return None };
         if question.op_code() != OpCode::Query || query.query_class() != DNSClass::IN {
             return None;
         }
         let name = key(&query.name().to_ascii());
         let wildcards = || name.match_indices('.').find_map(|(at, _)| self.addresses.get(&format!("*{}", &name[at..])));
-        let data = self.addresses.get(&name).or_else(wildcards)?.iter().filter_map(|ip| match (*ip, query.query_type()) {
+        self.addresses.get(&name).or_else(wildcards).map(Vec::as_slice)
+    }
+
+    /// The answer in at most `room` bytes; `None` when the name is not the mesh's.
+    pub fn answer(&self, question: &Message, room: u16) -> Option<Vec<u8>> {
+        let query = question.query()?;
+        let data = self.addresses(question)?.iter().filter_map(|ip| match (*ip, query.query_type()) {
             (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(ip.into())),
             (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => Some(RData::AAAA(ip.into())),
             _ => None,

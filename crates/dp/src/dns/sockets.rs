@@ -63,7 +63,7 @@ pub async fn fallback(args: &DnsFallback) -> anyhow::Result<()> {
     let at = |ip: IpAddr| SocketAddr::new(ip, args.dns_proxy_port);
     let own = vec![at(Ipv4Addr::LOCALHOST.into()), at(Ipv6Addr::LOCALHOST.into())];
     let upstream = Upstream::new(args.dns_upstream.clone(), RESOLV_CONF.into());
-    let server = Server::new(own, tokio::sync::watch::channel(None).1, upstream, Arc::default(), false);
+    let server = Server::new(own, tokio::sync::watch::channel(None).1, upstream, Arc::default(), Arc::default(), false);
     let mut served = Vec::new();
     for address in [at(Ipv4Addr::UNSPECIFIED.into())].into_iter().chain(host::has_ipv6().then(|| at(Ipv6Addr::UNSPECIFIED.into()))) {
         let (udp, tcp) = bind(address, true).with_context(|| format!("cannot serve DNS on {address}: run this as the sidecar's user"))?;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 fn server(records: Value, upstream: &[SocketAddr]) -> Arc<Server> {
     let records = serde_json::from_value(json!({"records": records, "ttl": 30})).unwrap();
     let upstream = Upstream::new(upstream.to_vec(), "/dev/null".into());
-    Server::new(Vec::new(), tokio::sync::watch::channel(Some(Arc::new(records))).1, upstream, Arc::default(), false)
+    Server::new(Vec::new(), tokio::sync::watch::channel(Some(Arc::new(records))).1, upstream, Arc::default(), Arc::default(), false)
 }
 
 async fn start(records: Value, upstream: &[SocketAddr]) -> SocketAddr {
@@ -63,7 +63,14 @@ async fn a_long_answer_needs_tcp() {
 #[tokio::test]
 async fn names_of_the_mesh_are_not_handed_on_before_there_are_records() {
     let outside = start(json!([{"name": "*.local", "ips": ["192.0.2.1"]}]), &[]).await;
-    let own = Server::new(Vec::new(), tokio::sync::watch::channel(None).1, Upstream::new(vec![outside], "/dev/null".into()), Arc::default(), false);
+    let own = Server::new(
+        Vec::new(),
+        tokio::sync::watch::channel(None).1,
+        Upstream::new(vec![outside], "/dev/null".into()),
+        Arc::default(),
+        Arc::default(),
+        false,
+    );
     for (name, code) in [("web.svc.mesh.local.", ResponseCode::ServFail), ("printer.local.", ResponseCode::NoError)] {
         let answer = own.answer(&question(name, RecordType::A), Transport::Udp).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().response_code(), code);

@@ -32,6 +32,7 @@ const FIRST_READINESS_PORT: u16 = 9902;
 
 const BINARY: &str = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
+const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
 const REDIRECT: &str = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG";
 
 /// One proxy of the machine.
@@ -205,6 +206,10 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     environment.set("KUMA_DATAPLANE_PROXY_TYPE", definition::kind(role).as_str())?;
     environment.set(BINARY, &binary.to_string_lossy())?;
     environment.set(READINESS_PORT, &readiness_port.to_string())?;
+    // A proxy that has joined before keeps its mode.
+    if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
+        environment.set(LOAD_SERVICES, "on-first-use")?;
+    }
     if args.transparent_proxy {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
     }

@@ -8,6 +8,7 @@ use super::{
 use crate::{
     admin::{self, AdminAddress},
     dns,
+    first_use::{LoadServices, Loader},
     host::{self, Family as AddressFamily},
     logging::ThrottledWarning,
     net::within,
@@ -34,6 +35,8 @@ const SCRAPE_BUDGET: usize = 192 << 20;
 const LINE_OVERHEAD: usize = 96;
 /// The `Via` header of this process's scrapes. A request that has it has come back from a policy that names the proxy's own metrics port.
 pub static VIA: LazyLock<String> = LazyLock::new(|| format!("1.1 ikada-dp-{:x}", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()));
+/// With services on first use, Envoy knows only that it is connected to `ikada-dp`.
+const CONNECTED: &str = "envoy_control_plane_connected_state";
 const UP: &str = "ikada_dp_scrape_up";
 
 /// The right to have all metrics in memory. Work on other threads holds it too: that goes on when nobody waits for it any more.
@@ -84,6 +87,7 @@ pub struct Scraper {
     /// `networking.address`.
     pub address: String,
     pub dns: Arc<dns::Counters>,
+    pub loader: Arc<Loader>,
     pub warning: ThrottledWarning,
 }
 
@@ -146,12 +150,23 @@ impl Scraper {
         let counters = [("local", &self.dns.local), ("upstream", &self.dns.upstream), ("failed", &self.dns.failed)];
         let questions = counters.map(|(source, count)| by_source(source, count.load(Ordering::Relaxed) as f64)).into();
         let family = |name: &str, kind, help: &str, samples| (name.to_owned(), Family { kind, help: help.to_owned(), samples });
-        let lost = vec![Sample { value: ikada_log::lost_lines() as f64, ..Sample::default() }];
-        Families::from([
+        let single = |value: u64| vec![Sample { value: value as f64, ..Sample::default() }];
+        let (lost, status) = (single(ikada_log::lost_lines()), self.loader.status());
+        let loads = [("dns", status.loads_by_dns), ("connection", status.loads_by_connection)];
+        let loads = loads.map(|(trigger, count)| Sample { labels: Packed::new([("trigger", trigger)]), value: count as f64, ..Sample::default() });
+        let of_first_use = [
+            family("ikada_dp_services_known", Kind::Gauge, "Listeners that Envoy gets at their first use.", single(status.known as u64)),
+            family("ikada_dp_services_loaded", Kind::Gauge, "Listeners that Envoy has got at their first use.", single(status.loaded as u64)),
+            family("ikada_dp_service_loads_total", Kind::Counter, "Addresses by what has first used them.", loads.into()),
+            family("ikada_dp_held_connections", Kind::Gauge, "Connections that wait for their service to be loaded.", single(status.held)),
+        ];
+        let mut families = Families::from([
             family("ikada_dp_log_lines_lost_total", Kind::Counter, "Lines of ikada-dp and Envoy that could not be written to the log.", lost),
             family(UP, Kind::Gauge, "Whether the metrics of a source could be read.", up),
             family("kuma_dp_dns_queries_total", Kind::Counter, "DNS queries by the source of their answer.", questions),
-        ])
+        ]);
+        families.extend(of_first_use.into_iter().filter(|_| status.mode == LoadServices::OnFirstUse));
+        families
     }
 
     async fn of_envoy(&self, wanted: &Wanted<'_>) -> anyhow::Result<Families> {
@@ -159,8 +174,12 @@ impl Scraper {
         let request = http::Request::get(format!("/stats?format=prometheus&text_readouts{}", wanted.query));
         let response = admin::fetch(admin, request, wanted.timeout).await?;
         ensure!(response.status().is_success(), "Envoy returned {}", response.status());
+        let is_cut_off = self.loader.is_connected() == Some(false);
         let read = move || {
             let mut families = parse(response.body())?;
+            if let Some(connected) = families.get_mut(CONNECTED).filter(|_| is_cut_off) {
+                connected.samples.iter_mut().for_each(|sample| sample.value = 0.0);
+            }
             selection::tidy(&mut families);
             Ok(families)
         };
@@ -233,7 +252,13 @@ mod tests {
         let serve = |stream| serve_http(stream, |request| std::future::ready(respond(request.uri().path())));
         tokio::spawn(async move { accept_all(|| listener.accept(), serve).await });
         let applications: Vec<_> = paths.iter().map(|path| Application { port, path: (*path).to_owned(), ..Application::default() }).collect();
-        let scraper = Scraper { admin: None, address: "127.0.0.1".to_owned(), dns: Arc::default(), warning: ThrottledWarning::default() };
+        let scraper = Scraper {
+            admin: None,
+            address: "127.0.0.1".to_owned(),
+            dns: Arc::default(),
+            loader: Arc::default(),
+            warning: ThrottledWarning::default(),
+        };
         let slot = &Arc::new(Arc::new(tokio::sync::Semaphore::new(1)).acquire_owned().await.unwrap());
         let wanted = Wanted { applications: &applications, query: "", selection: None, timeout: Duration::from_secs(60), slot };
         scraper.scrape_within(&wanted, &Budget(Arc::new(budget.into()))).await.iter().skip(1).map(|scope| !scope.families.is_empty()).collect()

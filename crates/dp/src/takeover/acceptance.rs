@@ -1,10 +1,13 @@
 //! Decides from the admin APIs of two Envoys whether the new one has accepted all that the old one serves.
 //!
 //! What the control plane no longer sends is not required, so a reload can change the Dataplane. What the old Envoy has never accepted is not
-//! required either.
+//! required either, and neither is a service that the new one gets only at its first use.
 
 use super::gate;
-use crate::admin::{self, AdminAddress};
+use crate::{
+    admin::{self, AdminAddress},
+    first_use::Loader,
+};
 use serde_json::Value;
 use std::{
     cell::Cell,
@@ -115,7 +118,7 @@ impl Served {
     }
 
     /// Names what this Envoy has rejected of that which the `old` one serves.
-    fn rejected(&self, old: Option<&Served>) -> Option<String> {
+    fn rejected(&self, old: Option<&Served>, is_held_back: impl Fn(&str) -> bool) -> Option<String> {
         let rejected = self.subscriptions.iter().filter(|(_, updates)| updates.rejected).map(|(name, _)| name);
         let Some(old) = old else {
             let all: Vec<&String> = rejected.collect();
@@ -124,7 +127,7 @@ impl Served {
         for (subscription, kind, theirs, own) in
             [(CLUSTERS, "clusters", &old.clusters, &self.clusters), (LISTENERS, "listeners", &old.listeners, &self.listeners)]
         {
-            let missing: Vec<&String> = theirs.difference(own).collect();
+            let missing: Vec<&String> = theirs.difference(own).filter(|name| !is_held_back(name)).collect();
             if self.updates(subscription).rejected && !missing.is_empty() {
                 return Some(format!("{kind} that the old one serves: {}", list(&missing)));
             }
@@ -161,14 +164,14 @@ async fn look(admin: &AdminAddress, epoch: u32, old: Option<&Served>, awaited: &
 }
 
 /// Waits until the new Envoy has its configuration, and keeps in `awaited` what it lacks. The error says what it has rejected.
-pub async fn wait(admin: &AdminAddress, epoch: u32, old: Option<&Served>, awaited: &Cell<String>) -> Result<(), String> {
+pub async fn wait(admin: &AdminAddress, epoch: u32, old: Option<&Served>, loader: &Loader, awaited: &Cell<String>) -> Result<(), String> {
     let mut pause = Duration::from_millis(100);
     loop {
         tokio::time::sleep(pause).await;
         pause = (pause * 3 / 2).min(Duration::from_secs(2));
         match look(admin, epoch, old, awaited).await {
             Ok(Some(new)) => {
-                let Some(rejected) = new.rejected(old) else { return Ok(()) };
+                let Some(rejected) = new.rejected(old, |name| loader.is_held_back(name)) else { return Ok(()) };
                 return Err(format!("{rejected} ({})", reason(admin).await));
             }
             Ok(None) => {}
@@ -198,13 +201,13 @@ mod tests {
 
     #[test]
     fn only_a_rejection_of_what_is_served_fails() {
-        let old = envoy("cds:success lds:success lds:rejected rds.a:success rds.b:rejected", "l1 l2 c1");
-        let rejected = |updates: &str, names: &str| envoy(updates, names).rejected(Some(&old)).unwrap_or_default();
+        let old = envoy("cds:success lds:success lds:rejected rds.a:success rds.b:rejected", "l1 l2 l-unused c1");
+        let rejected = |updates: &str, names: &str| envoy(updates, names).rejected(Some(&old), |name| name == "l-unused").unwrap_or_default();
         assert_eq!(rejected("cds:success lds:rejected", "l1 c1"), "listeners that the old one serves: l2");
         assert_eq!(rejected("cds:rejected lds:success", "l1 l2"), "clusters that the old one serves: c1");
         assert_eq!(rejected("cds:success lds:success rds.a:rejected", "l1 l2 c1"), "updates that the old one has accepted: rds.a");
         assert_eq!(rejected("cds:success lds:rejected rds.b:rejected", "l1 l2 c1"), "", "the old Envoy lacks those too");
         assert_eq!(rejected("cds:success lds:success", "l3"), "", "the control plane has removed them");
-        assert!(envoy("cds:success lds:rejected", "l1 l2 c1").rejected(None).is_some());
+        assert!(envoy("cds:success lds:rejected", "l1 l2 c1").rejected(None, |_| false).is_some());
     }
 }

@@ -4,6 +4,7 @@
 //! from `ikada-dp`.
 
 use crate::{
+    control_plane::{add_static, pipe_cluster},
     net::{accept_all, listen_at, serve_http},
     workdir::WorkDir,
 };
@@ -59,9 +60,6 @@ impl Gate {
         if let Some((path, admin)) = config.pointer_mut("/admin/address/pipe/path").zip(admin) {
             *path = admin.display().to_string().into();
         }
-        let endpoint = json!({"endpoint": {"address": {"pipe": {"path": self.server}}}});
-        let cluster =
-            json!({"name": NAME, "connectTimeout": "60s", "loadAssignment": {"clusterName": NAME, "endpoints": [{"lbEndpoints": [endpoint]}]}});
         let source = json!({"apiType": "REST", "transportApiVersion": "V3", "clusterNames": [NAME], "refreshDelay": NEVER, "requestTimeout": NEVER});
         let manager = json!({
             "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
@@ -75,15 +73,8 @@ impl Gate {
             "filterChains": [{"filters": [{"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}]}],
         });
         // The gate would add 400 series to the proxy's metrics.
-        let prefixes = ["cluster", "listener", "http"].map(|kind| json!({"prefix": format!("{kind}.{NAME}.")}));
-        if let Some(statistics) = config.get_mut("statsConfig").and_then(Value::as_object_mut) {
-            statistics.entry("statsMatcher").or_insert_with(|| json!({"exclusionList": {"patterns": prefixes}}));
-        }
-        let resources = config.get_mut("staticResources").and_then(Value::as_object_mut).context("the bootstrap configuration has no clusters")?;
-        for (list, item) in [("clusters", cluster), ("listeners", listener)] {
-            let items = resources.entry(list).or_insert_with(|| json!([])).as_array_mut();
-            items.with_context(|| format!("the {list} of the bootstrap configuration are not a list"))?.push(item);
-        }
+        let hidden = ["cluster", "listener", "http"].map(|kind| format!("{kind}.{NAME}."));
+        add_static(&mut config, vec![pipe_cluster(NAME, &self.server, false)], listener, hidden)?;
         Ok(config.to_string())
     }
 }

@@ -14,6 +14,7 @@ mod gate;
 use crate::{
     admin::AdminAddress,
     envoy::{Envoy, HotRestart, Launch},
+    first_use::Loader,
     watchdog,
     workdir::WorkDir,
 };
@@ -50,6 +51,8 @@ pub struct Takeover<'a> {
     pub admin: Option<&'a AdminAddress>,
     /// `None` if the old Envoy cannot tell. The new one must then reject nothing.
     pub served: Option<Served>,
+    /// It knows what the new Envoy does not get before its first use.
+    pub loader: &'a Loader,
     pub timeout: Duration,
     pub hang_timeout: Duration,
 }
@@ -75,7 +78,7 @@ impl Takeover<'_> {
         let (pid, awaited) = (envoy.pid(), Cell::new("its admin API".to_owned()));
         let verify = async {
             if let Some(admin) = &admin
-                && let Err(rejected) = acceptance::wait(admin, self.hot_restart.epoch, self.served.as_ref(), &awaited).await
+                && let Err(rejected) = acceptance::wait(admin, self.hot_restart.epoch, self.served.as_ref(), self.loader, &awaited).await
             {
                 return rejected;
             }

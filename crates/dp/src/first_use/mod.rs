@@ -1,0 +1,234 @@
+//! Holds the whole configuration, and gives Envoy a service at its first use (`--load-services on-first-use`).
+//!
+//! A `session` stands between one Envoy and the control plane, and its `machine` decides what each is sent. A service is first used by a DNS
+//! query, or by a connection that Envoy holds in the `detour`. `saved` has what outlasts an Envoy or this program.
+
+mod detour;
+mod machine;
+mod saved;
+mod session;
+mod wire;
+
+pub use detour::{add_detour, hold};
+pub use saved::Saved;
+pub use session::{Session, serve};
+
+use crate::{cli::Run, proxy::Proxy};
+use ikada_model::ProxyKind;
+use machine::Progress;
+use parking_lot::Mutex;
+use saved::InUse;
+use serde::Serialize;
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::{
+        Arc, Once, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+/// A DNS query is answered after this long, loaded or not. Its connection is then held.
+const DNS_TIMEOUT: Duration = Duration::from_secs(1);
+/// During a hot restart either Envoy may get a held connection. It waits this long for the slower one.
+const OTHER_ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
+/// A first use waits this long for the control plane's newest endpoints, and for the services that were first used before it.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// When Envoy gets the listeners and clusters of services.
+#[derive(Debug, Clone, Copy, Default, PartialEq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LoadServices {
+    OnFirstUse,
+    #[default]
+    All,
+}
+
+/// Whether this proxy asks the control plane for services on first use.
+pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
+    let is_asked = args.load_services == LoadServices::OnFirstUse && args.proxy_type == ProxyKind::Dataplane;
+    if is_asked && !proxy.is_transparent() {
+        say_all_is_loaded("the proxy is not transparent");
+    } else if is_asked && args.xds_variant != "DELTA_GRPC" {
+        say_all_is_loaded("the proxy does not use delta xDS");
+    } else {
+        return is_asked;
+    }
+    false
+}
+
+/// Whether the Envoy of this bootstrap configuration gets marked resources over delta xDS.
+pub fn applies_to(bootstrap: &str) -> bool {
+    let (is_announced, is_delta) = (bootstrap.contains(ikada_first_use::FEATURE), bootstrap.contains("DELTA_GRPC"));
+    if is_announced && !is_delta {
+        say_all_is_loaded("the control plane does not use delta xDS");
+    }
+    is_announced && is_delta
+}
+
+fn say_all_is_loaded(reason: &str) {
+    static SAID: Once = Once::new();
+    SAID.call_once(|| tracing::info!("all services are loaded at once: {reason}"));
+}
+
+/// What `/services` and the metrics show.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    pub mode: LoadServices,
+    /// Whether the relay has a stream to the control plane. It is `None` if Envoy has its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connected: Option<bool>,
+    /// The listeners that can wait for their first use.
+    pub known: usize,
+    pub loaded: usize,
+    pub loads_by_dns: u64,
+    pub loads_by_connection: u64,
+    pub held: u64,
+}
+
+/// Loads services into the Envoys of this process. Until it is started it knows no service.
+#[derive(Default)]
+pub struct Loader {
+    own: OnceLock<Arc<Session>>,
+    /// The previous Envoy of a hot restart accepts connections until it is replaced.
+    predecessor: Mutex<Weak<Session>>,
+    in_use: Mutex<InUse>,
+    /// These are in use, and their batch is not over.
+    queued: Mutex<BTreeSet<IpAddr>>,
+    has_batch: Notify,
+    /// Signals each step of a session.
+    changed: watch::Sender<()>,
+    loads_by_dns: AtomicU64,
+    loads_by_connection: AtomicU64,
+    held: AtomicU64,
+}
+
+/// Counts a held connection until dropped.
+struct Holding<'a>(&'a AtomicU64);
+
+impl Drop for Holding<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Loader {
+    /// Returns the session of the Envoy with this restart epoch, and that of its predecessor if its configuration was `saved`. The addresses in
+    /// use are kept in `dir`.
+    pub fn start(&self, dir: &Path, epoch: u32, saved: Option<&Saved>) -> (Arc<Session>, Option<Arc<Session>>) {
+        let mut in_use = self.in_use.lock();
+        *in_use = InUse::read(dir, saved);
+        let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).map(|saved| saved.responses.clone());
+        let session = |responses| Session::new(machine::Machine::new(in_use.addresses.clone(), responses), self.changed.clone());
+        let predecessor = epoch.checked_sub(1).and_then(of).map(session);
+        *self.predecessor.lock() = predecessor.as_ref().map(Arc::downgrade).unwrap_or_default();
+        (self.own.get_or_init(|| session(of(epoch).unwrap_or_default())).clone(), predecessor)
+    }
+
+    /// Passes the addresses that are first used on to the sessions, until dropped. Those that come during a batch form the next one.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            self.has_batch.notified().await;
+            let batch = self.queued.lock().clone();
+            for session in self.sessions() {
+                session.step(|machine| batch.iter().for_each(|ip| machine.load(*ip)));
+                session.ask_for_endpoints();
+            }
+            let is_loaded = || batch.iter().all(|ip| !self.progress(*ip, None).contains(&Progress::Pending));
+            let _ = timeout(BATCH_TIMEOUT, self.until(|| !self.sessions().any(|session| session.awaits_endpoints()) && is_loaded())).await;
+            self.queued.lock().retain(|ip| !batch.contains(ip));
+            self.changed.send_replace(());
+        }
+    }
+
+    fn sessions(&self) -> impl Iterator<Item = Arc<Session>> {
+        let predecessor = self.predecessor.lock().upgrade();
+        self.own.get().cloned().into_iter().chain(predecessor)
+    }
+
+    fn progress(&self, ip: IpAddr, port: Option<u16>) -> Vec<Progress> {
+        self.sessions().map(|session| session.read(|machine| machine.progress(ip, port))).collect()
+    }
+
+    fn is_queued(&self, ip: IpAddr) -> bool {
+        self.queued.lock().contains(&ip)
+    }
+
+    async fn until(&self, is_done: impl Fn() -> bool) {
+        let mut changes = self.changed.subscribe();
+        while !is_done() && changes.changed().await.is_ok() {}
+    }
+
+    /// Returns false if no service has this address.
+    fn note_use(&self, ip: IpAddr, port: Option<u16>, loads: &AtomicU64) -> bool {
+        let is_known = self.progress(ip, port).iter().any(|progress| *progress != Progress::Absent);
+        if is_known && self.in_use.lock().insert(ip) {
+            loads.fetch_add(1, Relaxed);
+            self.queued.lock().insert(ip);
+            self.has_batch.notify_one();
+        }
+        is_known
+    }
+
+    /// Loads the services that a DNS answer leads to.
+    pub async fn load_for_query(&self, addresses: &[IpAddr]) {
+        let known: Vec<IpAddr> = addresses.iter().map(IpAddr::to_canonical).filter(|ip| self.note_use(*ip, None, &self.loads_by_dns)).collect();
+        let is_done = |ip: &IpAddr| {
+            let progress = self.progress(*ip, None);
+            !self.is_queued(*ip) && (progress.contains(&Progress::Loaded) || !progress.contains(&Progress::Pending))
+        };
+        let _ = timeout(DNS_TIMEOUT, self.until(|| known.iter().all(is_done))).await;
+    }
+
+    /// Loads the service of a held connection, and returns whether Envoy has a listener for it.
+    async fn load_for_connection(&self, destination: SocketAddr) -> bool {
+        let (ip, port) = (destination.ip().to_canonical(), Some(destination.port()));
+        if !self.note_use(ip, port, &self.loads_by_connection) {
+            return false;
+        }
+        self.held.fetch_add(1, Relaxed);
+        let _holding = Holding(&self.held);
+        let is_loaded = || self.progress(ip, port).contains(&Progress::Loaded);
+        let is_settled = || self.progress(ip, port).iter().all(|progress| *progress <= Progress::Loaded);
+        self.until(|| !self.is_queued(ip) && (is_loaded() || is_settled())).await;
+        let _ = timeout(OTHER_ENVOY_TIMEOUT, self.until(is_settled)).await;
+        is_loaded()
+    }
+
+    /// Returns what the next Envoy needs to start without the control plane, or the next program to serve this one.
+    pub fn save(&self) -> Option<Saved> {
+        let responses = self.own.get()?.read(|machine| machine.is_complete().then(|| machine.save()))?;
+        Some(Saved { epoch: 0, responses, in_use: self.in_use.lock().addresses.iter().map(IpAddr::to_string).collect() })
+    }
+
+    /// Whether Envoy lacks a listener or cluster only because it has not been used.
+    pub fn is_held_back(&self, name: &str) -> bool {
+        self.own.get().is_some_and(|session| session.read(|machine| machine.is_held_back(name)))
+    }
+
+    /// Envoy's own `control_plane.connected_state` is about its stream to the relay. This is `None` if it has none.
+    pub fn is_connected(&self) -> Option<bool> {
+        self.own.get().map(|session| session.is_connected())
+    }
+
+    pub fn status(&self) -> Status {
+        let Some(session) = self.own.get() else { return Status::default() };
+        let (known, loaded) = session.read(|machine| machine.counts());
+        Status {
+            mode: if session.is_feature_unknown() { LoadServices::All } else { LoadServices::OnFirstUse },
+            connected: self.is_connected(),
+            known,
+            loaded,
+            loads_by_dns: self.loads_by_dns.load(Relaxed),
+            loads_by_connection: self.loads_by_connection.load(Relaxed),
+            held: self.held.load(Relaxed),
+        }
+    }
+}

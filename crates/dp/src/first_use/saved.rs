@@ -1,0 +1,104 @@
+//! What outlasts an Envoy or this program: the addresses in use, and the configuration.
+
+use super::wire::Response;
+use crate::{handover, logging::ThrottledWarning};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use prost::Message;
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Read, Seek, Write},
+    net::IpAddr,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+/// It has one address in each line.
+const IN_USE_FILE: &str = "services-in-use";
+const DESCRIPTOR: &str = "services";
+
+/// The addresses whose services have been used.
+#[derive(Default)]
+pub struct InUse {
+    pub addresses: BTreeSet<IpAddr>,
+    file: PathBuf,
+    /// A crash may have cut the last line.
+    lacks_line_break: bool,
+    warning: ThrottledWarning,
+}
+
+impl InUse {
+    /// A missing or damaged file only makes services cold.
+    pub fn read(dir: &Path, saved: Option<&Saved>) -> InUse {
+        let file = dir.join(IN_USE_FILE);
+        let bytes = fs::read(&file).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = text.lines().chain(saved.into_iter().flat_map(|saved| &saved.in_use).map(String::as_str));
+        let addresses = lines.filter_map(|line| line.trim().parse().ok()).collect();
+        InUse { addresses, file, lacks_line_break: bytes.last().is_some_and(|last| *last != b'\n'), warning: ThrottledWarning::default() }
+    }
+
+    /// Returns whether the address is new.
+    pub fn insert(&mut self, ip: IpAddr) -> bool {
+        if !self.addresses.insert(ip) {
+            return false;
+        }
+        let line = format!("{}{ip}\n", if self.lacks_line_break { "\n" } else { "" });
+        let written = fs::OpenOptions::new().append(true).create(true).mode(0o600).open(&self.file).and_then(|mut to| to.write_all(line.as_bytes()));
+        self.lacks_line_break = written.is_err();
+        if let Err(e) = written {
+            self.warning.log(format_args!("cannot write {}, so services will be loaded again after a restart: {e}", self.file.display()));
+        }
+        true
+    }
+}
+
+/// All that the control plane has sent for an Envoy. One program passes it to the next across a reload, so fields may only be added.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct Saved {
+    /// The restart epoch of the Envoy that it is for.
+    #[prost(uint32, tag = "1")]
+    pub epoch: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) responses: Vec<Response>,
+    #[prost(string, repeated, tag = "3")]
+    pub(super) in_use: Vec<String>,
+}
+
+impl Saved {
+    /// Passes it on to the next program in memory, because it has private keys.
+    pub fn pass_on(mut self, epoch: u32) -> io::Result<()> {
+        self.epoch = epoch;
+        let mut memory = fs::File::from(memfd_create(DESCRIPTOR, MFdFlags::MFD_CLOEXEC)?);
+        memory.write_all(&self.encode_to_vec())?;
+        memory.rewind()?;
+        handover::keep(DESCRIPTOR, memory.into());
+        Ok(())
+    }
+
+    /// Takes what the previous program has passed on.
+    pub fn inherit() -> Option<Saved> {
+        let mut bytes = Vec::new();
+        fs::File::from(handover::release(DESCRIPTOR)?).read_to_end(&mut bytes).ok()?;
+        Saved::decode(bytes::Bytes::from(bytes)).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn the_addresses_in_use_survive_a_restart_and_a_damaged_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, read) = (dir.path().join(IN_USE_FILE), || InUse::read(dir.path(), None));
+        let [first, second] = ["241.0.0.1", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
+        assert!(read().insert(first) && !read().insert(first));
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+        fs::write(&file, b"\xff\xfe\n241.0.0.1\n241.0.").unwrap();
+        assert!(read().insert(second));
+        assert_eq!(read().addresses, [first, second].into());
+    }
+}

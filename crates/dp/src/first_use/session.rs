@@ -1,0 +1,260 @@
+//! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's stream stays open while the other is down.
+
+use super::{
+    machine::Machine,
+    say_all_is_loaded,
+    wire::{self, Messages, StreamError, framed},
+};
+use crate::{
+    control_plane::{Body, Relay},
+    logging::ThrottledWarning,
+    net::accept_all,
+};
+use bytes::Bytes;
+use futures::{StreamExt, channel::mpsc};
+use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http_body_util::StreamBody;
+use hyper::{
+    body::{Frame, Incoming},
+    server::conn::http2,
+    service::service_fn,
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_first_use::{HEADER, REPORT_TYPE};
+use parking_lot::Mutex;
+use std::{
+    convert::Infallible,
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    net::UnixListener,
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+const PATH: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
+const GRPC: &str = "application/grpc";
+/// The pause before the next stream to the control plane is random, up to a limit that doubles from the first of these to the second.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// The shortest time between two reports of what is loaded.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The sending half of a stream. Its queue is short, because each peer waits for answers.
+struct Outbox(mpsc::UnboundedSender<Result<Frame<Bytes>, hyper::Error>>);
+
+impl Outbox {
+    fn new() -> (Outbox, Body) {
+        let (sender, frames) = mpsc::unbounded();
+        (Outbox(sender), Body::new(StreamBody::new(frames)))
+    }
+
+    fn send(&self, message: &impl prost::Message) {
+        // The receiving half notices that the stream has ended.
+        let _ = self.0.unbounded_send(Ok(Frame::data(framed(message))));
+    }
+}
+
+struct State {
+    machine: Machine,
+    envoy: Option<Outbox>,
+    control_plane: Option<Outbox>,
+    is_connected: bool,
+    /// The last control plane that has sent configuration does not know the feature.
+    is_feature_unknown: bool,
+    /// The nonce of the report that waits for an answer.
+    question: Option<String>,
+    questions: u64,
+}
+
+pub struct Session {
+    state: Mutex<State>,
+    changed: watch::Sender<()>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.changed.send_replace(());
+    }
+}
+
+/// Serves an Envoy until dropped. The `session` takes its delta ADS stream, and the `relay` all others.
+pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<Arc<Session>>) {
+    let Some(session) = session else { return relay.serve(listener).await };
+    let (opened, mut streams) = mpsc::unbounded();
+    let serve = |stream| {
+        let (relay, opened) = (relay.clone(), opened.clone());
+        let service = service_fn(move |request: Request<Incoming>| {
+            let (relay, opened) = (relay.clone(), opened.clone());
+            async move {
+                if request.uri().path() != PATH {
+                    return relay.forward(request).await;
+                }
+                let (outbox, body) = Outbox::new();
+                let _ = opened.unbounded_send((request.into_body(), outbox));
+                let mut response = Response::new(body);
+                response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
+                Ok::<_, Infallible>(response)
+            }
+        });
+        futures::TryFutureExt::err_into(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service))
+    };
+    let follow = async {
+        let mut next = streams.next().await;
+        while let Some((requests, outbox)) = next {
+            session.state.lock().envoy = Some(outbox);
+            // Envoy has one stream at a time, so a new one replaces the old one.
+            let newer = tokio::select! {
+                newer = streams.next() => newer,
+                Err(e) = session.follow_envoy(requests) => {
+                    tracing::debug!("Envoy's xDS stream is closed: {e}");
+                    None
+                }
+                () = session.follow_control_plane(&relay) => None,
+            };
+            session.close_streams();
+            next = if newer.is_some() { newer } else { streams.next().await };
+        }
+    };
+    tokio::join!(accept_all(|| listener.accept(), serve), follow);
+}
+
+impl Session {
+    pub(super) fn new(machine: Machine, changed: watch::Sender<()>) -> Arc<Session> {
+        let state = State { machine, envoy: None, control_plane: None, is_connected: false, is_feature_unknown: false, question: None, questions: 0 };
+        Arc::new(Session { state: Mutex::new(state), changed })
+    }
+
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
+        read(&self.state.lock().machine)
+    }
+
+    /// Tells the machine of an event, and sends what follows from it.
+    pub(super) fn step(&self, event: impl FnOnce(&mut Machine)) {
+        let mut state = self.state.lock();
+        event(&mut state.machine);
+        let output = state.machine.poll();
+        state.envoy.iter().for_each(|envoy| output.to_envoy.iter().for_each(|response| envoy.send(response)));
+        state.control_plane.iter().for_each(|server| output.to_control_plane.iter().for_each(|request| server.send(request)));
+        self.changed.send_replace(());
+    }
+
+    /// Asks the control plane for the changes to the endpoints in use that wait for its next batch.
+    pub(super) fn ask_for_endpoints(&self) {
+        let mut state = self.state.lock();
+        if state.machine.may_be_batched() {
+            state.questions += 1;
+            let (nonce, report) = (state.questions.to_string(), Some(state.machine.report()));
+            let request = wire::Request { type_url: REPORT_TYPE.to_owned(), nonce, report, ..Default::default() };
+            state.control_plane.iter().for_each(|server| server.send(&request));
+            state.question = Some(request.nonce);
+        }
+    }
+
+    pub(super) fn awaits_endpoints(&self) -> bool {
+        self.state.lock().question.is_some()
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.state.lock().is_connected
+    }
+
+    pub(super) fn is_feature_unknown(&self) -> bool {
+        self.state.lock().is_feature_unknown
+    }
+
+    fn close_upstream(&self) {
+        let mut state = self.state.lock();
+        (state.control_plane, state.is_connected, state.question) = (None, false, None);
+        state.machine.on_upstream_closed();
+    }
+
+    fn close_streams(&self) {
+        self.close_upstream();
+        self.state.lock().envoy = None;
+        self.step(Machine::on_envoy_closed);
+    }
+
+    async fn follow_envoy(&self, requests: Incoming) -> Result<(), StreamError> {
+        let mut requests = Messages::new(requests);
+        loop {
+            let request = requests.next().await?;
+            self.step(|machine| machine.on_request(request));
+        }
+    }
+
+    /// Keeps a stream to the control plane open, until dropped.
+    async fn follow_control_plane(&self, relay: &Relay) {
+        let (mut limit, mut last_reason, mut warning) = (BACKOFF.0, String::new(), ThrottledWarning::default());
+        loop {
+            relay.turn().await;
+            let (start, mut has_responded) = (Instant::now(), false);
+            let reason = self.stream(relay, &mut has_responded).await.err().map(|e| format!("{e:#}")).unwrap_or_default();
+            let has_lasted = self.is_connected() && start.elapsed() > BACKOFF.1;
+            self.close_upstream();
+            limit = if has_responded || has_lasted { BACKOFF.0 } else { (limit * 2).min(BACKOFF.1) };
+            if reason != last_reason {
+                warning = ThrottledWarning::default();
+            }
+            warning.log(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {reason}"));
+            last_reason = reason;
+            sleep(limit * (RandomState::new().hash_one(start) % 1000) as u32 / 1000).await;
+        }
+    }
+
+    async fn stream(&self, relay: &Relay, has_responded: &mut bool) -> anyhow::Result<()> {
+        let (outbox, body) = Outbox::new();
+        self.state.lock().control_plane = Some(outbox);
+        // Kuma sends no headers before it has the first request.
+        self.step(Machine::on_upstream_opened);
+        let (head, body) = relay.open(Request::post(PATH).header(CONTENT_TYPE, GRPC).header("te", "trailers").body(body)?).await?.into_parts();
+        anyhow::ensure!(head.status.is_success(), "it has returned {}", head.status);
+        if let Some(status) = wire::status(&head.headers) {
+            return Err(status.into());
+        }
+        self.state.lock().is_connected = true;
+        let knows_feature = head.headers.contains_key(HEADER);
+        if knows_feature {
+            self.step(Machine::on_feature_known);
+        }
+        let (mut responses, mut report) = (Messages::new(body), std::pin::pin!(self.report()));
+        loop {
+            let response: wire::Response = tokio::select! {
+                response = responses.next() => response?,
+                () = &mut report => return Ok(()),
+            };
+            if !std::mem::replace(has_responded, true) {
+                self.state.lock().is_feature_unknown = !knows_feature;
+                if !knows_feature {
+                    say_all_is_loaded("the control plane does not know --load-services on-first-use");
+                }
+            }
+            if response.type_url == REPORT_TYPE {
+                self.state.lock().question.take_if(|nonce| *nonce == response.nonce);
+                self.changed.send_replace(());
+            } else {
+                self.step(|machine| machine.on_response(response));
+            }
+        }
+    }
+
+    /// Tells the control plane what is loaded, until dropped.
+    async fn report(&self) {
+        let (mut changes, mut revision, mut last) = (self.changed.subscribe(), None, None);
+        loop {
+            let report = self.read(|machine| {
+                let is_new = machine.can_report() && revision.replace(machine.revision()) != Some(machine.revision());
+                is_new.then(|| machine.report())
+            });
+            if report.is_some() && report != last {
+                let request = wire::Request { type_url: REPORT_TYPE.to_owned(), report, ..Default::default() };
+                self.state.lock().control_plane.iter().for_each(|server| server.send(&request));
+                last = request.report;
+                sleep(REPORT_INTERVAL).await;
+            } else if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
