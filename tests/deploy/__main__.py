@@ -4,6 +4,7 @@ It needs root. CI runs the scenarios `short` and `formats`. `make test-deploy` r
 """
 
 import argparse
+import contextlib
 import fnmatch
 import os
 import re
@@ -33,7 +34,7 @@ from machines import CGROUP_PREFIX, Failure, Network, cgroup_root, expect, host,
 from manual import ROOT
 
 TARGET = (ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")).resolve()
-# In the environment of the process that runs in the new namespaces, this is the cgroup for the machines.
+# In the environment of the process that runs in the new namespaces, this is the cgroup for the machines of its scenario.
 INSIDE = "IKADA_DEPLOY_CGROUP"
 TROUBLE = re.compile(r"WARN|ERROR|critical|panicked|Failed with result")
 
@@ -49,21 +50,22 @@ class Scenario:
     image: str = "plain"
 
 
+# They start in this order, so the long ones come first.
 SCENARIOS = {
-    "short": Scenario(lifecycle.short, ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")),
-    "formats": Scenario(packages.formats, ("deploy/monitoring/*",), all_formats=True),
-    "tarball": Scenario(packages.tarball, ("docs/operate/packages.md#*",), all_formats=True),
+    "autoscaling": Scenario(autoscaling.run, (f"{autoscaling.PAGE}#*",), image="cloud"),
+    "ansible": Scenario(automation.run, ("deploy/ansible/*",)),
     "faults": Scenario(lifecycle.faults, tuple(f"{INSTALL}#{heading}" for heading in ("Install *", "Start *", "Verify", "Undo"))),
     "zones": Scenario(lifecycle.zones, (f"{INSTALL}#Add *",)),
     "chaos": Scenario(lifecycle.chaos),
-    "removal": Scenario(packages.removal),
+    "examples": Scenario(examples.run, ("cluster-configs/*", "deploy/systemd/*.service.d/*")),
+    "tarball": Scenario(packages.tarball, ("docs/operate/packages.md#*",), all_formats=True),
     "changes": Scenario(changes.run),
-    "containers": Scenario(containers.run, all_formats=True, image="cloud"),
-    "autoscaling": Scenario(autoscaling.run, (f"{autoscaling.PAGE}#*",), image="cloud"),
     "upgrade": Scenario(upgrade.run, (f"{upgrade.PAGE}#Upgrade *",)),
     "upgrade-0.2": Scenario(upgrade_0_2.run, (f"{upgrade.PAGE}#*",)),
-    "ansible": Scenario(automation.run, ("deploy/ansible/*",)),
-    "examples": Scenario(examples.run, ("cluster-configs/*", "deploy/systemd/*.service.d/*")),
+    "containers": Scenario(containers.run, all_formats=True, image="cloud"),
+    "removal": Scenario(packages.removal),
+    "short": Scenario(lifecycle.short, ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")),
+    "formats": Scenario(packages.formats, ("deploy/monitoring/*",), all_formats=True),
 }
 DEFAULT = [name for name in SCENARIOS if name != "upgrade-0.2"]
 
@@ -103,18 +105,41 @@ def prepare(options: argparse.Namespace) -> None:
         (options.out / f"{name}-image").symlink_to(image.build(TARGET / "deploy-image", name))
 
 
-def isolate(options: argparse.Namespace) -> int:
-    """Runs this program again in namespaces of its own."""
+def isolate(cgroup: Path, log: Path | None) -> subprocess.Popen[bytes]:
+    """Runs this program again in namespaces of its own, for the scenario that has the cgroup's name."""
+    # The shell is the first process there, and reaps orphans.
+    namespaces = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", '"$@"; exit', "sh"]
+    command = ["setpriv", "--pdeathsig", "KILL", *namespaces, sys.executable, *sys.argv]
+    cgroup.mkdir(parents=True)
+    with log.open("w") if log else contextlib.nullcontext() as output:
+        return subprocess.Popen(command, env=os.environ | {INSIDE: str(cgroup)}, stdout=output, stderr=output)
+
+
+def run_all(options: argparse.Namespace) -> list[str]:
+    """Runs several scenarios at a time, because each waits a lot. Returns those that have failed."""
     cgroup = cgroup_root() / f"{CGROUP_PREFIX}{os.getpid()}"
     for old in cgroup.parent.glob(f"{CGROUP_PREFIX}*"):
         if not Path("/proc", old.name.removeprefix(CGROUP_PREFIX)).exists():
             remove_cgroups(old)
-    # The shell is the first process there, and reaps orphans.
-    namespaces = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", '"$@"; exit', "sh"]
-    command = ["setpriv", "--pdeathsig", "KILL", *namespaces, sys.executable, *sys.argv]
+    waiting, failed = list(dict.fromkeys(options.scenarios)), []
+    jobs = 1 if options.keep else min(max(options.jobs, 1), len(waiting))
+    logs = {name: options.out / f"{name}.log" for name in waiting if jobs > 1}
+    running: dict[str, subprocess.Popen[bytes]] = {}
     try:
-        return subprocess.run(command, check=False, env=os.environ | {INSIDE: str(cgroup)}).returncode
+        while waiting or running:
+            while waiting and len(running) < jobs:
+                name = waiting.pop(0)
+                running[name] = isolate(cgroup / name, logs.get(name))
+            time.sleep(0.5)
+            for name in [name for name, process in running.items() if process.poll() is not None]:
+                if running.pop(name).returncode != 0:
+                    failed.append(name)
+                print(logs[name].read_text() if logs else "", end="", flush=True)
+        return failed
     finally:
+        for process in running.values():
+            process.kill()
+            process.wait()
         remove_cgroups(cgroup)
         shutil.rmtree(options.out / "files")
 
@@ -122,7 +147,7 @@ def isolate(options: argparse.Namespace) -> int:
 def run(name: str, options: argparse.Namespace) -> bool:
     print(f"\n{HEADING}  {name.upper()}", flush=True)
     network = Network(options.out / name, (options.out / f"{SCENARIOS[name].image}-image").resolve(), options.out / "files", Path(os.environ[INSIDE]))
-    bed = Bed(network, options.programs, TARGET)
+    bed, began = Bed(network, options.programs, TARGET), time.monotonic()
     try:
         SCENARIOS[name].run(bed)
         left_out = claimed(SCENARIOS[name]) - bed.covered
@@ -139,6 +164,7 @@ def run(name: str, options: argparse.Namespace) -> bool:
         return False
     finally:
         network.close()
+        print(f"The scenario took {time.monotonic() - began:.0f} s, and its machines used {network.cpu_seconds():.0f} s of CPU.", flush=True)
 
 
 def main() -> int:
@@ -149,7 +175,8 @@ def main() -> int:
     parser.add_argument("--packages", type=Path, metavar="DIR", help="test these packages instead")
     released = os.environ.get("IKADA_RELEASED_DIR")
     parser.add_argument("--released", type=Path, default=released, metavar="DIR", help="the programs of the last release [built from git]")
-    parser.add_argument("--keep", action="store_true", help="keep the machines running after a failure")
+    parser.add_argument("--jobs", type=int, default=3, metavar="N", help="how many scenarios run at a time [%(default)s]")
+    parser.add_argument("--keep", action="store_true", help="run one scenario at a time, and keep the machines running after a failure")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - set(SCENARIOS):
         parser.error(f"there is no scenario {', '.join(unknown)}")
@@ -165,14 +192,14 @@ def main() -> int:
         began = time.monotonic()
         prepare(options)
         print(f"The set-up took {time.monotonic() - began:.0f} s.", flush=True)
-        return isolate(options)
+        failed = run_all(options)
+        print(f"\nFailed scenarios: {', '.join(failed)}" if failed else "\nAll scenarios passed.")
+        return 1 if failed else 0
     # Names of network namespaces, and systemd-nspawn's own state, stay within this mount namespace.
     for folder in ("/run/netns", "/run/systemd/nspawn"):
         os.makedirs(folder, exist_ok=True)
         host("mount", "-t", "tmpfs", "ikada-deploy", folder)
-    failed = [name for name in options.scenarios if not run(name, options)]
-    print(f"\nFailed scenarios: {', '.join(failed)}" if failed else "\nAll scenarios passed.")
-    return 1 if failed else 0
+    return 0 if run(Path(os.environ[INSIDE]).name, options) else 1
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """Runs the page on autoscaling groups. cloud-init reads a seed on each machine's disk, and the network leads nowhere else."""
 
+import json
 import re
 from collections.abc import Callable
 
@@ -13,6 +14,14 @@ from manual import ROOT
 PAGE = "docs/operate/autoscaling.md"
 MACHINES, AT_A_TIME = 50, 5
 SEED = "var/lib/cloud/seed/nocloud"
+# cloud-init needs more CPU than all the rest of a machine's life. So the first machines run all of it, and the others only what the page uses.
+LEAN = {
+    "etc/cloud/cloud.cfg.d/99-lean.cfg": "cloud_init_modules: [write-files, set_hostname]\ncloud_final_modules: [scripts-per-boot]",
+    **{
+        f"etc/systemd/system/{unit}.service.d/off.conf": "[Unit]\nConditionPathExists=/nonexistent"
+        for unit in ("cloud-init-local", "cloud-config", "ssh")
+    },
+}
 
 
 def run(bed: Bed) -> None:
@@ -30,19 +39,20 @@ def run(bed: Bed) -> None:
     user_data = snippet.replace("TOKEN", bed.token)
     names = (f"vm-{number}" for number in range(1, MACHINES + 1))
 
-    def launch(count: int) -> list[Machine]:
-        machines = [bed.network.copy(image, next(names)) for _ in range(count)]
+    def launch(files: dict[str, str]) -> list[Machine]:
+        machines = [bed.network.copy(image, next(names)) for _ in range(AT_A_TIME)]
         for machine in machines:
             identity = f"instance-id: i-{machine.number}\nlocal-hostname: {machine.name}"
-            machine.put_at_boot({f"{SEED}/user-data": user_data, f"{SEED}/meta-data": identity})
+            machine.put_at_boot(files | {f"{SEED}/user-data": user_data, f"{SEED}/meta-data": identity})
         return machines
 
     def enter(machine: Machine) -> None:
         with no_plain_answers(machine):
             machine.power_on()
             machine.wait_for("systemctl --quiet is-active cloud-final")
-            expect("DataSourceNoCloud" in machine.run("cloud-init status --long"), f"cloud-init did not use the seed on {machine.name}")
-            app.wait_for(f"for _ in $(seq 20); do curl -s --max-time 2 {WEB} || true; done | grep -x 'hello from {machine.name}'")
+            result = json.loads(machine.run("cat /run/cloud-init/result.json"))["v1"]
+            expect("DataSourceNoCloud" in result["datasource"] and not result["errors"], f"cloud-init has this result on {machine.name}: {result}")
+            app.wait_for(f"(curl -s --max-time 2 '{WEB}/[1-12]' || true) | grep -x 'hello from {machine.name}'")
 
     def expect_only(machines: list[Machine]) -> None:
         wanted = {"app-1": app.address} | {f"web-{machine.name}": machine.address for machine in machines}
@@ -52,7 +62,8 @@ def run(bed: Bed) -> None:
         at_once(lambda job: job[0](job[1]), [(action, machine) for action, machines in groups for machine in machines])
 
     with bed.phase("the first machines join"):
-        at_once(enter, first := launch(AT_A_TIME))
+        at_once(enter, first := launch({}))
+        first[0].run("cloud-init schema --config-file /var/lib/cloud/instance/user-data.txt")
         expect(bed.follow(PAGE, "Verify").count("Online") == AT_A_TIME + 1, "a machine is not online")
     steady, pool, leaving = first[:1], first[1:3], first[3:]
     with bed.phase("two machines stop, and wait in the warm pool", call):
@@ -60,7 +71,7 @@ def run(bed: Bed) -> None:
         expect_only(steady + leaving)
     with bed.phase(f"{MACHINES - AT_A_TIME} more machines come and go, {AT_A_TIME} at a time", call):
         for _ in range(MACHINES // AT_A_TIME - 1):
-            meanwhile((enter, coming := launch(AT_A_TIME)), (Machine.terminate, leaving))
+            meanwhile((enter, coming := launch(LEAN)), (Machine.terminate, leaving))
             leaving = coming
         expect_only(steady + leaving)
     with bed.phase("the warm pool starts, one machine with a new address", call):

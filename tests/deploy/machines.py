@@ -45,6 +45,8 @@ exec nsenter --target "$first" --mount --uts --ipc --net --pid --cgroup \\
   env -i -C /root HOME=/root LANG=C.UTF-8 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin bash -euo pipefail -c "$2"
 """
 SSH_OPTIONS = "User root\nBatchMode yes\nStrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\nKexAlgorithms curve25519-sha256\n"
+# This cipher needs the least CPU for the packages that Ansible copies.
+SSH_OPTIONS += "Ciphers aes128-gcm@openssh.com\n"
 
 
 class Failure(Exception):
@@ -60,7 +62,7 @@ def until(what: str, check: Callable[[], object], timeout: float = TIMEOUT) -> N
     began = time.monotonic()
     while not check():
         expect((waited := time.monotonic() - began) < timeout, f"after {timeout:.0f} s, the test still waits until {what}")
-        time.sleep(min(0.2 + waited / 10, 2))
+        time.sleep(min(0.3 + waited / 5, 2))
 
 
 def at_once(action: Callable[[T], object], items: Iterable[T]) -> None:
@@ -254,6 +256,9 @@ class Network:
         for machine in self.machines.values():
             if machine.process:
                 (self.home / f"{machine.name}.log").write_text(machine.attempt("journalctl --output short-iso-precise").stdout)
+
+    def cpu_seconds(self) -> float:
+        return int((self.cgroup / "cpu.stat").read_text().split()[1]) / 1e6
 
     def close(self) -> None:
         for machine in self.machines.values():
