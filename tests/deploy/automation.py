@@ -1,17 +1,27 @@
 """Lints deploy/ansible, and runs it over ssh with each of its inventories."""
 
+import json
 import os
 import re
 import sys
 from pathlib import Path
 
 from bed import Bed
+from lifecycle import apply
 from load import start_application
 from machines import Machine, at_once, expect, host
 from manual import ROOT
 from upgrade import RELEASE, expect_running
 
 ANSIBLE = ROOT / "deploy/ansible"
+APPLICATION = {"endpoint": {"address": {"socketAddress": {"address": "127.0.0.1", "portValue": 8080}}}}
+# A new Envoy waits 20 s for this cluster's first health check, as it would for a large configuration.
+SLOW_CLUSTER = {
+    "name": "slow",
+    "connectTimeout": "5s",
+    "loadAssignment": {"clusterName": "slow", "endpoints": [{"lbEndpoints": [APPLICATION]}]},
+    "healthChecks": [{"timeout": "60s", "interval": "60s", "healthyThreshold": 1, "unhealthyThreshold": 1, "httpHealthCheck": {"path": "/slow/20"}}],
+}
 
 
 def install_tools(environment: Path) -> None:
@@ -26,7 +36,8 @@ def tool(bed: Bed, *command: str) -> str:
         "ANSIBLE_HOME": str(bed.network.home / "ansible"),
         "LC_ALL": "C.UTF-8",
     }
-    env["ANSIBLE_SSH_COMMON_ARGS"] = f"-F {bed.network.ssh_config}"
+    # Ansible's default arguments would also compress the packages, which takes minutes.
+    env["ANSIBLE_SSH_ARGS"] = f"-F {bed.network.ssh_config} -o ControlMaster=auto -o ControlPersist=300s"
     env["ANSIBLE_SSH_CONTROL_PATH_DIR"] = "/run/netns"
     return host("env", *command, cwd=ANSIBLE, env=env)
 
@@ -60,6 +71,9 @@ def run(bed: Bed) -> None:
         start_application(web)
         play(bed, "cluster.yml", "released")
         bed.wait_until_healthy(nodes)
+        change = {"cluster": {"operation": "Add", "value": json.dumps(SLOW_CLUSTER)}}
+        apply(nodes[0], "MeshProxyPatch", "web", {"default": {"appendModifications": [change]}})
+        web.wait_for("curl -sf --unix-socket /run/ikada-dp-web/kuma-envoy-admin.sock admin/clusters | grep '^slow::.*::healthy'")
     call = (app, "web.svc.mesh.local:8080")
 
     def move_to(packages: str) -> None:
@@ -67,11 +81,13 @@ def run(bed: Bed) -> None:
         for machine, unit in [*((node, "ikada-cp") for node in nodes), (web, "ikada-dp@web"), (web, "ikada-dp-firewall")]:
             expect_running(machine, unit, packages)
 
-    with bed.phase("an upgrade restarts the nodes in turn and reloads the sidecars", call), bed.writes(nodes):
+    with bed.phase("an upgrade restarts the nodes in turn and reloads the sidecars, one of which is slow", call), bed.writes(nodes):
         move_to("packages")
     with bed.phase("a second run changes nothing", call):
         expect((changes := play(bed, "cluster.yml")) == 0, f"the second run made {changes} changes")
     with bed.phase(f"go back to {RELEASE}", call), bed.writes(nodes):
+        bed.follow("deploy/ansible/README.md", "Go back")
+        bed.cover(ANSIBLE / "README.md")
         move_to("released")
     at_once(Machine.cut_power, machines)
     with bed.phase("a global and two zones"):

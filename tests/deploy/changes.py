@@ -5,7 +5,7 @@ import uuid
 
 import manual
 from bed import Bed
-from lifecycle import WEB, registered, start
+from lifecycle import WEB, apply, registered, start
 from load import start_application
 from machines import GATEWAY, Machine, at_once, expect, until
 from manual import ROOT
@@ -17,12 +17,6 @@ REJECTED_FILTER = {
     "name": "envoy.filters.http.lua",
     "typedConfig": {"@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", "defaultSourceCode": {"inlineString": "not Lua"}},
 }
-
-
-def apply(node: Machine, kind: str, service: str, spec: dict[str, object]) -> None:
-    target = {"targetRef": {"kind": "Dataplane", "labels": {"app": service}}}
-    node.write("policy.json", json.dumps({"type": kind, "mesh": "default", "name": "change", "spec": target | spec}))
-    node.run("ikadactl apply -f policy.json")
 
 
 def fail_to_reload(bed: Bed, node: Machine, web: Machine, app: Machine) -> None:

@@ -52,6 +52,13 @@ def registered(node: Machine) -> dict[str, str]:
     return {item["name"]: item["networking"]["address"] for item in json.loads(node.run("ikadactl get dataplanes -o json"))["items"]}
 
 
+def apply(node: Machine, kind: str, service: str, spec: dict[str, object]) -> None:
+    """Writes the policy `change` for the proxies of a service."""
+    target = {"targetRef": {"kind": "Dataplane", "labels": {"app": service}}}
+    node.write("policy.json", json.dumps({"type": kind, "mesh": "default", "name": "change", "spec": target | spec}))
+    node.run("ikadactl apply -f policy.json")
+
+
 def leader_of(nodes: list[Machine]) -> Machine:
     members = json.loads(nodes[0].run("ikadactl cluster members -o json"))["items"]
     return next(node for node in nodes for member in members if member["role"] == "leader" and member["name"] == node.name)

@@ -34,7 +34,7 @@ def package_release(programs: Path, current: Path, out: Path) -> None:
     out.mkdir()
     for name in PROGRAMS:
         host("dpkg-deb", "--raw-extract", next(current.glob(f"{name}_*.deb")), root := out / name)
-        shutil.copy(programs / name, root / "usr/bin")
+        host("strip", "-o", root / "usr/bin" / name, programs / name)
         for unit in root.glob("lib/systemd/system/*"):
             unit.write_text(host("git", "show", f"{RELEASE}:deploy/systemd/{unit.name}", cwd=ROOT))
         (root / "DEBIAN/md5sums").unlink()
@@ -80,3 +80,12 @@ def run(bed: Bed) -> None:
     with bed.phase("reboot the upgraded server", call):
         web.reboot()
         app.wait_for(f"curl -sf {WEB} | grep web-1")
+    with bed.phase("a client joins with this release"):
+        [client] = bed.network.add("app-2")
+        bed.install([], [client])
+        bed.type(nodes[0], "ikadactl enroll app --port 8080")
+        bed.type(client, "ikada-dp join TOKEN --transparent-proxy")
+    with bed.phase(f"its sidecar goes back to {RELEASE}, with the files that this release has written", (client, WEB)):
+        bed.type(client, "apt install -y --allow-downgrades /mnt/released/ikada-dp_*.deb")
+        bed.type(client, "systemctl reload 'ikada-dp@*'")
+        expect_running(client, "ikada-dp@app", "released")
