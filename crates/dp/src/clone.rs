@@ -20,6 +20,7 @@ use anyhow::{Context, bail};
 use ikada_enroll::check_in::{ProxyName, Request, Response, clone_name, original_name};
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     fs,
     net::IpAddr,
     path::Path,
@@ -51,6 +52,10 @@ struct Record {
     machine: Facts,
     /// The `advertisedAddress` of a zone ingress, if that was the machine's own address. It follows the machine.
     advertised_address: Option<String>,
+    /// The addresses that were written in the definition.
+    fixed: BTreeSet<String>,
+    /// Those that it had on the machines of which this one is a copy.
+    inherited: BTreeSet<String>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -82,6 +87,33 @@ impl Facts {
         let machine_id =
             if ["", "uninitialized"].contains(&id.trim()) { String::new() } else { ikada_enroll::fingerprint(&format!("ikada-dp {id}")) };
         Ok(Facts { machine_id, host_name: host::name()?, address })
+    }
+}
+
+impl Record {
+    /// Replaces the addresses that were another machine's, or this one's earlier, by its `own`. Returns what the operator must be told.
+    fn settle_addresses(&mut self, identity: &mut Identity, own: &str) -> Vec<String> {
+        let fixed = identity.address.clone().filter(|_| !identity.has_hosts_address);
+        self.fixed = fixed.as_deref().into_iter().chain(identity.advertised_address()).map(str::to_owned).collect();
+        let mut warnings = Vec::new();
+        if let Some(fixed) = fixed.filter(|fixed| self.inherited.contains(fixed) && fixed != own) {
+            identity.follow_address(own);
+            warnings.push(format!(
+                "this clone registers {own} instead of {fixed}, which is its original's address: if callers reach it through NAT, set networking.address"
+            ));
+        }
+        match identity.advertised_address().filter(|_| identity.has_hosts_address).map(str::to_owned) {
+            Some(advertised) if advertised == own => self.advertised_address = Some(advertised),
+            Some(advertised) if Some(&advertised) == self.advertised_address.as_ref() => identity.advertise(own),
+            _ => {}
+        }
+        // Nothing on the machine says what would replace a DNS name or an advertised address.
+        let is_foreign = |address: &&str| self.inherited.contains(*address) && !address.parse().is_ok_and(host::has_address);
+        let kept = identity.address.as_deref().into_iter().chain(identity.advertised_address()).filter(is_foreign);
+        warnings.extend(
+            kept.map(|kept| format!("this clone registers {kept}, as its original does: change the definition, unless the two share that address")),
+        );
+        warnings
     }
 }
 
@@ -152,7 +184,7 @@ pub async fn settle(args: &Run, identity: &mut Identity, token: Option<&Token>, 
     let Some(bound) = bound.filter(|bound| is_own(bound)) else { return Ok(false) };
     let (file, now) = (dir.join(RECORD_FILE), Facts::read(args, identity).await?);
     let stored = read_record(&file).filter(|record| is_own(&record.name));
-    let mut record = stored.clone().unwrap_or_else(|| Record { name: bound.clone(), machine: now.clone(), advertised_address: None });
+    let mut record = stored.clone().unwrap_or_else(|| Record { name: bound.clone(), machine: now.clone(), ..Record::default() });
     let defined = identity.name.clone();
     identity.rename(&record.name);
 
@@ -170,20 +202,13 @@ pub async fn settle(args: &Run, identity: &mut Identity, token: Option<&Token>, 
         tracing::info!("this machine is a clone of that of {}, so its proxy is called {name}", record.name);
         identity.rename(&name);
         record.name = name;
+        record.inherited.append(&mut record.fixed);
     }
     let may_be_copy = verdict == Verdict::Unknown && !is_copy;
     if !may_be_copy {
         record.machine = now.clone();
     }
-    if record.name != defined && identity.address.as_ref() != Some(&now.address) {
-        // The fixed address is the original's.
-        identity.follow_address(&now.address);
-    }
-    match identity.advertised_address().filter(|_| identity.has_hosts_address).map(str::to_owned) {
-        Some(advertised) if advertised == now.address => record.advertised_address = Some(advertised),
-        Some(advertised) if Some(&advertised) == record.advertised_address.as_ref() => identity.advertise(&now.address),
-        _ => {}
-    }
+    record.settle_addresses(identity, &now.address).iter().for_each(|warning| tracing::warn!("{warning}"));
     if stored.as_ref() != Some(&record) {
         let saved = write_secret(&file, &serde_json::to_vec(&record)?);
         saved.unwrap_or_else(|e| tracing::warn!("a copy of this machine may not be recognized: {e:#}"));
@@ -211,5 +236,22 @@ mod tests {
         assert_eq!([compare(["a", "db", "10.0.0.1"]), compare(["", "db", "10.0.0.1"])], [Verdict::Same, Verdict::Same]);
         assert_eq!([compare(["b", "db", "10.0.0.1"]), compare(["a", "db2", "10.0.0.2"])], [Verdict::Copy, Verdict::Copy]);
         assert_eq!([compare(["a", "db2", "10.0.0.1"]), compare(["a", "db", "10.0.0.2"])], [Verdict::Unknown, Verdict::Unknown]);
+    }
+
+    #[test]
+    fn a_clone_gives_up_only_the_addresses_of_its_original_and_says_so() {
+        let settle = |address: &str, advertised: &str| {
+            let mut record = Record { inherited: ["203.0.113.1", "203.0.113.2"].map(str::to_owned).into(), ..Record::default() };
+            let networking = serde_json::json!({"address": address, "advertisedAddress": advertised, "inbound": [{"address": address}]});
+            let resource = Some(serde_json::json!({"networking": networking}));
+            let mut identity = Identity { resource, address: Some(address.to_owned()), ..Identity::default() };
+            let warnings = record.settle_addresses(&mut identity, "10.0.0.2");
+            assert_eq!(identity.resource.as_ref().unwrap()["networking"]["inbound"][0]["address"].as_str(), identity.address.as_deref());
+            (identity.address.unwrap(), warnings.join("\n"))
+        };
+        let (address, warnings) = settle("203.0.113.1", "203.0.113.2");
+        assert_eq!(address, "10.0.0.2");
+        assert!(warnings.contains("10.0.0.2 instead of 203.0.113.1") && warnings.contains("203.0.113.2, as its original"), "{warnings}");
+        assert_eq!(settle("203.0.113.3", "203.0.113.4"), ("203.0.113.3".to_owned(), String::new()), "the operator has chosen these");
     }
 }

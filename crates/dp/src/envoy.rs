@@ -123,6 +123,23 @@ pub async fn validate(binary: &Path, config: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails if Envoy exits within a few seconds, with nothing to do and apart from the one that serves.
+pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
+    const TIME: Duration = Duration::from_secs(5);
+    let work_dir = &work_dir.join("try");
+    let (config, alone) = (work_dir.join("empty.yaml"), HotRestart { work_dir, epoch: 0, linger: TIME });
+    fs::create_dir_all(work_dir).and_then(|()| fs::write(&config, "{}")).with_context(|| format!("cannot write {}", config.display()))?;
+    let launch = Launch { binary, drain_time: Duration::ZERO, concurrency: 1, log_level: "error", component_log_level: None };
+    let mut envoy = launch.start(&config, Some(&alone))?;
+    let exit = tokio::time::timeout(TIME, envoy.wait()).await.ok();
+    if exit.is_none() {
+        envoy.kill().await;
+    }
+    alone.clean_up();
+    let _ = fs::remove_dir_all(work_dir);
+    exit.map_or(Ok(()), |status| bail!("{} exits at its start ({})", binary.display(), status?))
+}
+
 /// The place of an Envoy in a sequence of hot restarts.
 #[derive(Debug)]
 pub struct HotRestart<'a> {

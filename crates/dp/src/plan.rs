@@ -15,7 +15,7 @@ use crate::{
 use anyhow::Context;
 use ikada_cli::ServerTrust;
 use serde::{Deserialize, Serialize};
-use std::{os::unix::fs::DirBuilderExt, path::Path, time::Duration};
+use std::{net::TcpListener, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 
 /// A proxy that is serving waits this long for the control plane.
 const RETRIES: Duration = Duration::from_secs(10);
@@ -27,6 +27,8 @@ pub struct Plan {
     pub identity: Identity,
     pub has_ipv6: bool,
     origin: Origin,
+    #[serde(default)]
+    token_id: Option<String>,
 }
 
 pub fn trust(args: &Run) -> anyhow::Result<ServerTrust> {
@@ -60,7 +62,8 @@ impl Plan {
         let (trust, has_ipv6) = (trust(args)?, host::has_ipv6());
         let request = Request::new(args, &proxy, token.as_ref(), version, trust.ca_pem.as_deref(), dir.path());
         let bootstrap = bootstrap::fetch(args, &Nodes::new(args), &trust, &request).await?;
-        Ok(Plan { identity: proxy.identity, has_ipv6, origin: bootstrap.origin })
+        let token_id = token.as_ref().and_then(|token| token::id(&token.current()));
+        Ok(Plan { identity: proxy.identity, has_ipv6, origin: bootstrap.origin, token_id })
     }
 
     /// Reads the files and the machine again, beside a proxy that is serving.
@@ -68,7 +71,32 @@ impl Plan {
         let args = &Run { retry_max_duration: RETRIES, ..args.clone() };
         let proxy = Proxy::read(args, None).await?;
         proxy.check_user()?;
-        Plan::make(args, proxy, binary, dir, serving).await
+        let binds = !proxy.is_transparent();
+        let plan = Plan::make(args, proxy, binary, dir, serving).await?;
+        if let Some(serving) = serving.filter(|_| binds) {
+            plan.check_new_ports(serving)?;
+        }
+        Ok(plan)
+    }
+
+    /// Callers would be sent to a new port before Envoy finds that it cannot listen there.
+    fn check_new_ports(&self, serving: &Plan) -> anyhow::Result<()> {
+        let held = serving.identity.listeners();
+        let mut new = self.identity.listeners().into_iter().filter(|own| held.iter().all(|held| held.port() != own.port()));
+        new.try_for_each(|address| TcpListener::bind(address).map(drop).with_context(|| format!("the proxy cannot listen on {address}")))
+    }
+
+    /// Whether the definition has changed, while the one that is `serving` still fits the machine and the token.
+    pub fn is_edit_of(&self, serving: &Plan) -> bool {
+        let (new, old) = (&self.identity, &serving.identity);
+        new.resource != old.resource
+            && (&new.name, &new.mesh, &new.address, &self.token_id) == (&old.name, &old.mesh, &old.address, &serving.token_id)
+    }
+
+    /// Whether the machine has lost the address or the name of the plan that is `serving`.
+    pub fn ends_outage_of(&self, serving: &Plan) -> bool {
+        let (new, old) = (&self.identity, &serving.identity);
+        (old.has_hosts_address && new.address != old.address) || (old.may_be_copy && new.name != old.name)
     }
 
     pub fn bootstrap(&self) -> anyhow::Result<Bootstrap> {

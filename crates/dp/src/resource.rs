@@ -6,7 +6,10 @@ use ikada_cli::{Pairs, render, text_field, variables};
 use ikada_model::{DecodeError, Kind, ProxyKind, blame, decode, ident, yaml::documents};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::{net::IpAddr, path::Path};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
 
 /// Who the proxy is.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -42,13 +45,33 @@ impl Identity {
         self.set("/name", name);
     }
 
-    /// Replaces a fixed address by the host's, also where it is advertised.
+    /// Replaces a fixed address by the host's, also where it is advertised and where an inbound repeats it.
     pub fn follow_address(&mut self, address: &str) {
         if self.advertised_address() == self.address.as_deref() {
             self.advertise(address);
         }
+        let inbounds = self.resource.as_mut().and_then(|resource| resource.pointer_mut("/networking/inbound")?.as_array_mut());
+        for inbound in inbounds.into_iter().flatten() {
+            for key in ["address", "serviceAddress"] {
+                if let Some(field) = inbound.get_mut(key).filter(|field| field.as_str() == self.address.as_deref()) {
+                    *field = address.into();
+                }
+            }
+        }
         (self.address, self.has_hosts_address) = (Some(address.to_owned()), true);
         self.set("/networking/address", address);
+    }
+
+    /// Where Envoy listens for the definition, unless its traffic is redirected.
+    pub fn listeners(&self) -> Vec<SocketAddr> {
+        let Some(networking) = self.resource.as_ref().map(|resource| &resource["networking"]) else { return Vec::new() };
+        let at = |listener: &Value, default: Option<&str>| {
+            let ip: IpAddr = listener["address"].as_str().or(default)?.parse().ok()?;
+            Some(SocketAddr::new(ip, listener["port"].as_u64()?.try_into().ok()?))
+        };
+        let all = |key: &str| networking[key].as_array().into_iter().flatten();
+        let inbounds = all("inbound").filter_map(|inbound| at(inbound, self.address.as_deref()));
+        inbounds.chain(all("outbound").filter_map(|outbound| at(outbound, Some("127.0.0.1")))).chain(at(networking, None)).collect()
     }
 
     pub fn advertised_address(&self) -> Option<&str> {

@@ -56,6 +56,8 @@ enum Came {
     After(Pid),
     /// Its successor has failed.
     Stayed,
+    /// The same, and nobody can reach it, so a restart is better than waiting.
+    Stranded,
     /// A stop was asked for during the takeover.
     StayedToStop,
 }
@@ -113,7 +115,14 @@ impl Runner<'_> {
                 Came::StayedToStop => Ok(End::Stop { is_drained: false }),
                 _ => {
                     let (args, handover) = (self.args, self.handover.as_ref());
-                    let supervision = Supervision { args, binary: &self.binary, dir: &self.dir, handover, prepared: &prepared };
+                    let supervision = Supervision {
+                        args,
+                        binary: &self.binary,
+                        dir: &self.dir,
+                        handover,
+                        prepared: &prepared,
+                        is_stranded: came == Came::Stranded,
+                    };
                     supervision.run(&mut envoy, &mut self.signals, if came == Came::Stayed { AFTER_FAILURE } else { Duration::ZERO }).await
                 }
             };
@@ -125,7 +134,7 @@ impl Runner<'_> {
                 (Ok(End::Failed(failure)), Came::After(previous)) if handover::is_running(previous) => {
                     // An exit would close the connections of the previous Envoy too.
                     tracing::error!("{failure}; it is started once more beside the previous one");
-                    match self.take_over(&prepared, None, handover::DEFAULT_TIMEOUT).await {
+                    match self.take_over(&prepared, None, handover::DEFAULT_TIMEOUT, false).await {
                         Ok(envoy) => {
                             next = Some(Running { envoy, prepared, came: Came::Started });
                             continue;
@@ -176,7 +185,7 @@ impl Runner<'_> {
         Ok(Some(Running { envoy, prepared, came: Came::Started }))
     }
 
-    async fn take_over(&mut self, prepared: &Prepared, served: Option<Served>, timeout: Duration) -> Result<Envoy, TakeoverError> {
+    async fn take_over(&mut self, prepared: &Prepared, served: Option<Served>, timeout: Duration, is_trial: bool) -> Result<Envoy, TakeoverError> {
         let takeover = Takeover {
             launch: launch(self.args, &self.binary, self.log_level),
             hot_restart: hot_restart(self.args, self.dir.path(), self.epoch()),
@@ -187,12 +196,22 @@ impl Runner<'_> {
             loader: &prepared.services.loader,
             timeout,
             hang_timeout: self.args.envoy_hang_timeout,
+            is_trial,
         };
         takeover.run(self.signals.exit.received()).await
     }
 
+    /// An Envoy registers its definition as soon as it connects. So an edited one is used only after a trial of the new Envoy with the old one.
+    async fn replace(&mut self, checked: Plan, serving: &Plan, old: Pid) -> Result<Running, TakeoverError> {
+        if checked.is_edit_of(serving) {
+            tracing::info!("the definition has changed, so the new Envoy is first tried with the previous one");
+            self.attempt(serving.clone(), serving, old, true).await?.prepared.services.tasks.shutdown().await;
+        }
+        self.attempt(checked, serving, old, false).await
+    }
+
     /// Starts the checked plan beside the Envoy of the `serving` one.
-    async fn attempt(&mut self, checked: Plan, serving: &Plan, old: Pid) -> Result<Running, TakeoverError> {
+    async fn attempt(&mut self, checked: Plan, serving: &Plan, old: Pid, is_trial: bool) -> Result<Running, TakeoverError> {
         let mut prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(checked), self.saved.as_ref()).await?;
         prepared.readiness.inherit();
         let taken = async {
@@ -201,7 +220,7 @@ impl Runner<'_> {
                 None => None,
             };
             prepared.readiness.set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
-            self.take_over(&prepared, served, handover::time_left(self.dir.path())).await
+            self.take_over(&prepared, served, handover::time_left(self.dir.path()), is_trial).await
         };
         match taken.await {
             Ok(envoy) => {
@@ -224,7 +243,8 @@ impl Runner<'_> {
         let checked = checked_plan(&self.dir)?;
         // Earlier versions do not pass their plan on.
         let serving = state.serving().unwrap_or_else(|| checked.clone());
-        let error = match self.attempt(checked, &serving, old.pid()).await {
+        let is_outage = checked.ends_outage_of(&serving);
+        let error = match self.replace(checked, &serving, old.pid()).await {
             Ok(running) => {
                 tokio::spawn(handover::reap(vec![old.pid().as_raw()]));
                 Handover::report(self.dir.path(), Ok(()));
@@ -236,7 +256,13 @@ impl Runner<'_> {
         let prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(serving), self.saved.as_ref()).await?;
         prepared.readiness.inherit();
         prepared.readiness.set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
-        let came = if matches!(error, TakeoverError::Stopping) { Came::StayedToStop } else { Came::Stayed };
+        let came = match error {
+            TakeoverError::Stopping => Came::StayedToStop,
+            // An Envoy that is restarted would get no configuration either.
+            TakeoverError::Late(_) | TakeoverError::Hangs(_) => Came::Stayed,
+            _ if is_outage => Came::Stranded,
+            _ => Came::Stayed,
+        };
         Handover::report(self.dir.path(), Err(anyhow!("{error}")));
         Ok(Running { envoy: old, prepared, came })
     }

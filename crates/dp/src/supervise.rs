@@ -3,7 +3,7 @@
 use crate::{
     admin::{self, AdminAddress},
     cli::Run,
-    envoy::Envoy,
+    envoy::{self, Envoy},
     handover::Handover,
     machine::{self, Change},
     plan::Plan,
@@ -44,6 +44,8 @@ pub struct Supervision<'a> {
     pub dir: &'a WorkDir,
     pub handover: Option<&'a Handover>,
     pub prepared: &'a Prepared,
+    /// A hot restart has failed to end an outage.
+    pub is_stranded: bool,
 }
 
 async fn order(admin: Option<&AdminAddress>, path: &str) {
@@ -64,14 +66,21 @@ impl Supervision<'_> {
     /// Replaces this process by a hot restart if it can. Otherwise a `change` that cuts the proxy off gets the plan for a restart.
     async fn replace(&self, envoy: Pid, change: Option<Change>) -> anyhow::Result<Plan> {
         let is_ready = self.prepared.readiness.state().await.1 == "READY";
+        let is_outage = change.as_ref().is_some_and(Change::is_outage);
         if let Some(handover) = self.handover.filter(|_| is_ready && (change.is_none() || self.can_reload())) {
-            tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
-            let Err(error) = handover.reload(envoy, &self.prepared.plan, &self.prepared.services.loader).await;
-            return Err(error);
+            if !(is_outage && self.is_stranded) {
+                tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
+                let Err(error) = handover.reload(envoy, &self.prepared.plan, &self.prepared.services.loader).await;
+                if !is_outage {
+                    return Err(error);
+                }
+                tracing::warn!("the hot restart has failed: {error:#}");
+            }
+            // The old Envoy still carries the application's own calls, so it gives way only to a program that runs.
+            envoy::try_out(self.binary, self.dir.path()).await?;
+            tracing::warn!("nobody can reach the proxy, so Envoy is restarted");
         }
-        if !change.is_some_and(|change| change.is_outage()) {
-            return Err(anyhow!("Envoy is not ready, so it cannot hand over its listeners"));
-        }
+        ensure!(is_outage, "Envoy is not ready, so it cannot hand over its listeners");
         Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await
     }
 

@@ -55,6 +55,8 @@ pub struct Takeover<'a> {
     pub loader: &'a Loader,
     pub timeout: Duration,
     pub hang_timeout: Duration,
+    /// The new Envoy only has to accept its configuration. It is returned dead, and has accepted no connection.
+    pub is_trial: bool,
 }
 
 impl Takeover<'_> {
@@ -80,7 +82,10 @@ impl Takeover<'_> {
             if let Some(admin) = &admin
                 && let Err(rejected) = acceptance::wait(admin, self.hot_restart.epoch, self.served.as_ref(), self.loader, &awaited).await
             {
-                return rejected;
+                return Err(TakeoverError::Rejected(rejected));
+            }
+            if self.is_trial {
+                return Ok(());
             }
             awaited.set("the start of its listeners".to_owned());
             gate.open();
@@ -90,17 +95,19 @@ impl Takeover<'_> {
             biased;
             () = stop => Err(TakeoverError::Stopping),
             status = envoy.wait() => Err(status.map_or_else(TakeoverError::Start, TakeoverError::Exited)),
-            rejected = verify => Err(TakeoverError::Rejected(rejected)),
+            verified = verify => verified,
             proven = channel.until_proven() => proven.map_err(TakeoverError::from),
             () = watchdog::hang(admin.as_ref(), pid, self.hang_timeout) => Err(TakeoverError::Hangs(self.hang_timeout)),
             () = tokio::time::sleep(self.timeout) => Err(TakeoverError::Late(awaited.take())),
         };
-        if outcome.is_ok() {
+        if outcome.is_ok() && !self.is_trial {
             outcome = channel.commit(sockets.as_ref().map(|(next, real)| (next.as_path(), real.as_path()))).await.map_err(TakeoverError::from);
         }
+        if outcome.is_err() || self.is_trial {
+            envoy.kill().await;
+            channel.abandon();
+        }
         let Err(error) = outcome else { return Ok(envoy) };
-        envoy.kill().await;
-        channel.abandon();
         envoy.finish_output().await;
         Err(error)
     }

@@ -4,6 +4,7 @@ use super::*;
 use ikada_tests::machines::{HUB, Machine, in_own_network, shared_directory};
 
 const RELOAD: &str = "ikada-dp reload --work-dir run/ikada-dp-web";
+const SHOW: &str = "ikadactl get dataplane web-1 -o json";
 
 impl Host {
     /// Installs an Envoy that runs a shell command first whenever it is to serve. That command finds the real one in `$envoy`.
@@ -58,12 +59,24 @@ async fn the_old_envoy_serves_until_a_new_one_has_accepted_everything() -> Resul
         let spec = json!({"targetRef": {"kind": "Dataplane", "name": "web-1"}, "default": {"appendModifications": [patch]}});
         mesh.node.apply(json!({"type": "MeshProxyPatch", "mesh": "default", "name": "broken", "spec": spec})).await?;
         eventually("the old Envoy gets updates again", TIMEOUT, || async { log().contains("Error adding/updating cluster") }).await?;
+        // Nobody sees an edit whose reload fails.
+        let (definition, outbound) = (server.read("etc/ikada/dp/web.yaml"), free_port()?);
+        let add_outbound = |port: u16| {
+            let added = format!("networking:\n  outbound: [{{port: {port}, backendRef: {{kind: MeshService, name: app, port: 80}}}}]\n");
+            fs::write(server.root.join("etc/ikada/dp/web.yaml"), definition.replace("networking:\n", &added))
+        };
+        let registered = mesh.node.run(SHOW).await?.stdout;
+        add_outbound(mesh.port)?;
+        server.fails(RELOAD, &format!("cannot listen on 127.0.0.1:{}", mesh.port)).await;
+        add_outbound(outbound)?;
         server.fails(RELOAD, "rejected clusters that the old one serves").await;
+        assert_eq!(mesh.node.run(SHOW).await?.stdout, registered);
         assert_eq!(server.epoch().await, Some(0));
 
         mesh.node.run("ikadactl delete meshproxypatch broken").await?;
         server.run(RELOAD).await?;
         assert_eq!(server.epoch().await, Some(1));
+        mesh.node.shows(SHOW, &format!(": {outbound}")).await?;
         mesh.client.run("ikada-dp reload --work-dir run/ikada-dp-app").await.map(drop)
     };
     let requests = async {
@@ -134,7 +147,7 @@ async fn a_copy_gets_a_name_of_its_own_and_a_readdressed_machine_keeps_its_name(
     let disks = [Host::new(dir.path(), "a")?, Host::new(dir.path(), "b")?, Host::new(dir.path(), "c")?];
     let machines = [Machine::start(dir.path(), "a", 2).await?, Machine::start(dir.path(), "b", 3).await?, Machine::start(dir.path(), "c", 4).await?];
     let boot = |n: usize| {
-        let flags = format!("--root {} --name db-1 --service-port 1 --timeout 100s", disks[n].root.display());
+        let flags = format!("--root {0} --binary-path {0}/envoy --name db-1 --service-port 1 --timeout 100s", disks[n].root.display());
         machines[n].run(&format!("KUMA_DATAPLANE_RUNTIME_CONCURRENCY=1 ikada-dp join {token} {flags} 2>&1"))
     };
     let name_in = |printed: String| printed.rsplit("The proxy ").next().and_then(|rest| rest.split(' ').next()).unwrap_or_default().to_owned();
@@ -156,7 +169,11 @@ async fn a_copy_gets_a_name_of_its_own_and_a_readdressed_machine_keeps_its_name(
     machines[0].run("ip address del 10.77.0.2/24 dev eth0; ip address add 10.77.0.12/24 dev eth0")?;
     disks[1].kill_all();
     machines[1].run("ip address del 10.77.0.3/24 dev eth0; ip address add 10.77.0.13/24 dev eth0")?;
+    // The other copy gets one while its Envoy cannot hot restart.
+    disks[2].install_envoy(r#"case "$*" in *"--restart-epoch 0"*) ;; *) exit 1;; esac"#)?;
+    machines[2].run("ip address del 10.77.0.4/24 dev eth0; ip address add 10.77.0.14/24 dev eth0")?;
     assert_eq!(name_in(boot(1)?), copies[0]);
+    has_address(&copies[1], "10.77.0.14").await?;
     has_address(&copies[0], "10.77.0.13").await?;
     has_address("db-1", "10.77.0.12").await?;
     eventually("the inbound at the new address", TIMEOUT, || async { TcpStream::connect("10.77.0.12:5432").await.is_ok() }).await.map(drop)
