@@ -33,7 +33,7 @@ from suites import GUI, SUITES
 TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
-TYPED_PYTHON = ("tests/runner", "tests/deploy", "tests/faults", "tests/openapi", "tests/bench_lists.py", "packaging")
+TYPED_PYTHON = ("tests/runner", "tests/deploy", "tests/faults", "tests/first_use", "tests/openapi", "tests/bench_lists.py", "packaging")
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
 BENCHMARKS = ["bench-store", "bench-xds", "bench-policies", "bench-zones"]

@@ -45,7 +45,7 @@ SUITES = {
         short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
-    "root": Suite(FIREWALL, "needs root"),
+    "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, *NAMESPACES, FAKETIME, program("openssl")),
