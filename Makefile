@@ -230,9 +230,9 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 	@$(TARGET)/release/bench-policies $(ARGS)
 
 .PHONY: bench-envoy
-bench-envoy: setup ## Measure a real Envoy's memory and time to ready with 1,000 services and with 20. Options in ARGS, e.g. ARGS="--concurrency 8".
-	cargo build --release --locked $(PROGRAMS) -p ikada-tests
-	@$(TARGET)/release/bench-envoy $(ARGS)
+bench-envoy: setup ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
+	cargo build --release --locked -p ikada-cp -p ikada-dp
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/bench.py $(ARGS)
 
 .PHONY: bench-lists
 bench-lists: ## Measure the requests behind the GUI's lists with 10,000 connected proxies. Options in ARGS, e.g. ARGS="--instances 3".

@@ -60,7 +60,7 @@ def table() -> dict[str, Target]:
     rust_only = ("build", "programs", "docs", "proto", "sim", "bench-store", "bench-xds", "bench-policies", "bench-lists", "bench-parts")
     return {
         **dict.fromkeys(rust_only, Target(RUST)),
-        **dict.fromkeys(("demo", "demo-zones", "golden", "bench-zones", "bench-envoy"), Target(demo)),
+        **dict.fromkeys(("demo", "demo-zones", "golden", "bench-zones"), Target(demo)),
         **dict.fromkeys(("sim-mutants", "bench-compare"), Target((*RUST, GIT))),
         **dict.fromkeys(("gui", "gui-preview"), Target((NODE,))),
         **dict.fromkeys(("lint", "check"), linters),
@@ -71,6 +71,7 @@ def table() -> dict[str, Target]:
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
         "packages": Target(packages()),
+        "bench-envoy": Target((*demo, *FIREWALL, program("openssl"))),
         "test": Target(tests, NAMESPACES),
         "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
         "conformance": Target((*tests, *map(shared_folder, ("conformance", "live", "recorded"))), FIREWALL, installs=True),

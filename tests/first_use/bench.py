@@ -1,0 +1,208 @@
+"""Measures a sidecar with a real Envoy and transparent proxying: its cost as the mesh grows, and the CPU time of a request.
+
+The mesh has HTTP services with one instance each, strict mTLS and the default policies. The sidecar calls 20 of them, half by name and half by a cached
+address. It needs root and nftables.
+"""
+
+import argparse
+import contextlib
+import ctypes
+import re
+import socket
+import sys
+import time
+from collections import defaultdict
+from pathlib import Path
+from statistics import median
+
+import apps
+import bare
+import bed
+from bed import ALL, HUB, LIBC, ON_FIRST_USE, ControlPlane, Machine, Sidecar, dataplane, inbound, until
+
+IN_USE, FIRST_PORT = 20, 8000
+DEADLINE = 3600
+# Envoy's first flush of statistics allocates too. It comes after 5 s, and the idle time has one flush.
+IDLE_SECONDS = 5
+# One round of load sends this many requests on each connection.
+CONNECTIONS, REQUESTS = 16, 50
+BATCH = 500
+BY_NAME, BY_ADDRESS = "First request by name, p50 in ms", "First request by a cached address, p50 in ms"
+Figures = defaultdict[str, list[float]]
+
+
+def cpu_seconds(pid: int) -> float:
+    clock = ctypes.c_int()
+    if error := LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, f"the CPU time of process {pid}")
+    return time.clock_gettime(clock.value)
+
+
+def anonymous_mib(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
+
+
+def progress(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+class Bench:
+    def __init__(self, folder: Path, concurrency: int) -> None:
+        self.concurrency, self.cp = concurrency, ControlPlane(folder)
+        self.cp.start()
+        self.cp.create_mesh("Exclusive")
+        # The certificate of a proxy names all its services, and a header of each request repeats them. So the service under load has its own proxy.
+        inbounds = [apps.served_inbound(f"service-{n}", FIRST_PORT + n, apps.answer_briefly) for n in range(IN_USE)]
+        self.server = Sidecar(self.cp, dataplane("server", HUB, inbounds[:1]), f"--concurrency={concurrency}")
+        others = dataplane("others", HUB, inbounds[1:])
+        others["networking"]["admin"] = {"port": 9911}
+        self.others = Sidecar(self.cp, others, "--concurrency=1", readiness_port=9912)
+        self.client = Machine(self.cp, "client", 2, ALL, f"--concurrency={concurrency}")
+        self.cp.apply(self.server.definition, others, self.client.definition)
+        self.size = IN_USE
+        self.server.start()
+        self.others.start()
+        self.addresses = [self.virtual_ip(n) for n in range(IN_USE)]
+
+    def virtual_ip(self, number: int) -> str:
+        def read() -> list[dict[str, str]]:
+            return list(self.cp.get(f"meshservices/service-{number}").get("status", {}).get("vips", []))
+
+        until(f"service-{number} has a virtual IP", lambda: not read(), DEADLINE)
+        return read()[0]["ip"]
+
+    def grow(self, size: int) -> None:
+        progress(f"growing the mesh to {size} services")
+        for first in range(self.size, size, BATCH):
+            numbers = range(first, min(first + BATCH, size))
+            self.cp.apply(*(dataplane(f"service-{n}", f"127.9.{n // 250}.{1 + n % 250}", [inbound(f"service-{n}", 8080)]) for n in numbers))
+        self.size = size
+
+        def without_address() -> int:
+            pages = (self.cp.get(f"meshservices?size=1000&offset={offset}") for offset in range(0, size + 1, 1000))
+            return size + 1 - sum(bool(service.get("status", {}).get("vips")) for page in pages for service in page["items"])
+
+        until("every service has a virtual IP", without_address, DEADLINE, pause=1)
+
+    def first_call(self, number: int, by_name: bool) -> float:
+        """Returns the milliseconds from the DNS query or the connection until the response."""
+        began = time.perf_counter()
+        address = self.client.resolve(f"service-{number}.svc.mesh.local") if by_name else self.addresses[number]
+        with self.client.connect(address, FIRST_PORT + number) as stream:
+            apps.expect(f"service-{number}", apps.call(stream), "200 ok")
+        return (time.perf_counter() - began) * 1000
+
+    def measure_start(self, mode: str, figures: Figures) -> None:
+        progress(f"starting a sidecar with {mode} and {self.size} services")
+        self.client.mode = mode
+        self.client.start_cold(DEADLINE)
+        for number in range(IN_USE):
+            figures[BY_ADDRESS if number % 2 else BY_NAME].append(self.first_call(number, by_name=not number % 2))
+            # A report to the control plane would otherwise delay the next call.
+            time.sleep(0.02)
+        programs = {"Envoy": self.client.envoy_pid(), "`ikada-dp`": self.client.pid}
+        used = {name: cpu_seconds(pid) for name, pid in programs.items()}
+        time.sleep(IDLE_SECONDS)
+        for name, pid in programs.items():
+            figures[f"{name}: anonymous memory, MiB"].append(anonymous_mib(pid))
+            figures[f"{name}: CPU time from the start through the first calls, s"].append(used[name])
+            figures[f"{name}: idle CPU, millicores"].append((cpu_seconds(pid) - used[name]) / IDLE_SECONDS * 1000)
+        # This comes last, because the page itself takes memory.
+        loaded = len(re.findall(r"^\S*service-\d+_\S*\.membership_total: 1$", self.client.admin("/stats?filter=membership_total"), re.MULTILINE))
+        assert loaded == (self.size if mode == ALL else IN_USE), f"Envoy has endpoints for {loaded} of {self.size} services with {mode}"
+        self.client.stop()
+
+    def measure_requests(self, mode: str, rounds: int) -> None:
+        progress(f"sending {rounds} rounds of requests")
+        self.client.mode = mode
+        self.client.start_cold()
+        pair = bare.start(self.cp.bed, self.client, apps.serve("bare", apps.answer_briefly), self.concurrency)
+        sidecars = [self.client.envoy_pid(), self.client.pid, self.server.envoy_pid(), self.server.pid]
+        paths: dict[str, tuple[list[int], list[socket.socket]]] = {}
+
+        def connect(name: str, pids: list[int], address: str, port: int) -> None:
+            paths[name] = (pids, [self.client.connect(address, port) for _ in range(CONNECTIONS)])
+
+        connect("A bare pair of Envoys with mTLS and HTTP/2", [one.pid for one in pair], "127.0.0.1", bare.CLIENT_PORT)
+        if mode == ON_FIRST_USE:
+            with bed.paused(self.client.pid):
+                connect("Two sidecars, on connections that were held", sidecars, self.addresses[0], FIRST_PORT)
+        self.first_call(0, by_name=True)
+        connect("Two sidecars", sidecars, self.addresses[0], FIRST_PORT)
+        costs: Figures = defaultdict(list)
+        # The first round only opens the connections between the proxies.
+        for number in range(rounds + 1):
+            for name in list(paths)[:: 1 if number % 2 else -1]:
+                costs[name].append(microseconds_per_request(*paths[name]))
+        print(f"| CPU time per request, median and quartiles of {rounds} rounds | µs | Ratio within a round |\n|---|---|---|")
+        base = next(iter(costs[name] for name in paths))[1:]
+        for name in sorted(paths):
+            ratios = [cost / least for cost, least in zip(costs[name][1:], base, strict=True)]
+            print(f"| {name} | {spread(costs[name][1:], 0)} | {spread(ratios, 2)} |")
+        print(flush=True)
+        for process in (*pair, self.client):
+            process.stop()
+
+
+def microseconds_per_request(pids: list[int], streams: list[socket.socket]) -> float:
+    before = sum(map(cpu_seconds, pids))
+    with contextlib.ExitStack() as stack:
+        readers = [stack.enter_context(stream.makefile("rb")) for stream in streams]
+        for _ in range(REQUESTS):
+            for stream in streams:
+                apps.send(stream)
+            for reader in readers:
+                assert (response := apps.read(reader)).body == b"ok", response
+    return (sum(map(cpu_seconds, pids)) - before) / (REQUESTS * CONNECTIONS) * 1e6
+
+
+def spread(values: list[float], digits: int) -> str:
+    ordered = sorted(values)
+    return f"{median(values):.{digits}f} ({ordered[len(values) // 4]:.{digits}f} to {ordered[len(values) * 3 // 4]:.{digits}f})"
+
+
+def print_table(mode: str, columns: dict[int, Figures], eager: Figures) -> None:
+    """A latency is compared with that of `eager`, the sidecar that has loaded a mesh of 20 at its start."""
+    print(f"| `{mode}`, medians |", *(f"{size:,} services |" for size in columns))
+    print("|---" * (len(columns) + 1) + "|")
+    for row in sorted(columns[IN_USE], key=lambda row: row in (BY_NAME, BY_ADDRESS)):
+        values = [median(figures[row]) for figures in columns.values()]
+        if row not in (BY_NAME, BY_ADDRESS):
+            digits = 2 if row.endswith(", s") else 1
+            print(f"| {row} | {values[0]:.{digits}f} |", *(f"{value:.{digits}f} ({value / values[0]:.2f}) |" for value in values[1:]))
+        else:
+            print(f"| {row} |", *(f"{value:.1f} ({value - median(eager[row]):+.1f}) |" for value in values))
+    print(flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--on-first-use", type=int, nargs="*", default=[1000, 10000], metavar="SERVICES", help="the sizes besides 20 %(default)s")
+    parser.add_argument("--all", type=int, nargs="*", default=[1000], metavar="SERVICES", help="the same for a sidecar that loads all %(default)s")
+    parser.add_argument("--runs", type=int, default=3, help="starts per size; a large mesh with `all` gets one [%(default)s]")
+    parser.add_argument("--rounds", type=int, default=40, help="rounds of requests [%(default)s]")
+    parser.add_argument("--only", choices=("starts", "requests"), help="measure only one part")
+    parser.add_argument("--concurrency", type=int, default=2, help="Envoy's worker threads [%(default)s]")
+    options = parser.parse_args()
+    sizes = {ALL: {IN_USE, *options.all}, ON_FIRST_USE: {IN_USE, *options.on_first_use}}
+    if min(sizes[ALL] | sizes[ON_FIRST_USE]) < IN_USE or min(options.runs, options.rounds) < 1:
+        parser.error(f"a mesh needs at least {IN_USE} services, and --runs and --rounds must be at least 1")
+    bench = Bench(bed.enter(), options.concurrency)
+    if options.only != "starts":
+        bench.measure_requests(ON_FIRST_USE, options.rounds)
+    if options.only == "requests":
+        return
+    results: dict[str, dict[int, Figures]] = {ON_FIRST_USE: {}, ALL: {}}
+    for size in sorted(sizes[ALL] | sizes[ON_FIRST_USE]):
+        bench.grow(size)
+        for mode in (mode for mode in results if size in sizes[mode]):
+            results[mode][size] = defaultdict(list)
+            for _ in range(1 if mode == ALL and size > IN_USE else options.runs):
+                bench.measure_start(mode, results[mode][size])
+    print(f"In parentheses are the ratio to {IN_USE} services, and a latency's excess over `{ALL}` with {IN_USE} services.\n")
+    for mode, columns in results.items():
+        print_table(mode, columns, results[ALL][IN_USE])
+
+
+if __name__ == "__main__":
+    main()
