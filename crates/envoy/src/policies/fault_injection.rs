@@ -11,7 +11,7 @@ use crate::{
     wire::{
         encode::pack,
         naming::SENDER,
-        resources::{ListenerItem, ProxyPart, ResourceSet, http_filter},
+        resources::{Chain, ListenerItem, ProxyPart, ResourceSet, http_filter},
     },
 };
 use envoy_types::pb::{
@@ -68,21 +68,28 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             continue;
         }
         let by_match = rules.inbound.get(key).map_or(&[][..], |r| r.as_slice());
-        let filters = match rules.from.get(key) {
+        let filters = |is_tls: bool| match rules.from.get(key) {
             Some(from) if by_match.is_empty() => by_tags(from),
-            _ => of_rules(proxy.mesh_name, by_match),
+            // Without TLS, Envoy cannot evaluate a condition on the client's certificate, and would run the filter for everybody.
+            _ => of_rules(proxy.mesh_name, by_match.iter().filter(|rule| is_tls || rule.r#match.as_ref().is_none_or(|m| m.spiffe_id.is_none()))),
         };
         let is_http = item.chains.iter_mut().any(|chain| chain.hcms_mut().next().is_some());
         if is_http && by_match.iter().filter_map(|r| r.r#match.as_ref()).any(|m| m.sni.is_some()) {
             // Without it Envoy does not know the name.
             item.inspect_tls();
         }
-        add(item, &filters);
+        for is_tls in [false, true] {
+            add_to(item.chains.iter_mut().filter(|chain| chain.is_tls() == is_tls), &filters(is_tls));
+        }
     }
 }
 
 pub(super) fn add(item: &mut ListenerItem, faults: &[HttpFilter]) {
-    for hcm in item.chains.iter_mut().flat_map(|c| c.hcms_mut()) {
+    add_to(item.chains.iter_mut(), faults);
+}
+
+fn add_to<'c>(chains: impl Iterator<Item = &'c mut Chain>, faults: &[HttpFilter]) {
+    for hcm in chains.flat_map(|c| c.hcms_mut()) {
         faults.iter().for_each(budget::copy_packed);
         let filters = &mut hcm.manager.http_filters;
         let router = filters.len().saturating_sub(1);
@@ -117,7 +124,7 @@ pub(super) fn fault(conf: &Fault) -> Option<HttpFault> {
 }
 
 /// Everything that is said about a client happens to it, not only the most specific.
-fn of_rules(mesh: &str, rules: &[InboundRule]) -> Vec<HttpFilter> {
+fn of_rules<'r>(mesh: &str, rules: impl Iterator<Item = &'r InboundRule>) -> Vec<HttpFilter> {
     let mut out = Vec::new();
     for rule in rules {
         let Some(matcher) = others_skip(mesh, rule.r#match.as_ref()) else { continue };
