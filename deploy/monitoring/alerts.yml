@@ -195,10 +195,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The service {{ $labels.service }} of the mesh {{ $labels.mesh }} has no ready instance{{ with $labels.service_zone }} in {{ . }}{{ end }}.
-          description: >-
-            If the service was retired and has no MeshService, this fires until an hour after its last Dataplane was deleted, or until all nodes
-            have restarted. Silence it for that hour.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaservicedown
+
+      - alert: IkadaServiceVanished
+        expr: max by (mesh, service, service_zone) (ikada_service_vanished{job="kuma-control-plane"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The service {{ $labels.service }} of the mesh {{ $labels.mesh }} has lost its last Dataplane. Unless it was retired, it is down.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaservicevanished
 
       - alert: IkadaServiceErrors
         expr: |-

@@ -118,6 +118,15 @@ def service_leaves_with_its_dataplane(bed: Mesh) -> Steps:
     bed.web.restart()
 
 
+@row(Mesh, "IkadaServiceVanished", "Start a proxy of the service", may="IkadaProxyDown")
+def service_that_no_client_lists_leaves(bed: Mesh) -> Steps:
+    """It may have been retired, so nothing is critical."""
+    bed.client.kill()
+    bed.node.delete(bed.client.dataplane)
+    yield
+    bed.client.restart()
+
+
 @row(Mesh, f"proxy-offline IkadaProxyDown {DEAD}", "Start the proxy")
 def sidecar_is_killed(bed: Mesh) -> Steps:
     bed.web.kill()

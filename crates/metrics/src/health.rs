@@ -1,7 +1,10 @@
 //! The health of the cluster, its proxies and its services. Every node reports it from the replicated state.
 
 use super::{MOST_LABELS, OTHER, number};
-use ikada_api_types::{cause::Cause, health::HealthState};
+use ikada_api_types::{
+    cause::Cause,
+    health::{HealthState, ServiceHealth},
+};
 use ikada_health::Survey;
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -13,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a `kuma.io/service` counts as down after its last Dataplane was deleted. A generated MeshService stays as long by default.
+/// How long a `kuma.io/service` is reported after its last Dataplane was deleted. A generated MeshService stays as long by default.
 const VANISHED_FOR: Duration = Duration::from_secs(3600);
 /// The most such services that are remembered.
 const MAX_REMEMBERED: usize = 100_000;
@@ -34,6 +37,7 @@ pub struct HealthMetrics {
     proxy_problems: Gauges<2>,
     services: Gauges<2>,
     down: Gauges<3>,
+    vanished: Gauges<3>,
     derivation_problems: Gauges<2>,
     /// When each service without a MeshService last had a Dataplane, by its mesh, zone and name.
     seen: Mutex<BTreeMap<[String; 3], Instant>>,
@@ -41,6 +45,19 @@ pub struct HealthMetrics {
 
 fn add(family: &Gauges<2>, mesh: &str, (label, value): (&'static str, &str), count: usize) {
     family.get_or_create(&[("mesh", mesh.to_owned()), (label, value.to_owned())]).inc_by(number(count));
+}
+
+/// Each service with its mesh, zone and name.
+fn services(survey: &Survey) -> impl Iterator<Item = ([String; 3], &ServiceHealth)> {
+    let all = survey.meshes.iter().flat_map(|(name, mesh)| mesh.services.iter().map(move |service| (name, service)));
+    all.map(|(mesh, service)| ([mesh.clone(), service.zone.clone(), service.name.clone()], service))
+}
+
+fn set_services(family: &Gauges<3>, services: impl Iterator<Item = [String; 3]>) {
+    family.clear();
+    for [mesh, zone, service] in services.take(MOST_LABELS) {
+        family.get_or_create(&[("mesh", mesh), ("service", service), ("service_zone", zone)]).set(1);
+    }
 }
 
 impl HealthMetrics {
@@ -54,6 +71,8 @@ impl HealthMetrics {
         registry.register("ikada_proxy_problems", "Connected proxies by the id of their finding", m.proxy_problems.clone());
         registry.register("ikada_services", "Services by their health", m.services.clone());
         registry.register("ikada_service_down", "1 for each service without a connected and ready proxy", m.down.clone());
+        let help = "1 for an hour for each kuma.io/service that has lost its last Dataplane, and that no client lists";
+        registry.register("ikada_service_vanished", help, m.vanished.clone());
         registry.register("ikada_derivation_problems", "What the controllers cannot derive, by the id of its finding", m.derivation_problems.clone());
         m
     }
@@ -77,20 +96,14 @@ impl HealthMetrics {
             }
         }
         problems.for_each(|(mesh, id)| add(&self.derivation_problems, label(mesh), ("cause", id), 1));
-        self.down.clear();
-        for [mesh, zone, service] in self.services_down(survey, now) {
-            self.down.get_or_create(&[("mesh", mesh), ("service", service), ("service_zone", zone)]).set(1);
-        }
+        set_services(&self.down, services(survey).filter(|(_, service)| service.health.state == HealthState::Failing).map(|(id, _)| id));
+        set_services(&self.vanished, self.vanished_services(survey, now).into_iter());
     }
 
-    /// The failing services, and those that have vanished with their last Dataplane. Clients with a transparent proxy may still call those.
-    fn services_down(&self, survey: &Survey, now: Instant) -> Vec<[String; 3]> {
-        let (mut down, mut seen) = (Vec::new(), self.seen.lock());
-        for (mesh, service) in survey.meshes.iter().flat_map(|(name, mesh)| mesh.services.iter().map(move |service| (name, service))) {
-            let id = [mesh.clone(), service.zone.clone(), service.name.clone()];
-            if service.health.state == HealthState::Failing && down.len() < MOST_LABELS {
-                down.push(id.clone());
-            }
+    /// The services that have gone with their last Dataplane. They may have been retired, or clients that do not list them may still call them.
+    fn vanished_services(&self, survey: &Survey, now: Instant) -> Vec<[String; 3]> {
+        let mut seen = self.seen.lock();
+        for (id, service) in services(survey) {
             if service.mesh_service.is_some() {
                 seen.remove(&id);
             } else if service.proxies > 0 && (seen.len() < MAX_REMEMBERED || seen.contains_key(&id)) {
@@ -99,9 +112,7 @@ impl HealthMetrics {
         }
         seen.retain(|[mesh, ..], at| now.saturating_duration_since(*at) < VANISHED_FOR && survey.meshes.contains_key(mesh));
         let is_gone = |[mesh, zone, name]: &&[String; 3]| survey.meshes.get(mesh).is_some_and(|mesh| mesh.service(zone, name).is_none());
-        let room = if survey.vantage.is_current { MOST_LABELS - down.len() } else { 0 };
-        down.extend(seen.keys().filter(is_gone).take(room).cloned());
-        down
+        seen.keys().filter(is_gone).take(if survey.vantage.is_current { MOST_LABELS } else { 0 }).cloned().collect()
     }
 }
 
@@ -109,7 +120,7 @@ impl HealthMetrics {
 mod tests {
     use super::*;
     use crate::Metrics;
-    use ikada_api_types::health::{HealthStatus, ServiceHealth};
+    use ikada_api_types::health::HealthStatus;
     use ikada_health::{MeshSurvey, Vantage};
 
     fn survey(services: impl Iterator<Item = String>, health: &HealthStatus) -> Survey {
@@ -121,15 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn a_vanished_service_is_down_for_an_hour_and_the_series_are_bounded() {
+    fn a_vanished_service_is_reported_for_an_hour_and_the_series_are_bounded() {
         let (metrics, start) = (Metrics::default(), Instant::now());
         let down = |survey: Survey, seconds| {
             metrics.health.observe(&survey, std::iter::empty(), start + Duration::from_secs(seconds));
-            Vec::from_iter(metrics.encode_text().lines().filter(|line| line.starts_with("ikada_service_down{")).map(str::to_owned))
+            Vec::from_iter(metrics.encode_text().lines().filter(|line| line.starts_with("ikada_service_")).map(str::to_owned))
         };
         let empty = || survey(std::iter::empty(), &HealthStatus::HEALTHY);
         assert_eq!(down(survey(std::iter::once("a\"b".to_owned()), &HealthStatus::HEALTHY), 0).len(), 0);
-        assert!(down(empty(), 3500)[0].contains(r#"service="a\"b""#));
+        assert_eq!(down(empty(), 3500), [r#"ikada_service_vanished{mesh="m",service="a\"b",service_zone="z"} 1"#]);
         assert_eq!(down(empty(), 3700).len(), 0);
         assert_eq!(down(survey((1000..3000).map(|n| n.to_string()), &HealthState::Failing.because("")), 3800).len(), MOST_LABELS);
     }
