@@ -3,6 +3,7 @@
 use super::formula::{Formula, Input};
 use crate::{
     matchers::items,
+    path::{Normalized, normalized},
     zone::{listeners, read},
 };
 use ikada_envoy::{Generated, type_urls};
@@ -26,6 +27,9 @@ const OWN_FILTERS: [&str; 14] = [
     "gzip-compress",
     "rbac",
 ];
+
+/// One path for each way in which normalization stops a request, whoever sends it.
+pub(super) const ODD_PATHS: [&str; 2] = ["/a%2Fb", "/a%00"];
 
 /// The requests that a filter chain allows.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -62,12 +66,19 @@ pub(super) struct Guard {
     pub(super) with_certificate: Option<Access>,
     pub(super) without: Option<Access>,
     server_name: Option<String>,
+    /// Whether each of [`ODD_PATHS`] gets as far as the permissions.
+    pub(super) passes: [bool; 2],
+}
+
+fn passes(chain: &Value) -> [bool; 2] {
+    ODD_PATHS.map(|path| items(&chain["filters"]).all(|filter| matches!(normalized(&filter["typedConfig"], path), Normalized::Path(_))))
 }
 
 impl Guard {
     pub(super) fn of_inbound(listener: &Value) -> Guard {
-        let access = |has_tls: bool| items(&listener["filterChains"]).find(|chain| chain.get("transportSocket").is_some() == has_tls).map(Access::of);
-        Guard { with_certificate: access(true), without: access(false), server_name: None }
+        let [tls, plain] = [true, false].map(|has_tls| items(&listener["filterChains"]).find(|it| it.get("transportSocket").is_some() == has_tls));
+        let passes = passes(tls.or(plain).unwrap_or(&Value::Null));
+        Guard { with_certificate: tls.map(Access::of), without: plain.map(Access::of), server_name: None, passes }
     }
 
     /// The guards of the external services that a listener serves, by TLS server name, each with the name of its service.
@@ -76,7 +87,13 @@ impl Guard {
         let guards = chains.filter_map(|chain| {
             let name = chain["filterChainMatch"]["serverNames"][0].as_str()?;
             let service = items(&chain["filters"]).last().and_then(|filter| filter["typedConfig"]["statPrefix"].as_str()).unwrap_or(name);
-            Some((name, (service, Guard { with_certificate: Some(Access::of(chain)), without: None, server_name: Some(name.to_owned()) })))
+            Some((
+                name,
+                (
+                    service,
+                    Guard { with_certificate: Some(Access::of(chain)), without: None, server_name: Some(name.to_owned()), passes: passes(chain) },
+                ),
+            ))
         });
         guards.collect()
     }

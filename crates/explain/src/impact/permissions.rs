@@ -3,7 +3,7 @@
 use super::{
     Pair,
     formula::{Formula, Input, Test},
-    guards::{self, Access, Guard, foreign_filters},
+    guards::{self, Access, Guard, ODD_PATHS, foreign_filters},
     is_patch,
 };
 use crate::{
@@ -28,6 +28,7 @@ const MAX_PATHS: usize = 64;
 /// The last part of the SPIFFE ID of a client that no policy names.
 const UNNAMED: &str = "(any other client)";
 const WITHOUT_CERTIFICATE: &str = "(a client without a certificate)";
+const WITH_ODD_PATH: &str = "(any allowed client)";
 const OUTSIDE: &str = "(addresses outside of the mesh)";
 
 /// The clients of one service that have the same names in their certificates.
@@ -229,6 +230,15 @@ impl<'a> Permissions<'a> {
         }
         if !is_changed {
             self.compare_client(server, &guards, (WITHOUT_CERTIFICATE, ""), [&[], &[]]);
+        }
+        // A rule about paths makes the proxy redirect or reject some of them, also for the clients that it does not name.
+        let is_open = |guard: &Guard| [&guard.with_certificate, &guard.without].into_iter().flatten().any(|it| it.allows != Formula::Known(false));
+        if let Some(at) = (0..ODD_PATHS.len()).find(|at| guards[0].passes[*at] != guards[1].passes[*at])
+            && guards.iter().all(is_open)
+        {
+            let example = ChangedRequest { method: "GET".to_owned(), path: ODD_PATHS[at].to_owned(), allowed: guards[1].passes[at] };
+            let verdicts = guards.each_ref().map(|guard| if guard.passes[at] { Verdict::Allowed } else { Verdict::Depends });
+            self.add(server, (WITH_ODD_PATH, ""), verdicts, Some(example));
         }
     }
 

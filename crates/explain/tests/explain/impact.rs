@@ -108,6 +108,14 @@ fn a_change_of_paths_or_methods_is_listed_with_a_request_that_shows_it() {
 }
 
 #[test]
+fn the_first_rule_about_paths_stops_escaped_slashes_for_every_client() {
+    let before = with(&shop(true), [rules("all", &[json!({})], &[])]);
+    let found = impact(&before, [rules("redundant", &[under("/a")], &[])]);
+    assert_eq!(pairs(&found), [("(any allowed client)", "backend", Verdict::Depends)]);
+    assert_eq!(found.permissions[0].example.as_ref().map(|example| (example.path.as_str(), example.allowed)), Some(("/a%2Fb", false)));
+}
+
+#[test]
 fn clients_without_a_dataplane_count() {
     let before = with(&shop(true), [permission("backend", &[("web", "Allow")])]);
     let found = impact(&before, [permission("backend", &[("web", "Allow"), ("billing", "Allow")])]);

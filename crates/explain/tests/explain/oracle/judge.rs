@@ -256,9 +256,12 @@ impl Oracle {
                 require!(!impact.proxies.is_empty(), "diff misses a change of traffic", "{}", context());
             }
             let pairs = || impact.permissions.iter().filter(|change| probe.client.starts_with(&change.client));
+            let is_stopped_for_its_path = old.ends.iter().chain(&new.ends).any(|end| matches!(end, Seen::Stopped { status: Some(307 | 400), .. }));
             let (reached_before, reached_after) = (old.applications(), new.applications());
             for application in reached_before.symmetric_difference(&reached_after).filter(|_| is_of_permissions) {
-                let is_listed = pairs().any(|change| application.starts_with(&change.service) || change.service == "db" && *application == "api-1");
+                let of_all = impact.permissions.iter().filter(|change| change.client == "(any allowed client)" && is_stopped_for_its_path);
+                let is_listed =
+                    pairs().chain(of_all).any(|change| application.starts_with(&change.service) || change.service == "db" && *application == "api-1");
                 self.count("calls whose permission changes");
                 require!(is_listed || !impact.incomplete.is_empty(), "diff misses a permission", "{application}: {}", context());
             }
