@@ -1,31 +1,34 @@
 //! Whether the proxies that a policy selects have it. Whether it can act on them at all is a matter of admission's warnings.
 
-use crate::proxy::{ProxyHealth, Vantage, insight_of, recorded_error};
+use crate::{
+    proxy::{ProxyHealth, Vantage, insight_of, recorded_error},
+    zone::{Gap, ZoneHealth},
+};
 use ikada_api_types::health::{HealthState, HealthStatus};
 use ikada_model::{Kind, Resource, labels::ORIGIN};
 use ikada_world::World;
+use std::collections::BTreeMap;
 
 /// The Dataplanes of a mesh, by what is known about their configuration.
 pub struct Rollout<'w> {
-    /// Those that are connected, and have reported no error.
-    in_sync: Vec<&'w Resource>,
+    /// Those that are connected and have reported no error, by their zone.
+    in_sync: BTreeMap<&'w str, Vec<&'w Resource>>,
     /// Those that lack their configuration or whose health is unknown.
     in_doubt: Vec<(&'w Resource, ProxyHealth)>,
-    /// The connected ones whose zone may lack the global's policies, with the reason.
-    out_of_sync: Vec<(&'w Resource, &'static str)>,
+    /// The world of a global, whose zones may lack its policies.
+    global: Option<&'w World>,
 }
 
 impl<'w> Rollout<'w> {
     /// It reads every proxy of the mesh, so call it off the async runtime.
-    pub fn of(world: &'w World, vantage: &Vantage, mesh: &str) -> Self {
-        let mut rollout = Rollout { in_sync: Vec::new(), in_doubt: Vec::new(), out_of_sync: Vec::new() };
+    pub fn of(world: &'w World, vantage: &'w Vantage, mesh: &str) -> Self {
+        let mut rollout = Rollout { in_sync: BTreeMap::new(), in_doubt: Vec::new(), global: vantage.zone.is_none().then_some(world) };
         for proxy in world.list_in(Kind::Dataplane, mesh) {
             let health = vantage.proxy(world, proxy);
             if !health.is_connected() {
                 rollout.in_doubt.extend(matches!(health, ProxyHealth::Unknown(_)).then_some((&**proxy, health)));
                 continue;
             }
-            rollout.out_of_sync.extend(vantage.out_of_sync(world, vantage.zone_of(proxy)).map(|why| (&**proxy, why)));
             match insight_of(world, proxy).and_then(recorded_error) {
                 // The revisions of a zone are not those of its global.
                 Some(ProxyHealth::Rejects { error, .. }) if vantage.zone.is_none() => {
@@ -33,7 +36,7 @@ impl<'w> Rollout<'w> {
                 }
                 // A duplicate name takes the place of a NACK in the insight, so it may hide one.
                 Some(fault) => rollout.in_doubt.push((proxy, fault)),
-                None => rollout.in_sync.push(proxy),
+                None => rollout.in_sync.entry(vantage.zone_of(proxy)).or_default().push(proxy),
             }
         }
         rollout
@@ -54,22 +57,32 @@ impl<'w> Rollout<'w> {
                 _ => doubt = doubt.or(Some((proxy.display_name(), health))),
             }
         }
-        let is_applied = is_applied || self.in_sync.iter().any(|proxy| selects(proxy));
-        match (first_error, doubt) {
-            (Some((name, error)), _) => {
-                let who = if lacking == 1 { format!("the proxy {name:?} lacks it") } else { format!("{lacking} proxies lack it, such as {name:?}") };
-                (if is_applied { HealthState::Degraded } else { HealthState::Failing }).because(format!("{who}: {error}"))
+        // A zone has its own policies, whatever the global sends it.
+        let global = self.global.filter(|_| policy.label(ORIGIN) != Some("zone"));
+        let (mut missing, mut unconfirmed) = (None, None);
+        for (zone, proxy) in self.in_sync.iter().filter_map(|(zone, proxies)| Some((zone, proxies.iter().find(|proxy| selects(proxy))?))) {
+            match global.and_then(|world| ZoneHealth::of(world, zone).gap(policy)) {
+                Some(Gap::Missing(why)) => missing = missing.or(Some((zone, why))),
+                Some(Gap::Possible(why)) => unconfirmed = unconfirmed.or(Some((proxy.display_name(), why))),
+                None => is_applied = true,
             }
-            (None, Some((name, health))) => {
+        }
+        let state_if_lacking = if is_applied || unconfirmed.is_some() { HealthState::Degraded } else { HealthState::Failing };
+        if let Some((zone, why)) = missing {
+            return state_if_lacking.because(format!("the zone {zone:?} lacks it: {why}"));
+        }
+        match (first_error, doubt, unconfirmed) {
+            (Some((name, error)), ..) => {
+                let who = if lacking == 1 { format!("the proxy {name:?} lacks it") } else { format!("{lacking} proxies lack it, such as {name:?}") };
+                state_if_lacking.because(format!("{who}: {error}"))
+            }
+            (_, Some((name, health)), _) => {
                 let state = if health.is_connected() { HealthState::Degraded } else { HealthState::Unknown };
                 state.because(format!("the proxy {name:?} may lack it, because {}", health.status().reason))
             }
-            // A zone has its own policies, whatever the global sends it.
-            (None, None) if is_applied => match self.out_of_sync.iter().find(|(proxy, _)| policy.label(ORIGIN) != Some("zone") && selects(proxy)) {
-                Some((proxy, why)) => HealthState::Unknown.because(format!("the proxy {:?} may lack it, because {why}", proxy.display_name())),
-                None => HealthStatus::HEALTHY,
-            },
-            (None, None) => HealthState::Unknown.because("it selects no connected proxy"),
+            (.., Some((name, why))) => HealthState::Unknown.because(format!("the proxy {name:?} may lack it, because {why}")),
+            _ if is_applied => HealthStatus::HEALTHY,
+            _ => HealthState::Unknown.because("it selects no connected proxy"),
         }
     }
 }

@@ -179,13 +179,9 @@ impl Vantage {
         }
     }
 
-    /// Why a zone may have other resources than this global, although it is connected. The health of its proxies is still known.
-    pub fn out_of_sync(&self, world: &World, zone: &str) -> Option<&'static str> {
-        let health = self.zone.is_none().then(|| ZoneHealth::of(world, zone))?;
-        if health.is_frozen {
-            return Some("its zone is frozen, and gets no policy changes");
-        }
-        (health.sync["held"].is_object() || health.sync["heldByPeer"].is_object()).then_some("changes between its zone and the global are held")
+    /// Why a zone may have other resources in a mesh than this global, although it is connected. The health of its proxies is still known.
+    pub fn out_of_sync(&self, world: &World, zone: &str, mesh: &str) -> Option<&'static str> {
+        self.zone.is_none().then(|| ZoneHealth::of(world, zone))?.difference(mesh)
     }
 
     /// The health of a Dataplane, ZoneIngress or ZoneEgress.

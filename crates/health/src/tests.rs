@@ -1,6 +1,6 @@
 use crate::{Blind, ProxyHealth, Survey, Vantage, policy::Rollout};
 use ikada_api_types::health::HealthState::{self, Degraded, Failing, Healthy, Unknown};
-use ikada_model::{Json, Key, Kind, now};
+use ikada_model::{Json, Key, Kind, kri::synced_name, now};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
 
@@ -140,7 +140,8 @@ fn a_nack_counts_against_the_policies_that_came_after_the_last_ack() {
         sidecar("off-1", "Ready", json!({})),
     ];
     let world = apply(&before, proxies.concat().into_iter().chain([put(Kind::MeshTimeout, "new", "east", json!({}))]));
-    let rollout = Rollout::of(&world, &east(), "m");
+    let vantage = east();
+    let rollout = Rollout::of(&world, &vantage, "m");
     let state = |policy: &str, selected: &[&str]| {
         rollout.policy(world.find(Kind::MeshTimeout, "m", policy).unwrap(), |proxy| selected.contains(&proxy.name())).state
     };
@@ -163,13 +164,22 @@ fn a_stale_address_does_not_hide_a_nack() {
 }
 
 #[test]
-fn a_global_doubts_its_policies_in_a_zone_that_is_frozen_or_holds_changes() {
+fn a_global_knows_whether_a_zone_has_its_policy() {
+    let sent = |kind, name| Key::new(kind, "m", &synced_name("m", name, Some(""), None)).to_string();
+    let refused = |count: usize, text: String| json!({"refusedCountByPeer": count, "refusedByPeer": [text]});
     let global = Vantage { zone: None, instances: None, ..east() };
     for (sync, expected) in [
         (json!({}), Healthy),
         (json!({"heldByPeer": {"frozen": true}}), Unknown),
         (json!({"heldByPeer": {"cause": "incomplete"}}), Unknown),
         (json!({"withheld": "the global was restored"}), Unknown),
+        (json!({"behind": 1, "behindSince": now()}), Unknown),
+        (refused(1, sent(Kind::MeshTimeout, "new") + ": it is invalid"), Failing),
+        (refused(1, sent(Kind::MeshTimeout, "other") + ": it is invalid"), Healthy),
+        (refused(1, sent(Kind::MeshRetry, "new") + ": it is invalid"), Healthy),
+        (refused(21, sent(Kind::MeshRetry, "new") + ": it is invalid"), Unknown),
+        (refused(1, "MeshTimeout: the store is full".to_owned()), Unknown),
+        (json!({"notSentCount": 1, "notSent": [sent(Kind::MeshTimeout, "new") + ": the zone does not know the kind"]}), Failing),
     ] {
         let zone = put(Kind::ZoneInsight, "east", "", with(stream("global"), "sync", sync));
         let world = world(sidecar("web-1", "Ready", stream("cp-1")).into_iter().chain([zone]));

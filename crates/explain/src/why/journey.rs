@@ -38,6 +38,8 @@ pub(super) struct Hop<'a> {
     pub(super) number: usize,
     /// The client has a certificate.
     pub(super) has_identity: bool,
+    /// The client has never connected. It makes no calls yet, so the question is about the time when all proxies on the way have.
+    pub(super) is_planned: bool,
 }
 
 /// An endpoint with the metadata that selects it and its transport socket.
@@ -133,8 +135,10 @@ impl Hop<'_> {
         for fault in std::mem::take(&mut passage.faults) {
             combine(&mut decisions, self.stopped(fault, flight, &passage));
         }
-        let health = self.inquiry.explainer.reliable(self.inquiry.world, self.site.zone.name(), &self.site.zone.world, self.proxy);
-        if health == Ok(ProxyHealth::NeverConnected) {
+        let mut health = self.inquiry.health(self.site, self.proxy);
+        if health == Ok(ProxyHealth::NeverConnected) && !self.is_planned {
+            health = Err(ProxyHealth::NeverConnected.status().reason);
+        } else if health == Ok(ProxyHealth::NeverConnected) {
             self.inquiry.never_connected.borrow_mut().insert(self.proxy.name().to_owned());
         }
         if let Some(reason) = self.site.patch_of(self.proxy, self.configuration, &passage.used) {
@@ -254,6 +258,7 @@ impl Hop<'_> {
             inbound: port.inbound(),
             number: self.number + 1,
             has_identity: self.has_identity,
+            is_planned: self.is_planned,
         };
         let Some(listener) = configuration.listener_of(&port) else {
             let reason = format!("The proxy has no listener on port {}.", port.number);

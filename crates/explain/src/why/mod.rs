@@ -19,6 +19,7 @@ use crate::{
 use chain::{Flight, Passage};
 use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict, Why};
 use ikada_envoy::GenerateError;
+use ikada_health::ProxyHealth;
 use ikada_model::{Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE};
 use ikada_policy::resource::ports;
 use ikada_world::World;
@@ -154,7 +155,15 @@ impl Explainer {
         let all = || world.list_in(Kind::Dataplane, &question.mesh).filter(|r| question.zone.is_empty() || self.zone_of(r) == question.zone);
         let by_name = all().find(|r| r.name() == question.client).or_else(|| all().find(|r| r.display_name() == question.client));
         let instances = || all().filter(|r| r.view::<Dataplane>().is_some_and(|d| d.identities(&r.labels).contains(&question.client)));
-        by_name.or_else(|| instances().find(|r| self.reliable(world, self.zone_of(r), world, r).is_ok())).or_else(|| instances().next())
+        let health = |proxy: &Resource| self.reliable(world, (self.zone_of(proxy), &question.mesh), world, proxy);
+        // The call is taken as planned only if no instance has ever connected.
+        by_name.or_else(|| {
+            instances().min_by_key(|proxy| match health(proxy) {
+                Ok(health) if health.is_connected() => 0,
+                Err(_) => 1,
+                Ok(_) => 2,
+            })
+        })
     }
 }
 
@@ -169,10 +178,15 @@ impl Inquiry<'_> {
         let site = self.site(self.explainer.zone_of(stored), &question.mesh);
         let client = site.zone.world.get(&self.explainer.key_in_zone(stored)).ok_or_else(|| question.no_client())?;
         let (configuration, identities, request) = (site.configuration(client)?, site.zone.identities(client), question.request.as_sent());
-        let has_identity = !identities.is_empty();
-        let hop = Hop { inquiry: self, site: &site, proxy: client, configuration: &configuration, inbound: None, number: 0, has_identity };
+        let (has_identity, is_planned) = (!identities.is_empty(), self.health(&site, client) == Ok(ProxyHealth::NeverConnected));
+        let hop =
+            Hop { inquiry: self, site: &site, proxy: client, configuration: &configuration, inbound: None, number: 0, has_identity, is_planned };
         let calls = Investigation { question, request: &request, identities: &identities, hop }.calls()?;
         Ok(Why { client: client.name().to_owned(), zone: site.zone.name().to_owned(), identities, calls })
+    }
+
+    fn health(&self, site: &Site, proxy: &Resource) -> Result<ProxyHealth, String> {
+        self.explainer.reliable(self.world, (site.zone.name(), &site.mesh), &site.zone.world, proxy)
     }
 
     fn is_late(&self) -> bool {
@@ -363,7 +377,7 @@ fn conclusion(decisions: &[PermissionDecision]) -> (Verdict, String) {
     }
 }
 
-/// The sentence that follows the reason of a call through proxies that have never connected.
+/// The sentence that follows the reason of a planned call through proxies that have never connected.
 fn note_about(never_connected: &BTreeSet<String>) -> Option<String> {
     const MAX_NAMED: usize = 5;
     let names = Vec::from_iter(never_connected.iter().take(MAX_NAMED).map(String::as_str)).join(", ");

@@ -31,9 +31,9 @@ pub(super) type Name = (&'static str, String);
 impl Explainer {
     /// The health of a proxy of `zone`, or why it may not behave as its generated configuration says.
     /// One that has never connected is taken as it will be. `stored` has this control plane's resources, and `own` the proxy and its insight.
-    pub(super) fn reliable(&self, stored: &World, zone: &str, own: &World, proxy: &Resource) -> Result<ProxyHealth, String> {
+    pub(super) fn reliable(&self, stored: &World, (zone, mesh): (&str, &str), own: &World, proxy: &Resource) -> Result<ProxyHealth, String> {
         let health = match &self.vantage {
-            Some(vantage) => match (vantage.blind(stored, zone), vantage.out_of_sync(stored, zone)) {
+            Some(vantage) => match (vantage.blind(stored, zone), vantage.out_of_sync(stored, zone, mesh)) {
                 (Some(blind), _) => ProxyHealth::Unknown(blind),
                 (None, Some(why)) => return Err(why.to_owned()),
                 (None, None) => vantage.last_report(own, proxy),

@@ -298,18 +298,32 @@ fn the_answer_follows_what_the_node_knows_about_proxies_and_zones() {
     let connected = with_insight(&shop(false), Kind::DataplaneInsight, "web-1", Value::Null);
     let zones = with_insight(&with(&two_zones(), [permission("backend", &[("web", "Allow")])]), Kind::ZoneInsight, "east", Value::Null);
     let west = |sync| with_insight(&zones, Kind::ZoneInsight, "west", sync);
+    let refused = |mesh| json!({"refusedCountByPeer": 1, "refusedByPeer": [format!("{}: it is invalid", Key::new(Kind::MeshTLS, mesh, "tls"))]});
     for (vantage, world, verdict, cause) in [
-        (running("cp-1"), connected.clone(), Verdict::Allowed, "backend-1, backend-2 have never connected"),
+        (running("cp-1"), shop(false), Verdict::Allowed, "backend-1, backend-2, web-1 have never connected"),
+        (running("cp-1"), connected.clone(), Verdict::Unknown, "backend-1 may behave differently, because it has never connected"),
         (running("cp-2"), connected.clone(), Verdict::Unknown, "its node has stopped"),
         (Vantage { is_current: false, ..running("cp-1") }, connected, Verdict::Unknown, "no quorum"),
         (global.clone(), west(Value::Null), Verdict::Allowed, "have never connected"),
         (global.clone(), west(json!({"heldByPeer": {"frozen": true}})), Verdict::Unknown, "its zone is frozen"),
+        (global.clone(), west(json!({"behindSince": "2026-01-01T00:00:00Z"})), Verdict::Unknown, "has not acknowledged"),
+        (global.clone(), west(refused("default")), Verdict::Unknown, "not synced"),
+        (global.clone(), west(refused("other")), Verdict::Allowed, "have never connected"),
         (global, zones.clone(), Verdict::Unknown, "not connected to the global"),
     ] {
         let explainer = Explainer { is_global: vantage.zone.is_none(), vantage: Some(vantage), ..Explainer::default() };
         let call = explainer.why(&world, &question("web", "backend")).unwrap().calls.remove(0);
         assert!(call.verdict == verdict && call.reason.contains(cause), "{cause}: {call:?}");
     }
+}
+
+#[test]
+fn a_fault_for_one_identity_spares_clients_without_a_certificate() {
+    let matches = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://default/web"}}]);
+    let rules = json!([{"matches": matches, "default": {"http": [{"abort": {"httpStatus": 418, "percentage": 100}}]}}]);
+    let policies = [policy("MeshFaultInjection", "teapot", json!({"rules": rules})), permission("all", &[("", "Allow")])];
+    let verdict = |mtls, client| decision(&with(&shop(mtls), policies.clone()), client).0;
+    assert_eq!([verdict(true, "web"), verdict(true, "cron"), verdict(false, "cron")], [Verdict::Unreachable, Verdict::Allowed, Verdict::Allowed]);
 }
 
 #[test]

@@ -102,7 +102,7 @@ impl Control {
     /// Writes a resource as a user would, or an insight as a node would.
     pub fn write(&self, world: &World, body: &Value) -> Result<World, String> {
         let key = key_of(body);
-        if key.kind == Kind::DataplaneInsight {
+        if key.kind.descriptor().insight {
             return Ok(apply(world, vec![Op::Put(Put::new(key, Labels::new(), Json::from_value(&body["spec"])))]));
         }
         let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;

@@ -277,11 +277,15 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
         open = ports;
     }
     let features = if dice.percent(50) { json!(["feature-unified-resource-naming"]) } else { json!([]) };
+    let subscriptions = json!([{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]);
     for name in PROXIES.into_iter().filter(|name| *name != EGRESS && (has_gateway || *name != GATEWAY)) {
         // Clients in a permissive mesh use mTLS once all instances have reported a certificate.
         let mtls = json!({"issuedBackend": if dice.percent(85) { "ca" } else { "" }});
-        let spec = json!({"subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}], "mTLS": mtls, "metadata": {"features": features}});
+        let spec = json!({"subscriptions": subscriptions, "mTLS": mtls, "metadata": {"features": features}});
         base.push(json!({"type": "DataplaneInsight", "name": name, "spec": spec}));
+    }
+    if shape.has_egress {
+        base.push(json!({"type": "ZoneEgressInsight", "name": EGRESS, "spec": {"subscriptions": subscriptions}}));
     }
     let mut probes = Vec::new();
     for _ in 0..PROBES {
