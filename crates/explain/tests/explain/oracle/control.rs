@@ -39,6 +39,7 @@ pub struct Control {
     identity_ca: Ca,
     /// The certificates and keys that were issued, by their names.
     issued: HashMap<String, (String, String)>,
+    cases: u32,
 }
 
 /// What `convert` says, and the mesh after it.
@@ -62,10 +63,6 @@ fn key_of(body: &Value) -> Key {
     Key::new(kind, if kind.is_mesh_scoped() { "default" } else { "" }, body["name"].as_str().unwrap())
 }
 
-pub fn settled(world: World) -> World {
-    settle(world, &ServiceOptions::default())
-}
-
 impl Control {
     pub fn new() -> Control {
         let now = SystemTime::now();
@@ -83,20 +80,32 @@ impl Control {
         let all = std::iter::once((Key::new(Kind::Mesh, "", "default"), Json::default())).chain(secrets);
         let empty = apply(&World::empty(), all.map(|(key, spec)| Op::Put(Put::new(key, Labels::new(), spec))).collect());
         // Envoy passes the header with the client's timeout on only for requests from internal addresses.
-        let settings = Settings { known_internal_cidrs: vec!["0.0.0.0/1".into(), "128.0.0.0/1".into()], ..Settings::default() };
+        let settings = Settings {
+            known_internal_cidrs: vec!["0.0.0.0/1".into(), "128.0.0.0/1".into()],
+            virtual_ip_pools: vec!["127.64.0.0/10".into()],
+            ..Settings::default()
+        };
         Control {
             runtime: Builder::new_current_thread().enable_all().build().unwrap(),
-            explainer: Explainer {
-                settings: Arc::new(settings),
-                settle: Arc::new(|world: World, _: &str| settled(world)),
-                time_limit: std::time::Duration::from_secs(600),
-                ..Explainer::default()
-            },
+            explainer: Explainer { settings: Arc::new(settings), time_limit: std::time::Duration::from_secs(600), ..Explainer::default() },
             empty,
             mesh_ca: (Ca::from_pair(&mesh).unwrap(), mesh.cert_pem),
             identity_ca: Ca::from_pair(&identity).unwrap(),
             issued: HashMap::new(),
+            cases: 0,
         }
+    }
+
+    /// Gives the next case virtual IPs of its own, so that none of its services is in use yet. They are loopback addresses.
+    pub fn begin(&mut self) {
+        self.cases = (self.cases + 1) % 4096;
+        let [legacy, cidr, external_cidr] = [64, 80, 96].map(|first| format!("127.{}.{}.0/24", first + self.cases / 256, self.cases % 256));
+        let options = ServiceOptions { legacy_cidr: Some(legacy), cidr, external_cidr, ..ServiceOptions::default() };
+        self.explainer.settle = Arc::new(move |world: World, _: &str| settle(world, &options));
+    }
+
+    pub fn settled(&self, world: World) -> World {
+        (self.explainer.settle)(world, "default")
     }
 
     /// Writes a resource as a user would, or an insight as a node would.
@@ -173,6 +182,6 @@ impl Control {
         let polled = pin!(convert::verified(mesh, &all, accepts_changes, preview)).poll(&mut task::Context::from_waker(Waker::noop()));
         let Poll::Ready(result) = polled else { panic!("a conversion waits for nothing but its previews") };
         let (plan, impact) = result?;
-        Ok(Conversion { world: settled(written(&plan.batch())?), plan, impact })
+        Ok(Conversion { world: self.settled(written(&plan.batch())?), plan, impact })
     }
 }

@@ -1,21 +1,31 @@
 //! The Envoys of a run, and the xDS server that gives them their configurations. Nothing else in the oracle knows how they are started.
 
-use super::{control::Configurations, meshes::PROXIES};
+use super::{
+    control::Configurations,
+    meshes::{CLIENT, Mode, PROXIES},
+    sidecar,
+};
 use async_trait::async_trait;
 use axum::{Router, serve::ListenerExt};
 use ikada_envoy::{Generated, type_urls};
+use ikada_testkit::free_port;
 use ikada_xds::{Interner, Nack, Options, Resource, Session, Snapshot, SnapshotBuilder, Source, StreamOpen};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{
+    collections::HashMap,
     io::{Read, Write},
     net::TcpStream,
+    path::PathBuf,
     process::{Child, Command, Stdio},
     sync::{Arc, Condvar, Mutex},
     time::{Duration, Instant},
 };
+use tempfile::TempDir;
 use tokio::{runtime::Runtime, sync::watch};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The id of the client's Envoy that `ikada-dp` runs.
+const SIDECAR: &str = "sidecar";
 
 /// What is sent to one Envoy, and its answer to the latest snapshot.
 struct Feed {
@@ -32,14 +42,14 @@ impl Feed {
     }
 }
 
-struct Feeds(Vec<Arc<Feed>>);
+struct Feeds(HashMap<&'static str, Arc<Feed>>);
 struct Stream(Arc<Feed>);
 
 #[async_trait]
 impl Source for Feeds {
     type Session = Stream;
     async fn open(&self, open: StreamOpen) -> Result<Stream, tonic::Status> {
-        Ok(Stream(self.0[PROXIES.iter().position(|name| *name == open.node.id).unwrap()].clone()))
+        Ok(Stream(self.0[open.node.id.as_str()].clone()))
     }
 }
 
@@ -69,26 +79,47 @@ impl Drop for Envoy {
     }
 }
 
+fn bootstrap(name: &str, xds_port: u16, admin_port: u16) -> Value {
+    let address = |port: u16| json!({"socketAddress": {"address": "127.0.0.1", "portValue": port}});
+    let ads = json!({"ads": {}, "resourceApiVersion": "V3", "initialFetchTimeout": "0s"});
+    let endpoints = json!({"clusterName": "ads", "endpoints": [{"lbEndpoints": [{"endpoint": {"address": address(xds_port)}}]}]});
+    json!({
+        "node": {"id": name, "cluster": name},
+        "admin": {"address": address(admin_port)},
+        "statsConfig": {"useAllDefaultTags": false,
+            "statsMatcher": {"inclusionList": {"patterns": [{"prefix": "listener_manager."}, {"prefix": "cluster_manager."}]}}},
+        "layeredRuntime": {"layers": [{"name": "limits", "staticLayer": {"re2.max_program_size.error_level": u32::MAX}}]},
+        "dynamicResources": {"ldsConfig": ads, "cdsConfig": ads, "adsConfig": {"apiType": "DELTA_GRPC", "transportApiVersion": "V3",
+            "setNodeOnFirstMessageOnly": true, "grpcServices": [{"envoyGrpc": {"clusterName": "ads"}}]}},
+        "staticResources": {"clusters": [{"name": "ads", "connectTimeout": "60s", "http2ProtocolOptions": {}, "loadAssignment": endpoints}]},
+    })
+}
+
+/// The response to a GET, up to the bytes that end it. It is `None` if nothing listens.
+fn get(port: u16, path: &str, end: &[u8]) -> Option<String> {
+    let mut connection = TcpStream::connect(("127.0.0.1", port)).ok()?;
+    connection.write_all(format!("GET {path} HTTP/1.1\r\nhost: admin\r\n\r\n").as_bytes()).unwrap();
+    let (mut page, mut chunk) = (Vec::new(), [0; 4096]);
+    while !page.trim_ascii_end().ends_with(end) {
+        let length = connection.read(&mut chunk).unwrap();
+        assert!(length > 0, "the connection for {path} has closed");
+        page.extend_from_slice(&chunk[..length]);
+    }
+    Some(String::from_utf8_lossy(&page).into_owned())
+}
+
 impl Envoy {
+    fn spawn(mut command: Command, admin_port: u16, feed: Arc<Feed>) -> Envoy {
+        let mut envoy = Envoy { process: command.stdin(Stdio::null()).spawn().unwrap(), admin_port, feed, loaded: Vec::new() };
+        envoy.publish(&[]);
+        envoy
+    }
+
     fn start(name: &str, xds_port: u16, feed: Arc<Feed>) -> Envoy {
-        let admin_port = ikada_testkit::free_port().unwrap();
-        let address = |port: u16| json!({"socketAddress": {"address": "127.0.0.1", "portValue": port}});
-        let ads = json!({"ads": {}, "resourceApiVersion": "V3", "initialFetchTimeout": "0s"});
-        let endpoints = json!({"clusterName": "ads", "endpoints": [{"lbEndpoints": [{"endpoint": {"address": address(xds_port)}}]}]});
-        let bootstrap = json!({
-            "node": {"id": name, "cluster": name},
-            "admin": {"address": address(admin_port)},
-            "statsConfig": {"useAllDefaultTags": false,
-                "statsMatcher": {"inclusionList": {"patterns": [{"prefix": "listener_manager."}, {"prefix": "cluster_manager."}]}}},
-            "layeredRuntime": {"layers": [{"name": "limits", "staticLayer": {"re2.max_program_size.error_level": u32::MAX}}]},
-            "dynamicResources": {"ldsConfig": ads, "cdsConfig": ads, "adsConfig": {"apiType": "DELTA_GRPC", "transportApiVersion": "V3",
-                "setNodeOnFirstMessageOnly": true, "grpcServices": [{"envoyGrpc": {"clusterName": "ads"}}]}},
-            "staticResources": {"clusters": [{"name": "ads", "connectTimeout": "60s", "http2ProtocolOptions": {}, "loadAssignment": endpoints}]},
-        });
-        let mut command = Command::new(ikada_testkit::envoy());
+        let (mut command, admin_port) = (Command::new(ikada_testkit::envoy()), free_port().unwrap());
         command.args(["--concurrency", "1", "--disable-hot-restart", "--drain-time-s", "0", "--drain-strategy", "immediate", "-l", "critical"]);
-        let process = command.arg("--config-yaml").arg(bootstrap.to_string()).stdin(Stdio::null()).spawn().unwrap();
-        Envoy { process, admin_port, feed, loaded: Vec::new() }
+        command.arg("--config-yaml").arg(bootstrap(name, xds_port, admin_port).to_string());
+        Envoy::spawn(command, admin_port, feed)
     }
 
     fn publish(&mut self, resources: &[Generated]) {
@@ -104,15 +135,7 @@ impl Envoy {
 
     /// Whether the worker has all listeners and clusters, and none that they replace. An ACK says only that the main thread has them.
     fn is_quiet(&self) -> bool {
-        let Ok(mut connection) = TcpStream::connect(("127.0.0.1", self.admin_port)) else { return false };
-        connection.write_all(b"GET /stats HTTP/1.1\r\nhost: admin\r\n\r\n").unwrap();
-        let (mut page, mut chunk) = (Vec::new(), [0; 4096]);
-        while !page.ends_with(b"\r\n0\r\n\r\n") {
-            let length = connection.read(&mut chunk).unwrap();
-            assert!(length > 0, "Envoy has closed its admin connection");
-            page.extend_from_slice(&chunk[..length]);
-        }
-        let page = String::from_utf8_lossy(&page);
+        let Some(page) = get(self.admin_port, "/stats", b"\r\n0") else { return false };
         let idle = ["listeners_warming: 0", "listeners_draining: 0", "filter_chains_draining: 0", "warming_clusters: 0", "workers_started: 1"];
         idle.iter().all(|line| page.contains(line))
     }
@@ -135,7 +158,14 @@ impl Envoy {
 }
 
 pub struct Envoys {
+    /// One for each of [`PROXIES`]. The first is the client of the current mode.
     all: Vec<Envoy>,
+    mode: Mode,
+    /// The client of the other mode, which has no configuration.
+    spare: Envoy,
+    /// The port on which `ikada-dp` says what it has loaded.
+    status_port: u16,
+    dir: TempDir,
     /// It runs the xDS server.
     _runtime: Runtime,
 }
@@ -143,20 +173,43 @@ pub struct Envoys {
 impl Envoys {
     pub fn start() -> Envoys {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let feed = |_| Arc::new(Feed { snapshot: watch::channel(None).0, answer: Mutex::default(), answered: Condvar::new() });
-        let feeds = PROXIES.map(feed);
-        let port = runtime.block_on(async {
+        let feed = |name| (name, Arc::new(Feed { snapshot: watch::channel(None).0, answer: Mutex::default(), answered: Condvar::new() }));
+        let feeds: HashMap<_, _> = PROXIES.into_iter().chain([SIDECAR]).map(feed).collect();
+        let (dir, admin_port, status_port) = (TempDir::new().unwrap(), free_port().unwrap(), free_port().unwrap());
+        let (port, command) = runtime.block_on(async {
             let options = Options { warming_grace: TIMEOUT, warming_limit: TIMEOUT, nack_backoff: Duration::ZERO, ..Options::default() };
-            let router = Router::new().fallback_service(ikada_xds::service(Arc::new(Feeds(feeds.to_vec())), options));
+            let router = Router::new().fallback_service(ikada_xds::service(Arc::new(Feeds(feeds.clone())), options));
+            let command = sidecar::serve(router.clone(), |port| bootstrap(SIDECAR, port, admin_port), &dir.path().join("work"), status_port).await;
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = listener.local_addr().unwrap().port();
             tokio::spawn(async move { axum::serve(listener.tap_io(|stream| stream.set_nodelay(true).unwrap()), router).await });
-            port
+            (port, command)
         });
-        let mut all: Vec<Envoy> = PROXIES.into_iter().zip(feeds).map(|(name, feed)| Envoy::start(name, port, feed)).collect();
-        all.iter_mut().for_each(|envoy| envoy.publish(&[]));
-        all.iter_mut().try_for_each(Envoy::settle).unwrap();
-        Envoys { all, _runtime: runtime }
+        let mut spare = Envoy::spawn(command, admin_port, feeds[SIDECAR].clone());
+        let mut all = Vec::from(PROXIES.map(|name| Envoy::start(name, port, feeds[name].clone())));
+        all.iter_mut().chain([&mut spare]).try_for_each(Envoy::settle).unwrap();
+        Envoys { all, mode: Mode::All, spare, status_port, dir, _runtime: runtime }
+    }
+
+    /// The socket that takes the requests of the client in the mode `on-first-use`.
+    pub fn entrance(&self) -> PathBuf {
+        self.dir.path().join("outbound")
+    }
+
+    /// How many services `ikada-dp` has loaded while a connection waited.
+    pub fn first_uses(&self) -> u64 {
+        let page = get(self.status_port, "/services", b"}").unwrap();
+        serde_json::from_str::<Value>(page.split_once("\r\n\r\n").unwrap().1).unwrap()["loadsByConnection"].as_u64().unwrap()
+    }
+
+    /// Prepares the client for a case. `ikada-dp` evicts nothing, so it must first lose the clusters of the previous one.
+    pub fn begin(&mut self, mode: Mode) {
+        if (self.mode, mode) != (Mode::All, Mode::All) {
+            self.update(|at, _| (PROXIES[at] == CLIENT).then_some(&[][..])).unwrap();
+        }
+        if std::mem::replace(&mut self.mode, mode) != mode {
+            std::mem::swap(&mut self.all[0], &mut self.spare);
+        }
     }
 
     /// Gives each Envoy what `wanted` returns for it, and waits for those whose configuration changes.
@@ -180,6 +233,7 @@ impl Envoys {
         // A connection keeps the certificates with which it was opened, so an Envoy whose secrets change closes all first.
         let replaces = |old: &Generated, new: &Generated| old.type_url == type_urls::SECRET && old.name == new.name && old.version != new.version;
         self.update(|at, envoy| envoy.loaded.iter().any(|old| configurations[at].iter().any(|new| replaces(old, new))).then_some(&[][..]))?;
-        self.update(|at, _| Some(configurations[at].as_slice()))
+        let client = sidecar::redirected(&configurations[0], &self.entrance());
+        self.update(|at, _| Some(if PROXIES[at] == CLIENT { &client[..] } else { &configurations[at][..] }))
     }
 }

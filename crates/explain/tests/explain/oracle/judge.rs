@@ -1,9 +1,9 @@
 //! Compares what Envoys do with what `why`, `diff` and `convert` say.
 
 use super::{
-    control::{Configurations, Control, Conversion, settled},
+    control::{Configurations, Control, Conversion},
     envoys::Envoys,
-    meshes::{CLIENT, Case, EGRESS, GATEWAY, PROXIES, Ports, Probe},
+    meshes::{CLIENT, Case, EGRESS, GATEWAY, Mode, PROXIES, Ports, Probe},
     traffic::{Seen, Traffic},
 };
 use ikada_api_types::explain::{CallPath, CallRoute, Impact, PermissionDecision, Verdict};
@@ -69,7 +69,7 @@ pub struct Oracle {
     pub ports: Ports,
     pub counts: BTreeMap<String, u64>,
     control: Control,
-    envoys: Envoys,
+    pub envoys: Envoys,
     traffic: Traffic,
     /// The cache of generation, which follows a case from one state to the next as that of a node does.
     memo: Memo,
@@ -121,12 +121,12 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
 
 impl Oracle {
     pub fn start() -> Oracle {
-        let ports = Ports::claim();
+        let (ports, envoys) = (Ports::claim(), Envoys::start());
         Oracle {
             counts: BTreeMap::new(),
             control: Control::new(),
-            envoys: Envoys::start(),
-            traffic: Traffic::start(&ports),
+            traffic: Traffic::start(&ports, envoys.entrance()),
+            envoys,
             memo: Memo::default(),
             ports,
         }
@@ -154,16 +154,19 @@ impl Oracle {
 
     pub fn examine(&mut self, case: &Case) -> Result<(), Difference> {
         self.memo = Memo::default();
+        self.control.begin();
+        self.envoys.begin(case.mode);
         let write = |world: World, body: &Value| self.control.write(&world, body).unwrap_or_else(|reason| panic!("{reason}: {body}"));
         let world = case.base.iter().fold(self.control.empty.clone(), write);
-        let world = settled(self.write(world, &case.policies));
+        let world = self.write(world, &case.policies);
+        let world = self.control.settled(world);
         let before = self.observe(&world, case)?;
         if let Some(accepts_changes) = case.conversion {
             self.check_convert(&world, case, accepts_changes, &before)?;
         } else if !case.written.is_empty() || !case.deleted.is_empty() {
             let changed = case.deleted.iter().fold(self.write(world.clone(), &case.written), |world, policy| self.control.delete(&world, policy));
             let impact = self.control.impact(&world, &changed);
-            let after = self.observe(&settled(changed), case)?;
+            let after = self.observe(&self.control.settled(changed), case)?;
             self.check_diff(case, [&before, &after], &impact)?;
         }
         Ok(())
@@ -177,12 +180,17 @@ impl Oracle {
         let (inquiry, mut observed) = (explainer.inquiry(world), Vec::new());
         for probe in &case.probes {
             let request = Request { method: probe.method.to_owned(), path: probe.path.clone(), headers: probe.headers.clone() };
-            let (client, service, listener) = (probe.client.to_owned(), probe.service.to_owned(), Some(probe.port.into()));
+            let is_redirected = case.mode == Mode::OnFirstUse && probe.client == CLIENT;
+            let (client, service, listener) = (probe.client.to_owned(), probe.service.to_owned(), (!is_redirected).then_some(probe.port.into()));
             let why = inquiry.why(&Question { mesh: "default".to_owned(), client, service, listener, request, ..Question::default() });
             let calls = why.map(|why| why.calls).map_err(|error| Difference { check: "why has no answer", text: format!("{error}: {probe:?}") })?;
-            require!(calls.len() == 1, "why has several answers for one listener", "{probe:?}: {calls:?}");
-            let with_context = |found: Difference| Difference { text: format!("{}\n{probe:?}\n{}", found.text, json!(calls[0])), ..found };
-            observed.push(self.check_why(world, probe, &calls[0]).map_err(with_context)?);
+            require!(is_redirected || calls.len() == 1, "why has several answers for one listener", "{probe:?}: {calls:?}");
+            // A service can have several virtual IPs and ports. Each outbound of the other mode stands for one of them.
+            let call = &calls[self.ports.outbounds.iter().position(|port| *port == probe.port).unwrap_or_default() % calls.len()];
+            let virtual_ip = call.listener.as_ref().filter(|_| is_redirected).map(|address| address.parse().unwrap());
+            let probe = &Probe { virtual_ip, ..probe.clone() };
+            let with_context = |found: Difference| Difference { text: format!("{}\n{probe:?}\n{}", found.text, json!(call)), ..found };
+            observed.push(self.check_why(world, probe, call).map_err(with_context)?);
         }
         Ok(Phase { configurations, observed })
     }

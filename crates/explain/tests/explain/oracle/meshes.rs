@@ -7,7 +7,7 @@ use super::policies::Policies;
 use ikada_testkit::free_port;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
-use std::fmt;
+use std::{fmt, net::SocketAddr};
 
 pub const CLIENT: &str = "client-1";
 pub const GATEWAY: &str = "edge-1";
@@ -18,11 +18,22 @@ pub const APPLICATIONS: [&str; 4] = ["web-1", "web-2", "api-1", "outside"];
 pub const TRUST_DOMAIN: &str = "apps.test";
 const PROBES: usize = 10;
 
+/// How the client gets its services. A seed has the same policies and requests in both modes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Mode {
+    /// The client lists its outbounds.
+    All,
+    /// The client is a transparent proxy.
+    OnFirstUse,
+}
+
 /// The ports that all cases of a run share. Each proxy has a loopback address of its own.
 pub struct Ports {
     pub http: u16,
     pub tcp: u16,
-    outbounds: [u16; 10],
+    pub outbounds: [u16; 10],
+    /// Those of a transparent client, for inbound and outbound traffic.
+    redirects: [u16; 2],
     /// Those of the gateway's listeners for HTTP, HTTPS and TCP.
     gateway: [u16; 3],
     pub applications: [u16; APPLICATIONS.len()],
@@ -32,7 +43,7 @@ impl Ports {
     pub fn claim() -> Ports {
         let port = |_| free_port().unwrap();
         let (outbounds, gateway, applications) = (std::array::from_fn(port), std::array::from_fn(port), std::array::from_fn(port));
-        Ports { http: port(0), tcp: port(0), outbounds, gateway, applications }
+        Ports { http: port(0), tcp: port(0), outbounds, redirects: std::array::from_fn(port), gateway, applications }
     }
 }
 
@@ -41,6 +52,8 @@ impl Ports {
 pub struct Probe {
     pub client: &'static str,
     pub port: u16,
+    /// The address that a transparent client calls instead of `port`.
+    pub virtual_ip: Option<SocketAddr>,
     pub has_tls: bool,
     /// The service that `why` is asked about.
     pub service: &'static str,
@@ -51,6 +64,7 @@ pub struct Probe {
 
 #[derive(Clone, Debug)]
 pub struct Case {
+    pub mode: Mode,
     /// The Mesh, its proxies and their insights.
     pub base: Vec<Value>,
     pub policies: Vec<Value>,
@@ -223,10 +237,10 @@ fn probe(dice: &mut Dice, client: &'static str, (port, has_tls): (u16, bool), se
         [(40, dice.one(&[("x-canary", "yes"), ("x-canary", "yes"), ("X-Canary", "yesterday")])), (3, ("x-canary", "no")), (3, ("x_legacy", "1"))];
     headers.extend(optional.into_iter().filter(|(chance, _)| dice.percent(*chance)).map(|(_, header)| header));
     let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    Probe { client, port, has_tls, service, method: dice.one(&["GET", "GET", "GET", "POST", "HEAD"]), path: path(dice), headers }
+    Probe { client, port, virtual_ip: None, has_tls, service, method: dice.one(&["GET", "GET", "GET", "POST", "HEAD"]), path: path(dice), headers }
 }
 
-pub fn case(seed: u64, ports: &Ports) -> Case {
+pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
     let mut dice = Dice(StdRng::seed_from_u64(seed));
     let style = dice.one(&[Style::TargetRef, Style::TargetRef, Style::TargetRef, Style::Legacy, Style::Legacy, Style::Mixed]);
     let services = match style {
@@ -264,8 +278,13 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
     if dice.percent(10) {
         second["health"] = json!({"ready": false});
     }
+    let redirects = json!({"redirectPortInbound": ports.redirects[0], "redirectPortOutbound": ports.redirects[1], "ipFamilyMode": "IPv4"});
+    let client = match mode {
+        Mode::All => json!({"inbound": [own], "outbound": listed}),
+        Mode::OnFirstUse => json!({"inbound": [own], "transparentProxying": redirects}),
+    };
     base.extend([
-        dataplane(CLIENT, json!({"inbound": [own], "outbound": listed})),
+        dataplane(CLIENT, client),
         dataplane("web-1", json!({"inbound": [inbound(ports.http, web_1, "web", "http", "v1")]})),
         dataplane("web-2", json!({"inbound": [second]})),
         dataplane("api-1", json!({"inbound": [inbound(ports.http, api, "api", "http", "v1"), inbound(ports.tcp, api, "db", "tcp", "v1")]})),
@@ -276,11 +295,12 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
         base.extend([resource, dataplane(GATEWAY, json!({"gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}))]);
         open = ports;
     }
-    let features = if dice.percent(50) { json!(["feature-unified-resource-naming"]) } else { json!([]) };
+    let naming = dice.percent(50).then_some("feature-unified-resource-naming");
     let subscriptions = json!([{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}]);
     for name in PROXIES.into_iter().filter(|name| *name != EGRESS && (has_gateway || *name != GATEWAY)) {
         // Clients in a permissive mesh use mTLS once all instances have reported a certificate.
         let mtls = json!({"issuedBackend": if dice.percent(85) { "ca" } else { "" }});
+        let features = Vec::from_iter(naming.into_iter().chain((name == CLIENT && mode == Mode::OnFirstUse).then_some(ikada_first_use::FEATURE)));
         let spec = json!({"subscriptions": subscriptions, "mTLS": mtls, "metadata": {"features": features}});
         base.push(json!({"type": "DataplaneInsight", "name": name, "spec": spec}));
     }
@@ -314,5 +334,5 @@ pub fn case(seed: u64, ports: &Ports) -> Case {
         }
         _ => written.push(make.any()),
     }
-    Case { base, policies, probes, written, deleted, conversion: converts.then(|| make.dice.percent(50)) }
+    Case { mode, base, policies, probes, written, deleted, conversion: converts.then(|| make.dice.percent(50)) }
 }

@@ -6,6 +6,8 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
+    os::unix::net::UnixStream,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -13,6 +15,8 @@ use std::{
     thread,
     time::Duration,
 };
+
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What has become of one request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +31,8 @@ pub struct Traffic {
     /// The number of requests that applications have received.
     received: Arc<AtomicU64>,
     tls: Arc<ClientConfig>,
+    /// The socket that takes the connections to virtual IPs.
+    entrance: PathBuf,
 }
 
 /// The lines of a request or a response up to its body. There are none if the connection closes first.
@@ -67,7 +73,7 @@ fn exchange(mut connection: impl Read + Write, request: &str) -> Vec<String> {
 }
 
 impl Traffic {
-    pub fn start(ports: &Ports) -> Traffic {
+    pub fn start(ports: &Ports, entrance: PathBuf) -> Traffic {
         let received = Arc::new(AtomicU64::new(0));
         for (name, port) in APPLICATIONS.into_iter().zip(ports.applications) {
             let (listener, received) = (TcpListener::bind(("127.0.0.1", port)).unwrap(), received.clone());
@@ -80,18 +86,23 @@ impl Traffic {
         }
         let mut tls = client_config(Trust::Anything).unwrap();
         (tls.alpn_protocols, tls.resumption) = (Vec::new(), rustls::client::Resumption::disabled());
-        Traffic { received, tls: Arc::new(tls) }
+        Traffic { received, tls: Arc::new(tls), entrance }
     }
 
     fn response(&self, probe: &Probe, more_headers: &str) -> Vec<String> {
-        let address = if probe.client == GATEWAY { address_of(GATEWAY) } else { "127.0.0.1".to_owned() };
-        let Ok(connection) = TcpStream::connect((address.as_str(), probe.port)) else { return Vec::new() };
-        connection.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-        connection.set_nodelay(true).unwrap();
         let headers: String = probe.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
         // With one address in this header, a server's proxy takes the request for an internal one. A gateway adds the address itself.
         let origin = if probe.client == GATEWAY { "" } else { "x-forwarded-for: 127.0.0.1\r\n" };
         let request = format!("{} {} HTTP/1.1\r\n{headers}{origin}{more_headers}content-length: 0\r\n\r\n", probe.method, probe.path);
+        if let Some(address) = probe.virtual_ip {
+            let connection = UnixStream::connect(&self.entrance).unwrap();
+            connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+            return exchange(connection, &format!("PROXY TCP4 127.0.0.1 {} 1 {}\r\n{request}", address.ip(), address.port()));
+        }
+        let address = if probe.client == GATEWAY { address_of(GATEWAY) } else { "127.0.0.1".to_owned() };
+        let Ok(connection) = TcpStream::connect((address.as_str(), probe.port)) else { return Vec::new() };
+        connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+        connection.set_nodelay(true).unwrap();
         if !probe.has_tls {
             return exchange(connection, &request);
         }
