@@ -41,6 +41,12 @@ impl Request {
         }
     }
 
+    /// The protocol that it asks to switch to. Envoy ignores a request for `h2c`.
+    pub(crate) fn upgrade(&self) -> Option<&str> {
+        let is_asked = self.header("connection")?.split(',').any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
+        self.header("upgrade").filter(|protocol| is_asked && !protocol.eq_ignore_ascii_case("h2c"))
+    }
+
     pub(crate) fn path_without_query(&self) -> &str {
         self.path.split(['?', '#']).next().unwrap_or_default()
     }

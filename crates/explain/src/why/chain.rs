@@ -269,6 +269,13 @@ impl<'c> Passage<'c> {
     /// The request as the filters of a connection manager receive it.
     fn received(&self, manager: &Value, flight: &Flight) -> Result<Request, Stop> {
         let mut request = flight.request.clone();
+        if request.method == "CONNECT" {
+            return Err(Stop::unknown("A CONNECT request"));
+        }
+        // Such headers can replace the timeout and the retries of the route, depending on the address of the client.
+        if let Some((name, _)) = flight.request.headers.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with("x-envoy-")) {
+            return Err(Stop::unknown(&format!("The header {name}")));
+        }
         let rejects_underscores = manager["commonHttpProtocolOptions"]["headersWithUnderscoresAction"] == "REJECT_REQUEST";
         if rejects_underscores && request.headers.iter().any(|(name, _)| name.contains('_')) {
             return Err(Stop::answer(400, "The name of a header has an underscore"));
@@ -304,6 +311,11 @@ impl<'c> Passage<'c> {
                 chosen = candidate;
                 break;
             }
+        }
+        let is_accepted =
+            |protocol: &str| items(&manager["upgradeConfigs"]).any(|it| text(&it["upgradeType"]).is_some_and(|it| it.eq_ignore_ascii_case(protocol)));
+        if let Some(protocol) = request.upgrade().filter(|protocol| !chosen.is_null() && !is_accepted(protocol)) {
+            return Err(Stop::answer(403, &format!("The proxy accepts no upgrade to {protocol} (see the Mesh's networking.webSockets)")));
         }
         items(&manager["httpFilters"]).try_for_each(|filter| self.filter(filter, caller, flight))?;
         let unknown = || Stop::unknown("The rewrite of the route");

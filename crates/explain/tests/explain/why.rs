@@ -327,6 +327,25 @@ fn a_fault_for_one_identity_spares_clients_without_a_certificate() {
 }
 
 #[test]
+fn requests_that_envoy_treats_apart_are_not_taken_for_plain_ones() {
+    let mut open = mesh(false);
+    open["networking"] = json!({"webSockets": true});
+    let upgrade = |protocol| vec![("Connection", "keep-alive, Upgrade"), ("Upgrade", protocol)];
+    for (mesh, method, headers, verdict) in [
+        (mesh(false), "GET", upgrade("websocket"), Verdict::Unreachable),
+        (mesh(false), "GET", upgrade("h2c"), Verdict::Allowed),
+        (open.clone(), "GET", upgrade("WebSocket"), Verdict::Allowed),
+        (open, "GET", upgrade("spdy/3.1"), Verdict::Unreachable),
+        (mesh(false), "CONNECT", vec![], Verdict::Unknown),
+        (mesh(false), "GET", vec![("X-Envoy-Max-Retries", "9")], Verdict::Unknown),
+    ] {
+        let headers = headers.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let question = Question { request: Request { method: method.to_owned(), headers, ..Request::default() }, ..question("web", "backend") };
+        assert_eq!(call(&with(&shop(false), [mesh]), &question).verdict, verdict, "{question:?}");
+    }
+}
+
+#[test]
 fn a_destination_by_tags_gets_mtls_under_a_mesh_identity() {
     let provider = json!({"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}});
     let spec = json!({"selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": {"trustDomain": "shop", "path": "/all"}, "provider": provider});

@@ -317,6 +317,8 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
         };
         probes.push(probe(&mut dice, client, listener, service));
     }
+    let upgrade = [("connection", "Upgrade"), ("upgrade", "websocket")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+    probes.push(Probe { headers: [&probes[0].headers[..], &upgrade].concat(), ..probes[0].clone() });
     let mut make = Policies { dice, shape, ports, count: 0 };
     let policies = make.initial();
     let (mut written, mut deleted) = (Vec::new(), Vec::new());
