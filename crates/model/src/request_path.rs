@@ -22,11 +22,11 @@ fn escaped(text: &[u8]) -> Option<u8> {
     u8::try_from(char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?).ok()
 }
 
-/// Decodes unreserved bytes, and escaped slashes if asked to. Encodes the bytes that are not printable ASCII.
-fn recode(path: &str, unescapes_slashes: bool) -> String {
+/// Decodes unreserved bytes and escaped slashes. Encodes the bytes that are not printable ASCII.
+fn recode(path: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
     while let Some(&first) = rest.first() {
-        let decoded = escaped(rest).filter(|byte| is_unreserved(*byte) || (unescapes_slashes && b"/\\".contains(byte)));
+        let decoded = escaped(rest).filter(|byte| is_unreserved(*byte) || b"/\\".contains(byte));
         match decoded.unwrap_or(first) {
             b'\\' => out.push('/'),
             byte if byte.is_ascii_graphic() => out.push(char::from(byte)),
@@ -58,14 +58,10 @@ fn resolve_dots(path: &str) -> String {
     format!("/{}", kept.join("/"))
 }
 
-/// A path without a query, as Envoy's `normalize_path` leaves it: unreserved bytes are decoded, and `.` and `..` are resolved.
-pub fn normalize(path: &str) -> String {
-    resolve_dots(&recode(path, false))
-}
-
-/// The same, where Envoy also decodes escaped slashes and merges adjacent ones.
-pub fn normalize_with_slashes(path: &str) -> String {
-    let mut bytes = resolve_dots(&recode(path, true)).into_bytes();
+/// A path without a query, as Envoy's normalization leaves it: unreserved bytes and slashes are decoded, `.` and `..` are resolved, and adjacent
+/// slashes are merged.
+fn normalize(path: &str) -> String {
+    let mut bytes = resolve_dots(&recode(path)).into_bytes();
     bytes.dedup_by(|next, previous| *next == b'/' && *previous == b'/');
     bytes.into_iter().map(char::from).collect()
 }
@@ -96,12 +92,12 @@ fn scan(text: &str) -> impl Iterator<Item = (Part, &[u8])> {
 
 /// The path of a permission in normal form. It reads any stored value: whatever is neither an escape nor a placeholder stands for itself.
 pub fn template(value: &str) -> Vec<Part> {
-    scan(&normalize_with_slashes(value)).map(|(part, _)| part).collect()
+    scan(&normalize(value)).map(|(part, _)| part).collect()
 }
 
 /// Whether the path of a permission is in normal form and has no placeholder, so that a request's path can be equal to it.
 pub fn is_literal(value: &str) -> bool {
-    normalize_with_slashes(value) == value && scan(value).all(|(part, _)| matches!(part, Part::Byte(_)))
+    normalize(value) == value && scan(value).all(|(part, _)| matches!(part, Part::Byte(_)))
 }
 
 /// Why the path of a permission would not match the requests that its author means.
@@ -116,7 +112,7 @@ pub fn mistake(value: &str) -> Option<&'static str> {
         }
         _ => None,
     };
-    let has_dots = || recode(value, true).split('/').any(|segment| matches!(segment, "." | ".."));
+    let has_dots = || recode(value).split('/').any(|segment| matches!(segment, "." | ".."));
     scan(value).find_map(of_part).or_else(|| has_dots().then_some("must have no '.' or '..' segment, not even a percent-encoded one"))
 }
 
@@ -131,17 +127,17 @@ mod tests {
 
     #[test]
     fn requests_are_normalized_as_envoy_does_it() {
-        for (path, plain, with_slashes) in [
-            ("/%61%2eb%7E", "/a.b~", "/a.b~"),
-            ("/a/%2e%2e/b/.", "/b/", "/b/"),
-            ("/../a/..;x/b;y", "/b;y", "/b;y"),
-            ("/a//../b", "/a/b", "/a/b"),
-            ("//a%2Fb%5cc\\d", "//a%2Fb%5cc/d", "/a/b/c/d"),
-            ("/a/..%2fb", "/a/..%2fb", "/b"),
-            ("/é%3a%zz%", "/%C3%A9%3a%zz%", "/%C3%A9%3a%zz%"),
-            ("", "/", "/"),
+        for (path, normal) in [
+            ("/%61%2eb%7E", "/a.b~"),
+            ("/a/%2e%2e/b/.", "/b/"),
+            ("/../a/..;x/b;y", "/b;y"),
+            ("/a//../b", "/a/b"),
+            ("//a%2Fb%5cc\\d", "/a/b/c/d"),
+            ("/a/..%2fb", "/b"),
+            ("/é%3a%zz%", "/%C3%A9%3a%zz%"),
+            ("", "/"),
         ] {
-            assert_eq!((normalize(path).as_str(), normalize_with_slashes(path).as_str()), (plain, with_slashes), "{path}");
+            assert_eq!(normalize(path), normal, "{path}");
         }
     }
 
