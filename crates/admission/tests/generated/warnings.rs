@@ -120,6 +120,35 @@ fn other_writes_name_what_they_switch_off() {
 }
 
 #[test]
+fn a_switch_to_newer_forms_names_the_older_ones_that_stop_working() {
+    let mut shop = Shop::new();
+    let with = |field: &str, value: Value| json!({"mtls": mtls()["mtls"], field: value});
+    let (mesh, exclusive) = (key(Kind::Mesh, "", "m"), with("meshServices", json!({"mode": "Exclusive"})));
+    shop.expect(&mesh, with("routing", json!({"zoneEgress": true})), &["no ZoneEgress exists"]);
+    shop.expect(&mesh, exclusive.clone(), &[]);
+    shop.put(Kind::ExternalService, "pay", json!({"networking": {"address": "192.0.2.9:80"}, "tags": {SERVICE: "pay"}}));
+    shop.expect(&mesh, exclusive.clone(), &["switches off ExternalService \"pay\""]);
+    shop.put(Kind::Mesh, "m", exclusive);
+
+    let from = |conf: Value| json!({"targetRef": {"kind": "Dataplane", "name": "web"}, "from": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
+    let identity = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": {}}});
+    shop.new_one(Kind::MeshIdentity, identity.clone(), &[]);
+    shop.put(Kind::MeshTrafficPermission, "by-tags", from(json!({"action": "Allow"})));
+    shop.new_one(Kind::MeshIdentity, identity.clone(), &["switches off MeshTrafficPermission \"by-tags\""]);
+    shop.put(Kind::MeshIdentity, "apps", identity.clone());
+    shop.new_one(Kind::MeshIdentity, identity, &[]);
+    shop.new_one(Kind::MeshTrafficPermission, from(json!({"action": "Allow"})), &["MeshIdentity \"apps\" selects its proxies"]);
+    shop.new_one(Kind::MeshTrafficPermission, from(json!({"action": "Deny"})), &[]);
+
+    let fault = json!({"http": [{"abort": {"httpStatus": 500, "percentage": 1}}]});
+    let rules = json!({"rules": [{"default": fault}]});
+    shop.put(Kind::MeshFaultInjection, "by-tags", from(fault.clone()));
+    shop.new_one(Kind::MeshFaultInjection, rules.clone(), &["switches off MeshFaultInjection \"by-tags\""]);
+    shop.put(Kind::MeshFaultInjection, "by-rules", rules);
+    shop.new_one(Kind::MeshFaultInjection, from(fault), &["\"by-rules\" overrides it"]);
+}
+
+#[test]
 fn a_timeout_names_the_policy_that_ends_a_request_sooner() {
     let mut shop = Shop::new();
     let (web, timeout) = (json!({"kind": "Dataplane", "labels": {}}), |target: &Value, http: Value| to_mesh(target, json!({ "http": http })));

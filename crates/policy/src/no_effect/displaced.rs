@@ -4,22 +4,25 @@ use super::{
     Check,
     destinations::{HTTP, protocols},
     gateways::{is_http, listeners_of, routes},
+    proxies::may_be_transparent,
 };
 use crate::{
     PolicySpec, Proxy, Selection,
+    identity::has_identities,
     legacy::{best_rank, destinations, for_proxy, sources, tags_of},
+    permission::denies,
     select::{selected_gateway, tags_match},
     spec::is_shadow,
 };
 use ikada_model::{
     Kind, Mesh, Resource, TargetRef, TargetRefKind,
-    kinds::{traffic_log::TrafficLog, traffic_trace::TrafficTrace},
+    kinds::{mesh_identity::MeshIdentity, traffic_log::TrafficLog, traffic_trace::TrafficTrace},
     labels::TAG_SERVICE,
     mesh::MeshServicesMode,
 };
 use ikada_world::World;
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 /// The most resources that one warning names.
 const NAMED: usize = 5;
@@ -56,6 +59,9 @@ const RIVALRIES: &[Rivalry] = &[
     rivalry(Kind::MeshFaultInjection, Kind::FaultInjection, LOSES),
 ];
 
+/// The kinds that reach a sidecar's calls only through an outbound for a `kuma.io/service` tag.
+const BY_TAG: [Kind; 6] = [Kind::ExternalService, Kind::TrafficRoute, Kind::Timeout, Kind::Retry, Kind::HealthCheck, Kind::CircuitBreaker];
+
 /// The parts of a legacy `conf` that these parts of its successor's conf replace.
 const REPLACED: &[(Kind, &str, &str)] = &[
     (Kind::Retry, "http", "http"),
@@ -71,8 +77,14 @@ pub(super) fn check(check: &Check<'_>, before: &World) {
     match kind {
         Kind::Mesh => mesh(check, before),
         Kind::MeshGateway => gateway(check, before),
+        Kind::MeshIdentity => identity(check, before),
         _ if is_shadow(check.resource) => {}
         _ => {
+            match kind {
+                Kind::MeshTrafficPermission => under_identity(check),
+                Kind::MeshFaultInjection => forms_of_faults(check),
+                _ => {}
+            }
             RIVALRIES.iter().filter(|rivalry| rivalry.winner == kind).for_each(|rivalry| as_winner(check, before, rivalry));
             // The check of a MeshTCPRoute's destinations names its rival.
             RIVALRIES.iter().filter(|rivalry| rivalry.loser == kind && kind != Kind::MeshTCPRoute).for_each(|rivalry| as_loser(check, rivalry));
@@ -201,6 +213,63 @@ fn meet_as_client(check: &Check<'_>, proxy: &Proxy<'_>, older: &Resource, spec: 
         })
 }
 
+const FROM_UNDER_IDENTITY: &str = "a proxy with a MeshIdentity allows only the clients that `rules` name, and none that `from` allows";
+
+fn allows_by_tags(policy: &Resource) -> bool {
+    !is_shadow(policy) && policy.view::<PolicySpec>().is_some_and(|spec| spec.from.iter().any(|item| !denies(&item.conf)))
+}
+
+/// The one of these MeshIdentities that gives a sidecar its certificate.
+fn identity_of<'r>(check: &Check<'_>, all: impl Iterator<Item = &'r Resource>, proxy: &Proxy<'_>) -> Option<&'r Resource> {
+    let all = check.bounded(all).filter_map(|resource| Some((resource, resource.view::<MeshIdentity>()?)));
+    let best = all.filter(|(_, spec)| spec.selects(&proxy.resource.labels)).max_by_key(|(resource, spec)| (spec.weight(), Reverse(resource.name())));
+    best.filter(|(_, spec)| spec.provider.is_some() && has_identities(check.mesh)).map(|(resource, _)| resource)
+}
+
+fn identity(check: &Check<'_>, before: &World) {
+    let mut left: Vec<_> = check.all(Kind::MeshTrafficPermission).filter(|policy| allows_by_tags(policy)).collect();
+    let (mut displaced, stored) = (Vec::new(), || before.list_in(Kind::MeshIdentity, check.mesh_name).map(|identity| &**identity));
+    for proxy in check.all(Kind::Dataplane).filter_map(|r| Proxy::served_by(r, None)).filter(|proxy| !proxy.dataplane.is_builtin_gateway()) {
+        if left.is_empty() {
+            break;
+        }
+        let written = stored().filter(|other| other.key != check.resource.key).chain([check.resource]);
+        if identity_of(check, written, &proxy).is_some() && identity_of(check, stored(), &proxy).is_none() {
+            displaced.extend(left.extract_if(.., |policy| check.pay(STEPS) && selects(check, &proxy, policy)));
+        }
+    }
+    switches_off(check, Kind::MeshTrafficPermission, displaced, FROM_UNDER_IDENTITY);
+}
+
+fn under_identity(check: &Check<'_>) {
+    let identities: Vec<&Resource> = check.all(Kind::MeshIdentity).map(|identity| &**identity).collect();
+    if identities.is_empty() || !allows_by_tags(check.resource) {
+        return;
+    }
+    let mut sidecars = proxies(check, true).filter(|proxy| !proxy.dataplane.is_builtin_gateway());
+    if let Some(identity) = sidecars.find_map(|proxy| identity_of(check, identities.iter().copied(), &proxy)) {
+        check.warn("spec.from", &format!("MeshIdentity {:?} selects its proxies, and {FROM_UNDER_IDENTITY}", identity.display_name()));
+    }
+}
+
+fn forms_of_faults(check: &Check<'_>) {
+    const RULE: &str = "an inbound to which `rules` apply ignores all faults of `from`";
+    let has_rules = |policy: &Resource| {
+        let spec = policy.view::<PolicySpec>().filter(|spec| !is_shadow(policy) && !(spec.rules.is_empty() && spec.from.is_empty()))?;
+        Some(!spec.rules.is_empty())
+    };
+    let Some(own) = has_rules(check.resource) else { return };
+    let others = check.all(Kind::MeshFaultInjection).filter(|other| other.key != check.resource.key && has_rules(other) == Some(!own));
+    let (mut left, mut met): (Vec<_>, Vec<_>) = (others.collect(), Vec::new());
+    for proxy in proxies(check, !left.is_empty()).filter(|proxy| !proxy.dataplane.is_builtin_gateway()) {
+        met.extend(left.extract_if(.., |other| check.pay(STEPS) && selects(check, &proxy, other)));
+    }
+    match met.first() {
+        Some(winner) if !own => check.tell("spec.from", &format!("MeshFaultInjection {:?} overrides it: {RULE}", winner.display_name())),
+        _ => switches_off(check, Kind::MeshFaultInjection, met, RULE),
+    }
+}
+
 /// A gateway follows one MeshGateway, so a closer or newer one takes the listeners of another away.
 fn gateway(check: &Check<'_>, before: &World) {
     let proxies = check.gateways_for(check.resource);
@@ -222,9 +291,20 @@ fn mesh(check: &Check<'_>, before: &World) {
         switches_off(check, Kind::MeshExternalService, by_egress, "the egress needs mtls");
     }
     match [old, new].map(|mesh| mesh.mesh_services.mode == MeshServicesMode::Exclusive) {
-        [false, true] => switches_off(check, Kind::VirtualOutbound, check.all(Kind::VirtualOutbound), "meshServices.mode is Exclusive"),
+        [false, true] => {
+            switches_off(check, Kind::VirtualOutbound, check.all(Kind::VirtualOutbound), "meshServices.mode is Exclusive");
+            let is_transparent = |proxy: Proxy<'_>| proxy.dataplane.networking.outbound.is_empty() && may_be_transparent(check, &proxy);
+            if check.all(Kind::Dataplane).filter_map(|r| Proxy::served_by(r, None)).any(is_transparent) {
+                let why = "with meshServices.mode Exclusive, transparent proxies have no outbounds for kuma.io/service tags";
+                BY_TAG.into_iter().for_each(|kind| switches_off(check, kind, check.all(kind), why));
+            }
+        }
         [true, false] => switches_off(check, Kind::MeshTrust, check.all(Kind::MeshTrust), "it needs meshServices.mode Exclusive"),
         _ => {}
+    }
+    let [had_egress, has_egress] = [old, new].map(|mesh| mesh.routing.zone_egress && mesh.mtls_enabled());
+    if has_egress && !had_egress && check.world.list(Kind::ZoneEgress).next().is_none() {
+        check.tell("routing.zoneEgress", "no ZoneEgress exists, so calls to ExternalServices and to other zones fail until one runs");
     }
     let loses_log = |log: &TrafficLog| log.conf.successor(old).is_some() && log.conf.successor(new).is_none();
     let logs = check.all(Kind::TrafficLog).filter(|log| log.view::<TrafficLog>().is_some_and(loses_log));

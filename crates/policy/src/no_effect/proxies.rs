@@ -49,7 +49,7 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
 }
 
 /// A proxy may declare transparent proxying when it connects, so one that has never connected counts.
-fn may_be_transparent(check: &Check<'_>, proxy: &Proxy<'_>) -> bool {
+pub(super) fn may_be_transparent(check: &Check<'_>, proxy: &Proxy<'_>) -> bool {
     let features = check.find(Kind::DataplaneInsight, proxy.resource.name()).and_then(|insight| field(insight.spec.value(), "metadata.features"));
     let declares_it = |features: &Vec<Value>| features.iter().any(|feature| feature == "feature-transparent-proxy-in-dataplane-metadata");
     proxy.dataplane.networking.transparent_proxying.is_some() || features.and_then(Value::as_array).is_none_or(declares_it)
