@@ -96,7 +96,7 @@ mod tests {
         for ip in addresses {
             let listener = bind((ip.parse::<IpAddr>().unwrap(), 0).into()).await.unwrap();
             let url = format!("http://LocalHost:{}/ready", listener.local_addr().unwrap().port());
-            tokio::spawn(serve(listener, Readiness::new(None, None)));
+            tokio::spawn(serve(listener, Readiness::new(None, None), Default::default()));
             run(&Wait { timeout: Duration::from_secs(30), ..args(&url) }).await.unwrap();
         }
     }
