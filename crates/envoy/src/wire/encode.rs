@@ -7,12 +7,10 @@
 //!
 //! A version is the first 64 bits of SHA-256 over these bytes, thus the same on every node.
 
-use crate::wire::json;
 use envoy_types::pb::google::protobuf::Any;
 use ikada_pki::sha256;
 use ikada_policy::budget;
 use prost::{Message, Name};
-use prost_reflect::Kind;
 use std::sync::OnceLock;
 
 /// Names and numbers of fields are the same in every process, and a look at one must be quick.
@@ -21,55 +19,31 @@ type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>
 /// A type URL is this and the full name of the type.
 pub(crate) const TYPE_PREFIX: &str = "type.googleapis.com/";
 
-/// What the walk needs of a message type.
-#[derive(Default)]
-struct Shape {
-    /// Field number → (message type, is a map), for message fields from which a map can be reached.
-    fields: HashMap<u32, (usize, bool)>,
-    reaches_map: bool,
-}
+/// One line for each message type from which a map can be reached: its name, then `NUMBER=LINE` for each field that leads to a map. `LINE` is
+/// the line of the field's type, counted from 0, and is empty if that type reaches no map. A `*` after the number marks a map field.
+/// `assets/generate.py` writes the file, so that a process can generate configurations without loading Envoy's descriptors.
+const MAPS: &str = include_str!("../../assets/maps.txt");
+
+/// What the walk needs of a message type: for each field number, the index of the field's shape and whether the field is a map.
+type Shape = HashMap<u32, (Option<usize>, bool)>;
 
 struct Shapes {
-    by_name: HashMap<String, usize>,
+    by_name: HashMap<&'static str, usize>,
     shapes: Vec<Shape>,
 }
 
 fn shapes() -> &'static Shapes {
     static SHAPES: OnceLock<Shapes> = OnceLock::new();
     SHAPES.get_or_init(|| {
-        // Dropped with the messages: configurations need its shapes only.
-        let pool = json::load();
-        let messages: Vec<_> = pool.all_messages().collect();
-        let by_name: HashMap<String, usize> = messages.iter().enumerate().map(|(i, m)| (m.full_name().to_owned(), i)).collect();
-        let mut shapes: Vec<Shape> = messages
-            .iter()
-            .map(|m| Shape {
-                fields: m
-                    .fields()
-                    .filter_map(|f| match f.kind() {
-                        Kind::Message(child) => Some((f.number(), (*by_name.get(child.full_name())?, f.is_map()))),
-                        _ => None,
-                    })
-                    .collect(),
-                reaches_map: m.fields().any(|f| f.is_map()),
-            })
-            .collect();
-        // Fixed point: a message reaches a map when a message field of it does.
-        loop {
-            let reached: Vec<usize> =
-                (0..shapes.len()).filter(|i| !shapes[*i].reaches_map && shapes[*i].fields.values().any(|(c, _)| shapes[*c].reaches_map)).collect();
-            if reached.is_empty() {
-                break;
-            }
-            for i in reached {
-                shapes[i].reaches_map = true;
-            }
+        let entry = |text: &str| {
+            let (number, line) = text.split_once('=')?;
+            Some((number.trim_end_matches('*').parse::<u32>().ok()?, (line.parse::<usize>().ok(), number.ends_with('*'))))
+        };
+        let lines = || MAPS.lines().filter_map(|line| line.split_once(' '));
+        Shapes {
+            by_name: lines().enumerate().map(|(index, (name, _))| (name, index)).collect(),
+            shapes: lines().map(|(_, fields)| fields.split(' ').filter_map(entry).collect()).collect(),
         }
-        let keep: Vec<bool> = shapes.iter().map(|s| s.reaches_map).collect();
-        for s in &mut shapes {
-            s.fields.retain(|_, (child, is_map)| *is_map || keep[*child]);
-        }
-        Shapes { by_name, shapes }
     })
 }
 
@@ -107,7 +81,7 @@ fn field(bytes: &[u8], at: &mut usize) -> Option<(u32, Option<usize>)> {
 
 /// Orders the maps of a message where they are: no length changes. `None` when the bytes are no message.
 fn walk(all: &[Shape], shape: &Shape, bytes: &mut [u8], depth: usize) -> Option<()> {
-    if !shape.reaches_map || depth > MAX_DEPTH {
+    if depth > MAX_DEPTH {
         return Some(());
     }
     // Of the map that is being read; its entries are adjacent in prost's output.
@@ -119,8 +93,10 @@ fn walk(all: &[Shape], shape: &Shape, bytes: &mut [u8], depth: usize) -> Option<
             order(&mut bytes[first..start], entries)?;
             (map, first, entries) = (number, start, 0);
         }
-        if let Some((content, (child, is_map))) = content.zip(shape.fields.get(&number)) {
-            walk(all, all.get(*child)?, &mut bytes[content..at], depth + 1)?;
+        if let Some((content, (child, is_map))) = content.zip(shape.get(&number)) {
+            if let Some(child) = child {
+                walk(all, all.get(*child)?, &mut bytes[content..at], depth + 1)?;
+            }
             entries += usize::from(*is_map);
         }
     }
@@ -201,6 +177,20 @@ mod tests {
 
     fn text(s: &str) -> Value {
         Value { kind: Some(V::StringValue(s.into())) }
+    }
+
+    #[test]
+    fn the_table_of_maps_agrees_with_the_descriptors() {
+        let all = shapes();
+        for message in crate::wire::json::pool().all_messages() {
+            let entry = |field: prost_reflect::FieldDescriptor| {
+                let child = all.by_name.get(field.kind().as_message()?.full_name()).copied();
+                (field.is_map() || child.is_some()).then_some((field.number(), (child, field.is_map())))
+            };
+            let expected: Shape = message.fields().filter_map(entry).collect();
+            let listed = all.by_name.get(message.full_name()).map(|index| all.shapes[*index].clone()).unwrap_or_default();
+            assert_eq!(listed, expected, "{}: run assets/generate.py", message.full_name());
+        }
     }
 
     #[test]

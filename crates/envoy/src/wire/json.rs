@@ -1,7 +1,7 @@
 //! Protobuf JSON ⇄ encoded Envoy messages.
 //!
-//! envoy-types has no JSON form of its messages, but ships their `FileDescriptorSet`; a compressed copy of it (`assets/`, named after the
-//! envoy-types version it comes from) drives prost-reflect, which prints what Go's protojson prints: camelCase, enums by name, 64-bit
+//! envoy-types has no JSON form of its messages, but ships their `FileDescriptorSet`; a compressed copy of it without comments
+//! (`assets/generate.py` writes it) drives prost-reflect, which prints what Go's protojson prints: camelCase, enums by name, 64-bit
 //! numbers as strings, wrappers bare, durations with 0, 3, 6 or 9 decimals.
 
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions, prost::Message};
@@ -32,9 +32,8 @@ pub enum JsonError {
     },
 }
 
-/// All message types of envoy-types. Takes a fraction of a second in a debug build, and 32 MB. Empty only if the copied asset is damaged, which a
-/// test excludes.
-pub(crate) fn load() -> DescriptorPool {
+/// The pool is empty only if the asset is damaged, which a test excludes.
+fn load() -> DescriptorPool {
     let mut pool =
         zstd::bulk::decompress(COMPRESSED, MAX_DESCRIPTORS).ok().and_then(|bytes| DescriptorPool::decode(bytes.as_slice()).ok()).unwrap_or_default();
     // Cannot collide: envoy-types has no contrib extensions. Were it refused, only the JSON form of Kafka listeners would be missing.
@@ -42,7 +41,7 @@ pub(crate) fn load() -> DescriptorPool {
     pool
 }
 
-/// The same for JSON forms, which few control planes are ever asked for: loaded with the first one, and kept.
+/// All message types of envoy-types. Few control planes are asked for a JSON form, so the first one loads them.
 pub fn pool() -> &'static DescriptorPool {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
     POOL.get_or_init(load)
@@ -114,7 +113,7 @@ mod tests {
         let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
         let at = lock.find("name = \"envoy-types\"").unwrap();
         let version = lock[at..].lines().nth(1).unwrap();
-        assert_eq!(version, format!("version = \"{ENVOY_TYPES_VERSION}\""), "copy the new types.bin into assets/");
+        assert_eq!(version, format!("version = \"{ENVOY_TYPES_VERSION}\""), "run assets/generate.py");
         assert!(pool().all_messages().count() > 1000);
     }
 
