@@ -4,6 +4,9 @@
 //! a node without a leader calls every address it knows of: those of the membership, those it was told when it started (`--join`), and those it
 //! has heard of since. Whoever of the cluster answers, and whoever calls, says where it is and what it has heard; both go by that from then on.
 //! As soon as there is a leader, everybody has its address written into the membership (`whereabouts`).
+//!
+//! A quorum can form before the last member has started, and that member may know none of the new addresses. So a node that was started with
+//! `--join` goes on calling while it hears a leader, at growing intervals, until each member has answered once.
 
 use crate::{
     client::Peer,
@@ -22,10 +25,13 @@ use std::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 
 /// Pause between two rounds of calls.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The same on the only member, which has nobody to look for. A change of the membership ends it.
+/// The longest pause between two rounds while a leader is heard.
+const PAUSE_WITH_LEADER: Duration = Duration::from_secs(10);
+/// The pause on the only member, which has nobody to look for. A change of the membership ends it.
 const PAUSE_WITHOUT_PEERS: Duration = Duration::from_secs(10);
 /// Longest call, the connection included.
 const CALL: Duration = Duration::from_secs(2);
@@ -82,10 +88,12 @@ impl NodeContext {
         }
     }
 
-    /// Looks for the others for as long as no leader is heard.
+    /// Looks for the others while no leader is heard, and while a member has not answered since this node was started with `--join`.
     pub(crate) async fn run_places(self: Arc<Self>, stop: CancellationToken) {
         let lines = LogLimit::default();
         let (mut lonely, mut changes) = (None::<Instant>, self.store.watch_status());
+        let mut missing: BTreeSet<u64> = if self.told.is_empty() { BTreeSet::new() } else { self.others().0.into_keys().collect() };
+        let (mut backoff, mut due) = (PAUSE, Instant::now());
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -94,19 +102,22 @@ impl NodeContext {
             if self.store.contact().is_recent() {
                 lonely = None;
                 changes.mark_unchanged();
-                if self.others().0.is_empty() {
+                let others = self.others().0;
+                missing.retain(|node| others.contains_key(node));
+                if others.is_empty() {
                     tokio::select! {
                         () = stop.cancelled() => return,
                         _ = timeout(PAUSE_WITHOUT_PEERS, changes.changed()) => {}
                     }
+                } else if !missing.is_empty() && Instant::now() >= due {
+                    let Some(met) = stop.run_until_cancelled(self.seek()).await else { return };
+                    missing.retain(|node| !met.contains(node));
+                    (due, backoff) = (Instant::now() + backoff, (backoff * 2).min(PAUSE_WITH_LEADER));
                 }
                 continue;
             }
-            let met = tokio::select! {
-                () = stop.cancelled() => return,
-                met = self.seek() => met,
-            };
-            if met {
+            let Some(met) = stop.run_until_cancelled(self.seek()).await else { return };
+            if !met.is_empty() {
                 lonely = None;
             } else if lonely.get_or_insert_with(Instant::now).elapsed() >= LONELY
                 && let Some(_more) = lines.take()
@@ -119,16 +130,16 @@ impl NodeContext {
         }
     }
 
-    /// Calls every address once. Whether another member answered.
-    async fn seek(&self) -> bool {
+    /// Calls every address once. Returns the other nodes that answered.
+    async fn seek(&self) -> BTreeSet<u64> {
         let heard = self.moved.0.lock().values().map(|found| found.address.clone()).collect::<Vec<_>>();
         let mut all: BTreeSet<String> = self.others().0.into_values().chain(heard).chain(self.told.iter().cloned()).collect();
         all.retain(|address| !address.is_empty() && *address != self.advertise);
         let calls = all.iter().take(MAX).map(|address| timeout(CALL, self.meet(address)));
-        join_all(calls).await.into_iter().any(|met| met.is_ok_and(|met| met.is_some()))
+        join_all(calls).await.into_iter().filter_map(|met| met.ok().flatten()).collect()
     }
 
-    async fn meet(&self, address: &str) -> Option<()> {
+    async fn meet(&self, address: &str) -> Option<u64> {
         let shown = self.net.connect_any(address).await.ok()?;
         let node = shown.name.node;
         if node == self.node() {
@@ -136,11 +147,13 @@ impl NodeContext {
         }
         let said = match Peer::over(shown.io).await.ok()?.meet(self.places(), CALL).await {
             Ok(said) => said,
+            // A `--join` address may be that of a load balancer, so it must not replace a member's address while the cluster works.
+            Err(status) if self.store.contact().is_recent() => return (status.code() == Code::Unimplemented).then_some(node),
             // Its program may not know the call; this is where it answers.
-            Err(_) if self.moved.0.lock().contains_key(&node) => return Some(()),
+            Err(_) if self.moved.0.lock().contains_key(&node) => return Some(node),
             Err(_) => Places { places: vec![Place { node, address: address.to_owned(), since: 0 }], membership: 0 },
         };
         self.hear(node, said);
-        Some(())
+        Some(node)
     }
 }

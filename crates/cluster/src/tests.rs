@@ -62,7 +62,7 @@ struct Lab {
 }
 
 fn free_port() -> u16 {
-    std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap().local_addr().unwrap().port()
+    ikada_testkit::free_port().unwrap()
 }
 
 impl Lab {
