@@ -4,8 +4,9 @@
   tests/conformance.py [--suite GLOB ...] [--case GLOB ...] [--jobs N] [-v]
 
 Functions are evaluated by conformance-eval. REST cases run against `ikada-cp run --load BUNDLE --api-only`: one process for each bundle,
-mode and configuration, started anew after a case that changed the store. Cases of kumactl run `ikadactl` against such a process, or against
-a server that gives the recorded reply. Cases with proxies: conformance_proxies.py. Cases are compared by the corpus's own run.py.
+mode and configuration, started anew after a case that changed the store, unless the case only validates
+a new resource and that can be deleted. Cases of kumactl run `ikadactl` against such a process, or against a server that gives the recorded
+reply. Cases with proxies: conformance_proxies.py. Cases are compared by the corpus's own run.py.
 
   passed   as expected
   failed   anything else
@@ -42,6 +43,7 @@ import conformance_exceptions
 import conformance_nodes
 import conformance_proxies
 import ports
+import yaml
 from runner.prerequisites import shared
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -77,6 +79,8 @@ def load_runner(corpus):
     spec = importlib.util.spec_from_file_location("corpus_run", corpus / "run.py")
     run = importlib.util.module_from_spec(spec)
     sys.dont_write_bytecode = True
+    # The corpus derives its loader from this one. libyaml's is several times as fast.
+    yaml.SafeLoader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     spec.loader.exec_module(run)
     plain = run.http
 
@@ -219,7 +223,7 @@ class Worker:
                             return True
                     except OSError:
                         pass
-                    time.sleep(0.02)
+                    time.sleep(0.05)
                 raise run.Fail(f"control plane not ready after {START_TIMEOUT} s: {self.last_words()}")
 
             def last_words(self):
@@ -308,10 +312,18 @@ class Worker:
             result, message = "left", resource_path(not_built[0])
         elif result == "failed" and (kinds := self.unbuilt_kinds(case)):
             result, message = "left", kinds[0]
-        changed = case.get("argv", [""])[0] == "apply" or any(method != "GET" and 200 <= status < 300 for method, status, _ in seen.replies)
-        if changed:
+        writes = [(status, url) for method, status, url in seen.replies if method != "GET" and 200 <= status < 300]
+        if case.get("argv", [""])[0] == "apply" or not all(self.undo(case, *write) for write in writes):
             self.runner.cp.stop_for_good()
         return result, message
+
+    def undo(self, case, status, url):
+        """Deletes what a case of validation has created, which is much cheaper than a new process. Returns whether it is gone."""
+        if status != 201 or not case["suite"].startswith("validation-") or self.options.nodes > 1:
+            return False
+        with contextlib.suppress(OSError):
+            return self.run.http("DELETE", url)[0] == 200
+        return False
 
     def semantic_check(self, case):
         """a valid body that the schema refuses first: the rules of its kind alone have to take it"""

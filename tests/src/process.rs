@@ -90,6 +90,11 @@ impl Drop for Process {
     }
 }
 
+/// Sleeps between two polls of a wait that began at `start`. The pause grows with the wait, because each poll takes CPU time from the programs.
+pub async fn pause(start: Instant) {
+    tokio::time::sleep((start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(50))).await;
+}
+
 /// Waits until `check` answers true. Errors name `what`.
 pub async fn eventually<F, Fut>(what: &str, limit: Duration, mut check: F) -> Result<Duration>
 where
@@ -104,7 +109,7 @@ where
         if start.elapsed() > limit {
             bail!("{what}: not within {limit:?}");
         }
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        pause(start).await;
     }
 }
 
@@ -167,16 +172,16 @@ impl ControlPlane {
     }
     /// Waits until it serves.
     pub async fn ready(&mut self) -> Result<()> {
-        let end = Instant::now() + Duration::from_secs(30);
+        let start = Instant::now();
         let url = format!("http://127.0.0.1:{}/ready", self.diagnostics_port);
         loop {
             if self.api.http.get(&url).send().await.is_ok_and(|r| r.status().is_success()) {
                 return Ok(());
             }
-            if !self.process.is_running() || Instant::now() > end {
+            if !self.process.is_running() || start.elapsed() > Duration::from_secs(30) {
                 bail!("the control plane does not serve:\n{}", self.process.output());
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            pause(start).await;
         }
     }
     /// Starts it again on the same ports and data, after it ended.
