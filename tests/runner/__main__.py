@@ -1,5 +1,6 @@
 """Runs one tier of the tests. The make targets of the same names install what it needs and then call it.
 
+build        Only compiles what the other tiers need. CI runs it while their tools are installed, so it uses only the standard library.
 lint         Formatting, lints, types, licenses and features.
 check        The linters, and the quick tests of the changed crates and their dependents.
 test         Every test that needs only the clone: neither root nor a system package.
@@ -33,7 +34,16 @@ from suites import GUI, SUITES
 TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
-TYPED_PYTHON = ("tests/runner", "tests/deploy", "tests/faults", "tests/first_use", "tests/openapi", "tests/bench_lists.py", "packaging")
+TYPED_PYTHON = (
+    "tests/runner",
+    "tests/deploy",
+    "tests/faults",
+    "tests/first_use",
+    "tests/openapi",
+    "tests/bench_lists.py",
+    "packaging",
+    "crates/envoy/assets",
+)
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
 BENCHMARKS = ["bench-store", "bench-xds", "bench-policies", "bench-zones"]
@@ -145,6 +155,10 @@ class Run:
             *self.given((tools.CARGO_DENY,), [deny]),
         ]
 
+    def build_all(self) -> None:
+        with self.report.phase("build"):
+            rust.cargo("build", [], "--bins")
+
     def lint(self) -> None:
         self.clippy([])
         self.queue(self.linters(), "linters")
@@ -186,10 +200,10 @@ class Run:
     def conformance(self) -> None:
         tests = [test.job() for test in self.build([]) if test.reason == rust.NEEDS_SHARED]
         corpus = [sys.executable, "tests/conformance.py"]
-        tests.append(Job("corpus", corpus, ROOT, estimate=(150, 200), timeout=1800, show_output=True))
+        tests.append(Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True))
         tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
         tests.append(Job("recorded differences", [sys.executable, "tests/conformance_differences.py"], ROOT, estimate=(10, 5)))
-        tests.append(Job("recorded legacy policies and gateways", [sys.executable, "tests/conformance_recordings.py"], ROOT, estimate=(30, 60)))
+        tests.append(Job("recorded legacy policies and gateways", [sys.executable, "tests/conformance_recordings.py"], ROOT, estimate=(70, 70)))
         mads = [sys.executable, "tests/conformance_mads.py"]
         tests.append(Job("recorded MADS", mads, ROOT, estimate=(45, 4)))
         scraped = Job("recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15))
@@ -209,7 +223,15 @@ class Run:
                     subprocess.run(job.command, cwd=ROOT, check=True)
 
 
-TIERS = {"lint": Run.lint, "check": Run.check, "test": Run.test, "test-system": Run.test_system, "conformance": Run.conformance, "soak": Run.soak}
+TIERS = {
+    "build": Run.build_all,
+    "lint": Run.lint,
+    "check": Run.check,
+    "test": Run.test,
+    "test-system": Run.test_system,
+    "conformance": Run.conformance,
+    "soak": Run.soak,
+}
 
 
 def main() -> int:

@@ -85,6 +85,8 @@ class Report:
         yield ""
         yield from self.times()
         yield ""
+        if not (self.jobs or self.skipped or self.errors):
+            return
         for reason, names in self.skipped.items():
             yield f"Skipped {len(names)}. {reason}"
             suites = collections.Counter(name.split()[0] for name in names)

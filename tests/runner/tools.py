@@ -1,4 +1,7 @@
-"""Fetches programs into .venv that PyPI and npm do not have. It needs no root, and installs no service. A program in PATH is used as it is."""
+"""Fetches programs into .venv that PyPI and npm do not have. It needs no root, and installs no service. A program in PATH is used as it is.
+
+A tier fetches what it needs. Run as a program, this file fetches everything ahead of time.
+"""
 
 import os
 import shutil
@@ -6,7 +9,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from prerequisites import ROOT, Need, output
+from prerequisites import ROOT, Need, obstacle, output
 
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
@@ -76,3 +79,7 @@ KUMA_SD = Need(
     fetch=lambda: install_conda("prometheus", MONITORING / "conda"),
     fetcher="micromamba",
 )
+
+if __name__ == "__main__":
+    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD):
+        obstacle([need])
