@@ -253,6 +253,8 @@ impl Machine {
                     let rejected = t.reject(variant, &pending, &message, now + self.limits.nack_retry);
                     // A failed retry must not delay the next change.
                     let is_retry = t.is_retrying;
+                    // A client that loads services at their first use can reject what it has accepted before.
+                    self.synced_told = false;
                     t.hold_until = (!is_retry).then(|| now + self.limits.nack_backoff);
                     verdict = Some((pending, Some((message, rejected, is_retry))));
                 }

@@ -118,6 +118,7 @@ where
             }
         };
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response.headers_mut().insert(ikada_first_use::HEADER, HeaderValue::from_static("1"));
         ready(Ok(response))
     }
 }

@@ -82,10 +82,14 @@ impl Snapshot {
     pub fn with_endpoints(&self, interner: &Interner, assignments: impl IntoIterator<Item = Resource>) -> Option<Snapshot> {
         let clusters = self.typed(CLUSTER)?;
         let mut entries = self.typed(ENDPOINTS)?.entries.clone();
+        // A batch has hundreds of assignments, and most clusters have the name of theirs.
+        let named_otherwise: Vec<_> = clusters.iter().filter(|c| c.endpoints().is_some_and(|e| by_name(e, c.name()).is_ne())).collect();
         for r in assignments {
             let at = entries.binary_search_by(|e| (**e.name()).cmp(&r.name)).ok()?;
-            let owners = clusters.iter().filter(|c| c.endpoints().is_some_and(|e| **e == *r.name));
-            let version = wire_version(r.version, owners.map(|c| c.version()));
+            let mut owners: Vec<_> =
+                named_otherwise.iter().copied().chain(clusters.get(&r.name)).filter(|c| c.endpoints() == Some(&r.name)).collect();
+            owners.sort_by_key(|&c| c.name());
+            let version = wire_version(r.version, owners.into_iter().map(|c| c.version()));
             *entries.get_mut(at)? = interner.encoded(&r, version);
         }
         let typed = Arc::new(Typed::new(entries));

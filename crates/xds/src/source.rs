@@ -3,13 +3,14 @@
 use crate::snapshot::Snapshot;
 use async_trait::async_trait;
 use envoy_types::pb::envoy::config::core::v3::Node;
+use ikada_first_use::Report;
 use std::{
     collections::HashMap,
     net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tonic::Status;
 
 /// What is known of a stream when its first request arrived.
@@ -107,6 +108,12 @@ pub trait Session: Send + Sync + 'static {
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         let _ = (type_url, names);
     }
+    /// The client says which services it has loaded. If the endpoints in its snapshot may be out of date, the result is a channel that closes
+    /// when they are current. A report with a nonce is answered after that.
+    fn on_report(&self, report: Report) -> Option<oneshot::Receiver<()>> {
+        let _ = report;
+        None
+    }
     /// A response was handed to the transport.
     fn on_sent(&self, sent: &Sent<'_>) {
         let _ = sent;
@@ -120,7 +127,8 @@ pub trait Session: Send + Sync + 'static {
         let _ = nack;
     }
     /// Everything of the snapshot with this [`Snapshot::digest`] that the client asked for is acknowledged. Called once per snapshot, also when
-    /// nothing of it had to be sent; not for a snapshot that a newer one overtook or that was rejected in part.
+    /// nothing of it had to be sent; not for a snapshot that a newer one overtook or that was rejected in part. It is called again
+    /// after the client has rejected a resource that it had accepted before, and has then accepted the retry.
     fn on_synced(&self, digest: u64) {
         let _ = digest;
     }

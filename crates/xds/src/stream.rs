@@ -3,19 +3,23 @@
 
 use crate::{
     grpc::{Responses, Transport},
-    machine::{Limits, Machine, Request, Update, Variant, Verdict},
+    machine::{Limits, Machine, Outgoing, Request, Update, Variant, Verdict},
     options::Options,
     response::Response,
     source::{CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, Unacknowledged},
     type_url,
-    wire::{DeltaRequest, ErrorDetail, FullRequest, Node, decode},
+    wire::{DeltaRequest, ErrorDetail, FullRequest, Node, ReportRequest, decode},
 };
 use bytes::Bytes;
 use envoy_types::pb::envoy::config::core::v3 as envoy_core;
 use http_body::Body;
+use ikada_first_use::REPORT_TYPE;
 use ikada_request_budget::grpc::{Messages, is_transport_error};
-use std::{net::SocketAddr, sync::Arc};
-use tokio::time::{Instant, sleep_until, timeout};
+use std::{net::SocketAddr, pin::Pin, sync::Arc, task::Poll};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout},
+};
 use tonic::Status;
 
 /// Most bytes of an `error_detail` message that are looked at and passed on.
@@ -172,7 +176,8 @@ where
     async fn serve<P: Protocol>(&mut self, options: &Options, responses: &Responses) -> Option<Status> {
         let first = self.first.take()?;
         let machine = Machine::new(P::VARIANT, Limits::from(options));
-        let mut stream = Stream { session: &self.closing.session, options, responses, node_id: &self.node_id, machine, unread_since: None };
+        let mut stream =
+            Stream { session: &self.closing.session, options, responses, node_id: &self.node_id, machine, unread_since: None, question: None };
         let (reason, status) = stream.serve::<P, B>(&mut self.requests, first, &self.handle).await;
         tracing::debug!(stream = self.id, %reason, "Stream ended.");
         self.closing.reason = reason;
@@ -190,6 +195,23 @@ struct Stream<'a, S: Session> {
     machine: Machine,
     /// Since when the transport has taken nothing of the response that it has; as known when this was looked at last.
     unread_since: Option<Instant>,
+    question: Option<Box<Question>>,
+}
+
+/// A report that is answered when the client has its current endpoints.
+struct Question {
+    nonce: u64,
+    /// Closes when the snapshot has them. It is `None` from then on.
+    outdated: Option<oneshot::Receiver<()>>,
+}
+
+/// Waits until the snapshot has what the question waits for, and forever if it waits for nothing.
+fn renewed(question: &mut Option<Box<Question>>) -> impl Future<Output = ()> {
+    std::future::poll_fn(move |cx| {
+        let Some(question) = question.as_mut() else { return Poll::Pending };
+        let Some(outdated) = question.outdated.as_mut() else { return Poll::Pending };
+        Pin::new(outdated).poll(cx).map(|_| question.outdated = None)
+    })
 }
 
 impl<S: Session> Stream<'_, S> {
@@ -220,9 +242,13 @@ impl<S: Session> Stream<'_, S> {
                         Err(status) if is_transport_error(&status) => return (CloseReason::Client(format!(": {}", status.message())), None),
                         Err(status) => return (CloseReason::Refused(status.message().to_owned()), Some(status)),
                     };
-                    let request = P::read(message.clone()).map_err(|s| (CloseReason::Refused(s.message().to_owned()), Some(s)));
-                    if let Err(end) = request.and_then(|(node, request)| self.check_node(node).and_then(|()| self.on_request(request))) {
+                    if let Err(end) = self.on_message::<P>(&message) {
                         return end;
+                    }
+                }
+                () = renewed(&mut self.question) => {
+                    if let Some(s) = snapshots.borrow_and_update().clone().filter(|s| Some(s.digest()) != self.machine.digest()) {
+                        self.machine.on_snapshot(s);
                     }
                 }
                 changed = snapshots.changed() => {
@@ -259,6 +285,11 @@ impl<S: Session> Stream<'_, S> {
                 self.session.on_missing(&type_url, &names);
             }
             let Some(out) = out else {
+                if let Some(answer) = self.answer() {
+                    self.responses.send(answer);
+                    self.unread_since = Some(now);
+                    continue;
+                }
                 if let Some(digest) = self.machine.synced() {
                     self.session.on_synced(digest);
                 }
@@ -281,6 +312,28 @@ impl<S: Session> Stream<'_, S> {
             self.unread_since = Some(now);
             self.session.on_sent(&sent);
         }
+    }
+
+    /// The answer to a report, once the client has ACKed its current endpoints. The client does not ACK it.
+    fn answer(&mut self) -> Option<Response> {
+        let question = self.question.take_if(|question| question.outdated.is_none() && self.machine.is_quiet(type_url::ENDPOINTS))?;
+        let out = Outgoing { type_url: REPORT_TYPE.into(), nonce: question.nonce, version: 0, resources: Vec::new(), removed: Vec::new() };
+        Response::new(Variant::Delta, out, &self.options.identifier)
+    }
+
+    fn on_message<P: Protocol>(&mut self, message: &Bytes) -> Result<(), End> {
+        let unreadable = |status: Status| (CloseReason::Refused(status.message().to_owned()), Some(status));
+        let (node, request) = P::read(message.clone()).map_err(unreadable)?;
+        self.check_node(node)?;
+        if P::VARIANT != Variant::Delta || &*request.type_url != REPORT_TYPE {
+            return self.on_request(request);
+        }
+        self.options.counts(P::VARIANT).received();
+        let outdated = self.session.on_report(decode::<ReportRequest>(message.clone()).map_err(unreadable)?.report.unwrap_or_default());
+        // A report without a nonce does not cancel an earlier question.
+        let nonce = request.response_nonce.parse().ok().or_else(|| self.question.as_ref().map(|question| question.nonce));
+        self.question = nonce.map(|nonce| Box::new(Question { nonce, outdated }));
+        Ok(())
     }
 
     fn check_node(&self, node: Option<Node>) -> Result<(), End> {
@@ -359,7 +412,7 @@ mod tests {
     };
     use http_body::Frame;
     use prost::Message;
-    use std::{convert::Infallible, pin::Pin, time::Duration};
+    use std::{convert::Infallible, time::Duration};
     use tokio::sync::watch;
     use tokio_stream::StreamExt;
 

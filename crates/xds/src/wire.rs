@@ -44,6 +44,13 @@ pub(crate) struct DeltaRequest {
     pub error_detail: Option<ErrorDetail>,
 }
 
+/// The field that a `DeltaDiscoveryRequest` of [`ikada_first_use::REPORT_TYPE`] adds.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ReportRequest {
+    #[prost(message, optional, tag = "1000")]
+    pub report: Option<ikada_first_use::Report>,
+}
+
 /// `envoy.service.discovery.v3.DiscoveryRequest`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct FullRequest {
@@ -60,6 +67,8 @@ pub(crate) struct FullRequest {
     #[prost(message, optional, tag = "6")]
     pub error_detail: Option<ErrorDetail>,
 }
+
+const _: () = assert!(ikada_first_use::REPORT_FIELD == 1000, "the tag above must be a literal");
 
 pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(&*bytes).map_err(|e| Status::invalid_argument(format!("the request cannot be decoded: {e}")))

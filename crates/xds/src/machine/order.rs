@@ -26,7 +26,7 @@ pub(super) enum Release {
 
 impl Machine {
     /// True when the client has ACKed everything of this type that is new or changed.
-    fn is_quiet(&self, type_url: &str) -> bool {
+    pub fn is_quiet(&self, type_url: &str) -> bool {
         self.state(type_url).is_none_or(|t| t.pending.is_none() && t.diff.as_ref().is_none_or(|d| !d.adds()))
     }
 

@@ -2,6 +2,7 @@
 
 use crate::support::*;
 use envoy_types::pb::envoy::service::discovery::v3::DeltaDiscoveryRequest;
+use ikada_first_use::REPORT_TYPE;
 use ikada_xds::{
     Options,
     type_url::{CLUSTER, ENDPOINTS, LISTENER, ROUTE, RUNTIME, SECRET},
@@ -382,4 +383,45 @@ async fn a_silent_client_is_dropped() {
     let (_fake, address) = serve(Options { first_request_timeout: Duration::from_millis(50), ..options() }).await;
     let mut c = DeltaClient::new(address, "m.dp").await;
     assert_eq!(c.end().await.code(), Code::DeadlineExceeded);
+}
+
+#[tokio::test]
+async fn a_report_is_answered_after_the_current_endpoints() {
+    let (fake, address) = serve(options()).await;
+    fake.publish(snapshot(base()));
+    let mut c = DeltaClient::new(address, "m.dp").await;
+    converge(&mut c).await;
+    let report = |nonce: &str| DeltaDiscoveryRequest { type_url: REPORT_TYPE.into(), response_nonce: nonce.into(), ..Default::default() };
+    c.send(report("")).await;
+    c.send(report("7")).await;
+    let answer = c.next().await;
+    assert_eq!((&*answer.type_url, &*answer.nonce), (REPORT_TYPE, "7"));
+
+    let (current, outdated) = tokio::sync::oneshot::channel();
+    *fake.outdated.lock().unwrap() = Some(outdated);
+    c.send(report("8")).await;
+    c.silence().await;
+    fake.publish(snapshot(base().into_iter().chain([resource(ENDPOINTS, "a", "newer")])));
+    drop(current);
+    let endpoints = c.next().await;
+    assert_eq!(content(&endpoints).0, names(&["a"]));
+    c.silence().await;
+    c.ack(&endpoints).await;
+    assert_eq!(c.next().await.nonce, "8");
+    c.silence().await;
+}
+
+#[tokio::test]
+async fn a_resource_that_is_rejected_at_its_first_use_is_retried_until_the_client_is_in_sync_again() {
+    let (fake, address) = serve(Options { nack_retry: Duration::from_millis(100), ..options() }).await;
+    fake.publish(snapshot(base()));
+    let mut c = DeltaClient::new(address, "m.dp").await;
+    converge(&mut c).await;
+    c.subscribe(LISTENER, &["l"]).await;
+    let again = c.next().await;
+    c.nack(&again, "l: no such file").await;
+    fake.heard("nack Listener l").await;
+    fake.journal.lock().unwrap().clear();
+    assert_eq!(c.expect(LISTENER).await.0, names(&["l"]));
+    fake.heard("synced newest").await;
 }

@@ -30,7 +30,7 @@ use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming, codegen::Service};
 
@@ -42,9 +42,13 @@ pub const A_WHILE: Duration = Duration::from_millis(150);
 /// What a session heard, in order.
 pub type Journal = Arc<Mutex<Vec<String>>>;
 
+pub type Outdated = Arc<Mutex<Option<oneshot::Receiver<()>>>>;
+
 pub struct Fake {
     pub target: watch::Sender<Option<Arc<Snapshot>>>,
     pub journal: Journal,
+    /// What the next report waits for.
+    pub outdated: Outdated,
     active: Mutex<HashMap<String, StreamHandle>>,
 }
 
@@ -73,6 +77,7 @@ impl Fake {
 pub struct FakeSession {
     target: watch::Receiver<Option<Arc<Snapshot>>>,
     journal: Journal,
+    outdated: Outdated,
 }
 
 impl FakeSession {
@@ -96,7 +101,7 @@ impl Source for Fake {
         if let Some(old) = self.active.lock().unwrap().insert(open.node.id.clone(), open.handle) {
             old.end(Status::aborted("a newer stream of this proxy took over"));
         }
-        Ok(FakeSession { target: self.target.subscribe(), journal: self.journal.clone() })
+        Ok(FakeSession { target: self.target.subscribe(), journal: self.journal.clone(), outdated: self.outdated.clone() })
     }
 }
 
@@ -114,6 +119,9 @@ impl Session for FakeSession {
     }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         self.note(format!("missing {} {}", short(type_url), names.join(",")));
+    }
+    fn on_report(&self, _: ikada_first_use::Report) -> Option<oneshot::Receiver<()>> {
+        self.outdated.lock().unwrap().take()
     }
     fn on_sent(&self, s: &Sent<'_>) {
         self.note(format!("sent {} +{} -{}", short(s.type_url), s.resources, s.removed));
@@ -185,7 +193,8 @@ pub fn options() -> Options {
 
 /// A server; it ends with the test's runtime.
 pub async fn serve(options: Options) -> (Arc<Fake>, SocketAddr) {
-    let fake = Arc::new(Fake { target: watch::channel(None).0, journal: Journal::default(), active: Mutex::default() });
+    let fake =
+        Arc::new(Fake { target: watch::channel(None).0, journal: Journal::default(), outdated: Outdated::default(), active: Mutex::default() });
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let svc = service(fake.clone(), options);
