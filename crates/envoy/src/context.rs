@@ -71,6 +71,8 @@ pub struct Settings {
     pub control_plane_ports: Vec<u32>,
     /// `experimental.autoReachableServices`: a transparent proxy without lists gets only the services that it may be allowed to call.
     pub auto_reachable_services: bool,
+    /// The ranges from which services get their virtual IPs, each `address/length`.
+    pub virtual_ip_pools: Vec<String>,
 }
 
 impl Settings {
@@ -93,6 +95,7 @@ impl Default for Settings {
             spire_socket: "/tmp/spire-agent/public/api.sock".into(),
             budget: Limits::PROXY,
             auto_reachable_services: false,
+            virtual_ip_pools: vec!["240.0.0.0/4".into()],
         }
     }
 }

@@ -4,7 +4,9 @@ use crate::{
     budget,
     context::{GenerateError, Generated, ProxyContext},
     destination::assignments::Assignments,
-    egress, ingress,
+    egress,
+    first_use::FirstUse,
+    ingress,
     memo::{Memo, inputs::Tracked, reach::Reach},
     parts::identity,
     policies::matching,
@@ -54,6 +56,8 @@ pub struct Generation {
     pub reach: Reach,
     /// To make only those anew that a change of other Dataplanes changes. `None` where more may change with them.
     pub assignments: Option<Assignments>,
+    /// What waits for a first use, if the proxy has asked for that.
+    pub first_use: Option<FirstUse>,
 }
 
 /// [`generate_shared`], and what it depended on.
@@ -61,9 +65,9 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
         // What concerns a zone proxy follows from its type.
         let resources = budget::within(context, || zone_proxy::generate::generate(context, memo, role).inspect(|all| budget::deliver(all)));
-        return Generation { resources, reach: Reach::default(), assignments: None };
+        return Generation { resources, reach: Reach::default(), assignments: None, first_use: None };
     }
-    let failed = |e| Generation { resources: Err(e), reach: Reach { unknown: true, ..Reach::default() }, assignments: None };
+    let failed = |e| Generation { resources: Err(e), reach: Reach { unknown: true, ..Reach::default() }, assignments: None, first_use: None };
     let own_mesh = match MeshOfProxy::of(context) {
         Ok(own_mesh) => own_mesh,
         Err(e) => return failed(e),
@@ -72,12 +76,13 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
         Ok(proxy) => proxy,
         Err(e) => return failed(e),
     };
-    let (mut protocols, mut assigned) = (None, None);
-    let resources = budget::within(context, || sidecar::generate(&proxy, &mut protocols, &mut assigned).inspect(|all| budget::deliver(all)));
+    let (mut protocols, mut assigned, mut first_use) = (None, None, None);
+    let resources =
+        budget::within(context, || sidecar::generate(&proxy, &mut protocols, &mut assigned, &mut first_use).inspect(|all| budget::deliver(all)));
     let others = proxy.world.on_dataplanes().filter(|_| resources.is_ok());
     protocols.iter().chain(&assigned).for_each(|made| proxy.world.note_all(made.trace.clone()));
     let reach = proxy.world.reach(resources.is_err());
-    Generation { resources, reach, assignments: others.and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))) }
+    Generation { resources, reach, assignments: others.and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))), first_use }
 }
 
 /// What the generators make before any policy: admin, transparent proxying, DNS and inbounds; no outbounds and no secrets.

@@ -16,6 +16,7 @@
 //! - `memo`: caches results that proxies share, and tracks the inputs of each.
 //! - `wire`: builds and encodes Envoy's messages.
 //! - `ports`: lists the inbounds and outbounds of a proxy and the confs that apply to each, for people.
+//! - `first_use`: marks what a sidecar can load at its first use.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
 //! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy that is being written.
@@ -27,6 +28,7 @@ mod context;
 mod destination;
 pub mod dump;
 mod egress;
+mod first_use;
 mod gateway;
 mod generate;
 mod ingress;
@@ -48,12 +50,14 @@ mod zone_proxy;
 pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, TransparentProxyMetadata, type_urls};
 pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
+pub use first_use::FirstUse;
 pub use gateway::{listener_flaw, route_kind, virtual_hosts};
 pub use generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared};
 pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};
 pub use memo::{
     Memo,
+    inputs::Instances,
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };

@@ -182,6 +182,8 @@ impl Zone {
     pub(crate) fn with_context<T>(&self, proxy: &Resource, work: impl FnOnce(&ProxyContext<'_>, &Memo) -> T) -> T {
         let insight = ProxyId::of(&proxy.key).and_then(|id| self.world.get(&id.insight()));
         let mut metadata = ProxyMetadata::from_json(&insight.map_or(Value::Null, |i| i.spec.parsed()["metadata"].take()));
+        // A service that is loaded at its first use takes the same calls in the same way.
+        metadata.features.remove(ikada_first_use::FEATURE);
         if metadata.readiness_port == 0 && self.settings.readiness_port == 0 {
             metadata.readiness_port = READINESS_PORT;
         }

@@ -8,7 +8,7 @@ use crate::{
     destination::{Destination, spread::Spread},
     memo::{
         ByPtr, Memo, Remembered,
-        inputs::{Trace, Tracked},
+        inputs::{Instances, Trace, Tracked},
     },
     view::{MeshView, ProxyView, Refusal},
     wire::{naming::Naming, resources::encoded, tls::Membership},
@@ -30,6 +30,7 @@ pub(crate) struct Made {
 /// That of all outbounds of a proxy.
 #[derive(Clone)]
 pub(crate) struct MadeList {
+    /// In the order of their clusters' names.
     each: Arc<[Made]>,
     /// Of all of them.
     pub(crate) trace: Arc<Trace>,
@@ -39,7 +40,8 @@ pub(crate) struct MadeList {
 
 impl MadeList {
     /// All are right at this tick.
-    pub(crate) fn new(tick: u64, each: Vec<Made>) -> Self {
+    pub(crate) fn new(tick: u64, mut each: Vec<Made>) -> Self {
+        each.sort_by(|a, b| a.destination.cluster.cmp(&b.destination.cluster));
         let named_meshes = Arc::new(each.iter().filter_map(|made| made.destination.named_mesh()).map(str::to_owned).collect());
         MadeList { trace: Trace::of_all(tick, each.iter().map(|made| made.trace.clone())), named_meshes, each: each.into() }
     }
@@ -78,6 +80,22 @@ impl Assignments {
     pub(crate) fn new(proxy: &ProxyView<'_>, protocols: MadeList, endpoints: MadeList, others: Vec<Arc<Trace>>) -> Self {
         let (naming, membership, ipv6) = (proxy.naming, proxy.membership.clone(), proxy.ipv6);
         Assignments { naming, membership, ipv6, protocols: protocols.each, endpoints: endpoints.each, others: others.into() }
+    }
+
+    /// The Dataplanes on which these assignments depend, or anything of the proxy that is no assignment. `None` if that takes more than `most`
+    /// lookups to say.
+    pub fn instances<'n>(&self, assignments: impl Iterator<Item = &'n str>, most: usize) -> Option<BTreeSet<Instances>> {
+        if self.others.len() > most {
+            return None;
+        }
+        let mut all = BTreeSet::new();
+        self.others.iter().for_each(|trace| trace.add_instances(&mut all));
+        for name in assignments {
+            let first = self.endpoints.partition_point(|made| made.destination.cluster.as_str() < name);
+            let named = self.endpoints.iter().skip(first).take_while(|made| made.destination.cluster == name);
+            named.for_each(|made| made.trace.add_instances(&mut all));
+        }
+        (all.len() <= most).then_some(all)
     }
 
     /// Goes on to a later world, in which nothing that concerns the proxy has changed but other Dataplanes. Gives the assignments that are others

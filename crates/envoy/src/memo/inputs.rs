@@ -52,6 +52,17 @@ impl Input {
     }
 }
 
+/// Some Dataplanes of a mesh, as a generation has looked them up: by their service, a label or a name, or all of them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Instances(Input);
+
+impl Instances {
+    /// The lookups whose result a change of a Dataplane may change.
+    pub fn changed_by(change: &Change) -> impl Iterator<Item = Instances> + use<> {
+        Input::changed_by(change, false).into_iter().filter(Input::is_of_dataplanes).map(Instances)
+    }
+}
+
 /// Whether generation reads resources of the kind at all. Most insights change all the time and concern no configuration.
 fn is_read(kind: Kind) -> bool {
     !kind.descriptor().insight || kind == Kind::ServiceInsight
@@ -147,6 +158,12 @@ impl Trace {
         to.extend(&self.reads);
         self.parts.iter().for_each(|t| t.add_reads(to));
     }
+    /// Adds its lookups of Dataplanes, and those of its parts.
+    pub(crate) fn add_instances(&self, to: &mut BTreeSet<Instances>) {
+        to.extend(self.inputs.iter().filter(|input| input.is_of_dataplanes()).cloned().map(Instances));
+        self.parts.iter().filter(|t| t.of_dataplanes).for_each(|t| t.add_instances(to));
+    }
+
     /// Adds what of it depends on Dataplanes, and as little else as can be told apart.
     fn add_of_dataplanes(self: &Arc<Self>, to: &mut Vec<Arc<Trace>>) {
         if self.inputs.iter().any(Input::is_of_dataplanes) {

@@ -7,6 +7,7 @@ mod outbounds;
 use crate::{
     context::{GenerateError, Generated},
     destination::assignments::MadeList,
+    first_use::{self, FirstUse},
     gateway,
     parts::{
         admin, direct_access,
@@ -29,6 +30,7 @@ pub(crate) fn generate(
     proxy: &ProxyView<'_>,
     protocols: &mut Option<MadeList>,
     assigned: &mut Option<MadeList>,
+    deferred: &mut Option<FirstUse>,
 ) -> Result<Vec<Generated>, GenerateError> {
     let context = proxy.context;
     let Base { mut set, outbounds, mut dynamic, transparent } = base(proxy)?;
@@ -56,7 +58,13 @@ pub(crate) fn generate(
     dynamic.generate(proxy, &mut set);
     tls::add_secrets(&mut set, proxy.membership, context.secrets, || identity::trusted(proxy, context.secrets.mesh_ca.as_ref()))?;
     identity::trust_other_meshes(proxy, &mut set, assigned.iter().flat_map(|made| made.named_meshes.iter()));
-    proxy_patch::patch(proxy, matched.of(Kind::MeshProxyPatch), &outbounds.all, set)
+    let patches = matched.of(Kind::MeshProxyPatch);
+    if !context.metadata.has_feature(ikada_first_use::FEATURE) {
+        return proxy_patch::patch(proxy, patches, &outbounds.all, set);
+    }
+    let (resources, summary) = first_use::finish(proxy, patches, &outbounds.all, set)?;
+    *deferred = Some(summary);
+    Ok(resources)
 }
 
 /// What the generators make before any policy.

@@ -79,6 +79,20 @@ fn field(bytes: &[u8], at: &mut usize) -> Option<(u32, Option<usize>)> {
     Some((u32::try_from(tag >> 3).ok()?, content))
 }
 
+/// Visits the content of every field that has a length, at any depth and also inside an `Any`. Every string of the message is among them.
+pub(crate) fn each_string<'m>(message: &'m [u8], mut visit: impl FnMut(&'m [u8])) {
+    let mut unread = vec![message];
+    while let Some(bytes) = unread.pop() {
+        let mut at = 0;
+        while let Some((_, content)) = field(bytes, &mut at) {
+            if let Some(content) = content.and_then(|start| bytes.get(start..at)) {
+                visit(content);
+                unread.push(content);
+            }
+        }
+    }
+}
+
 /// Orders the maps of a message where they are: no length changes. `None` when the bytes are no message.
 fn walk(all: &[Shape], shape: &Shape, bytes: &mut [u8], depth: usize) -> Option<()> {
     if depth > MAX_DEPTH {

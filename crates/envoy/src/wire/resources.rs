@@ -340,10 +340,10 @@ pub(crate) struct ResourceSet {
 /// Resources that proxies have as a whole, each type in the order of names.
 #[derive(Debug, Default)]
 pub(crate) struct SharedResources {
-    clusters: Box<[Generated]>,
-    endpoints: Box<[Generated]>,
-    listeners: Box<[Generated]>,
-    uses_mesh_secrets: bool,
+    pub(crate) clusters: Box<[Generated]>,
+    pub(crate) endpoints: Box<[Generated]>,
+    pub(crate) listeners: Box<[Generated]>,
+    pub(crate) uses_mesh_secrets: bool,
 }
 
 impl SharedResources {
@@ -353,8 +353,13 @@ impl SharedResources {
     }
 }
 
+/// The resource with this name, among some in the order of their names.
+pub(crate) fn find<'r>(ordered: &'r [Generated], name: &[u8]) -> Option<&'r Generated> {
+    ordered.get(ordered.binary_search_by(|g| g.name.as_bytes().cmp(name)).ok()?)
+}
+
 fn has(ordered: &[Generated], name: &str) -> bool {
-    ordered.binary_search_by(|g| (*g.name).cmp(name)).is_ok()
+    find(ordered, name.as_bytes()).is_some()
 }
 
 impl ResourceSet {
@@ -362,6 +367,10 @@ impl ResourceSet {
     pub(crate) fn into_shared(self) -> SharedResources {
         let [clusters, endpoints, listeners] = [self.ready_clusters, self.endpoints, self.ready_listeners].map(|all| all.into_values().collect());
         SharedResources { clusters, endpoints, listeners, uses_mesh_secrets: self.uses_mesh_secrets }
+    }
+    /// Takes the resources of the outbounds out.
+    pub(crate) fn take_shared(&mut self) -> Arc<SharedResources> {
+        self.shared.take().unwrap_or_default()
     }
     /// Names of its clusters that these have too.
     pub(crate) fn clusters_among(&self, shared: &SharedResources) -> BTreeSet<String> {
@@ -465,7 +474,7 @@ impl ResourceSet {
 }
 
 /// Adds both in the order of names. Of two with the same name the proxy's own stays.
-fn merge(mut own: Vec<Generated>, mut shared: &[Generated], out: &mut Vec<Generated>) {
+pub(crate) fn merge(mut own: Vec<Generated>, mut shared: &[Generated], out: &mut Vec<Generated>) {
     own.sort_by(|a, b| a.name.cmp(&b.name));
     for resource in own {
         let (before, rest) = shared.split_at(shared.partition_point(|g| g.name < resource.name));

@@ -4,6 +4,7 @@ mod additions;
 mod bootstrap;
 mod cases;
 mod common;
+mod first_use;
 mod forwarding;
 mod gateways;
 mod golden;

@@ -137,7 +137,7 @@ impl Node {
             Err(e) => return Some((Err(e), Outcome::failed(admin), None)),
         };
         let context = ProxyContext { world: &self.world, dataplane, metadata, settings: &self.settings, secrets: &secrets, include_shadow: false };
-        let Generation { resources, reach, assignments } = generate_traced(&context, shared);
+        let Generation { resources, reach, assignments, .. } = generate_traced(&context, shared);
         let snapshot = resources.map(|all| all.into_iter().map(|g| ((g.type_url, g.name), g.version)).collect()).map_err(|e| e.to_string());
         Some((snapshot, Outcome { reach, admin }, assignments))
     }

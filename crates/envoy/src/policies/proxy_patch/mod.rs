@@ -51,6 +51,11 @@ struct Names {
 
 const OF_PATCH: Names = Names { list: "appendModifications", origin_of_listener: "mesh-proxy-patch" };
 
+/// Whether the proxy has a MeshProxyPatch or a ProxyTemplate.
+pub(crate) fn applies(proxy: &ProxyView<'_>, rules: &TypedMatch) -> bool {
+    rules.single.is_some() || Template::of(proxy).is_some()
+}
+
 /// Encodes the resources of a proxy, and applies its MeshProxyPatches and then its ProxyTemplate.
 pub(crate) fn patch(proxy: &ProxyView<'_>, rules: &TypedMatch, outbounds: &[Outbound], set: ResourceSet) -> Result<Vec<Generated>, GenerateError> {
     let template = Template::of(proxy);

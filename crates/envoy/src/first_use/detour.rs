@@ -1,0 +1,202 @@
+//! The filter chains that hold a connection to a virtual IP until its listener is loaded, and the addresses that are certain to reach them.
+//!
+//! They match whole pools of virtual IPs. Envoy drains a chain that changes, so they must not depend on the services.
+
+use crate::{
+    context::{Generated, type_urls},
+    view::ProxyView,
+    wire::{
+        encode::encode,
+        hcm::tcp_proxy,
+        inspectors::HTTP_INSPECTOR,
+        proto::{seconds, u32v},
+        resources::{TCP_PROXY, TLS_INSPECTOR, network_filter, of_bytes},
+    },
+};
+use envoy_types::pb::{
+    envoy::{
+        config::{
+            core::v3::{
+                Address, ApiVersion, BackoffStrategy, CidrRange, GrpcService, RetryPolicy, address, grpc_service, socket_address::PortSpecifier,
+            },
+            listener::v3::{AdditionalAddress, Filter, FilterChain, FilterChainMatch, Listener},
+            ratelimit::v3::RateLimitServiceConfig,
+        },
+        extensions::{
+            common::ratelimit::v3::{RateLimitDescriptor, rate_limit_descriptor::Entry},
+            filters::network::{ratelimit::v3::RateLimit, tcp_proxy::v3::TcpProxy},
+        },
+    },
+    google::protobuf::{BoolValue, Duration},
+};
+use ikada_first_use::{DESTINATION, HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
+use ikada_policy::budget;
+use prost::Message;
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
+
+/// The listener filters that leave a connection's addresses and bytes as they are.
+const INSPECTORS: [&str; 3] = ["envoy.filters.listener.original_dst", TLS_INSPECTOR, HTTP_INSPECTOR];
+
+/// A range of addresses. Wider ranges come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Range {
+    length: u32,
+    first: IpAddr,
+}
+
+impl Range {
+    fn new(address: IpAddr, length: u32) -> Range {
+        match address {
+            IpAddr::V4(a) => Range { length: length.min(32), first: IpAddr::V4((u32::from(a) & !u32::MAX.checked_shr(length).unwrap_or(0)).into()) },
+            IpAddr::V6(a) => {
+                Range { length: length.min(128), first: IpAddr::V6((u128::from(a) & !u128::MAX.checked_shr(length).unwrap_or(0)).into()) }
+            }
+        }
+    }
+    fn parse(text: &str) -> Option<Range> {
+        let (address, length) = text.split_once('/')?;
+        Some(Range::new(address.parse().ok()?, length.parse().ok()?))
+    }
+    fn contains(self, address: IpAddr) -> bool {
+        Range::new(address, self.length) == self
+    }
+    fn covers(self, other: Range) -> bool {
+        self.length <= other.length && self.contains(other.first)
+    }
+}
+
+/// The fields of a Listener that say which connections it gets.
+#[derive(Clone, PartialEq, Message)]
+struct Addresses {
+    #[prost(message, optional, tag = "2")]
+    address: Option<Address>,
+    #[prost(message, optional, tag = "26")]
+    bind_to_port: Option<BoolValue>,
+    #[prost(message, repeated, tag = "33")]
+    additional_addresses: Vec<AdditionalAddress>,
+}
+
+fn socket_of(address: &Address) -> Option<SocketAddr> {
+    let Some(address::Address::SocketAddress(socket)) = &address.address else { return None };
+    let Some(PortSpecifier::PortValue(port)) = socket.port_specifier else { return None };
+    Some(SocketAddr::new(socket.address.parse().ok()?, port.try_into().ok()?))
+}
+
+/// The connections that are held when they have no listener.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Detour {
+    pools: Vec<Range>,
+    /// The parts of the pools that other filter chains take.
+    taken: Vec<Range>,
+    /// Envoy hands a connection without a listener of its own to one that has its port on every address.
+    wildcard_ports: BTreeSet<u16>,
+}
+
+impl Detour {
+    /// Adds the chains to the outbound passthrough listeners among a proxy's own resources.
+    pub(super) fn add(proxy: &ProxyView<'_>, own: &mut [Generated]) -> Detour {
+        let mut detour = Detour::default();
+        let passthrough = ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family));
+        for resource in own.iter_mut().filter(|resource| resource.type_url == type_urls::LISTENER) {
+            let Addresses { address, additional_addresses, .. } = Addresses::decode(&*resource.bytes).unwrap_or_default();
+            let all = address.into_iter().chain(additional_addresses.into_iter().filter_map(|more| more.address));
+            detour.wildcard_ports.extend(all.filter_map(|a| socket_of(&a)).filter(|a| a.ip().is_unspecified()).map(|a| a.port()));
+            if passthrough.iter().any(|name| **name == *resource.name)
+                && let Some(filter_chains) = detour.chains(resource, &proxy.world.settings().virtual_ip_pools)
+            {
+                let chains = encode(&Listener { filter_chains, ..Default::default() });
+                *resource = of_bytes(type_urls::LISTENER, &resource.name, [&resource.bytes[..], &chains[..]].concat());
+            }
+        }
+        detour
+    }
+
+    /// The chains for one listener. A patch can leave it unfit for them.
+    fn chains(&mut self, resource: &Generated, pools: &[String]) -> Option<Vec<FilterChain>> {
+        budget::bytes(resource.bytes.len());
+        let listener = Listener::decode(&*resource.bytes).ok()?;
+        let only_inspects = listener.listener_filters.iter().all(|filter| INSPECTORS.contains(&filter.name.as_str()));
+        if !only_inspects || listener.filter_chain_matcher.is_some() || !listener.use_original_dst?.value {
+            return None;
+        }
+        let is_ipv6 = socket_of(listener.address.as_ref()?)?.is_ipv6();
+        let matches = || listener.filter_chains.iter().filter_map(|chain| chain.filter_chain_match.as_ref());
+        let range = |cidr: &CidrRange| Some(Range::new(cidr.address_prefix.parse().ok()?, cidr.prefix_len.unwrap_or_default().value));
+        let mut others: BTreeSet<Range> = matches().flat_map(|m| &m.prefix_ranges).filter_map(range).collect();
+        // A chain without ranges has them all, and Envoy rejects two chains with the same match.
+        let is_free = |pool: &Range| pool.first.is_ipv6() == is_ipv6 && pool.length > 0 && !others.contains(pool);
+        let mut widest: Vec<Range> = Vec::new();
+        for pool in pools.iter().filter_map(|text| Range::parse(text)).filter(is_free).collect::<BTreeSet<_>>() {
+            if !widest.iter().any(|wider| wider.covers(pool)) {
+                widest.push(pool);
+            }
+        }
+        if widest.is_empty() {
+            return None;
+        }
+        others.retain(|other| widest.iter().any(|pool| pool.covers(*other)));
+        self.taken.extend(others);
+        self.pools.extend(&widest);
+        // Envoy looks at the port first, and then at no chain that is for all ports.
+        let ports: BTreeSet<u32> = matches().filter_map(|m| Some(m.destination_port?.value)).collect();
+        let prefix_ranges: Vec<_> =
+            widest.iter().map(|pool| CidrRange { address_prefix: pool.first.to_string(), prefix_len: u32v(pool.length) }).collect();
+        let filters = filters();
+        budget::bytes(1024 * (1 + ports.len()));
+        let chain = |port: Option<u32>| FilterChain {
+            name: port.map_or_else(|| NAME.to_owned(), |port| format!("{NAME}_{port}")),
+            filter_chain_match: Some(FilterChainMatch {
+                destination_port: port.and_then(u32v),
+                prefix_ranges: prefix_ranges.clone(),
+                ..Default::default()
+            }),
+            filters: filters.clone(),
+            ..Default::default()
+        };
+        Some([None].into_iter().chain(ports.into_iter().map(Some)).map(chain).collect())
+    }
+
+    /// Whether no connection is held.
+    pub(super) fn is_empty(&self) -> bool {
+        self.pools.is_empty()
+    }
+
+    /// The address of a listener, if every connection to it is held while Envoy lacks the listener.
+    pub(super) fn held_address(&self, listener: &Generated) -> Option<SocketAddr> {
+        let found = Addresses::decode(&*listener.bytes).ok()?;
+        let address = socket_of(found.address.as_ref()?)?;
+        let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(address.ip()));
+        let is_virtual = !found.bind_to_port?.value && found.additional_addresses.is_empty();
+        (is_virtual && is_in(&self.pools) && !is_in(&self.taken) && !self.wildcard_ports.contains(&address.port())).then_some(address)
+    }
+}
+
+/// The rate limit filter waits for `ikada-dp`, and the TCP proxy then leads the connection back into Envoy.
+fn filters() -> Vec<Filter> {
+    let envoy = grpc_service::EnvoyGrpc { cluster_name: HOLD_CLUSTER.to_owned(), authority: "localhost".to_owned(), ..Default::default() };
+    // The retries carry a held connection over a reload of `ikada-dp`.
+    let retries = RetryPolicy {
+        retry_on: "reset,connect-failure,refused-stream".to_owned(),
+        num_retries: u32v(10),
+        retry_back_off: Some(BackoffStrategy { base_interval: Some(Duration { seconds: 0, nanos: 50_000_000 }), max_interval: seconds(1) }),
+        ..Default::default()
+    };
+    let service =
+        GrpcService { target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)), retry_policy: Some(retries), ..Default::default() };
+    let destination = Entry { key: "destination".to_owned(), value: DESTINATION.to_owned() };
+    let hold = RateLimit {
+        stat_prefix: NAME.to_owned(),
+        domain: NAME.to_owned(),
+        descriptors: vec![RateLimitDescriptor { entries: vec![destination], ..Default::default() }],
+        timeout: seconds(HOLD_TIMEOUT.as_secs().cast_signed()),
+        // Without its listener, a connection that goes on could come back to this chain.
+        failure_mode_deny: true,
+        rate_limit_service: Some(RateLimitServiceConfig { grpc_service: Some(service), transport_api_version: ApiVersion::V3 as i32 }),
+    };
+    // The service's own listener has the idle timeout.
+    let back = TcpProxy { idle_timeout: seconds(0), ..tcp_proxy(NAME, RETURN_CLUSTER) };
+    vec![network_filter("envoy.filters.network.ratelimit", &hold), network_filter(TCP_PROXY, &back)]
+}
