@@ -20,6 +20,7 @@ pub mod import;
 pub mod incarnation;
 pub mod insights;
 pub mod inspection;
+pub mod loaded;
 pub mod overview;
 pub mod propagation;
 pub mod reachable;

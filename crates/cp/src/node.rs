@@ -414,6 +414,9 @@ impl Node {
             control_plane_ports: c.locally_trusting_ports(),
             service_vip_port: c.service_vip_port,
             auto_reachable_services: c.auto_reachable_services,
+            virtual_ip_pools: [&c.legacy_cidr, &c.mesh_service_cidr, &c.mesh_external_service_cidr, &c.mesh_multi_zone_service_cidr]
+                .map(String::clone)
+                .into(),
             budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
         };
@@ -428,6 +431,7 @@ impl Node {
             token_keys: c.dp.as_ref().map(|d| d.token_keys.clone()).unwrap_or_default(),
             settings,
             refresh_interval: c.refresh_interval,
+            batch_interval: ikada_proxies::BATCH_INTERVAL,
             zone_proxies: c.zone_proxies.clone(),
             insights: c.insights.clone(),
             health: c.health.clone(),

@@ -21,7 +21,7 @@ pub use authentication::{Attempt, AuthError, Authenticator, EnrollmentError, Ren
 pub use connect::{liveness::Liveness, open::ProxySource};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_envoy::{Assignments, Settings};
+use ikada_envoy::{Assignments, FirstUse, Settings};
 use ikada_metrics::Metrics;
 #[cfg(test)]
 use ikada_model::now;
@@ -38,6 +38,9 @@ use std::{
 };
 use tokio::sync::watch;
 use tonic::Status;
+
+/// The usual [`ProxiesOptions::batch_interval`].
+pub const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings of [`Proxies`].
 #[derive(Clone, Debug)]
@@ -58,6 +61,8 @@ pub struct ProxiesOptions {
     pub settings: Settings,
     /// The shortest time between two pushes to one proxy.
     pub refresh_interval: Duration,
+    /// How long a change of endpoints waits for others before it goes to the proxies that have not loaded its service.
+    pub batch_interval: Duration,
     /// The settings for insights.
     pub insights: ikada_config::Insights,
     /// The settings for health discovery.
@@ -122,6 +127,10 @@ struct State {
     insight_counted: bool,
     /// The inputs of its endpoints. They are set after a successful generation.
     assignments: Option<Assignments>,
+    /// What of its configuration waits for a first use.
+    first_use: Option<FirstUse>,
+    /// What it has loaded of that.
+    loaded: Option<Box<configure::batches::Loaded>>,
     /// Why the last generation failed.
     error: Option<String>,
     /// The policies that select it and need a newer Envoy.

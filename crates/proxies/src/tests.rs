@@ -1,6 +1,7 @@
 //! Streams that come, go and come back.
 
 mod authenticator;
+mod batches;
 mod budget;
 mod first_report;
 mod grants;
@@ -52,6 +53,7 @@ impl Bench {
             token_keys: ikada_config::TokenKeys::default(),
             settings: Settings::default(),
             refresh_interval: Duration::ZERO,
+            batch_interval: BATCH_INTERVAL,
             insights,
             load: Default::default(),
         };

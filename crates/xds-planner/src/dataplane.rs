@@ -82,6 +82,7 @@ impl Planner {
         let services: BTreeSet<&str> = before.services().chain(after.services()).collect();
         let changed = services.into_iter().filter(|s| before.of_service(s) != after.of_service(s));
         self.reaching(wake, key, changed, [&before, &after]);
+        self.using(wake, change);
     }
 
     /// Those whose address is one of these names.
@@ -89,6 +90,7 @@ impl Planner {
         let offer = Offer::of(Some(resource));
         if offer.inbounds.iter().any(|i| names.contains(i.address)) {
             self.reaching(wake, &resource.key, offer.services(), [&offer, &offer]);
+            wake.add(self.index.of(&Fact::Batched(resource.key.mesh.clone())));
         }
     }
 
@@ -97,7 +99,8 @@ impl Planner {
         for service in services {
             wake.add(self.index.of(&read(Read::Service(service.into()))));
         }
-        for every in [Read::EveryDataplane, Read::EveryMeshService, Read::EveryAddress, Read::Dataplane(key.name.clone())] {
+        self.reaching_all(wake, &key.mesh);
+        for every in [Read::EveryDataplane, Read::Dataplane(key.name.clone())] {
             wake.add(self.index.of(&read(every)));
         }
         for offer in offers {

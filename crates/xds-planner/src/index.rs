@@ -1,6 +1,6 @@
 //! Which proxies a fact is true of.
 
-use ikada_envoy::{Client, Read};
+use ikada_envoy::{Client, Instances, Read};
 use ikada_model::{Kind, ProxyKind, Tags};
 use std::{
     collections::{BTreeSet, HashMap},
@@ -35,6 +35,10 @@ pub(crate) enum Fact {
     Tag(Arc<str>, Arc<str>, Arc<str>),
     /// It read this of its mesh.
     Read(Arc<str>, Read),
+    /// It follows the whole mesh, and gets the endpoints that it does not use in batches.
+    Batched(Arc<str>),
+    /// It gets batches, but uses these instances.
+    Uses(Instances),
 }
 
 /// What a selector of a [`Read`] is about.

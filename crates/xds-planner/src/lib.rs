@@ -5,6 +5,7 @@
 //!
 //! It may regenerate a proxy without need, but it never misses one. `tests/planner/equivalence.rs` checks that.
 
+mod batches;
 mod dataplane;
 mod destination;
 mod gateways;
@@ -42,6 +43,10 @@ pub struct Planner {
     policies: Option<Policies>,
     /// Of the meshes in which some proxy's reachable services are derived from the permissions.
     graphs: HashMap<Arc<str>, Graph>,
+    /// What the proxies that get batches use.
+    in_use: HashMap<Slot, Vec<FactId>>,
+    /// The meshes with changes that wait for a batch.
+    deferred: BTreeSet<Arc<str>>,
 }
 
 /// A proxy that was generated.
@@ -80,6 +85,8 @@ impl Planner {
             index: Index::default(),
             policies: None,
             graphs: HashMap::new(),
+            in_use: HashMap::new(),
+            deferred: BTreeSet::new(),
         }
     }
 
@@ -128,6 +135,7 @@ impl Planner {
 
     /// A proxy left.
     pub fn forget(&mut self, id: &ProxyId) {
+        self.set_in_use(id, None);
         let Some(slot) = self.slots.remove(id) else { return };
         if let Some(mut known) = self.proxies.get_mut(slot as usize).and_then(Option::take) {
             self.index.set(slot, &mut known.facts, BTreeSet::new());
@@ -149,6 +157,7 @@ impl Planner {
         for change in &changes.policy {
             self.policies.iter_mut().for_each(|p| p.add(change));
         }
+        self.defer(&changes);
         let mut permitted = self.permitted(&changes);
         let mut woken = Vec::new();
         let mut seen: BTreeSet<&Key> = BTreeSet::new();

@@ -1,6 +1,7 @@
 //! Regenerates the configuration of the proxies that a change affects.
 
 pub(crate) mod assemble;
+pub(crate) mod batches;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
 pub(crate) mod plan;
@@ -35,6 +36,7 @@ pub(crate) struct Configure {
     /// Caches what proxies have in common.
     pub(super) memo: Arc<Memo>,
     pub(super) inbox: Mutex<plan::Inbox>,
+    pub(super) deferred: batches::Deferred,
     pub(super) wake: Notify,
     /// Signals that a round of DNS lookups has ended.
     pub(super) looked_up: Notify,
@@ -50,6 +52,7 @@ impl Configure {
             settings: ArcSwap::from_pointee(settings),
             memo: Arc::default(),
             inbox: Mutex::default(),
+            deferred: batches::Deferred::default(),
             wake: Notify::new(),
             looked_up: Notify::new(),
             interner: Interner::default(),

@@ -2,7 +2,10 @@
 
 use crate::{
     Proxies, ProxyId,
-    configure::queue::{Changed, Priority, Queues},
+    configure::{
+        batches::Batches,
+        queue::{Changed, Priority, Queues},
+    },
     progress::changes::TRACE,
 };
 use ikada_envoy::Settings;
@@ -33,6 +36,8 @@ pub(crate) struct Inbox {
     gone: Vec<ProxyId>,
     /// DNS names that have another address now.
     resolved: BTreeSet<String>,
+    /// The proxies that have reported what they have loaded.
+    pub(super) reported: BTreeSet<ProxyId>,
 }
 
 impl Proxies {
@@ -71,9 +76,10 @@ pub(crate) struct Round {
 
 /// The planner, and the queue of the affected proxies.
 pub(crate) struct Plan {
-    proxies: Arc<Proxies>,
+    pub(super) proxies: Arc<Proxies>,
     pub(crate) planner: Planner,
     pub(crate) queue: Queues,
+    pub(super) batches: HashMap<Arc<str>, Batches>,
     bus: Receiver<Arc<ChangeSet>>,
     /// What the bus delivered while the planner was idle.
     first: Option<Result<Arc<ChangeSet>, RecvError>>,
@@ -92,7 +98,7 @@ impl Plan {
         let world = proxies.store.world();
         let taken = changed(&world);
         proxies.progress.commits.begin(world.index());
-        Plan { proxies, planner: Planner::new(world), queue: Queues::default(), bus, first: None, taken }
+        Plan { proxies, planner: Planner::new(world), queue: Queues::default(), batches: HashMap::new(), bus, first: None, taken }
     }
 
     /// Waits for the next change.
@@ -112,6 +118,7 @@ impl Plan {
         let last = changed(&world);
         let affected = if world.index() == self.planner.world().index() { Vec::new() } else { self.planner.advance(world) };
         let sets = self.take_changes(last).await;
+        self.defer(&sets, last);
         self.record_changes(&affected, &sets, last);
         for (key, ids) in affected {
             self.wake(ids, |id| if ikada_xds_planner::has_only_endpoints(&key, id) { Changed::Others } else { Changed::Anything });
@@ -129,6 +136,8 @@ impl Plan {
             let new = self.proxies.connected(&id).is_some_and(|p| p.snapshot.borrow().is_none());
             self.queue.add(id, if new { Priority::New } else { Priority::Few }, Changed::Anything);
         }
+        inbox.reported.iter().for_each(|id| self.follow_use(id, true));
+        self.continue_batches();
     }
 
     fn wake(&mut self, mut ids: Vec<ProxyId>, what: impl Fn(&ProxyId) -> Changed) {
@@ -207,8 +216,9 @@ impl Plan {
                 && late
             {
                 // A resource that it has read for the first time may have changed before the planner knew of that dependency.
-                self.queue.add(id, Priority::Few, Changed::Anything);
+                self.queue.add(id.clone(), Priority::Few, Changed::Anything);
             }
+            self.follow_use(&id, false);
         }
     }
     /// Ends the round of a mesh. It is `None` if the round has panicked, so that its mesh is unknown.

@@ -61,6 +61,11 @@ impl Queues {
         }
     }
 
+    /// Whether proxies of a mesh are being generated.
+    pub(crate) fn is_busy(&self, mesh: &str) -> bool {
+        self.busy.contains(mesh)
+    }
+
     /// Marks all meshes as not busy.
     pub(crate) fn all_idle(&mut self) {
         self.busy.clear();

@@ -69,7 +69,7 @@ impl Proxies {
             if round.is_empty() {
                 let certificate = due.and_then(|at| at.duration_since(SystemTime::now()).ok()).unwrap_or(LONGEST_SLEEP);
                 let mut sleep = certificate.clamp(Duration::from_millis(10), LONGEST_SLEEP);
-                let postponed = plan.queue.due().into_iter().chain(plan.queue.has_many().then_some(merging));
+                let postponed = plan.queue.due().into_iter().chain(plan.queue.has_many().then_some(merging)).chain(plan.batch_due());
                 for at in postponed {
                     sleep = sleep.min(at.saturating_duration_since(Instant::now()));
                 }
@@ -251,6 +251,7 @@ impl Proxies {
         if sent {
             proxy.state.lock().pushed = Some(Instant::now());
         }
+        proxy.answer_report(inputs.world.index());
         proxy.certificates.published(digest);
         self.report_trust(proxy);
         changed
@@ -299,11 +300,17 @@ impl Proxies {
         let secrets = self.certificates.secrets(world, &proxy.certificates, dataplane, proxy.metadata().admin_port != 0)?;
         let context =
             ProxyContext { world, dataplane, metadata: proxy.metadata(), settings: &inputs.settings, secrets: &secrets, include_shadow: false };
-        let Generation { resources, reach, assignments } = generate_traced(&context, &inputs.shared);
+        let Generation { resources, reach, assignments, first_use } = generate_traced(&context, &inputs.shared);
         outcome.reach = reach;
         self.set_warnings(proxy, version_warnings(&context, &inputs.shared));
         let snapshot = self.assemble(world, proxy, dataplane, resources?)?;
-        proxy.state.lock().assignments = assignments;
+        let mut state = proxy.state.lock();
+        // Its numbers are written with the response counters.
+        if state.first_use.as_ref().map(|known| &known.obstacle) != first_use.as_ref().map(|new| &new.obstacle) {
+            state.insight_dirty = true;
+            self.progress.insight_wake.notify_one();
+        }
+        (state.assignments, state.first_use) = (assignments, first_use);
         Ok(Some(snapshot))
     }
 }

@@ -218,6 +218,8 @@ impl Proxies {
             insight_dirty: true,
             insight_counted: false,
             assignments: None,
+            first_use: None,
+            loaded: None,
             error: None,
             warnings: Vec::new(),
             name_conflict: None,

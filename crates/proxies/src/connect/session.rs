@@ -4,9 +4,10 @@ use crate::{
     Proxies, Proxy,
     progress::{changes::TRACE, insight::Event},
 };
+use ikada_first_use::Report;
 use ikada_xds::{CloseReason, Nack, Sent, Session, Snapshot, Unacknowledged, type_url};
 use std::{collections::HashMap, sync::Arc};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// One stream of one proxy.
 pub struct ProxySession {
@@ -40,6 +41,10 @@ impl Session for ProxySession {
         self.proxy.certificates.forget_missing(type_url);
         self.proxies.mark([self.proxy.id.clone()]);
     }
+    fn on_report(&self, report: Report) -> Option<oneshot::Receiver<()>> {
+        self.proxies.reported(&self.proxy, report)
+    }
+
     fn on_sent(&self, sent: &Sent<'_>) {
         let span = tracing::debug_span!(target: TRACE, "send", proxy = %self.proxy.id, type_url = sent.type_url, nonce = sent.nonce);
         span.in_scope(|| tracing::debug!(target: TRACE, resources = sent.resources, removed = sent.removed, bytes = sent.bytes, snapshot = sent.snapshot, "sent"));

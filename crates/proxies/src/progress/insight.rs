@@ -3,7 +3,9 @@
 //! Each stream keeps its state in memory, and one command writes the insights of many proxies.
 
 use crate::{CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, connect::name_conflict, subscriptions};
+use ikada_api_types::loaded::FirstUseInsight;
 use ikada_ca::rotation::EGRESS_RECEIPTS;
+use ikada_envoy::FirstUse;
 use ikada_model::{Json, Labels, ProxyKind, Timestamp, now};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
@@ -314,6 +316,11 @@ impl Proxies {
         if !state.warnings.is_empty() {
             spec["warnings"] = state.warnings.clone().into();
         }
+        if let Some(FirstUse { listeners: known, obstacle }) = &state.first_use {
+            // The names stay out of the log. The API reads them from Envoy.
+            let loaded = state.loaded.as_ref().map_or(0, |loaded| loaded.listeners.min(*known));
+            spec["firstUse"] = json!(FirstUseInsight { known: *known, loaded, reason: obstacle.clone() });
+        }
         spec
     }
 
@@ -342,9 +349,13 @@ impl Proxies {
 
     /// Counts a response or its answer. The counters are written at the flush interval.
     pub(crate) fn counted(&self, proxy: &Proxy, url: &str, event: Event) {
-        let mut state = proxy.state.lock();
-        state.subscription.count(url, event);
-        if !std::mem::replace(&mut state.insight_counted, true) {
+        proxy.state.lock().subscription.count(url, event);
+        self.count_changed(proxy);
+    }
+
+    /// Has an insight written at the flush interval, because one of its numbers has changed.
+    pub(crate) fn count_changed(&self, proxy: &Proxy) {
+        if !std::mem::replace(&mut proxy.state.lock().insight_counted, true) {
             self.progress.counted.lock().push_back(proxy.me.clone());
         }
     }

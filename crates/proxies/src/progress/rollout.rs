@@ -13,10 +13,12 @@ impl Proxies {
     pub fn rollout(&self, revision: u64, meshes: &[String], node: &str) -> Rollout {
         // Read first: a change is noted with its proxies before it counts as planned.
         let is_planned = self.progress.commits.settled() >= revision;
+        let batches = self.await_batches(revision, false);
         let pending = |proxy: &Arc<Proxy>| {
             let may_be_affected = meshes.is_empty() || proxy.id.mesh.is_empty() || meshes.iter().any(|mesh| **mesh == *proxy.id.mesh);
             let (waiting, rejection) = if is_planned {
-                proxy.sync.lock().lacks(revision, may_be_affected, &self.progress.commits)?
+                let sync = proxy.sync.lock();
+                sync.lacks(revision, may_be_affected, &self.progress.commits).or_else(|| sync.lacks_batch(batches.get(&proxy.id.mesh).copied()))?
             } else {
                 may_be_affected.then_some((Waiting::Generate, None))?
             };

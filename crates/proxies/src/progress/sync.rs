@@ -13,7 +13,7 @@ use ikada_world::ChangeSet;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     fmt,
     sync::Arc,
     time::{Duration, Instant},
@@ -98,6 +98,8 @@ pub struct State {
     rejected: Option<String>,
     /// The stream has closed.
     left: bool,
+    /// It gets the endpoints that it does not use in batches. Their changes are neither due nor pending.
+    pub(crate) is_batched: bool,
     /// The first and the last revision that affect it and that it was not generated from yet.
     due: Option<(u64, u64)>,
     periods: VecDeque<Period>,
@@ -182,6 +184,10 @@ impl State {
         if let Some(since) = self.since.take() {
             metrics.delivered(since.elapsed());
         }
+        // It has rejected at its first use what it had ACKed. Any earlier revision may have brought that.
+        if self.acknowledged.take_if(|digest| Some(*digest) == self.published).is_some() {
+            self.periods.clear();
+        }
         self.rejected = reason.get(..reason.floor_char_boundary(MAX_REASON)).map(str::to_owned);
     }
     fn leave(&mut self) {
@@ -216,6 +222,24 @@ impl State {
     pub(crate) fn acknowledged(&self) -> Option<u64> {
         self.acknowledged
     }
+    /// The index of the last world that it was generated from.
+    pub(crate) fn generated_from(&self) -> u64 {
+        self.generated
+    }
+
+    /// What it waits for to have the batch with a revision, if it gets batches.
+    pub(super) fn lacks_batch(&self, revision: Option<u64>) -> Option<(Waiting, Option<String>)> {
+        let revision = revision.filter(|_| self.is_batched && !self.left)?;
+        let waiting = match self {
+            _ if self.periods.back().is_some_and(|period| period.revision >= revision) => return None,
+            _ if self.generated < revision => Waiting::Generate,
+            _ if self.published == self.acknowledged => return None,
+            State { rejected: Some(_), .. } => Waiting::Rejected,
+            _ => Waiting::Ack,
+        };
+        Some((waiting, self.rejected.clone()))
+    }
+
     /// Whether the proxy has been in sync at some time.
     pub(crate) fn was_in_sync(&self) -> bool {
         !self.periods.is_empty()
@@ -345,24 +369,37 @@ impl Proxies {
     pub(crate) fn synced(&self, proxy: &Proxy, digest: u64) {
         let mut s = proxy.sync.lock();
         s.acknowledged = Some(digest);
+        if s.published == s.acknowledged {
+            s.rejected = None;
+        }
         s.update(&proxy.id, &self.metrics);
     }
     /// The stream of a proxy has closed.
     pub(crate) fn left(&self, proxy: &Proxy) {
         proxy.sync.lock().leave();
     }
+    /// When a proxy got what it uses of a revision. It is `None` until it also has the `batches` up to that revision.
+    fn synced_at(&self, proxy: &Proxy, revision: u64, batches: &HashMap<Arc<str>, u64>) -> Option<Instant> {
+        let sync = proxy.sync.lock();
+        sync.at(revision, &self.progress.commits).filter(|_| sync.lacks_batch(batches.get(&proxy.id.mesh).copied()).is_none())
+    }
+
     /// Whether all connected proxies have a revision.
     fn all_synced(&self, revision: u64) -> bool {
-        self.all().iter().all(|p| p.sync.lock().at(revision, &self.progress.commits).is_some())
+        // A revision that is planned after this may have been left for a batch.
+        let is_planned = self.progress.commits.settled() >= revision;
+        let batches = self.await_batches(revision, true);
+        self.all().iter().all(|p| self.synced_at(p, revision, &batches).is_some() && (is_planned || !p.sync.lock().is_batched))
     }
     /// Reports the progress of all connected proxies towards a revision.
     pub fn sync_report(&self, revision: u64) -> SyncReport {
         let committed = self.progress.commits.from(revision).filter(|c| c.index == revision).and_then(|c| c.committed);
+        let batches = self.await_batches(revision, true);
         let mut proxies: Vec<_> = self
             .all()
             .iter()
             .map(|p| {
-                let at = p.sync.lock().at(revision, &self.progress.commits);
+                let at = self.synced_at(p, revision, &batches);
                 let ms = at.zip(committed).map(|(a, c)| a.saturating_duration_since(c).as_secs_f64() * 1e3);
                 ProxySync { mesh: p.id.mesh.to_string(), name: p.id.name.to_string(), synced: at.is_some(), ms }
             })

@@ -1,0 +1,164 @@
+//! Proxies that load services at their first use get the endpoints that they do not use in batches.
+
+use super::*;
+use envoy_types::pb::google::protobuf::{ListValue, Value as Pb, value::Kind as PbKind};
+use ikada_api_types::batch::ProxyState;
+use ikada_first_use::{FEATURE, Report};
+use session::ProxySession;
+use tokio_util::sync::DropGuard;
+
+const NEVER: Duration = Duration::from_secs(3600);
+/// Each selects its instances in another way.
+const SERVICES: [&str; 3] = ["by-tag", "by-label", "by-name"];
+
+fn put(kind: Kind, name: &str, labels: &[(&str, &str)], spec: &Value) -> Put {
+    let labels: Labels = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+    Put::new(Key::new(kind, "default", name), labels, Json::from_value(spec))
+}
+
+fn cluster(service: &str) -> String {
+    format!("default_{service}___msvc_80")
+}
+
+/// Whether the endpoints of a service, as published for a proxy, have this address.
+fn has(session: &ProxySession, service: &str, address: &str) -> bool {
+    let snapshot = session.snapshots().borrow().clone().unwrap();
+    String::from_utf8_lossy(snapshot.typed(type_url::ENDPOINTS).unwrap().get(&cluster(service)).unwrap().body()).contains(address)
+}
+
+fn ack(session: &ProxySession) {
+    let digest = session.snapshots().borrow().as_ref().unwrap().digest();
+    session.on_synced(digest);
+}
+
+fn report(services: &[&str]) -> Report {
+    let names: Vec<String> = services.iter().copied().map(cluster).collect();
+    Report { listeners: names.clone(), clusters: names.clone(), endpoints: names }
+}
+
+impl Bench {
+    async fn with_services(batch_interval: Duration) -> (Bench, DropGuard) {
+        let b = Bench::new(NEVER).await;
+        let options = ProxiesOptions { batch_interval, ..b.proxies.options.clone() };
+        let b = Bench { proxies: Proxies::new(b.store.clone(), options, Arc::default()), ..b };
+        b.mesh(json!({"meshServices": {"mode": "Exclusive"}})).await;
+        let selectors = [
+            json!({"dataplaneTags": {"kuma.io/service": "by-tag"}}),
+            json!({"dataplaneLabels": {"matchLabels": {"app": "by-label"}}}),
+            json!({"dataplaneRef": {"name": "by-name"}}),
+        ];
+        for (n, (name, selector)) in SERVICES.into_iter().zip(selectors).enumerate() {
+            let spec = json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8080, "appProtocol": "http"}]});
+            let status = Some(Json::from_value(&json!({"vips": [{"ip": format!("241.0.0.{n}")}]})));
+            b.apply(vec![Op::Put(Put { status, ..put(Kind::MeshService, name, &[], &spec) })]).await;
+            b.move_instance(name, "10.1.0.1").await;
+        }
+        let stop = CancellationToken::new();
+        tokio::spawn(b.proxies.clone().run_reconcile(stop.clone()));
+        (b, stop.drop_guard())
+    }
+
+    /// Returns the revision.
+    async fn move_instance(&self, service: &str, address: &str) -> u64 {
+        let spec = json!({"networking": {"address": address, "inbound": [{"port": 8080, "tags": {"kuma.io/service": service}}]}});
+        self.apply(vec![Op::Put(put(Kind::Dataplane, service, &[("app", service)], &spec))]).await;
+        self.store.world().index()
+    }
+
+    /// Connects a transparent proxy. With `loaded` it has the feature, reports those services, and gets batches.
+    async fn client(&self, name: &str, loaded: Option<&[&str]>) -> ProxySession {
+        let mut dataplane = resource(name);
+        dataplane["networking"]["transparentProxying"] = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+        let mut open = self.opening(name, &json!({"dataplane.resource": dataplane.to_string()}), false);
+        let values = loaded.map(|_| Pb { kind: Some(PbKind::StringValue(FEATURE.into())) }).into_iter().collect();
+        open.node.metadata.as_mut().unwrap().fields.insert("features".into(), Pb { kind: Some(PbKind::ListValue(ListValue { values })) });
+        let session = ProxySource(self.proxies.clone()).open(open).await.unwrap();
+        // The report of a proxy without the feature is ignored.
+        session.on_report(report(loaded.unwrap_or_default()));
+        let is_ready = || session.snapshots().borrow().is_some() && self.proxy(name).sync.lock().is_batched == loaded.is_some();
+        eventually("its configuration", LIMIT, is_ready).await;
+        ack(&session);
+        session
+    }
+
+    /// The number of proxies that a revision has regenerated at once.
+    async fn affected_by(&self, revision: u64) -> usize {
+        let find = || self.proxies.propagation_report(None).changes.into_iter().find(|change| change.revision == revision);
+        eventually("the plan", LIMIT, || find().is_some()).await;
+        find().unwrap().woken
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_those_who_use_a_service_are_regenerated_for_its_instances() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let mut users = Vec::new();
+    for service in SERVICES {
+        users.push(b.client(&format!("uses-{service}"), Some(&[service])).await);
+    }
+    let (all, idle) = (b.client("all", None).await, b.client("idle", Some(&[])).await);
+    for (service, user) in SERVICES.into_iter().zip(&users) {
+        let revision = b.move_instance(service, "10.2.0.2").await;
+        assert_eq!(b.affected_by(revision).await, 2, "{service}");
+        eventually("the new address", LIMIT, || has(user, service, "10.2.0.2") && has(&all, service, "10.2.0.2")).await;
+        assert!(has(&idle, service, "10.1.0.1"), "{service}");
+    }
+
+    // A first use is answered only with current endpoints, and the removal of an instance is not deferred from then on.
+    let outdated = idle.on_report(report(&["by-label"])).expect("its endpoints are out of date");
+    tokio::time::timeout(LIMIT, outdated).await.unwrap().ok();
+    assert!(has(&idle, "by-label", "10.2.0.2"));
+    assert!(idle.on_report(report(&["by-label"])).is_none());
+    b.apply(vec![Op::Delete { key: b.id("by-label").key(), expect: Expect::Any }]).await;
+    eventually("the removal", LIMIT, || !has(&idle, "by-label", "10.2.0.2")).await;
+
+    // A report that is too large is not kept, and ends the batches.
+    for endpoints in [vec![String::new(); 2000], vec!["x".repeat(1 << 20)]] {
+        idle.on_report(report(&[]));
+        eventually("batches", LIMIT, || b.proxy("idle").sync.lock().is_batched).await;
+        let address = format!("10.3.{}.3", endpoints.len() % 7);
+        b.affected_by(b.move_instance("by-tag", &address).await).await;
+        idle.on_report(Report { endpoints, listeners: vec![String::new(); 99], ..Report::default() });
+        eventually("the deferred change", LIMIT, || has(&idle, "by-tag", &address) && !b.proxy("idle").sync.lock().is_batched).await;
+    }
+    b.proxies.flush_insights().await;
+    let first_use = |name: &str| b.store.world().get(&b.id(name).insight()).unwrap().spec.parsed()["firstUse"].clone();
+    assert_eq!(["uses-by-tag", "idle", "all"].map(first_use), [json!({"known": 3, "loaded": 1}), json!({"known": 3, "loaded": 3}), Value::Null]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_comes_by_itself_to_more_proxies_than_one_round_has() {
+    let (b, _running) = Bench::with_services(Duration::from_millis(50)).await;
+    let mut idle = Vec::new();
+    for n in 0..20 {
+        idle.push(b.client(&format!("idle-{n}"), Some(&[])).await);
+    }
+    for address in ["10.2.0.2", "10.3.0.3"] {
+        assert_eq!(b.affected_by(b.move_instance("by-tag", address).await).await, 0);
+        eventually("the batch", LIMIT, || idle.iter().all(|session| has(session, "by-tag", address))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollout_starts_its_batch_and_waits_for_the_ack() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let idle = b.client("idle", Some(&[])).await;
+    let states = |revision| b.proxies.rollout(revision, &[], "here").proxies.iter().map(|proxy| proxy.state).collect::<Vec<_>>();
+    let moved = b.move_instance("by-tag", "10.2.0.2").await;
+    b.apply(vec![Op::Put(Put::new(Key::new(Kind::GlobalSecret, "", "other"), Labels::new(), Json::from_value(&json!({"data": "YQ=="}))))]).await;
+    let unrelated = b.store.world().index();
+    eventually("another change does not wait for the batch", LIMIT, || states(unrelated).is_empty()).await;
+    assert!(has(&idle, "by-tag", "10.1.0.1"));
+
+    assert!(!states(moved).is_empty());
+    eventually("the batch", LIMIT, || states(moved) == [ProxyState::Unacknowledged] && has(&idle, "by-tag", "10.2.0.2")).await;
+    assert!(!b.proxies.sync_report(unrelated).synced);
+    ack(&idle);
+    assert!(states(moved).is_empty() && b.proxies.sync_report(unrelated).synced);
+
+    // Envoy rejects a listener at its first use, after the rollout was complete.
+    idle.on_nack(&ikada_xds::Nack { type_url: type_url::LISTENER, nonce: "9", message: "no such file", rejected: &[], is_retry: false });
+    assert_eq!((states(unrelated), b.proxies.observed().waiting["rejected"]), (vec![ProxyState::Rejected], 1));
+    ack(&idle);
+    assert_eq!((states(unrelated), b.proxies.observed().waiting["rejected"]), (vec![], 0));
+}
