@@ -3,7 +3,8 @@
 use ikada_model::{Kind, kinds};
 use serde_json::{Map, Value};
 
-/// Keeps `lastError`, `staleAddress` and `warnings` of a proxy's insight, within limits. Kuma's message lacks them, but a global must be able to show them.
+/// Keeps `lastError`, `staleAddress`, `warnings` and `firstUse` of a proxy's insight, within limits. Kuma's message lacks them, but a global must be
+/// able to show them.
 fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     const MAX_TEXT: usize = 4096;
     const MAX_WARNINGS: usize = 20;
@@ -12,6 +13,11 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     let warnings: Vec<Value> = insight["warnings"].as_array().into_iter().flatten().filter_map(shortened).take(MAX_WARNINGS).collect();
     if !warnings.is_empty() {
         canonical.insert("warnings".to_owned(), warnings.into());
+    }
+    let count = |field: &str| Some((field.to_owned(), Value::from(insight["firstUse"][field].as_u64()?)));
+    if let Some((known, loaded)) = count("known").zip(count("loaded")) {
+        let reason = shortened(&insight["firstUse"]["reason"]).map(|reason| ("reason".to_owned(), reason));
+        canonical.insert("firstUse".to_owned(), Value::Object([known, loaded].into_iter().chain(reason).collect()));
     }
 }
 
@@ -39,9 +45,10 @@ mod tests {
     #[test]
     fn the_problems_of_a_proxy_reach_the_global_within_limits() {
         let sync = |insight: Value| canonical(Kind::DataplaneInsight, &insight).unwrap();
-        let insight = json!({"lastError": "cannot bind", "staleAddress": "192.0.2.1", "warnings": ["Envoy is too old"]});
+        let insight = json!({"lastError": "cannot bind", "staleAddress": "192.0.2.1", "warnings": ["Envoy is too old"],
+            "firstUse": {"known": 9, "loaded": 2, "reason": "a patch"}});
         assert_eq!(sync(insight.clone()), insight);
-        assert_eq!(sync(json!({"lastError": 7, "warnings": [{}], "other": "x"})), json!({}));
+        assert_eq!(sync(json!({"lastError": 7, "warnings": [{}], "firstUse": {"known": "x"}, "other": "x"})), json!({}));
         let long = sync(json!({"lastError": "€".repeat(5000), "warnings": vec!["w"; 100]}));
         assert_eq!((long["lastError"].as_str().unwrap().len(), long["warnings"].as_array().unwrap().len()), (4095, 20));
         assert_eq!(sync(long.clone()), long);

@@ -8,6 +8,7 @@ mod holders;
 mod idle_policies;
 mod insights;
 mod links;
+mod loaded;
 mod propagation;
 mod zones;
 
@@ -65,6 +66,10 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
                 Aspect::ConfigDump => raw(client, &format!("{proxy}/xds?include_eds={}", eds.include_eds)).await,
                 Aspect::Stats => raw(client, &format!("{proxy}/stats")).await,
                 Aspect::Clusters => raw(client, &format!("{proxy}/clusters")).await,
+                Aspect::Loaded => {
+                    let loaded = client.get(&format!("{proxy}/_loaded")).await?.ok()?.decode()?;
+                    output::write(loaded::outbounds(&client.get(&format!("{proxy}/_ports")).await?.ok()?.decode()?, &loaded).as_bytes())
+                }
                 Aspect::Config => {
                     let include: String = include.iter().map(|what| format!("&include={what}")).collect();
                     raw(client, &format!("{proxy}/_config?shadow={shadow}{include}")).await

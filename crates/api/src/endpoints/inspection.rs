@@ -12,7 +12,7 @@ use crate::{
         reply::Json,
     },
     handlers::{
-        inspection::{attachments, destinations, effect, effective, envoy_admin, inspect, proxy_config, rules},
+        inspection::{attachments, destinations, effect, effective, envoy_admin, inspect, loaded, proxy_config, rules},
         reads::global_insight,
     },
 };
@@ -68,6 +68,8 @@ fn envoy_pages() -> Vec<Endpoint> {
         dump("/meshes/{mesh}/dataplanes/{name}/xds").doc("getDataplaneConfigDump", "Gets the configuration dump from a proxy's Envoy."),
         stats("/meshes/{mesh}/dataplanes/{name}/stats").doc("getDataplaneStats", "Gets the statistics from a proxy's Envoy."),
         clusters("/meshes/{mesh}/dataplanes/{name}/clusters").doc("getDataplaneClusters", "Gets the clusters from a proxy's Envoy."),
+        Endpoint::get("/meshes/{mesh}/dataplanes/{name}/_loaded", Permission::Envoy(EnvoyPage::Stats), loaded::answer)
+            .doc("getLoadedListeners", "Lists the listeners that a proxy's Envoy has loaded."),
         unknown("/meshes/{mesh}/dataplanes/{name}/{page}"),
         dump("/{kind}/{name}/xds").kinds(is_zone_proxy).doc("get{Kind}ConfigDump", "Gets the configuration dump from the Envoy of a {Kind}."),
         stats("/{kind}/{name}/stats").kinds(is_zone_proxy).doc("get{Kind}Stats", "Gets the statistics from the Envoy of a {Kind}."),

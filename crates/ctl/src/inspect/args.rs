@@ -116,6 +116,8 @@ pub enum Aspect {
     Stats,
     /// Envoy's clusters
     Clusters,
+    /// The outbounds that Envoy has loaded
+    Loaded,
     /// The configuration that the control plane generates for the proxy
     Config,
 }

@@ -44,6 +44,8 @@ struct Entry {
     dataplanes: Vec<String>,
     /// Whether some of the Dataplanes come from files on their machines.
     from_files: bool,
+    /// The number of its proxies that load services at their first use. A list saves no memory in their Envoys.
+    on_first_use: usize,
     not_asked: Vec<NotAsked>,
     /// The shortest and the longest uptime of the Envoys that were asked.
     observed_seconds: Option<[u64; 2]>,
@@ -81,6 +83,7 @@ impl Entry {
             workload: workload.name.clone(),
             dataplanes: proxies().map(|proxy| proxy.name.clone()).collect(),
             from_files: proxies().any(|proxy| proxy.has_own_file),
+            on_first_use: proxies().filter(|proxy| proxy.loads_on_first_use).count(),
             not_asked: not_asked.collect(),
             observed_seconds: uptimes().min().zip(uptimes().max()).map(<[u64; 2]>::from),
             proposal: None,
@@ -110,8 +113,17 @@ impl Entry {
         self.proposal.as_ref().filter(|proposal| proposal.after.listeners < proposal.before.listeners)
     }
 
-    fn saving(&self, of_proxy: fn(&Proposal) -> u64) -> u64 {
-        self.change().map_or(0, of_proxy).saturating_mul(self.dataplanes.len() as u64)
+    fn configuration_saving(&self) -> u64 {
+        self.change().map_or(0, |proposal| proposal.before.bytes.saturating_sub(proposal.after.bytes)).saturating_mul(self.dataplanes.len() as u64)
+    }
+
+    /// The number of its Envoys that have every service, used or not.
+    fn loading_all(&self) -> u64 {
+        (self.dataplanes.len() - self.on_first_use) as u64
+    }
+
+    fn memory_saving(&self) -> u64 {
+        self.change().map_or(0, |proposal| proposal.estimated_memory_saving_bytes).saturating_mul(self.loading_all())
     }
 
     fn observed(&self) -> String {
@@ -133,7 +145,7 @@ impl Entry {
             Some(Proposal { before, after, estimated_memory_saving_bytes, .. }) => [
                 format!("{} -> {}", before.clusters, after.clusters),
                 format!("{} -> {}", size(before.bytes), size(after.bytes)),
-                size(*estimated_memory_saving_bytes),
+                if self.loading_all() == 0 { "nothing (on first use)".to_owned() } else { size(*estimated_memory_saving_bytes) },
             ],
             None => ["-", "-", if self.withheld.is_some() { "no proposal" } else { "nothing" }].map(str::to_owned),
         };
@@ -183,14 +195,15 @@ impl Report {
             ensure!((1..=request.workloads.len()).contains(&answer.items.len()), "the control plane's answer does not fit the request");
             for item in answer.items {
                 let entry = &mut entries[pending[done]];
-                let estimated_memory_saving_bytes = item.before.clusters.saturating_sub(item.after.clusters).saturating_mul(BYTES_PER_SERVICE);
+                let unused = if entry.loading_all() == 0 { 0 } else { item.before.clusters.saturating_sub(item.after.clusters) };
+                let estimated_memory_saving_bytes = unused.saturating_mul(BYTES_PER_SERVICE);
                 let proposal = Proposal { transparent_proxying: item.lists, before: item.before, after: item.after, estimated_memory_saving_bytes };
                 (entry.proposal, entry.withheld) = (item.error.is_none().then_some(proposal), item.error);
                 done += 1;
             }
             progress.report("Computing lists", done, pending.len());
         }
-        entries.sort_by_key(|entry| Reverse(entry.saving(|proposal| proposal.estimated_memory_saving_bytes)));
+        entries.sort_by_key(|entry| Reverse(entry.memory_saving()));
         Ok(Report { auto_reachable_services: settings.map(|settings| settings.auto_reachable_services), workloads: entries })
     }
 
@@ -213,10 +226,13 @@ impl Report {
             writeln!(out, "There is no proposal for {} more workloads.", withheld.len() - limit).ok();
         }
         if self.has_changes() {
-            let total = |of_proxy: fn(&Proposal) -> u64| size(self.workloads.iter().map(|entry| entry.saving(of_proxy)).fold(0, u64::saturating_add));
-            let (bytes, memory) = (total(|p| p.before.bytes.saturating_sub(p.after.bytes)), total(|p| p.estimated_memory_saving_bytes));
+            let total = |of_workload: fn(&Entry) -> u64| size(self.workloads.iter().map(of_workload).fold(0, u64::saturating_add));
+            let (bytes, memory) = (total(Entry::configuration_saving), total(Entry::memory_saving));
             writeln!(out, "In all, the lists save up to {bytes} of configuration and about {memory} of Envoy's memory.").ok();
             out += "A list lacks any service that the workload has not called in the observed time.\n";
+            if self.workloads.iter().any(|entry| entry.memory_saving() > 0) {
+                out += "`ikada-dp run --load-services on-first-use` saves that memory without a list.\n";
+            }
         }
         if self.auto_reachable_services == Some(false) {
             out += "To derive the lists from MeshTrafficPermissions instead, set experimental.autoReachableServices.\n";

@@ -40,6 +40,8 @@ pub struct Proxy {
     pub name: String,
     pub is_transparent: bool,
     pub is_gateway: bool,
+    /// Whether its Envoy has only the services that it has used.
+    pub loads_on_first_use: bool,
     /// Whether its Dataplane comes from a file on its machine.
     pub has_own_file: bool,
     /// The CPUs that it may use. Only `ikada-dp` reports them.
@@ -152,6 +154,7 @@ fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
         name: overview.name.clone(),
         is_transparent: (has_feature || is_redirected) && !dataplane.is_builtin_gateway(),
         is_gateway: dataplane.is_gateway() || !dataplane.networking.listeners.is_empty(),
+        loads_on_first_use: value["dataplaneInsight"]["firstUse"]["known"].as_u64().is_some_and(|known| known > 0),
         has_own_file: metadata["dataplane.resource"].as_str().is_some_and(|text| !text.is_empty()),
         cpus: metadata["dynamicMetadata"]["ikada.cpus"].as_str().and_then(|text| text.parse().ok()).filter(|cpus| *cpus > 0),
         reading: Err(NoReading::Offline),

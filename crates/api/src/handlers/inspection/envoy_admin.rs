@@ -11,7 +11,7 @@ use http::StatusCode;
 use ikada_model::{Kind, Mode, labels::ORIGIN};
 use serde_json::json;
 
-const TITLE: &str = "Could not execute admin operation";
+pub(super) const TITLE: &str = "Could not execute admin operation";
 
 /// A page of Envoy's admin interface, as JSON or as text.
 pub struct AdminPage;
@@ -29,11 +29,16 @@ pub async fn unknown_page(_: Call) -> Result<Prepared<AdminPage>, ApiError> {
 
 /// Asks the Envoy of the path's proxy.
 pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, ApiError> {
-    let (state, key) = (&call.state, &call.target.key());
     let json = page == EnvoyPage::ConfigDump || call.query.get("format") == Some("json");
     let (endpoints, used_only) = (call.flag("include_eds", false)?, call.flag("usedonly", true)?);
     let traffic_only = page == EnvoyPage::Stats && !json && call.flag("traffic", false)?;
-    let question = EnvoyQuestion { page, json, endpoints, used_only, traffic_only };
+    let bytes = read(&call, EnvoyQuestion { page, json, endpoints, used_only, traffic_only }).await?;
+    Ok(body::with_type(StatusCode::OK, if json { "application/json" } else { "text/plain" }, bytes).into())
+}
+
+/// Reads a page from the Envoy of the path's proxy.
+pub(super) async fn read(call: &Call, question: EnvoyQuestion) -> Result<Vec<u8>, ApiError> {
+    let (state, key) = (&call.state, &call.target.key());
     // As this node has it: people look at Envoys also when the cluster has no leader.
     let proxy = state.replicator.world().get(key).cloned().ok_or_else(|| ApiError::not_found(TITLE))?;
     let on_global = state.options.mode == Mode::Global;
@@ -43,8 +48,6 @@ pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, Api
         return Err(ApiError::new(StatusCode::BAD_REQUEST, title, "ask its own zone, or the global control plane"));
     }
     let envoys = state.envoys.as_ref().ok_or_else(|| ApiError::not_implemented(TITLE, "asking an Envoy"))?;
-    match envoys.ask(&proxy, question).await {
-        Ok(bytes) => Ok(body::with_type(StatusCode::OK, if json { "application/json" } else { "text/plain" }, bytes).into()),
-        Err(e) => Err(ApiError::new(if on_global { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR }, TITLE, e.to_string())),
-    }
+    let status = if on_global { StatusCode::BAD_REQUEST } else { StatusCode::INTERNAL_SERVER_ERROR };
+    envoys.ask(&proxy, question).await.map_err(|e| ApiError::new(status, TITLE, e.to_string()))
 }

@@ -9,6 +9,7 @@ pub mod explain;
 pub mod gateway_policies;
 pub mod health;
 pub mod inspect;
+pub mod loaded;
 pub mod proxy_config;
 pub mod rules;
 pub mod service_map;

@@ -46,6 +46,9 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
                     "address": {"type": "string", "description": "The address of the proxy that has the name."},
                     "otherAddress": {"type": "string", "description": "The address of the proxy that is turned away."},
                     "lastSeen": {"type": "string", "description": "When that proxy last tried to connect."}}});
+            if kind == Kind::DataplaneInsight {
+                properties["firstUse"] = schemas.of::<ikada_api_types::loaded::FirstUseInsight>();
+            }
         }
         _ => {}
     }

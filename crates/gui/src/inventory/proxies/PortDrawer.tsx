@@ -60,11 +60,13 @@ function PortDump({ proxy, port }: Props) {
 
 const PARTS = { traffic: PortTraffic, endpoints: PortEndpoints, stats: PortStats, envoy: PortDump };
 
-export function PortDrawer({ proxy, port, isConnected }: Props & { isConnected: boolean }) {
+export function PortDrawer({ proxy, port, isConnected, isUnloaded }: Props & { isConnected: boolean; isUnloaded: boolean }) {
   const can = useCan(proxy.mesh ?? undefined);
   const setParams = useSetParams();
   const [part] = useParam("part");
   const Part = Object.entries(PARTS).find(([name]) => name === part)?.[1];
+  const unloaded = <Empty title="Envoy has not loaded this service">The proxy loads it at the first DNS query or connection.</Empty>;
+  const fromEnvoy = Part && (isUnloaded ? unloaded : <Part proxy={proxy} port={port} />);
   const subtitle = `${ROLES[port.role]} · ${port.protocol.toUpperCase()} · ${port.tls ? "TLS" : "no TLS"} · ${port.address}:${port.port}`;
   return (
     <Drawer wide title={portTitle(port)} subtitle={subtitle} onClose={() => setParams({ port: "", part: "", find: "" })}>
@@ -87,7 +89,7 @@ export function PortDrawer({ proxy, port, isConnected }: Props & { isConnected: 
           { value: "envoy", label: "Envoy configuration", hidden: !can.action("VIEW_CONFIG_DUMP") },
         ]}
       />
-      {!Part ? <Effective proxy={proxy} port={port.name} /> : isConnected ? <Part proxy={proxy} port={port} /> : <NotConnected />}
+      {!Part ? <Effective proxy={proxy} port={port.name} /> : isConnected ? fromEnvoy : <NotConnected />}
     </Drawer>
   );
 }

@@ -15,7 +15,7 @@ import { type Stats, useStats } from "../envoy/hooks";
 import { recentTraffic, type Traffic, WINDOW } from "../envoy/stats";
 import { isHttp, trafficColumns } from "../envoy/Traffic";
 import { PortDrawer } from "./PortDrawer";
-import { isOutbound, type Port, portText, portTitle, trafficPrefixes, usePorts } from "./ports";
+import { isOutbound, type Port, portText, portTitle, trafficPrefixes, useLoaded, usePorts } from "./ports";
 import { connectionFacts } from "./shared";
 import { type Dataplane, isConnected, isHealthy } from "./status";
 
@@ -24,7 +24,10 @@ const MANY_OUTBOUNDS = 100;
 
 function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boolean }) {
   const [networking, certificate] = [proxy.dataplane.networking, proxy.dataplaneInsight?.mTLS];
-  const workload = proxy.labels?.[WORKLOAD];
+  const [workload, firstUse] = [proxy.labels?.[WORKLOAD], proxy.dataplaneInsight?.firstUse];
+  const loading = firstUse?.reason
+    ? `All at once, because ${firstUse.reason}`
+    : firstUse && `On first use: ${count(firstUse.loaded)} of ${count(firstUse.known)} so far`;
   const reach = transparent ? "Transparent proxy" : networking?.gateway?.type === "BUILTIN" ? "By its routes" : "Only to its listed outbounds";
   return (
     <div className="inv-cards">
@@ -42,6 +45,7 @@ function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boole
               ),
             ],
             ["Outgoing traffic", transparent !== undefined && reach],
+            ["Loads services", loading],
             ["Gateway tags", networking?.gateway && <Labels key="tags" labels={networking.gateway.tags} />],
             ...metaFacts({ ...proxy, creationTime: undefined, modificationTime: undefined }).filter(([name]) => name !== "Labels"),
             ["Labels", <Labels key="labels" labels={ownLabels(proxy.labels)} />],
@@ -107,7 +111,16 @@ function portColumns(proxy: Dataplane, header: string, traffic: ReadonlyMap<stri
   return hasStats ? [...columns, ...rates] : columns;
 }
 
-function Ports({ proxy, ports, stats, hasStats }: { proxy: Dataplane; ports: readonly Port[]; stats?: Stats; hasStats: boolean }) {
+interface PortsProps {
+  proxy: Dataplane;
+  ports: readonly Port[];
+  stats?: Stats;
+  hasStats: boolean;
+  /** The listeners that Envoy has, if the proxy loads services at their first use. */
+  loaded?: ReadonlySet<string>;
+}
+
+function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
   const [shown, show] = useParam("port");
   const traffic = useMemo(
     () => new Map(ports.map((port) => [port.name, recentTraffic(stats?.history ?? [], trafficPrefixes(port))])),
@@ -116,9 +129,16 @@ function Ports({ proxy, ports, stats, hasStats }: { proxy: Dataplane; ports: rea
   const outbounds = useMemo(() => {
     // Among many outbounds, those in use come first. The order does not follow the rates, so rows stay where they are.
     const isUsed = (port: Port) => Number(trafficPrefixes(port).some((prefix) => stats?.history.at(-1)?.scopes.get(prefix)?.cx_total));
-    const all = ports.filter(isOutbound).map((port) => ({ port, used: isUsed(port), title: portTitle(port) }));
+    const all = ports
+      .filter(isOutbound)
+      .map((port) => ({ port, used: Number(loaded?.has(port.name) ?? 0) + (isUsed(port) ? 2 : 0), title: portTitle(port) }));
     return all.sort((a, b) => b.used - a.used || a.title.localeCompare(b.title)).map(({ port }) => port);
-  }, [ports, stats]);
+  }, [ports, stats, loaded]);
+  const inEnvoy: Column<Port> = {
+    header: "In Envoy",
+    hidden: !loaded,
+    cell: ({ name }) => (loaded?.has(name) ? <Badge tone="ok">Loaded</Badge> : <span className="muted">Not loaded</span>),
+  };
   const isGateway = proxy.dataplane.networking?.gateway?.type === "BUILTIN";
   const table = { rowKey: ({ name }: Port) => name, selected: shown, onSelect: ({ name }: Port) => show(name) };
   const noInbounds = isGateway ? "No MeshGateway selects this proxy. Create one whose selector has its gateway tags." : "It only makes calls.";
@@ -145,7 +165,7 @@ function Ports({ proxy, ports, stats, hasStats }: { proxy: Dataplane; ports: rea
         title={isGateway ? "Backends" : "Outbounds"}
         label="Outbounds"
         rows={outbounds}
-        columns={portColumns(proxy, "Destination", traffic, hasStats)}
+        columns={[...portColumns(proxy, "Destination", traffic, hasStats), inEnvoy]}
         searchText={portText}
         searchLabel="Filter by service or zone"
         empty={<Empty title={isGateway ? "It has no backends" : "It has no outbounds"}>{noOutbounds}</Empty>}
@@ -159,6 +179,9 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
   const connected = isConnected(proxy.dataplaneInsight);
   const hasStats = connected && can.action("VIEW_STATS");
   const [query, stats] = [usePorts(reference, can.action("INSPECT")), useStats(reference, hasStats)];
+  const firstUse = proxy.dataplaneInsight?.firstUse;
+  const isOnFirstUse = Boolean(firstUse?.known);
+  const loaded = useLoaded(reference, firstUse?.loaded, hasStats && isOnFirstUse);
   const [shown] = useParam("port");
   const selected = query.data?.ports.find(({ name }) => name === shown);
   const limits = proxy.dataplane.networking?.transparentProxying;
@@ -170,11 +193,16 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
           {query.data.error}
         </Notice>
       )}
-      {query.data?.transparent && outbounds >= MANY_OUTBOUNDS && !limits?.reachableBackends && !limits?.reachableServices?.length && (
-        <Notice title={`It can reach ${count(outbounds)} ports of other services`}>
-          Each costs memory in Envoy and work in the control plane. List those that it calls in <code>reachableBackends</code>.
-        </Notice>
-      )}
+      {query.data?.transparent &&
+        !isOnFirstUse &&
+        outbounds >= MANY_OUTBOUNDS &&
+        !limits?.reachableBackends &&
+        !limits?.reachableServices?.length && (
+          <Notice title={`It can reach ${count(outbounds)} ports of other services`}>
+            Each costs memory in Envoy. Start it with <code>--load-services on-first-use</code>, or list those that it calls in{" "}
+            <code>reachableBackends</code>.
+          </Notice>
+        )}
       {hasStats && stats.error && (
         <Notice tone="warn" title="The control plane cannot read the statistics of this Envoy">
           {stats.error.message}
@@ -185,10 +213,17 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
         <Forbidden>The inbounds and outbounds of a proxy need the permission to inspect its mesh.</Forbidden>
       ) : (
         <Loaded query={query}>
-          {({ ports }) => <Ports proxy={proxy} ports={ports} stats={stats.error ? undefined : stats.data} hasStats={hasStats} />}
+          {({ ports }) => <Ports proxy={proxy} ports={ports} stats={stats.error ? undefined : stats.data} hasStats={hasStats} loaded={loaded} />}
         </Loaded>
       )}
-      {selected && <PortDrawer proxy={reference} port={selected} isConnected={connected} />}
+      {selected && (
+        <PortDrawer
+          proxy={reference}
+          port={selected}
+          isConnected={connected}
+          isUnloaded={selected.role === "outbound" && loaded?.has(selected.name) === false}
+        />
+      )}
     </>
   );
 }

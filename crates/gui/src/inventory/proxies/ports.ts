@@ -1,5 +1,6 @@
-import type { Schemas } from "../../api/client";
-import type { ResourceRef } from "../../api/kinds";
+import { useQuery } from "@tanstack/react-query";
+import { getJson, type Schemas } from "../../api/client";
+import { type ResourceRef, resourcePath } from "../../api/kinds";
 import { useGet } from "../../live/hooks";
 
 export type Port = Schemas["ProxyPort"];
@@ -26,6 +27,19 @@ export const portText = (port: Port) =>
 
 /** Traffic is measured at the listener, where it includes what the proxy answers itself. A gateway's backend has only a cluster. */
 export const trafficPrefixes = (port: Port) => port.statPrefixes.filter((prefix) => port.role === "gatewayBackend" || !prefix.startsWith("cluster."));
+
+/** Reads from Envoy which listeners it has. A new `count` in the proxy's insight repeats the read. */
+export function useLoaded(proxy: ResourceRef, count: number | undefined, enabled: boolean): ReadonlySet<string> | undefined {
+  const path = `${resourcePath(proxy)}/_loaded`;
+  const { data, error } = useQuery({
+    queryKey: ["loaded", path, count],
+    queryFn: async ({ signal }) => new Set((await getJson<Schemas["LoadedListeners"]>(path, undefined, signal)).listeners),
+    placeholderData: (earlier, query) => (query?.queryKey[1] === path ? earlier : undefined),
+    refetchInterval: 15_000,
+    enabled,
+  });
+  return enabled && !error ? data : undefined;
+}
 
 export function usePorts({ mesh, name }: ResourceRef, enabled: boolean) {
   const path = { mesh: mesh ?? "", name };
