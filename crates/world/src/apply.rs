@@ -5,7 +5,7 @@ use crate::{
     change::{Change, ChangeSet},
     command::{Applied, Command, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection},
     outcome::Remembered,
-    world::{World, service_keys},
+    world::{World, service_keys, workload_key},
 };
 use ikada_model::{Key, Kind, Labels, Resource, SharedLabels};
 use std::{ops::Bound, sync::Arc};
@@ -167,6 +167,7 @@ impl World {
         }
         if after.kind() == Kind::Dataplane {
             self.by_service.extend(service_keys(&after));
+            self.by_workload.extend(workload_key(&after));
         }
         let map = if insight { &mut self.status } else { &mut self.policy };
         let key = after.key.clone();
@@ -185,6 +186,9 @@ impl World {
         if r.kind() == Kind::Dataplane {
             for k in service_keys(r) {
                 self.by_service.remove(&k);
+            }
+            if let Some(k) = workload_key(r) {
+                self.by_workload.remove(&k);
             }
         }
     }

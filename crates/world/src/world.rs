@@ -8,13 +8,17 @@ use crate::{
     stripes::Stripes,
     versions::Versions,
 };
-use ikada_model::{Dataplane, Json, Key, Kind, Resource};
+use ikada_model::{Dataplane, Json, Key, Kind, Labels, Resource, labels::WORKLOAD};
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde_json::Value;
 use std::{
     any::Any,
     sync::{Arc, OnceLock},
 };
+
+/// A mesh, a value by which Dataplanes are found, and the name of one that has it.
+type IndexKey = (Arc<str>, Arc<str>, Arc<str>);
+type DataplaneIndex = OrdSet<IndexKey>;
 
 /// All resources at one revision. Cloning is O(1).
 #[derive(Clone, Default)]
@@ -27,7 +31,9 @@ pub struct World {
     /// (owner, owned).
     pub(crate) owned: OrdSet<(Key, Key)>,
     /// (mesh, `kuma.io/service` value, dataplane name) of inbounds and gateways.
-    pub(crate) by_service: OrdSet<(Arc<str>, Arc<str>, Arc<str>)>,
+    pub(crate) by_service: DataplaneIndex,
+    /// (mesh, `kuma.io/workload` value, dataplane name).
+    pub(crate) by_workload: DataplaneIndex,
     pub(crate) stripes: Stripes,
     pub(crate) outcomes: OrdMap<CommandId, Remembered>,
     /// (index, id): oldest first, to forget in order.
@@ -110,9 +116,25 @@ impl World {
     }
     /// Dataplanes of a mesh that have an inbound or gateway with this `kuma.io/service`, ordered by name.
     pub fn dataplanes_of_service<'a>(&'a self, mesh: &str, service: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-        let (m, s): (Arc<str>, Arc<str>) = (mesh.into(), service.into());
+        self.indexed(&self.by_service, mesh, service)
+    }
+
+    /// Dataplanes of a mesh that have all these labels, ordered by name. Without `kuma.io/workload` among them it reads every Dataplane.
+    pub fn dataplanes_with_labels<'a, 'b>(&'a self, mesh: &str, wanted: &'b Labels) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
+        self.dataplane_candidates(mesh, wanted).filter(move |r| wanted.iter().all(|(key, value)| r.label(key) == Some(value.as_str())))
+    }
+
+    /// The Dataplanes that [`World::dataplanes_with_labels`] reads.
+    pub fn dataplane_candidates<'a>(&'a self, mesh: &str, wanted: &Labels) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        let of_workload = wanted.get(WORKLOAD).map(|workload| self.indexed(&self.by_workload, mesh, workload));
+        let all = of_workload.is_none().then(|| self.list_in(Kind::Dataplane, mesh));
+        of_workload.into_iter().flatten().chain(all.into_iter().flatten())
+    }
+
+    fn indexed<'a>(&'a self, index: &'a DataplaneIndex, mesh: &str, value: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        let (m, s): (Arc<str>, Arc<str>) = (mesh.into(), value.into());
         let from = (m.clone(), s.clone(), Arc::<str>::from(""));
-        self.by_service
+        index
             .range(from..)
             .take_while(move |(a, b, _)| *a == m && *b == s)
             .filter_map(|(mesh, _, name)| self.policy.get(&Key { kind: Kind::Dataplane, mesh: mesh.clone(), name: name.clone() }))
@@ -189,16 +211,39 @@ impl World {
 }
 
 /// Index keys of a dataplane.
-pub(crate) fn service_keys(r: &Resource) -> Vec<(Arc<str>, Arc<str>, Arc<str>)> {
+pub(crate) fn service_keys(r: &Resource) -> Vec<IndexKey> {
     r.view::<Dataplane>()
         .map(|dp| dp.services().into_iter().map(|s| (r.key.mesh.clone(), s.into(), r.key.name.clone())).collect())
         .unwrap_or_default()
+}
+
+/// The key of a Dataplane in the index of workloads.
+pub(crate) fn workload_key(r: &Resource) -> Option<IndexKey> {
+    r.label(WORKLOAD).map(|workload| (r.key.mesh.clone(), workload.into(), r.key.name.clone()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{Command, EntryMeta, Expect, Op, Put};
+
+    #[test]
+    fn dataplanes_are_found_by_their_workload_without_reading_the_others() {
+        let labels = |pairs: &[(&str, &str)]| pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect::<Labels>();
+        let key = |name: &str| Key::new(Kind::Dataplane, "m", name);
+        let put =
+            |name: &str, workload: &str, tier: &str| Op::Put(Put::new(key(name), labels(&[(WORKLOAD, workload), ("tier", tier)]), Json::default()));
+        let first = vec![put("a", "web", "1"), put("b", "web", "2"), put("c", "web", "1"), put("d", "db", "1"), put("e", "web", "1")];
+        let second = vec![put("c", "db", "1"), Op::Delete { key: key("e"), expect: Expect::Any }];
+        let mut world = World::empty();
+        for (index, ops) in (1..).zip([first, second]) {
+            world.advance(EntryMeta { index: u64::from(index), time: Default::default() }, &Command { id: [index; 16], ops }).1.unwrap();
+        }
+        let found = |pairs: &[(&str, &str)]| world.dataplanes_with_labels("m", &labels(pairs)).map(|r| r.name()).collect::<String>();
+        assert_eq!([found(&[(WORKLOAD, "db")]), found(&[(WORKLOAD, "web"), ("tier", "1")]), found(&[("tier", "1")])], ["cd", "a", "acd"]);
+        assert_eq!(world.dataplane_candidates("m", &labels(&[(WORKLOAD, "web")])).count(), 2);
+        assert_eq!(world.by_workload.len(), 4);
+    }
 
     #[test]
     fn differences_of_two_worlds() {

@@ -155,8 +155,11 @@ impl Trace {
     }
     /// Adds its reads, and those of its parts.
     pub(super) fn add_reads<'t>(&'t self, to: &mut BTreeSet<&'t Read>) {
-        to.extend(&self.reads);
-        self.parts.iter().for_each(|t| t.add_reads(to));
+        // The print is 0 if no part has reads. The list of a mesh's virtual services has thousands of such parts.
+        if self.print != 0 {
+            to.extend(&self.reads);
+            self.parts.iter().for_each(|t| t.add_reads(to));
+        }
     }
     /// Adds its lookups of Dataplanes, and those of its parts.
     pub(crate) fn add_instances(&self, to: &mut BTreeSet<Instances>) {
@@ -245,7 +248,7 @@ impl<'a> Tracked<'a> {
             Some((k, v)) => Input::Label(mesh.into(), k.as_str().into(), v.as_str().into()),
             None => Input::All(Kind::Dataplane, mesh.into()),
         });
-        self.world.list_in(Kind::Dataplane, mesh).filter(|r| wanted.iter().all(|(k, v)| r.label(k) == Some(v)))
+        self.world.dataplanes_with_labels(mesh, wanted)
     }
     /// Status of a resource that was read, with the fast-changing part.
     pub(crate) fn status_of(&self, r: &Resource) -> Value {
