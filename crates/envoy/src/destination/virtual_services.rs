@@ -8,7 +8,7 @@ use crate::{
     memo::{ByPtr, FEW, MANY, Remembered},
     view::MeshView,
 };
-use ikada_model::{Resource, dataplane::TransparentProxying};
+use ikada_model::Resource;
 use serde_json::Value;
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,7 +28,8 @@ pub(crate) struct VirtualService {
 #[derive(Default)]
 pub(crate) struct VirtualServices {
     all: Vec<Arc<VirtualService>>,
-    by_display_name: HashMap<String, Vec<usize>>,
+    /// Their positions, by name and by display name.
+    by_name: HashMap<String, Vec<usize>>,
 }
 
 /// Everything that a mesh gave a virtual address.
@@ -63,7 +64,10 @@ pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
             let key = VirtualServiceKey { resource: ByPtr(resource.clone()), unified: mesh_view.naming.unified };
             let service = mesh_view.remembered(key, |mesh_view| Ok(Arc::new(addresses(mesh_view, resource))))?;
             if !service.ports.is_empty() {
-                out.by_display_name.entry(resource.display_name().to_owned()).or_default().push(out.all.len());
+                let stored = Some(resource.name()).filter(|name| *name != resource.display_name());
+                for name in stored.into_iter().chain([resource.display_name()]) {
+                    out.by_name.entry(name.to_owned()).or_default().push(out.all.len());
+                }
                 out.all.push(service);
             }
         }
@@ -88,12 +92,15 @@ fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualServi
 }
 
 impl VirtualServices {
-    /// Those that lists of the proxy may name, or all when it has none: a superset of what it reaches.
-    pub(crate) fn named<'a>(&'a self, lists: &TransparentProxying) -> Vec<&'a Arc<VirtualService>> {
-        let Some(backends) = lists.reachable_backends.as_ref().filter(|b| b.refs.iter().all(|r| r.labels.is_empty())) else {
-            return self.all.iter().collect();
-        };
-        let at: BTreeSet<usize> = backends.refs.iter().filter_map(|r| self.by_display_name.get(&r.name)).flatten().copied().collect();
-        at.into_iter().filter_map(|i| self.all.get(i)).collect()
+    /// Those with one of these names or display names, or all.
+    pub(crate) fn named(&self, names: Option<Vec<&str>>) -> Vec<&Arc<VirtualService>> {
+        pick(&self.all, &self.by_name, names)
     }
+}
+
+/// The items whose positions an index has under these names, in their order. Without names it returns all.
+pub(crate) fn pick<'a, T>(all: &'a [T], index: &HashMap<String, Vec<usize>>, names: Option<Vec<&str>>) -> Vec<&'a T> {
+    let Some(names) = names else { return all.iter().collect() };
+    let at: BTreeSet<usize> = names.into_iter().filter_map(|name| index.get(name)).flatten().copied().collect();
+    at.into_iter().filter_map(|i| all.get(i)).collect()
 }

@@ -42,7 +42,7 @@ use ikada_model::{
 use ikada_policy::{budget, legacy::addresses};
 use serde::Serialize;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
@@ -217,7 +217,7 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
         out.push(Outbound { address: address.to_owned(), port, destination, bind: false, tags, protocol });
     };
     let no_tags = Arc::<Tags>::default();
-    for service in virtual_services::of_mesh(proxy).named(reach) {
+    for service in virtual_services::of_mesh(proxy).named(resource_names(reach, permitted.as_ref())) {
         if permitted.as_ref().is_some_and(|permitted| !permitted.keeps(&service.resource)) {
             continue;
         }
@@ -235,7 +235,9 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
     if proxy.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
         // A proxy that binds its outbounds cannot take the real address of an ExternalService.
         let binds = proxy.context.metadata.has_feature("feature-bind-outbounds");
-        for address in legacy_vips(proxy).iter().filter(|address| address.is_virtual || !binds) {
+        let vips = legacy_vips(proxy);
+        let candidates = virtual_services::pick(&vips.all, &vips.by_service, legacy_names(reach, permitted.as_ref()));
+        for address in candidates.into_iter().filter(|address| address.is_virtual || !binds) {
             let is_reachable = |service: &String| match &permitted {
                 Some(permitted) => permitted.keeps_legacy(service),
                 None => reach.reachable_services.is_empty() || reach.reachable_services.contains(service),
@@ -246,6 +248,23 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
         }
     }
     (out, domains)
+}
+
+/// The names of all destination resources that a proxy may reach, so that it need not look at the others. `None` if it may reach any.
+fn resource_names<'a>(reach: &'a TransparentProxying, permitted: Option<&'a Permitted<'_>>) -> Option<Vec<&'a str>> {
+    match &reach.reachable_backends {
+        Some(backends) => backends.refs.iter().map(|r| r.labels.is_empty().then_some(r.name.as_str())).collect(),
+        None if !reach.reachable_services.is_empty() => Some(Vec::new()),
+        None => Some(permitted?.few()?.filter_map(|(kind, name)| kind.map(|_| name)).collect()),
+    }
+}
+
+/// The same for legacy services.
+fn legacy_names<'a>(reach: &'a TransparentProxying, permitted: Option<&'a Permitted<'_>>) -> Option<Vec<&'a str>> {
+    match permitted {
+        Some(permitted) => Some(permitted.few()?.filter_map(|(kind, name)| kind.is_none().then_some(name)).collect()),
+        None => (!reach.reachable_services.is_empty()).then(|| reach.reachable_services.iter().map(String::as_str).collect()),
+    }
 }
 
 /// Leaves the traces of [`virtual_outbounds`]: of lists what they name, without one everything. Returns whether it has recorded the permitted
@@ -299,31 +318,44 @@ fn own_ports(proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
 }
 
 /// The legacy virtual addresses of a mesh.
+#[derive(Default)]
+struct LegacyVips {
+    all: Vec<addresses::Address>,
+    /// Their positions, by the services that their ports lead to.
+    by_service: HashMap<String, Vec<usize>>,
+}
+
 #[derive(PartialEq, Eq, Hash)]
 struct LegacyVipsKey {
     mesh: String,
 }
 
 impl Remembered for LegacyVipsKey {
-    type Value = Arc<Vec<addresses::Address>>;
+    type Value = Arc<LegacyVips>;
     const LIMIT: usize = MANY;
-    fn weight(vips: &Arc<Vec<addresses::Address>>) -> usize {
-        vips.len()
+    fn weight(vips: &Arc<LegacyVips>) -> usize {
+        vips.all.len()
     }
 }
 
 /// Services of the stored view of legacy virtual addresses.
-fn legacy_vips(proxy: &ProxyView<'_>) -> Arc<Vec<addresses::Address>> {
+fn legacy_vips(proxy: &ProxyView<'_>) -> Arc<LegacyVips> {
     let of_mesh = proxy.remembered(LegacyVipsKey { mesh: proxy.mesh_name.to_owned() }, |mesh_view| Ok(Arc::new(read_legacy_vips(mesh_view))));
     of_mesh.unwrap_or_default()
 }
 
-fn read_legacy_vips(mesh_view: &MeshView<'_>) -> Vec<addresses::Address> {
+fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
     let (records, settings) =
         (addresses::records(mesh_view.mesh_name, |name| mesh_view.world.find(Kind::Config, "", name)), mesh_view.world.settings());
     let mut entries = addresses::Entries::new();
     records.into_iter().for_each(|record| entries.extend(addresses::entries(record)));
-    addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port)
+    let (all, mut by_service) = (addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port), HashMap::<_, Vec<_>>::new());
+    for (position, address) in all.iter().enumerate() {
+        for service in address.ports.values().filter_map(|tags| tags.get(TAG_SERVICE)) {
+            by_service.entry(service.clone()).or_default().push(position);
+        }
+    }
+    LegacyVips { all, by_service }
 }
 
 /// An IPv4 address as IPv6 clients get it: `::ffff:f100:1`, halves without zero padding.
