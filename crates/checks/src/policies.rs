@@ -5,10 +5,13 @@ use ikada_api_types::{
     cause::Cause,
     check::{Finding, Severity::Warning},
 };
-use ikada_model::{Kind, Mode, Resource, kinds, labels};
+use ikada_model::{Dataplane, Kind, Mode, Resource, kinds, labels};
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
 
 /// Each policy is matched against all proxies, so the search stops after this time and says so.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -33,8 +36,14 @@ fn is_intended(resource: &Resource, mode: Mode) -> bool {
     !is_synced && resource.label(labels::EFFECT) != Some("shadow") && (resource.kind().descriptor().policy.is_none() || !is_default())
 }
 
+/// What the instances of a workload have in common: everything but their names and addresses.
+fn workload(resource: &Resource) -> Option<(&str, &str, String)> {
+    let address = format!("\"address\":\"{}\"", resource.view::<Dataplane>()?.networking.address);
+    Some((resource.mesh(), resource.zone(), resource.spec.text().replace(&address, "")))
+}
+
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
-    let (mut all, start) = (Vec::new(), Instant::now());
+    let (mut all, mut faultless, start) = (Vec::new(), HashSet::new(), Instant::now());
     let checked =
         Kind::all().filter(|kind| kind.descriptor().policy.is_some() || no_effect::is_checked(*kind) || kinds::spec_of(*kind).inert.is_some());
     for resource in checked.flat_map(|kind| world.list(kind)).filter(|resource| is_intended(resource, mode)) {
@@ -44,7 +53,12 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
             break;
         }
         let mut add = |message: String, fix: &str| all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix));
+        let workload = workload(resource);
+        if workload.as_ref().is_some_and(|workload| faultless.contains(workload)) {
+            continue;
+        }
         let warnings = stored_warnings(world, mode, resource);
+        faultless.extend(workload.filter(|_| warnings.is_empty()));
         if let Some(why) = kinds::spec_of(resource.kind()).inert {
             add(why.to_owned(), "Delete it, or replace it with a supported kind.");
         } else if let Some((why, fix)) = warnings.iter().find_map(|warning| why_idle(&warning.kind)) {

@@ -155,3 +155,28 @@ fn a_node_without_quorum_calls_nothing_of_its_state_ok() {
     let unknown = report(&[], true, now()).checks.into_iter().filter(|check| check.status == Severity::Warning).map(|check| check.topic);
     assert_eq!(Vec::from_iter(unknown), [Topic::Zones, Topic::Proxies, Topic::Policies]);
 }
+
+#[test]
+fn each_instance_is_judged_by_what_it_calls_and_each_service_by_what_it_selects() {
+    let proxy = |name: &'static str, address: &str, calls: &str| {
+        let inbound = json!([{"port": 80, "tags": {"kuma.io/service": "web"}}]);
+        let outbound = json!([{"port": 10_001, "backendRef": {"kind": "MeshService", "name": calls, "port": 80}}]);
+        (Kind::Dataplane, "m", name, json!({"networking": {"address": address, "inbound": inbound, "outbound": outbound}}))
+    };
+    let service = |name: &'static str, selector: Value| (Kind::MeshService, "m", name, json!({"selector": selector, "ports": [{"port": 80}]}));
+    let world = world(&[
+        (Kind::Mesh, "", "m", json!({})),
+        proxy("a", "10.0.0.1", "web"),
+        proxy("b", "10.0.0.2", "gone"),
+        proxy("c", "10.0.0.3", "web"),
+        proxy("d", "10.0.0.4", "gone"),
+        service("web", json!({"dataplaneTags": {"kuma.io/service": "web"}})),
+        service("by-name", json!({"dataplaneRef": {"name": "c"}})),
+        service("by-tag", json!({"dataplaneTags": {"kuma.io/service": "db"}})),
+        service("by-workload", json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "db"}}})),
+    ]);
+    let mut subjects = Vec::from_iter(policies::findings(&world, ZONE).into_iter().map(|finding| finding.subject));
+    let faulty = [(Kind::Dataplane, "b"), (Kind::Dataplane, "d"), (Kind::MeshService, "by-tag"), (Kind::MeshService, "by-workload")];
+    subjects.sort();
+    assert_eq!(subjects, faulty.map(|(kind, name)| Key::new(kind, "m", name).to_string()));
+}

@@ -61,7 +61,8 @@ pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
     let services = LazyCell::new(|| service_tags(world, policy.mesh()));
     // Traffic that passes through, and listeners of gateways of any mesh, have tags of their own.
     let any_tag = kind == Kind::MeshAccessLog || world.list(Kind::MeshGateway).next().is_some();
-    let exists = |tag: &SubsetTag| any_tag || tag.not || tag.key != TAG_SERVICE || services.contains(tag.value.as_str());
+    let is_known = |service: &str| world.dataplanes_of_service(policy.mesh(), service).next().is_some() || services.contains(service);
+    let exists = |tag: &SubsetTag| any_tag || tag.not || tag.key != TAG_SERVICE || is_known(&tag.value);
     let (mut seen, mut stronger, mut budget) = (HashSet::new(), BTreeSet::new(), BUDGET);
     let proxies = world.list_in(Kind::Dataplane, policy.mesh()).filter_map(|r| Proxy::new(world, r));
     for proxy in proxies.filter(|proxy| proxy.select(world, policy, spec).is_ok_and(|s| !s.is_empty())) {

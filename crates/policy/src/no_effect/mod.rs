@@ -177,6 +177,19 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// The Dataplanes that a MeshService may select.
+    fn dataplanes_for_selector(&self, selector: &ikada_model::mesh_service::Selector) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
+        self.note(Kind::Dataplane);
+        match (&selector.dataplane_tags, &selector.dataplane_ref, &selector.dataplane_labels) {
+            (Some(tags), ..) => self.dataplanes_for(tags),
+            (None, Some(named), _) => Box::new(self.find(Kind::Dataplane, &named.name).into_iter()),
+            (None, None, Some(labels)) => {
+                Box::new(self.world.dataplane_candidates(self.mesh_name, &labels.match_labels).take_while(|r| self.pay_for(r)))
+            }
+            (None, None, None) => Box::new(std::iter::empty()),
+        }
+    }
+
     /// Proxies of the mesh have certificates.
     fn has_mtls(&self) -> bool {
         self.mesh.mtls_enabled() || self.all(Kind::MeshIdentity).next().is_some()

@@ -14,7 +14,8 @@ use ikada_model::{
 
 pub(super) fn mesh_service(check: &Check<'_>) {
     let Some(spec) = check.resource.view::<MeshService>() else { return };
-    let inbounds: Vec<_> = check.all(Kind::Dataplane).filter_map(|dataplane| spec.selector.inbounds(dataplane)).flatten().collect();
+    let inbounds: Vec<_> =
+        check.dataplanes_for_selector(&spec.selector).filter_map(|dataplane| spec.selector.inbounds(dataplane)).flatten().collect();
     if inbounds.is_empty() {
         return check.warn("spec.selector", "it selects no inbound of a Dataplane, so the service has no endpoints");
     }
