@@ -21,6 +21,7 @@ use std::{collections::HashMap, sync::Arc};
 pub(crate) struct Connect {
     pub(super) metadata: metadata::MetadataTable,
     pub(super) registrations: Arc<registration::Registrations>,
+    pub(super) no_effect: registration::NoEffectLog,
     pub(super) first_generations: first_generation::FirstGenerations,
     /// The closed streams whose last insight is not written yet.
     pub(super) disconnected: Mutex<HashMap<ProxyId, Arc<Proxy>>>,

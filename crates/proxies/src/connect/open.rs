@@ -188,7 +188,7 @@ impl Proxies {
             }
             match done {
                 Ok(_) => {
-                    super::registration::log_no_effect(&self.store.world(), self.options.mode, &sent.key);
+                    self.connect.no_effect.check(&self.store.world(), self.options.mode, &sent.key);
                     return Ok(());
                 }
                 Err(ProposeError::Rejected(r)) if matches!(r.reason, Reason::Conflict | Reason::AlreadyExists) && attempt + 1 < CONFLICT_RETRIES => {

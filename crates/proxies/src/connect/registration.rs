@@ -4,7 +4,11 @@ use crate::authentication::AUTHOR;
 use ikada_model::{Key, Kind, Mode};
 use ikada_world::{Author, Command, Expect, Op, ProposeError, Put, Replicator, World};
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::sync::oneshot;
 
 /// The most Dataplanes in one log entry, and the most bytes of their specs.
@@ -35,14 +39,43 @@ fn command(store: &dyn Replicator, puts: &[Put]) -> Command {
     Command { id: store.new_id(), ops }
 }
 
-/// A proxy that registers its own Dataplane gets no answer with warnings, so they go to the log, in one line.
-pub fn log_no_effect(world: &World, mode: Mode, key: &Key) {
-    /// The most warnings that the line quotes.
+/// Logs the warnings about the Dataplanes that proxies register, because those get no answer with warnings.
+///
+/// A search for a missing service reads all services, and while a mesh starts most are missing. So the searches have an allowance of time, and
+/// `ikadactl check` finds what they leave out.
+#[derive(Default)]
+pub struct NoEffectLog {
+    /// When the time that the searches have taken is earned back.
+    repaid: Mutex<Option<Instant>>,
+}
+
+impl NoEffectLog {
+    /// The searches take one part in this many of the time.
+    const SHARE: u32 = 100;
+    /// They may take this long at once.
+    const BURST: Duration = Duration::from_secs(1);
+    /// The most warnings that a line quotes.
     const SHOWN: usize = 3;
-    let warnings = world.get(key).map(|dataplane| ikada_admission::stored_warnings(world, mode, dataplane)).unwrap_or_default();
-    if !warnings.is_empty() {
-        let first = warnings.iter().take(SHOWN).map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
-        tracing::warn!(mesh = &*key.mesh, name = &*key.name, count = warnings.len(), first, "parts of a registered Dataplane have no effect now");
+
+    fn has_time(&self, now: Instant) -> bool {
+        self.repaid.lock().is_none_or(|repaid| repaid < now + Self::BURST * Self::SHARE)
+    }
+
+    fn spend(&self, began: Instant, took: Duration) {
+        let mut repaid = self.repaid.lock();
+        *repaid = Some(repaid.map_or(began, |repaid| repaid.max(began)) + took * Self::SHARE);
+    }
+
+    /// Writes one line if the Dataplane has warnings.
+    pub fn check(&self, world: &World, mode: Mode, key: &Key) {
+        let began = Instant::now();
+        let Some(dataplane) = world.get(key).filter(|_| self.has_time(began)) else { return };
+        let warnings = ikada_admission::stored_warnings(world, mode, dataplane);
+        self.spend(began, began.elapsed());
+        if !warnings.is_empty() {
+            let first = warnings.iter().take(Self::SHOWN).map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
+            tracing::warn!(mesh = &*key.mesh, name = &*key.name, count = warnings.len(), first, "parts of a registered Dataplane have no effect now");
+        }
     }
 }
 
@@ -100,5 +133,19 @@ impl Registrations {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn searches_for_warnings_pause_after_a_burst_and_resume() {
+        let (log, start) = (NoEffectLog::default(), Instant::now());
+        log.spend(start, Duration::from_millis(900));
+        assert!(log.has_time(start));
+        log.spend(start, Duration::from_millis(200));
+        assert_eq!([0, 9, 11].map(|seconds| log.has_time(start + Duration::from_secs(seconds))), [false, false, true]);
     }
 }

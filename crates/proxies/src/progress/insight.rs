@@ -26,6 +26,8 @@ const BATCH_BYTES: usize = 3 << 19;
 const AT_ONCE: usize = 32;
 /// The first write of a new stream waits this long for others to join it.
 const GATHER: Duration = Duration::from_millis(50);
+/// A flush looks at every connected proxy, so the wait is at least this long for each.
+const GATHER_PER_PROXY: Duration = Duration::from_micros(20);
 
 /// The most insights per flush interval in which only response counters have changed. Ten thousand busy proxies would otherwise starve other writes.
 const COUNTED: usize = 500;
@@ -530,7 +532,7 @@ impl Proxies {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = self.progress.insight_wake.notified() => tokio::time::sleep(GATHER).await,
+                () = self.progress.insight_wake.notified() => tokio::time::sleep(GATHER_PER_PROXY.mul_f64(self.count() as f64).clamp(GATHER, BURST_PAUSE)).await,
                 () = tokio::time::sleep_until(next) => {}
             }
             let now = tokio::time::Instant::now();
