@@ -65,7 +65,7 @@ async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
         }
     };
     let operator = async {
-        // A proxy goes to the next node when its own stops, so all of them end up on the first node.
+        // A proxy goes to another node when its own stops, so the last node ends up without any.
         for n in 0..3 {
             stop(&mut c.nodes[n]).await;
             let others = [(n + 1) % 3, (n + 2) % 3].map(|other| std::slice::from_ref(&c.nodes[other]));

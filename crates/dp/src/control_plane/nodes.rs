@@ -30,8 +30,8 @@ pub struct Nodes {
     pub(super) incarnations: Incarnations,
     follows: bool,
     file: Option<PathBuf>,
-    /// Each proxy starts with a random node, which spreads the proxies over the cluster.
-    offset: usize,
+    /// Each proxy has a random order of its own. That spreads the proxies over the cluster, and those of a failed node over all the others.
+    order: RandomState,
 }
 
 impl Nodes {
@@ -53,13 +53,7 @@ impl Nodes {
     fn with(configured: Vec<String>, follows: bool, file: Option<PathBuf>) -> Nodes {
         let saved = file.as_ref().and_then(|file| serde_json::from_str::<Known>(&read_file(file, "list of nodes").ok()?).ok());
         let known = saved.filter(|saved| saved.configured == configured).unwrap_or(Known { configured, reported: Vec::new() });
-        Nodes {
-            known: Mutex::new(known),
-            incarnations: Incarnations::default(),
-            follows,
-            file,
-            offset: usize::from(RandomState::new().hash_one(0) as u16),
-        }
+        Nodes { known: Mutex::new(known), incarnations: Incarnations::default(), follows, file, order: RandomState::new() }
     }
 
     pub fn follows(&self) -> bool {
@@ -71,7 +65,8 @@ impl Nodes {
     pub fn in_order(&self, turn: usize) -> Vec<String> {
         let Known { configured, reported } = self.known.lock().clone();
         let mut all = if reported.is_empty() { configured.clone() } else { reported };
-        let by = self.offset.wrapping_add(turn).checked_rem(all.len()).unwrap_or(0);
+        all.sort_by_cached_key(|url| self.order.hash_one(url));
+        let by = turn.checked_rem(all.len()).unwrap_or(0);
         all.rotate_left(by);
         let others: Vec<String> = configured.into_iter().filter(|url| !all.contains(url)).collect();
         [all, others].concat()
@@ -95,6 +90,13 @@ impl Nodes {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn the_proxies_of_one_node_turn_to_different_ones() {
+        let first_two = |nodes: Nodes| [0, 1].map(|turn| nodes.in_order(turn).remove(0));
+        let moves = BTreeSet::from_iter((0..500).map(|_| first_two(Nodes::fixed(addresses("a,b,c")))));
+        assert!(moves.len() == 6 && moves.iter().all(|[from, to]| from != to), "{moves:?}");
+    }
 
     #[test]
     fn reported_nodes_come_first_and_are_kept_for_the_same_configuration() {
