@@ -411,6 +411,21 @@ impl Client {
             && kind(Type::Endpoints).known.values().filter(|k| k.count as usize >= expected.instances).count() >= expected.reach
     }
 
+    /// The request with which `ikada-dp` says that it has loaded the clusters of these services, and no others.
+    pub fn report_loaded(&self, services: &[String]) -> Vec<u8> {
+        // A service's name is one part of its cluster's name, with every naming.
+        let is_loaded = |cluster: &str| cluster.split('_').any(|part| services.iter().any(|service| service == part));
+        let mut m = Message::default();
+        m.text(2, ikada_first_use::REPORT_TYPE);
+        m.message(ikada_first_use::REPORT_FIELD, |report| {
+            for (name, known) in self.kinds[Type::Cluster as usize].known.iter().filter(|(name, _)| is_loaded(name)) {
+                report.element(2, name);
+                known.endpoints.iter().for_each(|assignment| report.element(3, assignment));
+            }
+        });
+        m.0
+    }
+
     /// Resources that it has, of each type.
     pub fn counts(&self) -> [usize; TYPES.len()] {
         std::array::from_fn(|i| self.kinds[i].known.len())

@@ -1,7 +1,6 @@
 //! All proxies, and the mesh that they are in.
 
 use crate::{
-    ads::Expected,
     api::Api,
     changes::Change,
     proxy::{self, Counters, FleetState, Proxy},
@@ -15,6 +14,7 @@ use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use std::{
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -25,6 +25,8 @@ use tokio::task::JoinHandle;
 
 /// Descriptors that are not connections of proxies.
 const SPARE_DESCRIPTORS: u64 = 128;
+/// While the fleet grows, at most this many new proxies wait for their first response.
+const STARTING: usize = 1000;
 
 /// Where the control plane is.
 pub struct Target {
@@ -69,13 +71,17 @@ impl Fleet {
     pub async fn new(scenario: &Scenario, target: Target) -> Result<Fleet> {
         scenario.check()?;
         let topology = Topology::new(scenario);
-        let n = topology.sidecars();
-        descriptors(n)?;
+        let (n, per_connection) = (topology.sidecars() + scenario.first_use, scenario.proxies_per_connection);
+        let connections = topology.sidecars().div_ceil(per_connection);
+        descriptors(connections + scenario.first_use)?;
         set_up(scenario, &target.api).await?;
         let tokens = tokens(scenario, &target.api).await?;
         let zones = target.dp_addresses.len();
         if !topology.instances().is_multiple_of(zones) {
             bail!("{} instances of a service cannot be dealt out evenly among {zones} zones", topology.instances());
+        }
+        if zones > 1 && per_connection > 1 {
+            bail!("proxies of several zones cannot share connections");
         }
         let mut transports = Vec::new();
         for address in &target.dp_addresses {
@@ -86,7 +92,10 @@ impl Fleet {
             topology: topology.clone(),
             variant: scenario.variant,
             warming: scenario.warming,
-            expected: Expected { reach: topology.reach(), instances: topology.instances() / zones, mtls: scenario.mesh.mtls },
+            instances: topology.instances().into(),
+            mtls: scenario.mesh.mtls,
+            per_connection,
+            groups: (0..if per_connection > 1 { connections } else { 0 }).map(|_| Default::default()).collect(),
             tokens,
             counters: Counters::default(),
             configured: tokio::sync::Notify::new(),
@@ -131,13 +140,53 @@ impl Fleet {
         }
     }
 
-    /// All proxies connect; `resume` as those that lost their connection, else as new processes.
+    /// The numbers of the sidecars that take part.
+    pub(crate) fn sidecars(&self) -> Range<usize> {
+        0..self.shared.instances.load(Ordering::Acquire) * self.topology.services()
+    }
+
+    /// The numbers of the proxies on first use.
+    pub(crate) fn on_first_use(&self) -> Range<usize> {
+        self.topology.sidecars()..self.proxies.len()
+    }
+
+    /// Those of the sidecars that take part which reach a service.
+    pub(crate) fn reaching(&self, service: usize) -> Vec<usize> {
+        let sidecars = self.sidecars();
+        self.topology.reaching(service).into_iter().filter(|n| sidecars.contains(n)).collect()
+    }
+
+    /// Tells a proxy to connect or to leave.
+    pub(crate) fn want(&self, n: usize, is_wanted: bool, resume: bool) {
+        let p = &self.proxies[n];
+        p.resume.store(resume, Ordering::Release);
+        p.wanted.store(is_wanted, Ordering::Release);
+        p.wake.notify_one();
+    }
+
+    /// All sidecars connect; `resume` as those that lost their connection, else as new processes.
     pub fn connect(&self, resume: bool) {
-        for p in &self.proxies {
-            p.resume.store(resume, Ordering::Release);
-            p.wanted.store(true, Ordering::Release);
-            p.wake.notify_one();
+        self.sidecars().for_each(|n| self.want(n, true, resume));
+    }
+
+    /// Starts more instances of each service, waits until all proxies have their endpoints, and returns the numbers of the new ones.
+    pub(crate) async fn grow(&self, instances: usize, limit: Duration) -> Result<Range<usize>> {
+        let (end, services) = (Instant::now() + limit, self.topology.services());
+        let running = self.proxies[self.sidecars()].iter().filter(|p| p.wanted.load(Ordering::Acquire)).count() / services;
+        if instances <= running {
+            bail!("each service has {running} instances already");
         }
+        self.shared.instances.store(instances, Ordering::Release);
+        self.proxies.iter().for_each(|p| p.set(&self.shared, false));
+        let unanswered = |started: usize| started.saturating_sub(self.counters().answered.load(Ordering::Relaxed));
+        for (started, n) in (running * services..).zip(self.topology.start_order(running..instances)) {
+            while unanswered(started) >= STARTING && Instant::now() < end {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            self.want(n, true, false);
+        }
+        self.configured(end.saturating_duration_since(Instant::now())).await?;
+        Ok(running * services..instances * services)
     }
 
     /// All proxies leave. Waits until no stream is open.
@@ -151,27 +200,29 @@ impl Fleet {
         }
     }
 
-    /// Waits until all proxies are configured.
+    /// Waits until all proxies that should be connected are configured.
     ///
     /// # Errors
     /// They are not within `limit`.
     pub async fn configured(&self, limit: Duration) -> Result<()> {
         let end = tokio::time::Instant::now() + limit;
-        while self.counters().configured.load(Ordering::Acquire) < self.proxies.len() {
+        let wanted = || self.proxies.iter().enumerate().filter(|(_, p)| p.wanted.load(Ordering::Acquire));
+        let all = wanted().count();
+        while self.counters().configured.load(Ordering::Acquire) < all {
             if tokio::time::timeout_at(end, self.shared.configured.notified()).await.is_err() {
-                let missing: Vec<_> = self.proxies.iter().enumerate().filter(|(_, p)| !p.configured.load(Ordering::Acquire)).collect();
+                let missing: Vec<_> = wanted().filter(|(_, p)| !p.configured.load(Ordering::Acquire)).collect();
                 let names: Vec<_> = missing.iter().take(5).map(|(i, _)| self.topology.name(*i)).collect();
                 let lost = proxy::lost(self.counters()).unwrap_or_default();
-                bail!("{} proxies are not configured within {limit:?}, {} among them. {lost}", missing.len(), names.join(", "));
+                bail!("{} proxies are not configured within {limit:.0?}, {} among them. {lost}", missing.len(), names.join(", "));
             }
         }
         Ok(())
     }
 
     /// Times until each proxy was configured; `resume`: until its last acknowledgement.
-    pub(crate) fn configured_after(&self, start: Instant, resume: bool) -> Spread {
+    pub(crate) fn configured_after(&self, proxies: Range<usize>, start: Instant, resume: bool) -> Spread {
         let at = |p: &Arc<Proxy>| if resume { *p.acknowledged_at.lock() } else { *p.configured_at.lock() };
-        let times = self.proxies.iter().filter_map(at).map(|at| at.saturating_duration_since(start).as_secs_f64() * 1000.0);
+        let times = self.proxies[proxies].iter().filter_map(at).map(|at| at.saturating_duration_since(start).as_secs_f64() * 1000.0);
         Spread::of(times.collect())
     }
 
@@ -235,12 +286,12 @@ pub struct Measure {
     own: Usage,
 }
 
-fn descriptors(proxies: usize) -> Result<()> {
+fn descriptors(connections: usize) -> Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("limit of open files")?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("limit of open files")?;
-    let needed = proxies as u64 + SPARE_DESCRIPTORS;
+    let needed = connections as u64 + SPARE_DESCRIPTORS;
     if needed > hard {
-        bail!("{proxies} proxies need {needed} open files, the limit is {hard} (ulimit -Hn): run several generators, or raise it");
+        bail!("{connections} connections need {needed} open files, the limit is {hard} (ulimit -Hn): raise it, or set proxiesPerConnection");
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ const EXAMPLES: &str = "Examples:
   ikada-loadgen run my.yaml --skip-verify --pid $(pidof ikada-cp)
   ikada-loadgen check my.yaml
 
-A scenario, with every step (docs/reference/loadgen.md has the fields):
+A scenario (docs/reference/loadgen.md has all fields and steps):
   name: example
   services: 100
   instances: 3
@@ -93,6 +93,9 @@ struct RunArgs {
     /// Write the figures of all steps to this file.
     #[arg(long)]
     json: Option<PathBuf>,
+    /// After the scenario's steps, run one step for each line of standard input. Every report is printed as one line of JSON.
+    #[arg(long)]
+    stdin: bool,
 }
 
 fn read(path: &Path) -> Result<String> {
@@ -107,7 +110,8 @@ async fn run(args: RunArgs) -> Result<bool> {
     if let Some(variant) = args.variant {
         scenario.variant = variant;
     }
-    if scenario.steps.is_empty() {
+    scenario.check()?;
+    if scenario.steps.is_empty() && !args.stdin {
         bail!("{} has no steps", args.scenario.display());
     }
     let ca = args.ca_cert_file.as_deref().map(read).transpose()?;
@@ -115,15 +119,19 @@ async fn run(args: RunArgs) -> Result<bool> {
     let ca = ikada_cli::trust_pem(&trust)?;
     let token = args.token_file.as_deref().map(read).transpose()?.map(|t| t.trim().to_owned());
     let api = Api::new(&args.api, token, &trust)?;
-    println!("{}: {} services, {} proxies, {:?}", scenario.name, scenario.services, scenario.sidecars(), scenario.variant);
+    if !args.stdin {
+        println!("{}: {} services, {} proxies, {:?}", scenario.name, scenario.services, scenario.sidecars(), scenario.variant);
+    }
     let fleet = Fleet::new(&scenario, Target { dp_addresses: vec![args.cp_address], ca, api, pid: args.pid }).await?;
     let mut reports = Vec::new();
     let mut good = true;
-    for step in &scenario.steps {
-        let report = fleet.run(step).await;
-        println!("{}", report.text());
+    // Reading blocks only this thread. The proxies run on the others.
+    let lines = args.stdin.then(|| std::io::stdin().lines()).into_iter().flatten();
+    for step in scenario.steps.iter().cloned().map(Ok).chain(lines.map(|line| scenario.parse_step(&line?))) {
+        let report = fleet.run(&step?).await;
+        println!("{}", if args.stdin { serde_json::to_string(&report)? } else { report.text() });
         good &= report.failed.is_none() && report.propagation.as_ref().is_none_or(|p| p.missed == 0);
-        let stop = report.failed.is_some();
+        let stop = report.failed.is_some() && !args.stdin;
         reports.push(report);
         if stop {
             break;

@@ -21,8 +21,8 @@ static EXTENSIONS: LazyLock<Vec<u8>> = LazyLock::new(|| {
     m.0
 });
 
-/// The node of a sidecar, with its Dataplane in REST form, as the bootstrap of a stock control plane has it.
-pub fn node(mesh: &str, name: &str, service: &str, dataplane: &str) -> Vec<u8> {
+/// The node of a sidecar, with its Dataplane in REST form, as the bootstrap of a stock control plane has it. One on first use also serves DNS.
+pub fn node(mesh: &str, name: &str, service: &str, dataplane: &str, is_on_first_use: bool) -> Vec<u8> {
     let mut m = Message::default();
     m.text(1, &format!("{mesh}.{name}"));
     m.text(2, service);
@@ -46,10 +46,15 @@ pub fn node(mesh: &str, name: &str, service: &str, dataplane: &str) -> Vec<u8> {
         for empty in ["metricsCertPath", "metricsKeyPath", "systemCaPath"] {
             field(empty, &text(""));
         }
+        if is_on_first_use {
+            field("dataplane.dns.port", &text("15053"));
+        }
         field("ipv6Enabled", &|m| m.number(4, 1));
         field("features", &|m| {
             m.message(6, |m| {
-                for feature in ["feature-tcp-accesslog-via-named-pipe", "feature-strict-inbound-ports", "feature-reuse-port", "feature-delta-grpc"] {
+                let stock = ["feature-tcp-accesslog-via-named-pipe", "feature-strict-inbound-ports", "feature-reuse-port", "feature-delta-grpc"];
+                let own = [ikada_first_use::FEATURE, "feature-embedded-dns"].into_iter().filter(|_| is_on_first_use);
+                for feature in stock.into_iter().chain(own) {
                     m.message(1, |m| m.element(3, feature));
                 }
             });
@@ -90,7 +95,7 @@ mod tests {
 
     #[test]
     fn a_node_is_what_the_bootstrap_has() {
-        let node = Node::decode(&*super::node("default", "web-1", "web", "{\"type\":\"Dataplane\"}")).unwrap();
+        let node = Node::decode(&*super::node("default", "web-1", "web", "{\"type\":\"Dataplane\"}", false)).unwrap();
         assert_eq!((&*node.id, &*node.cluster), ("default.web-1", "web"));
         assert!((60_000..65_000).contains(&node.encoded_len()) && node.extensions.len() > 400, "as large as a real Envoy's");
         let fields = node.metadata.unwrap().fields;

@@ -7,7 +7,7 @@ use crate::{
     node::node,
     scenario::Variant,
     topology::Topology,
-    transport::Transport,
+    transport::{Group, Transport},
 };
 use anyhow::{Result, anyhow, bail};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -43,8 +43,14 @@ pub struct FleetState {
     pub variant: Variant,
     /// See [`crate::scenario::Scenario::warming`].
     pub warming: bool,
-    /// What each must have.
-    pub expected: Expected,
+    /// The instances of each service that take part.
+    pub instances: AtomicUsize,
+    /// Whether proxies need secrets.
+    pub mtls: bool,
+    /// See [`crate::scenario::Scenario::proxies_per_connection`].
+    pub per_connection: usize,
+    /// The sidecars that share a connection, if any do.
+    pub groups: Vec<tokio::sync::Mutex<Group>>,
     /// Tokens: one for all, one for each service, or none.
     pub tokens: Vec<String>,
     /// Counters.
@@ -58,9 +64,13 @@ impl FleetState {
     fn transport(&self, sidecar: usize) -> &Transport {
         &self.transports[sidecar / self.topology.services() % self.transports.len()]
     }
-}
 
-impl FleetState {
+    /// What a proxy must have.
+    fn expected(&self, proxy: usize) -> Expected {
+        let reach = if self.topology.is_on_first_use(proxy) { self.topology.services() } else { self.topology.reach() };
+        Expected { reach, instances: self.instances.load(Ordering::Acquire) / self.transports.len(), mtls: self.mtls }
+    }
+
     fn token(&self, proxy: usize) -> Option<&str> {
         let n = self.tokens.len();
         self.tokens.get(self.topology.service_of(proxy) % n.max(1)).map(String::as_str)
@@ -74,6 +84,8 @@ pub struct Counters {
     pub streams: AtomicUsize,
     /// Proxies that are configured since they last connected.
     pub configured: AtomicUsize,
+    /// Proxies that have had a response at some time.
+    pub answered: AtomicUsize,
     /// Bytes of responses.
     pub bytes: AtomicU64,
     /// Responses of each type.
@@ -103,6 +115,8 @@ pub struct Proxy {
     pub rejects: AtomicBool,
     /// Responses that it rejected.
     pub rejected: AtomicU32,
+    /// It has had a response at some time.
+    pub answered: AtomicBool,
     /// It is configured.
     pub configured: AtomicBool,
     /// When it was, the last time.
@@ -116,7 +130,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    fn set(&self, shared: &FleetState, configured: bool) {
+    pub(crate) fn set(&self, shared: &FleetState, configured: bool) {
         if self.configured.swap(configured, Ordering::AcqRel) == configured {
             return;
         }
@@ -176,8 +190,20 @@ impl Drop for Open<'_> {
     }
 }
 
-/// One connection with one stream. Ends without an error only when the proxy is not wanted any more.
+/// One stream. Ends without an error only when the proxy is not wanted any more.
 async fn session(shared: &FleetState, proxy: &Proxy, n: usize, attempt: usize, client: &mut Client) -> Result<()> {
+    let number = n / shared.per_connection;
+    if let Some(group) = shared.groups.get(number).filter(|_| !shared.topology.is_on_first_use(n)) {
+        let connection = tokio::select! {
+            opened = Box::pin(shared.transport(n).share(number, group)) => opened?,
+            () = unwanted(proxy) => return Ok(()),
+        };
+        return stream(shared, proxy, n, client, connection.send.clone()).await;
+    }
+    Box::pin(own_connection(shared, proxy, n, attempt, client)).await
+}
+
+async fn own_connection(shared: &FleetState, proxy: &Proxy, n: usize, attempt: usize, client: &mut Client) -> Result<()> {
     let (send, mut connection) = tokio::select! {
         opened = shared.transport(n).connect(n, attempt) => opened?,
         () = unwanted(proxy) => return Ok(()),
@@ -221,7 +247,7 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
     {
         let t = &shared.topology;
         let service = Topology::service_name(t.service_of(n));
-        let node = node(t.mesh(), &t.name(n), &service, &t.dataplane(n).to_string());
+        let node = node(t.mesh(), &t.name(n), &service, &t.dataplane(n).to_string(), t.is_on_first_use(n));
         for message in client.start(&node, proxy.resume.load(Ordering::Acquire)) {
             requests.send_data(framed(&message), false)?;
         }
@@ -237,9 +263,7 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
     grpc_status(response.headers())?;
     let _open = Open::new(&shared.counters);
     *proxy.acknowledged_at.lock() = Some(Instant::now());
-    if client.is_configured(&shared.expected) {
-        proxy.set(shared, true);
-    }
+    note_configured(shared, proxy, n, client, &mut requests)?;
     let mut body = response.into_body();
     let mut buffer = Messages::default();
     let mut done: Vec<(Type, Vec<Arc<Change>>)> = Vec::new();
@@ -281,6 +305,7 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
 /// One response: what is to be sent for it, and the changes that it shows.
 fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8], done: &mut Vec<(Type, Vec<Arc<Change>>)>) -> Result<Outcome> {
     let c = &shared.counters;
+    c.answered.fetch_add(usize::from(!proxy.answered.swap(true, Ordering::Relaxed)), Ordering::Relaxed);
     c.bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
     let Some(response) = Response::read(shared.variant, message)? else { return Ok(Outcome::default()) };
     c.responses[response.kind as usize].fetch_add(1, Ordering::Relaxed);
@@ -316,9 +341,19 @@ fn finish(
     for (_, changes) in done.extract_if(.., |(t, _)| outcome.acknowledged.contains(t)) {
         changes::acknowledged(changes, n);
     }
-    if !proxy.configured.load(Ordering::Relaxed) && client.is_configured(&shared.expected) {
-        proxy.set(shared, true);
+    note_configured(shared, proxy, n, client, requests)
+}
+
+/// Counts a proxy that has got all that it needs. One on first use then loads its services.
+fn note_configured(shared: &FleetState, proxy: &Proxy, n: usize, client: &Client, requests: &mut h2::SendStream<Bytes>) -> Result<()> {
+    if proxy.configured.load(Ordering::Relaxed) || !client.is_configured(&shared.expected(n)) {
+        return Ok(());
     }
+    if shared.topology.is_on_first_use(n) {
+        let services = Vec::from_iter(shared.topology.in_use().into_iter().map(Topology::service_name));
+        requests.send_data(framed(&client.report_loaded(&services)), false)?;
+    }
+    proxy.set(shared, true);
     Ok(())
 }
 

@@ -5,9 +5,12 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use std::{path::Path, time::Duration};
 
+/// A control plane allows 128 streams on a connection.
+const MAX_PER_CONNECTION: usize = 100;
+
 /// A scenario.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Scenario {
     /// For people.
     pub name: String,
@@ -33,6 +36,12 @@ pub struct Scenario {
     /// Who has a token of its own.
     #[serde(default)]
     pub tokens: Tokens,
+    /// How many proxies have their streams on one connection. A real proxy has its own, but the open-file limit may not allow that.
+    #[serde(default = "one")]
+    pub proxies_per_connection: usize,
+    /// The number of further proxies that follow the whole mesh and load services on first use. [`Step::FirstUse`] connects them.
+    #[serde(default)]
+    pub first_use: usize,
     /// What is done, in this order.
     #[serde(default)]
     pub steps: Vec<Step>,
@@ -40,6 +49,10 @@ pub struct Scenario {
 
 fn http() -> String {
     "http".to_owned()
+}
+
+fn one() -> usize {
+    1
 }
 
 fn yes() -> bool {
@@ -158,6 +171,14 @@ impl<'de> Deserialize<'de> for Span {
 pub enum Step {
     /// All proxies that are not connected connect at once; it ends when all are configured.
     Connect(Connect),
+    /// Each service grows to a number of instances, and later steps use only those. It ends when all proxies have the new endpoints.
+    Grow(Grow),
+    /// The proxies on first use connect or leave.
+    FirstUse(FirstUse),
+    /// Like [`Step::Endpoints`], for the proxies on first use and a service that they use.
+    UsedEndpoints(Times),
+    /// The same for a service that they do not use.
+    UnusedEndpoints(Times),
     /// Nothing is done, nothing is measured.
     Settle(Span),
     /// Nothing is done; CPU and messages are measured.
@@ -187,6 +208,28 @@ pub struct Connect {
     pub timeout: Span,
 }
 
+/// See [`Step::Grow`].
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Grow {
+    /// The instances of each service.
+    pub instances: usize,
+    /// Longest time until all are configured.
+    #[serde(default = "five_minutes")]
+    pub timeout: Span,
+}
+
+/// See [`Step::FirstUse`].
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FirstUse {
+    /// Whether they are connected after the step.
+    pub connected: bool,
+    /// Longest time until all are configured.
+    #[serde(default = "five_minutes")]
+    pub timeout: Span,
+}
+
 fn five_minutes() -> Span {
     Span(Duration::from_secs(300))
 }
@@ -203,6 +246,9 @@ pub struct Times {
     /// Longest time of one change.
     #[serde(default = "one_minute")]
     pub timeout: Span,
+    /// Whether the policy of the step stays. Deleting it is one more change.
+    #[serde(default)]
+    pub keep: bool,
 }
 
 fn half_a_second() -> Span {
@@ -295,7 +341,7 @@ impl Scenario {
         if self.services == 0 || self.instances == 0 {
             bail!("services and instances must be at least 1");
         }
-        if self.services.saturating_mul(self.instances) > 4_000_000 {
+        if self.services.saturating_mul(self.instances).saturating_add(self.first_use) > 4_000_000 {
             bail!("more than 4 000 000 sidecars do not fit into the addresses that are given to them");
         }
         match self.reach.services {
@@ -303,19 +349,38 @@ impl Scenario {
             Some(n) if n == 0 || n >= self.services => bail!("reach.services must be from 1 to services - 1 ({})", self.services - 1),
             _ => {}
         }
-        for step in &self.steps {
-            if let Step::Churn(c) = step
-                && !(c.rate > 0.0 && c.rate <= 10_000.0)
-            {
-                bail!("churn.rate must be from more than 0 to 10000");
-            }
-            if let Step::Nack(Nack { proxies, .. }) | Step::SlowReaders(Slow { proxies, .. }) = step
-                && *proxies >= self.sidecars()
-            {
-                bail!("{proxies} proxies are not fewer than all {}", self.sidecars());
-            }
+        if !(1..=MAX_PER_CONNECTION).contains(&self.proxies_per_connection) {
+            bail!("proxiesPerConnection must be from 1 to {MAX_PER_CONNECTION}");
         }
-        Ok(())
+        if self.first_use > 0 && (self.variant != Variant::Delta || self.reach.services.is_none()) {
+            bail!("firstUse needs the variant delta, and reach.services as the number of services in use");
+        }
+        self.steps.iter().try_for_each(|step| self.check_step(step))
+    }
+
+    /// Reads one more step for this scenario.
+    ///
+    /// # Errors
+    /// It makes no sense.
+    pub fn parse_step(&self, text: &str) -> Result<Step> {
+        let step = serde_saphyr::from_str(text).map_err(|e| anyhow::anyhow!("{e}"))?;
+        self.check_step(&step)?;
+        Ok(step)
+    }
+
+    fn check_step(&self, step: &Step) -> Result<()> {
+        match step {
+            Step::Churn(c) if !(c.rate > 0.0 && c.rate <= 10_000.0) => bail!("churn.rate must be from more than 0 to 10000"),
+            Step::Nack(Nack { proxies, .. }) | Step::SlowReaders(Slow { proxies, .. }) if *proxies >= self.sidecars() => {
+                bail!("{proxies} proxies are not fewer than all {}", self.sidecars())
+            }
+            Step::SlowReaders(_) if self.proxies_per_connection > 1 => bail!("slowReaders needs a connection for each proxy"),
+            Step::Grow(g) if !(1..=self.instances).contains(&g.instances) => bail!("grow.instances must be from 1 to {}", self.instances),
+            Step::FirstUse(_) | Step::UsedEndpoints(_) | Step::UnusedEndpoints(_) if self.first_use == 0 => {
+                bail!("the step {} needs proxies on first use: set firstUse", step.name())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Number of proxies.

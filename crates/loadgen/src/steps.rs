@@ -5,7 +5,7 @@ use crate::{
     fleet::Fleet,
     proxy,
     report::{Propagation, Report, Spread},
-    scenario::{Churn, Nack, Reconnect, Slow, Step, Times},
+    scenario::{Churn, FirstUse, Grow, Nack, Reconnect, Slow, Step, Times},
     topology::Topology,
 };
 use anyhow::{Context, Result, bail};
@@ -34,6 +34,10 @@ impl Step {
     pub fn name(&self) -> &'static str {
         match self {
             Step::Connect(_) => "connect",
+            Step::Grow(_) => "grow",
+            Step::FirstUse(_) => "firstUse",
+            Step::UsedEndpoints(_) => "usedEndpoints",
+            Step::UnusedEndpoints(_) => "unusedEndpoints",
             Step::Settle(_) => "settle",
             Step::Idle(_) => "idle",
             Step::Endpoints(_) => "endpoints",
@@ -96,7 +100,14 @@ impl Fleet {
                 sleep(time.0).await;
                 Ok(self.measured(step.name(), &measure))
             }
-            Step::Endpoints(t) => self.endpoints(t).await,
+            Step::Grow(g) => self.grow_to(g).await,
+            Step::FirstUse(f) => self.first_use(f).await,
+            Step::Endpoints(t) => self.endpoints(t, |i| i * NEXT_SERVICE % self.topology.services(), |service| self.reaching(service)).await,
+            Step::UsedEndpoints(t) => {
+                let used = self.topology.in_use();
+                self.endpoints(t, |i| used[i % used.len()], |_| self.on_first_use().collect()).await
+            }
+            Step::UnusedEndpoints(t) => self.endpoints(t, |_| 0, |_| self.on_first_use().collect()).await,
             Step::ServicePolicy(t) => self.service_policy(t).await,
             Step::MeshPolicy(t) => self.mesh_policy(t).await,
             Step::Churn(c) => self.churn(c).await,
@@ -128,8 +139,22 @@ impl Fleet {
             self.configured(limit).await?;
         }
         let mut report = self.measured("connect", &measure);
-        report.connect = Some(self.configured_after(measure.start, resume));
+        report.connect = Some(self.configured_after(self.sidecars(), measure.start, resume));
         Ok(report)
+    }
+
+    async fn grow_to(&self, g: &Grow) -> Result<Report> {
+        let measure = self.measure();
+        let new = self.grow(g.instances, g.timeout.0).await?;
+        Ok(Report { connect: Some(self.configured_after(new, measure.start, false)), ..self.measured("grow", &measure) })
+    }
+
+    async fn first_use(&self, f: &FirstUse) -> Result<Report> {
+        let measure = self.measure();
+        self.on_first_use().for_each(|n| self.want(n, f.connected, false));
+        self.configured(f.timeout.0).await?;
+        let connect = f.connected.then(|| self.configured_after(self.on_first_use(), measure.start, false));
+        Ok(Report { connect, ..self.measured("firstUse", &measure) })
     }
 
     async fn reconnect(&self, r: &Reconnect) -> Result<Report> {
@@ -152,12 +177,13 @@ impl Fleet {
         written
     }
 
-    async fn endpoints(&self, t: &Times) -> Result<Report> {
+    /// `service_of` gives the service of each repetition, and `clients` the proxies that must get its change.
+    async fn endpoints(&self, t: &Times, service_of: impl Fn(usize) -> usize, clients: impl Fn(usize) -> Vec<usize>) -> Result<Report> {
         let mut collected = Collected::default();
         let measure = self.measure();
         for i in 0..t.times {
-            let service = i * NEXT_SERVICE % self.topology.services();
-            let concerned = self.topology.reaching(service);
+            let service = service_of(i);
+            let concerned = clients(service);
             let n = self.next_extra();
             let address = Topology::extra_address(n);
             let added = Change::endpoint_added(&address, concerned.clone());
@@ -185,13 +211,15 @@ impl Fleet {
         let target = json!({"kind": "MeshService", "name": Topology::service_name(service)});
         for _ in 0..t.times {
             let time = self.next_timeout();
-            let change = Change::timeout(time, 1, self.topology.reaching(service));
+            let change = Change::timeout(time, 1, self.reaching(service));
             let policy = self.policy(&name, &target, time);
             self.change(&change, self.api.put(&policy, self.topology.mesh()), t.timeout.0, &mut collected).await?;
             sleep(t.pause.0).await;
         }
         let report = Report { propagation: Some(collected.propagation()), ..self.measured("servicePolicy", &measure) };
-        self.remove_policy(&name).await?;
+        if !t.keep {
+            self.remove_policy(&name).await?;
+        }
         Ok(report)
     }
 
@@ -204,7 +232,7 @@ impl Fleet {
     }
 
     fn everybody(&self) -> Vec<usize> {
-        (0..self.proxies.len()).collect()
+        self.sidecars().collect()
     }
 
     async fn mesh_policy(&self, t: &Times) -> Result<Report> {
@@ -220,7 +248,9 @@ impl Fleet {
             }
         }
         let report = Report { propagation: Some(collected.propagation()), ..self.measured("meshPolicy", &measure) };
-        self.remove_policy(MESH_POLICY).await?;
+        if !t.keep {
+            self.remove_policy(MESH_POLICY).await?;
+        }
         Ok(report)
     }
 
@@ -241,7 +271,7 @@ impl Fleet {
             let (change, written) = match alive.front().copied() {
                 Some((n, service, _)) if due && turn % 2 == 0 => {
                     alive.pop_front();
-                    let change = Change::endpoint_removed(&Topology::extra_address(n), &Topology::address(service), self.topology.reaching(service));
+                    let change = Change::endpoint_removed(&Topology::extra_address(n), &Topology::address(service), self.reaching(service));
                     self.begin(&change);
                     (
                         change,
@@ -254,7 +284,7 @@ impl Fleet {
                     let n = self.next_extra();
                     let service = turn * NEXT_SERVICE % self.topology.services();
                     alive.push_back((n, service, Instant::now()));
-                    let change = Change::endpoint_added(&Topology::extra_address(n), self.topology.reaching(service));
+                    let change = Change::endpoint_added(&Topology::extra_address(n), self.reaching(service));
                     let extra = self.topology.extra(n, service);
                     self.begin(&change);
                     (change, tokio::spawn(async move { api.put(&extra, &mesh).await.map(|()| std::time::Instant::now()) }))
@@ -294,7 +324,7 @@ impl Fleet {
         let mut collected = Collected::default();
         let target = json!({"kind": "Mesh"});
         let time = self.next_timeout();
-        let others = (n.proxies..self.proxies.len()).collect();
+        let others = (n.proxies..self.sidecars().end).collect();
         let change = Change::timeout(time, self.topology.reach(), others);
         let policy = self.policy(MESH_POLICY, &target, time);
         let done = self.change(&change, self.api.put(&policy, self.topology.mesh()), n.time.0, &mut collected).await;
@@ -331,7 +361,7 @@ impl Fleet {
         while Instant::now() < end && failed.is_none() {
             i += 1;
             let time = self.next_timeout();
-            let change = Change::timeout(time, self.topology.reach(), (s.proxies..self.proxies.len()).collect());
+            let change = Change::timeout(time, self.topology.reach(), (s.proxies..self.sidecars().end).collect());
             let policy = self.policy(MESH_POLICY, &json!({"kind": "Mesh"}), time);
             let done = self.change(&change, self.api.put(&policy, self.topology.mesh()), s.timeout.0, &mut collected).await;
             failed = done.err();

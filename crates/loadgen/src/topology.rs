@@ -8,7 +8,8 @@ const INBOUND_PORT: u16 = 8080;
 /// Port of the first explicit outbound.
 const FIRST_OUTBOUND: usize = 20_000;
 
-/// The services and sidecars of a scenario. Sidecar `i` is instance `i / services` of service `i % services`.
+/// The services and sidecars of a scenario. Sidecar `i` is instance `i / services` of service `i % services`. The proxies on first use
+/// have the numbers after those of the sidecars.
 #[derive(Clone, Debug)]
 pub struct Topology {
     services: usize,
@@ -66,7 +67,27 @@ impl Topology {
 
     /// Name of a sidecar's dataplane.
     pub fn name(&self, sidecar: usize) -> String {
-        format!("svc-{}-{}", self.service_of(sidecar), sidecar / self.services)
+        match sidecar.checked_sub(self.sidecars()) {
+            Some(n) => format!("first-use-{n}"),
+            None => format!("svc-{}-{}", self.service_of(sidecar), sidecar / self.services),
+        }
+    }
+
+    /// Whether a proxy follows the whole mesh, and loads services on first use.
+    pub fn is_on_first_use(&self, proxy: usize) -> bool {
+        proxy >= self.sidecars()
+    }
+
+    /// The services that the proxies on first use have loaded. Service 0 is never one of them.
+    pub fn in_use(&self) -> Vec<usize> {
+        self.reached(0)
+    }
+
+    /// These instances of all services. Services that have the same clients are together, so a client gets their endpoints in few responses.
+    pub fn start_order(&self, instances: std::ops::Range<usize>) -> Vec<usize> {
+        let mut all = Vec::from_iter(instances.start * self.services..instances.end * self.services);
+        all.sort_by_key(|sidecar| (self.service_of(*sidecar) % self.stride(), self.service_of(*sidecar)));
+        all
     }
 
     /// How many services a sidecar reaches.
@@ -112,9 +133,9 @@ impl Topology {
     pub fn dataplane(&self, sidecar: usize) -> Value {
         let service = self.service_of(sidecar);
         let mut networking = self.networking(service, &Self::address(sidecar));
-        if self.transparent {
+        if self.transparent || self.is_on_first_use(sidecar) {
             let mut tp = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
-            if self.reach.is_some() {
+            if self.reach.is_some() && !self.is_on_first_use(sidecar) {
                 let reached = self.reached(service);
                 if self.mesh_services == MeshServices::Disabled {
                     tp["reachableServices"] = reached.iter().map(|s| Value::from(Self::service_name(*s))).collect();
@@ -185,6 +206,17 @@ mod tests {
                 assert_eq!(reaching, expected, "{services} {reach} {service}");
             }
         }
+    }
+
+    #[test]
+    fn a_fleet_grows_by_whole_instances_and_proxies_on_first_use_list_nothing() {
+        let t = topology(7, 3, "{services: 3, transparent: true}");
+        let mut started = t.start_order(1..3);
+        assert_eq!(started[..4], [7, 14, 9, 16]);
+        started.sort_unstable();
+        assert_eq!(started, Vec::from_iter(7..21));
+        let lists = |proxy| t.dataplane(proxy)["networking"]["transparentProxying"]["reachableServices"].is_array();
+        assert_eq!((t.name(21).as_str(), lists(20), lists(21), t.in_use()), ("first-use-0", true, false, vec![1, 3, 5]));
     }
 
     #[test]

@@ -6,10 +6,14 @@ use ikada_pki::tls::{Trust, client_config};
 use rustls::pki_types::ServerName;
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    sync::Mutex,
+    task::JoinHandle,
+};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Source addresses that connections to this machine come from: each has ports of its own.
@@ -22,6 +26,26 @@ const CONNECTION_WINDOW: u32 = 24 << 20;
 
 /// An open connection: the way to make requests, and what drives it.
 pub type Http2 = (h2::client::SendRequest<Bytes>, h2::client::Connection<TlsStream<TcpStream>, Bytes>);
+
+/// A connection that several proxies use. It closes when the last of them drops it.
+pub struct Shared {
+    /// Opens streams.
+    pub send: h2::client::SendRequest<Bytes>,
+    driver: JoinHandle<()>,
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+/// The proxies that share a connection.
+#[derive(Default)]
+pub struct Group {
+    attempts: usize,
+    open: Weak<Shared>,
+}
 
 /// How to reach a DP server.
 pub struct Transport {
@@ -60,7 +84,8 @@ impl Transport {
         &self.authority
     }
 
-    /// A connection of its own for proxy `n`. Each `attempt` goes to the next address, as with `ikada-dp`.
+    /// A connection of its own for proxy `n`. Each `attempt` goes to another address, and the proxies of one node go to all the
+    /// others, as with `ikada-dp`.
     ///
     /// # Errors
     /// Nobody answers, or not with TLS and HTTP/2.
@@ -68,8 +93,31 @@ impl Transport {
         tokio::time::timeout(TIMEOUT, self.open(n, attempt)).await.context("no connection in time")?
     }
 
+    /// The connection of group `n`, which is opened if the group has none.
+    ///
+    /// # Errors
+    /// As for [`Transport::connect`].
+    pub async fn share(&self, n: usize, group: &Mutex<Group>) -> Result<Arc<Shared>> {
+        let mut group = group.lock().await;
+        if let Some(open) = group.open.upgrade().filter(|open| !open.driver.is_finished()) {
+            return Ok(open);
+        }
+        let attempt = group.attempts;
+        group.attempts += 1;
+        let (send, connection) = self.connect(n, attempt).await?;
+        // Its streams learn of an error by themselves.
+        let driver = tokio::spawn(async move {
+            connection.await.ok();
+        });
+        let open = Arc::new(Shared { send, driver });
+        group.open = Arc::downgrade(&open);
+        Ok(open)
+    }
+
     async fn open(&self, n: usize, attempt: usize) -> Result<Http2> {
-        let address = self.addresses[(n + attempt) % self.addresses.len()];
+        let nodes = self.addresses.len();
+        let away = (attempt % nodes).checked_sub(1).map_or(0, |turn| 1 + (n / nodes + turn) % (nodes - 1));
+        let address = self.addresses[(n + away) % nodes];
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         if address.ip() == IpAddr::V4(Ipv4Addr::LOCALHOST) {
             // The kernel chooses the port when it knows the destination, so that ports of closed connections are not in the way.

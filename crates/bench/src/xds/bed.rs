@@ -32,7 +32,7 @@ pub struct Bed {
 
 /// Repetitions of a change.
 pub fn times(times: usize, pause: Duration) -> Times {
-    Times { times, pause: Span(pause), timeout: Span(Duration::from_secs(120)) }
+    Times { times, pause: Span(pause), timeout: Span(Duration::from_secs(120)), keep: false }
 }
 
 impl Bed {

@@ -44,7 +44,7 @@ pub async fn policies(dir: PathBuf) -> Result<Vec<Row>> {
     let fleet = Fleet::new(&scenario, Target { dp_addresses, ca: None, api, pid: None }).await?;
     fleet.connect_all(false, PATIENCE).await?;
     fleet.quiet(Duration::from_secs(5), PATIENCE).await;
-    let times = |times, pause| Times { times, pause: Span(pause), timeout: Span(PATIENCE) };
+    let times = |times, pause| Times { times, pause: Span(pause), timeout: Span(PATIENCE), keep: false };
     let mut rows = Vec::new();
     for (what, step, p50, p99, target) in [
         ("policy on one service", Step::ServicePolicy(times(CHANGES, PAUSE)), Some(30.0), 200.0, "p50 ≤ 30 ms, p99 ≤ 200 ms"),

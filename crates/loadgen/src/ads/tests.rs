@@ -260,3 +260,11 @@ fn anything_may_come_in() {
         }
     }
 }
+
+#[test]
+fn a_report_names_the_clusters_and_assignments_of_the_services_in_use() {
+    let request = configured().report_loaded(&["b".to_owned()]);
+    assert_eq!(DeltaDiscoveryRequest::decode(&*request).unwrap().type_url, ikada_first_use::REPORT_TYPE);
+    let report = ikada_first_use::Report::decode(wire::one(&request, ikada_first_use::REPORT_FIELD).unwrap()).unwrap();
+    assert_eq!((names(report.clusters), names(report.endpoints)), ("b".to_owned(), "eds-b".to_owned()));
+}
