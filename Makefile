@@ -234,10 +234,10 @@ bench-envoy: setup ## Measure a real sidecar in meshes of 20 to 10,000 services,
 	cargo build --release --locked -p ikada-cp -p ikada-dp
 	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/bench.py $(ARGS)
 
-.PHONY: bench-lists
-bench-lists: ## Measure the requests behind the GUI's lists with 10,000 connected proxies. Options in ARGS, e.g. ARGS="--instances 3".
-	cargo build --release --locked -p ikada-cp -p ikada-loadgen
-	@python3 tests/bench_lists.py --programs $(TARGET)/release $(ARGS)
+.PHONY: bench-scale
+bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
+	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen
+	@$(PYTHON) tests/bench_scale.py --programs $(TARGET)/release --json $(TARGET)/bench/scale.json $(ARGS)
 
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.

@@ -40,7 +40,7 @@ TYPED_PYTHON = (
     "tests/faults",
     "tests/first_use",
     "tests/openapi",
-    "tests/bench_lists.py",
+    "tests/bench_scale.py",
     "packaging",
     "crates/envoy/assets",
 )

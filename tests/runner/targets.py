@@ -57,7 +57,7 @@ def table() -> dict[str, Target]:
     every_suite = tuple(need for suite in suites.SUITES.values() for need in suite.needs)
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
     reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
-    rust_only = ("build", "programs", "docs", "proto", "sim", "bench-store", "bench-xds", "bench-policies", "bench-lists", "bench-parts")
+    rust_only = ("build", "programs", "docs", "proto", "sim", "bench-store", "bench-xds", "bench-policies", "bench-scale", "bench-parts")
     return {
         **dict.fromkeys(rust_only, Target(RUST)),
         **dict.fromkeys(("demo", "demo-zones", "golden", "bench-zones"), Target(demo)),
