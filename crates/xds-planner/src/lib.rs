@@ -18,6 +18,7 @@ mod policy;
 mod proxy;
 mod zones;
 
+pub use policy::targeted_names;
 pub use proxy::{Outcome, has_only_endpoints};
 
 use ikada_envoy::Policy;

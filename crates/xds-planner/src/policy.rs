@@ -122,6 +122,24 @@ fn changed_items<'a>(before: Side<'a>, after: Side<'a>) -> (Vec<&'a Item>, Vec<&
     }
 }
 
+/// Every name of a service or a destination by which the planner looks up the proxies that these changes of policies affect. For such changes
+/// it need not be told what else a proxy has read by name.
+pub fn targeted_names(worlds: [&World; 2], changes: &[Change]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for change in changes {
+        for (world, policy) in worlds.into_iter().zip([&change.before, &change.after]) {
+            let Some((policy, spec)) = side(policy.as_ref()) else { continue };
+            for target in spec.to.iter().map(|item| &item.target_ref) {
+                names.insert(target.name.clone());
+                for found in resolve_target_ref(world, policy, target) {
+                    names.extend([found.resource.name(), found.resource.display_name()].map(str::to_owned));
+                }
+            }
+        }
+    }
+    names
+}
+
 impl Planner {
     pub(crate) fn policy(&self, wake: &mut Wake<'_>, kind: &Policy, key: &Key, change: &Change) {
         let mesh = &key.mesh;

@@ -10,7 +10,7 @@ use ikada_model::{
 };
 use ikada_policy::{PolicySpec, legacy};
 use ikada_world::World;
-use ikada_xds_planner::{Outcome, Planner};
+use ikada_xds_planner::{Outcome, Planner, targeted_names};
 use serde_json::Value;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -81,9 +81,10 @@ fn reports_redirection(world: &World, proxy: &Resource) -> bool {
 /// has read, it is told everything that a generation could read.
 pub(super) fn affected<'a>([before, after]: &[Zone; 2], mut groups: Vec<Group<'a>>, follows_permissions: bool) -> Vec<Group<'a>> {
     let routes = Routes::of([&before.world, &after.world]);
+    let targeted = targeted_names([&before.world, &after.world], &after.world.changes_since(&before.world).policy);
     let (mut planner, mut unaffected) = (Planner::new(Arc::new(before.world.clone())), HashSet::new());
     for proxy in groups.iter().map(|group| group[0]) {
-        if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(routes.reads(&before.world, proxy, follows_permissions)) {
+        if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(routes.reads(&before.world, proxy, &targeted, follows_permissions)) {
             planner.generated(&id, &Outcome { reach: Reach { reads: reads.into(), unknown: false }, admin: true });
             unaffected.insert(proxy.key.clone());
         }
@@ -117,8 +118,8 @@ impl<'w> Routes<'w> {
         Routes(all)
     }
 
-    /// At least the destinations that a sidecar has clusters for. It is `None` for a proxy that any policy may affect.
-    fn reads(&self, world: &World, proxy: &Resource, follows_permissions: bool) -> Option<BTreeSet<Read>> {
+    /// At least the `targeted` destinations that a sidecar has clusters for. It is `None` for a proxy that any policy may affect.
+    fn reads(&self, world: &World, proxy: &Resource, targeted: &BTreeSet<String>, follows_permissions: bool) -> Option<BTreeSet<Read>> {
         let dataplane = proxy.view::<Dataplane>().filter(|it| !it.is_builtin_gateway() && it.networking.listeners.is_empty())?;
         let (mesh, networking, no_labels) = (proxy.mesh(), &dataplane.networking, Tags::new());
         let mut called: Vec<(&str, &str, &Tags)> = Vec::new();
@@ -141,9 +142,14 @@ impl<'w> Routes<'w> {
             called.extend(backends.into_iter().flat_map(|it| &it.refs).map(|to| (to.kind.as_str(), to.name.as_str(), &to.labels)));
         }
         for (kind, name, labels) in called {
-            add_destination(&mut reads, kind, name, labels.clone());
+            if !labels.is_empty() || targeted.contains(name) {
+                add_destination(&mut reads, kind, name, labels.clone());
+            }
+            if self.0.is_empty() {
+                continue;
+            }
             // The routes of a destination without a name are not looked up, so they may lead anywhere.
-            reads.extend((name.is_empty() && !self.0.is_empty()).then_some(Read::EveryMeshService));
+            reads.extend(name.is_empty().then_some(Read::EveryMeshService));
             let stored = Kind::by_name(kind).and_then(|kind| world.find(kind, mesh, name));
             let names = [name, ANY].into_iter().chain(stored.map(|stored| stored.display_name()));
             let routes: &HashMap<(&str, &str), BTreeSet<Read>> = &self.0;
