@@ -15,6 +15,7 @@ use ikada_api_types::{
 use ikada_health::{Blind, ProxyHealth, Survey, ZoneProxies};
 use ikada_model::{Key, Kind, ProxyId, ProxyKind, Timestamp};
 use ikada_world::World;
+use serde::Deserialize;
 use serde_json::Value;
 
 pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Finding> {
@@ -26,7 +27,7 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
     for proxy in ProxyKind::ALL.into_iter().flat_map(|kind| world.list(kind.resource())) {
         let insight = ProxyId::of(&proxy.key).and_then(|id| world.get(&id.insight()));
         if let Some(insight) = insight.filter(|_| survey.vantage.last_report(world, proxy).is_connected()) {
-            all.extend(of_insight(&proxy.key, &insight.spec.parsed(), now));
+            all.extend(of_insight(&proxy.key, &serde_json::from_str(insight.spec.text()).unwrap_or_default(), now));
         }
     }
     all
@@ -88,16 +89,32 @@ fn of_health(proxy: &Key, health: &ProxyHealth) -> Option<Finding> {
     Some(health.cause()?.finding(severity, proxy, health.status().reason, fix))
 }
 
+/// The parts of an insight that are checked. Building the tree of the rest would take most of the time of a check in a large mesh.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Insight {
+    warnings: Value,
+    subscriptions: Option<Vec<Stream>>,
+    #[serde(rename = "mTLS")]
+    mtls: Value,
+}
+
+#[derive(Deserialize)]
+struct Stream {
+    #[serde(default)]
+    version: Value,
+}
+
 /// What will fail later on a connected proxy.
-fn of_insight(proxy: &Key, insight: &Value, now: Timestamp) -> Vec<Finding> {
-    let warnings = insight["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+fn of_insight(proxy: &Key, insight: &Insight, now: Timestamp) -> Vec<Finding> {
+    let warnings = insight.warnings.as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut all = Vec::from_iter(warnings.map(|warning| Cause::EnvoyVersion.finding(Warning, proxy, warning, "Upgrade its Envoy.")));
-    let sidecar = &insight["subscriptions"].as_array().and_then(|all| all.last()).unwrap_or(&Value::Null)["version"]["kumaDp"];
+    let sidecar = insight.subscriptions.iter().flatten().next_back().map_or(&Value::Null, |stream| &stream.version["kumaDp"]);
     if let Some(version) = sidecar["version"].as_str().filter(|version| version.starts_with("2.") && sidecar["kumaCpCompatible"] != true) {
         let fix = "Run ikada-dp, or kuma-dp 2.12 to 2.14.";
         all.push(Cause::SidecarVersion.finding(Warning, proxy, format!("it runs kuma-dp {version}, which is not supported"), fix));
     }
-    let seconds = |field: &str| Some(Timestamp::parse(insight["mTLS"][field].as_str()?).ok()?.seconds());
+    let seconds = |field: &str| Some(Timestamp::parse(insight.mtls[field].as_str()?).ok()?.seconds());
     let validity = seconds("lastCertificateRegeneration").zip(seconds("certificateExpirationTime")).map(|(from, until)| Validity { from, until });
     all.extend(validity.and_then(|validity| Credential { purpose: Purpose::ProxyCertificate, owner: Some(proxy.clone()), validity }.finding(now)));
     all
