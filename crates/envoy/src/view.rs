@@ -50,6 +50,25 @@ pub(crate) enum Refusal {
     Other(GenerateError),
 }
 
+/// A key, and everything in a [`MeshView`] that does not come from the world.
+#[derive(PartialEq, Eq, Hash)]
+struct InView<K> {
+    key: K,
+    mesh: String,
+    naming: Naming,
+    membership: Arc<Membership>,
+    ipv6: bool,
+}
+
+impl<K: Remembered> Remembered for InView<K> {
+    /// With the weight of its trace.
+    type Value = (K::Value, usize);
+    const LIMIT: usize = K::LIMIT;
+    fn weight((value, of_trace): &Self::Value) -> usize {
+        K::weight(value) + of_trace
+    }
+}
+
 impl<'a> ProxyView<'a> {
     /// [`MeshView::remembered`] of something that is made for this proxy alone.
     pub(crate) fn remembered_for_proxy<K: Remembered>(
@@ -113,6 +132,24 @@ impl<'a> MeshView<'a> {
         let (value, trace) = known.map_or_else(|| self.made(key, make), Ok)?;
         self.world.note_all(trace);
         Ok(value)
+    }
+    /// [`MeshView::remembered_while`] with a key that cannot be incomplete. `make` is a plain function, so it sees only the key and the view. The
+    /// view's own fields are added to the key here, and its reads of the world are tracked. The key's weights are bytes.
+    pub(crate) fn derived<K: Remembered>(&self, key: K, holds: impl FnOnce(&K::Value) -> bool, make: fn(&MeshView<'_>, &K) -> K::Value) -> K::Value {
+        // The pattern names every field, so that a new one cannot be forgotten.
+        let MeshView { world: _, memo, tick, mesh_name, mesh: _, naming, membership, ipv6 } = *self;
+        let key = InView { key, mesh: mesh_name.to_owned(), naming, membership: membership.clone(), ipv6 };
+        let known = memo.get_if(tick, &key, |(value, _)| holds(value));
+        let ((value, _), trace) = known.unwrap_or_else(|| {
+            let mesh_view = self.again();
+            let (value, cost) = budget::measure(|| make(&mesh_view, &key.key));
+            let trace = mesh_view.world.trace(tick);
+            let value = (value, trace.weight());
+            memo.put(key, value.clone(), trace.clone(), cost);
+            (value, trace)
+        });
+        self.world.note_all(trace);
+        value
     }
     fn made<K: Remembered>(&self, key: K, make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();

@@ -137,6 +137,10 @@ impl Trace {
     pub(crate) fn of_all(tick: u64, parts: impl IntoIterator<Item = Arc<Trace>>) -> Arc<Trace> {
         Trace::new(tick, Box::default(), Box::default(), parts.into_iter().collect())
     }
+    /// The bytes that it keeps alive, about. A part may list every service of the mesh, and be outdated for everybody else.
+    pub(crate) fn weight(&self) -> usize {
+        size_of::<Read>() * self.reads.len() + size_of::<usize>() * self.parts.iter().map(|part| 1 + part.parts.len()).sum::<usize>()
+    }
     pub(crate) fn tick(&self) -> u64 {
         self.tick.load(Ordering::Relaxed)
     }

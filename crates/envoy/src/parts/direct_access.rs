@@ -22,6 +22,9 @@ const CLUSTER: &str = "direct_access";
 /// not healthy are reachable too; addresses of outbounds, virtual or listed in the Dataplane, are left out.
 pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet, outbounds: &[Outbound]) {
     let Some(services) = proxy.dataplane.networking.transparent_proxying.as_ref().map(|t| &t.direct_access_services) else { return };
+    if services.is_empty() {
+        return;
+    }
     let listed = proxy.dataplane.networking.outbound.iter();
     let listed = listed.filter_map(|o| Some((if o.address.is_empty() { "127.0.0.1" } else { proxy.world.resolve(&o.address)? }, o.port)));
     let taken: BTreeSet<(&str, u32)> = outbounds.iter().map(|o| (o.address.as_str(), o.port)).chain(listed).collect();

@@ -1,13 +1,15 @@
 //! What the sidecar fetches from Envoy over a unix socket.
 
 use crate::{
+    context::{Generated, type_urls},
+    memo::{ByPtr, Remembered},
     parts::relay::{self, Relays},
-    view::ProxyView,
+    view::{MeshView, ProxyView},
     wire::{
         hcm::{http, manager},
         naming::socket_path,
         proto::{exact, pipe, u32v},
-        resources::{Chain, ListenerItem, ProxyPart, ResourceSet},
+        resources::{Chain, ListenerItem, ProxyPart, ResourceSet, encoded},
     },
 };
 use envoy_types::pb::envoy::config::{
@@ -16,46 +18,90 @@ use envoy_types::pb::envoy::config::{
     route::v3::{DirectResponseAction, HeaderMatcher, Route, RouteMatch, header_matcher::HeaderMatchSpecifier, route, route_match::PathSpecifier},
 };
 use ikada_pki::sha256;
+use ikada_policy::budget;
 use std::collections::BTreeMap;
 
 /// Socket in the proxy's work directory.
 const SOCKET: &str = "kuma-mesh-metric-config";
 
+/// A document. Its long beginning may be one text for many proxies.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct Body {
+    pub(crate) shared: Option<ByPtr<str>>,
+    pub(crate) own: String,
+}
+
+impl From<String> for Body {
+    fn from(own: String) -> Body {
+        Body { shared: None, own }
+    }
+}
+
+impl Body {
+    fn text(&self) -> String {
+        [self.shared.as_ref().map_or("", |shared| &*shared.0), self.own.as_str()].concat()
+    }
+}
+
 /// Bodies by path; the listener exists when there is any.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct DynamicConfig {
-    bodies: BTreeMap<&'static str, String>,
+    bodies: BTreeMap<&'static str, Body>,
     /// Several kinds of policies write this body together.
     pub(crate) relays: Relays,
 }
 
 impl DynamicConfig {
     /// Serves a body under a path.
-    pub(crate) fn add(&mut self, path: &'static str, body: String) {
+    pub(crate) fn add(&mut self, path: &'static str, body: Body) {
         self.bodies.insert(path, body);
     }
 
     /// Adds the listener.
     pub(crate) fn generate(&mut self, proxy: &ProxyView<'_>, set: &mut ResourceSet) {
-        self.bodies.extend(self.relays.document(&proxy.context.metadata.otel_env).map(|body| (relay::PATH, body)));
-        let Some(longest) = self.bodies.values().map(String::len).max() else { return };
-        let name = proxy.naming.dynamic_config();
-        let routes: Vec<Route> = self.bodies.iter().flat_map(|(path, body)| routes(proxy, &name, path, body)).collect();
-        let mut hcm = manager(&name, &proxy.loopback(), &name, &name, routes);
-        hcm.routes.name.clear();
-        hcm.routes.validate_clusters = None;
-        // Envoy's default is 4096.
-        hcm.routes.max_direct_response_body_size_bytes = u32v(u32::try_from(longest).unwrap_or(u32::MAX));
-        let path = socket_path(&proxy.context.metadata.workdir, SOCKET);
-        set.add_listener(ListenerItem {
-            listener: Listener { stat_prefix: proxy.naming.stat_prefix(&name), name, address: pipe(&path), ..Default::default() },
-            chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }],
-            part: ProxyPart::System,
-        });
+        self.bodies.extend(self.relays.document(&proxy.context.metadata.otel_env).map(|body| (relay::PATH, Body::from(body))));
+        if !self.bodies.is_empty() {
+            let key = ListenerKey { bodies: std::mem::take(&mut self.bodies), socket: socket_path(&proxy.context.metadata.workdir, SOCKET) };
+            set.add_ready_listener(proxy.derived(key, |_| true, |mesh_view, key| budget::temporary(|| listener(mesh_view, key))));
+        }
     }
 }
 
-fn routes(proxy: &ProxyView<'_>, listener: &str, path: &str, body: &str) -> [Route; 2] {
+#[derive(PartialEq, Eq, Hash)]
+struct ListenerKey {
+    bodies: BTreeMap<&'static str, Body>,
+    socket: String,
+}
+
+impl Remembered for ListenerKey {
+    type Value = Generated;
+    const LIMIT: usize = 64 << 20;
+    /// The key holds the bodies too.
+    fn weight(listener: &Generated) -> usize {
+        1024 + 2 * listener.bytes.len()
+    }
+}
+
+fn listener(mesh_view: &MeshView<'_>, key: &ListenerKey) -> Generated {
+    let bodies: Vec<(&str, String)> = key.bodies.iter().map(|(path, body)| (*path, body.text())).collect();
+    let longest = bodies.iter().map(|(_, body)| body.len()).max().unwrap_or(0);
+    let name = mesh_view.naming.dynamic_config();
+    let routes: Vec<Route> = bodies.iter().flat_map(|(path, body)| routes(mesh_view, &name, path, body)).collect();
+    let mut hcm = manager(&name, &mesh_view.loopback(), &name, &name, routes);
+    hcm.routes.name.clear();
+    hcm.routes.validate_clusters = None;
+    // Envoy's default is 4096.
+    hcm.routes.max_direct_response_body_size_bytes = u32v(u32::try_from(longest).unwrap_or(u32::MAX));
+    let address = pipe(&key.socket);
+    let item = ListenerItem {
+        listener: Listener { stat_prefix: mesh_view.naming.stat_prefix(&name), name: name.clone(), address, ..Default::default() },
+        chains: vec![Chain { filters: vec![http(hcm)], ..Default::default() }],
+        part: ProxyPart::System,
+    };
+    encoded(type_urls::LISTENER, &name, &item.finish())
+}
+
+fn routes(mesh_view: &MeshView<'_>, listener: &str, path: &str, body: &str) -> [Route; 2] {
     let etag: String = sha256(body.as_bytes()).iter().map(|b| format!("{b:02x}")).collect();
     let at =
         |headers: Vec<HeaderMatcher>| Some(RouteMatch { path_specifier: Some(PathSpecifier::Path(path.to_owned())), headers, ..Default::default() });
@@ -64,7 +110,7 @@ fn routes(proxy: &ProxyView<'_>, listener: &str, path: &str, body: &str) -> [Rou
         Some(route::Action::DirectResponse(DirectResponseAction { status, body, ..Default::default() }))
     };
     let unified = format!("{listener}_{}", path.trim_start_matches('/'));
-    let (unchanged, changed) = match proxy.naming.unified {
+    let (unchanged, changed) = match mesh_view.naming.unified {
         true => (format!("{unified}_not_modified"), unified),
         false => (String::new(), format!("{listener}:{path}")),
     };

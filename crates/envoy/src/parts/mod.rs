@@ -6,7 +6,7 @@ pub(crate) mod dynamic_config;
 pub(crate) mod identity;
 pub(crate) mod inbound;
 pub(crate) mod outbound;
-mod permitted;
+pub(crate) mod permitted;
 pub(crate) mod probes;
 pub(crate) mod prometheus;
 pub(crate) mod relay;

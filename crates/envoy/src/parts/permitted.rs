@@ -15,14 +15,14 @@ use std::sync::Arc;
 const MAX_NAMED: usize = 256;
 
 /// A client whose outbounds follow from the permissions.
-pub(super) struct Permissions {
+pub(crate) struct Permissions {
     table: Arc<Table>,
     client: Arc<Client>,
 }
 
 impl Permissions {
     /// It is `None` if the setting is off, if lists decide everything, or if the proxy has no certificate to be judged by.
-    pub(super) fn of(proxy: &ProxyView<'_>, lists: &TransparentProxying) -> Option<Permissions> {
+    pub(crate) fn of(proxy: &ProxyView<'_>, lists: &TransparentProxying) -> Option<Permissions> {
         let (context, mode) = (proxy.context, proxy.mesh.mesh_services.mode);
         if !context.settings.auto_reachable_services || !lists.reachable_services.is_empty() || proxy.dataplane.is_builtin_gateway() {
             return None;

@@ -3,9 +3,9 @@
 use crate::{
     context::{GenerateError, Generated, type_urls},
     destination::{Destination, endpoints::PLACEHOLDER_PORT, service_kind, virtual_services},
-    memo::{MANY, Remembered, reach::Read},
+    memo::{ByPtr, MANY, Remembered, reach::Read},
     parts::{
-        dynamic_config::DynamicConfig,
+        dynamic_config::{Body, DynamicConfig},
         outbound::Outbound,
         permitted::{Permissions, Permitted},
     },
@@ -196,17 +196,33 @@ pub(crate) fn inbound_chains(proxy: &ProxyView<'_>, name: &str, strict: &BTreeSe
 /// Domain names of virtual addresses.
 pub(crate) type Domains = BTreeMap<String, BTreeSet<IpAddr>>;
 
-/// Everything that the mesh gave a virtual address and this proxy may reach, and the names of those addresses.
-pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domains) {
+/// Equal tables are one object, so that keys can name them by their address.
+impl Remembered for Arc<Domains> {
+    type Value = Arc<Domains>;
+    const LIMIT: usize = MANY;
+    fn weight(domains: &Arc<Domains>) -> usize {
+        1 + domains.len()
+    }
+}
+
+/// What the virtual outbounds of a proxy depend on, apart from its permissions.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct VirtualKey {
+    pub(crate) lists: TransparentProxying,
+    /// The virtual addresses are the machine's own, so the listeners bind them.
+    pub(crate) binds: bool,
+    /// The addresses that get no outbound, because the proxy has an inbound there.
+    pub(crate) taken: BTreeSet<(IpAddr, u32)>,
+}
+
+/// Everything that the mesh gave a virtual address and such a proxy may reach, and the names of those addresses.
+pub(crate) fn virtual_outbounds(mesh_view: &MeshView<'_>, key: &VirtualKey, permissions: Option<&Permissions>) -> (Vec<Outbound>, Domains) {
     let (mut out, mut domains) = (Vec::new(), Domains::new());
-    let none = TransparentProxying::default();
-    let reach = proxy.dataplane.networking.transparent_proxying.as_ref().unwrap_or(&none);
-    let own = own_ports(proxy);
-    let permissions = Permissions::of(proxy, reach);
-    let permitted = permissions.as_ref().map(Permissions::services);
-    let reads_each = read_virtual(proxy, reach, permitted.as_ref());
+    let (reach, binds) = (&key.lists, key.binds);
+    let permitted = permissions.map(Permissions::services);
+    let reads_each = read_virtual(mesh_view, reach, permitted.as_ref());
     let mut add = |ip: IpAddr, address: &str, port: u32, (destination, protocol): (Arc<Destination>, _), tags: Arc<Tags>, names: &[String]| {
-        if port == 0 || port > 65535 || own.contains(&(ip, port)) {
+        if port == 0 || port > 65535 || key.taken.contains(&(ip, port)) {
             return;
         }
         budget::bytes(size_of::<Outbound>() + address.len());
@@ -214,28 +230,27 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
         for name in names {
             domains.entry(name.clone()).or_default().insert(ip);
         }
-        out.push(Outbound { address: address.to_owned(), port, destination, bind: false, tags, protocol });
+        out.push(Outbound { address: address.to_owned(), port, destination, bind: binds, tags, protocol });
     };
     let no_tags = Arc::<Tags>::default();
-    for service in virtual_services::of_mesh(proxy).named(resource_names(reach, permitted.as_ref())) {
+    for service in virtual_services::of_mesh(mesh_view).named(resource_names(reach, permitted.as_ref())) {
         if permitted.as_ref().is_some_and(|permitted| !permitted.keeps(&service.resource)) {
             continue;
         }
         for (ip, address, port, destination) in &service.ports {
             budget::steps(reach.reachable_backends.as_ref().map_or(0, |backends| backends.refs.len() / 8));
-            if !reach.reaches(proxy.mesh.mesh_services.mode, &service.resource, *port) {
+            if !reach.reaches(mesh_view.mesh.mesh_services.mode, &service.resource, *port) {
                 continue;
             }
             if reach.reachable_backends.is_some() || reads_each {
-                proxy.world.reader.found(&service.resource);
+                mesh_view.world.reader.found(&service.resource);
             }
             add(*ip, address, *port, (destination.clone(), None), no_tags.clone(), &service.names);
         }
     }
-    if proxy.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
+    if mesh_view.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
         // A proxy that binds its outbounds cannot take the real address of an ExternalService.
-        let binds = proxy.context.metadata.has_feature("feature-bind-outbounds");
-        let vips = legacy_vips(proxy);
+        let vips = legacy_vips(mesh_view);
         let candidates = virtual_services::pick(&vips.all, &vips.by_service, legacy_names(reach, permitted.as_ref()));
         for address in candidates.into_iter().filter(|address| address.is_virtual || !binds) {
             let is_reachable = |service: &String| match &permitted {
@@ -243,7 +258,7 @@ pub(crate) fn virtual_outbounds(proxy: &ProxyView<'_>) -> (Vec<Outbound>, Domain
                 None => reach.reachable_services.is_empty() || reach.reachable_services.contains(service),
             };
             for (port, tags) in address.ports.iter().filter(|(_, tags)| tags.get(TAG_SERVICE).is_some_and(is_reachable)) {
-                add(address.ip, &address.ip.to_string(), *port, Destination::legacy_traced(proxy, tags.clone()), tags.clone(), &address.names);
+                add(address.ip, &address.ip.to_string(), *port, Destination::legacy_traced(mesh_view, tags.clone()), tags.clone(), &address.names);
             }
         }
     }
@@ -269,8 +284,8 @@ fn legacy_names<'a>(reach: &'a TransparentProxying, permitted: Option<&'a Permit
 
 /// Leaves the traces of [`virtual_outbounds`]: of lists what they name, without one everything. Returns whether it has recorded the permitted
 /// services one by one instead.
-fn read_virtual(proxy: &ProxyView<'_>, reach: &TransparentProxying, permitted: Option<&Permitted<'_>>) -> bool {
-    let (reader, mode) = (&proxy.world.reader, proxy.mesh.mesh_services.mode);
+fn read_virtual(mesh_view: &MeshView<'_>, reach: &TransparentProxying, permitted: Option<&Permitted<'_>>) -> bool {
+    let (reader, mode) = (&mesh_view.world.reader, mesh_view.mesh.mesh_services.mode);
     reader.read(Read::VirtualAddresses);
     let few = permitted.and_then(Permitted::few);
     let reads_each = few.is_some();
@@ -307,7 +322,7 @@ fn read_virtual(proxy: &ProxyView<'_>, reach: &TransparentProxying, permitted: O
 }
 
 /// Addresses and ports of the proxy's own inbounds, on its side and the workload's.
-fn own_ports(proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
+pub(crate) fn own_ports(proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
     let networking = &proxy.dataplane.networking;
     networking
         .inbound
@@ -339,9 +354,9 @@ impl Remembered for LegacyVipsKey {
 }
 
 /// Services of the stored view of legacy virtual addresses.
-fn legacy_vips(proxy: &ProxyView<'_>) -> Arc<LegacyVips> {
-    let of_mesh = proxy.remembered(LegacyVipsKey { mesh: proxy.mesh_name.to_owned() }, |mesh_view| Ok(Arc::new(read_legacy_vips(mesh_view))));
-    of_mesh.unwrap_or_default()
+fn legacy_vips(mesh_view: &MeshView<'_>) -> Arc<LegacyVips> {
+    let key = LegacyVipsKey { mesh: mesh_view.mesh_name.to_owned() };
+    mesh_view.remembered(key, |mesh_view| Ok(Arc::new(read_legacy_vips(mesh_view)))).unwrap_or_default()
 }
 
 fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
@@ -377,15 +392,15 @@ fn answers(ips: &BTreeSet<IpAddr>, ipv6: bool) -> Vec<String> {
 
 impl Transparent {
     /// Adds the DNS listener, or hands the records to the sidecar's own DNS server.
-    pub(crate) fn dns(self, proxy: &ProxyView<'_>, set: &mut ResourceSet, dynamic: &mut DynamicConfig, domains: &Domains) {
+    pub(crate) fn dns(self, proxy: &ProxyView<'_>, set: &mut ResourceSet, dynamic: &mut DynamicConfig, domains: &Arc<Domains>) {
         let meta = proxy.context.metadata;
         if meta.dns_port == 0 {
             return;
         }
         if meta.has_feature("feature-embedded-dns") {
-            let records = domains.iter().map(|(name, ips)| DnsRecord { name, ips: answers(ips, self.ipv6) }).collect();
+            let records = proxy.derived(RecordsKey { domains: ByPtr(domains.clone()), ipv6: self.ipv6 }, |_| true, records);
             let dp = proxy.context.dataplane;
-            let extra_labels = [
+            let extra_labels: BTreeMap<&str, &str> = [
                 ("kuma_workload", dp.label(labels::WORKLOAD).unwrap_or_default()),
                 ("k8s_kuma_io_namespace", dp.namespace()),
                 ("mesh", proxy.mesh_name),
@@ -394,10 +409,12 @@ impl Transparent {
             .into_iter()
             .filter(|(_, v)| !v.is_empty())
             .collect();
-            dynamic.add("/dns", serde_json::to_string(&DnsRecords { records, ttl: DNS_TTL, extra_labels }).unwrap_or_default());
+            // The fields are in Kuma's order, so the ETag is the same as Kuma's.
+            let own = format!(r#","ttl":{DNS_TTL},"extraLabels":{}}}"#, serde_json::to_string(&extra_labels).unwrap_or_default());
+            dynamic.add("/dns", Body { shared: Some(ByPtr(records)), own });
             return;
         }
-        let key = DnsKey { domains: domains.clone(), ipv6: self.ipv6, port: meta.dns_port, unified: proxy.naming.unified };
+        let key = DnsKey { domains: ByPtr(domains.clone()), ipv6: self.ipv6, port: meta.dns_port, unified: proxy.naming.unified };
         set.add_ready_listener(proxy.memo.intern(key, || {
             let name = proxy.naming.dns();
             encoded(type_urls::LISTENER, &name, &dns_listener(&name, self.ipv6, meta.dns_port, domains))
@@ -405,13 +422,25 @@ impl Transparent {
     }
 }
 
-/// What the sidecar's DNS server reads. The fields are in Kuma's order, so the ETag is the same as Kuma's.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct DnsRecords<'a> {
-    records: Vec<DnsRecord<'a>>,
-    ttl: i64,
-    extra_labels: BTreeMap<&'a str, &'a str>,
+#[derive(PartialEq, Eq, Hash)]
+struct RecordsKey {
+    domains: ByPtr<Domains>,
+    ipv6: bool,
+}
+
+impl Remembered for RecordsKey {
+    type Value = Arc<str>;
+    const LIMIT: usize = 16 << 20;
+    /// The key keeps the table alive, which is larger than its text.
+    fn weight(text: &Arc<str>) -> usize {
+        512 + 4 * text.len()
+    }
+}
+
+/// The beginning of the JSON object that the sidecar's DNS server reads.
+fn records(_: &MeshView<'_>, key: &RecordsKey) -> Arc<str> {
+    let all: Vec<_> = key.domains.0.iter().map(|(name, ips)| DnsRecord { name, ips: answers(ips, key.ipv6) }).collect();
+    format!(r#"{{"records":{}"#, serde_json::to_string(&all).unwrap_or_default()).into()
 }
 
 #[derive(Serialize)]
@@ -423,7 +452,7 @@ struct DnsRecord<'a> {
 /// Everything that the DNS listener is made from.
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct DnsKey {
-    domains: Domains,
+    domains: ByPtr<Domains>,
     ipv6: bool,
     port: u32,
     unified: bool,

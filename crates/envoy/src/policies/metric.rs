@@ -105,7 +105,7 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
     let applications = conf.applications.filter(|_| !is_only_zone_proxy(proxy)).map(|all| all.into_iter().map(application).collect());
     let metrics = Metrics { applications, backends, sidecar: conf.sidecar, extra_labels: extra_labels(proxy) };
     if let Ok(body) = serde_json::to_string(&Body { observability: Observability { metrics } }) {
-        to.dynamic.add(PATH, body);
+        to.dynamic.add(PATH, body.into());
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
         dynamic_config::DynamicConfig,
         identity,
         outbound::Outbound,
-        transparent::{Transparent, limit_wait_of_handoffs, virtual_outbounds},
+        transparent::{Transparent, limit_wait_of_handoffs},
     },
     policies::{self, Added, legacy, matching, outbound_rules::OutboundPolicies, proxy_patch},
     view::ProxyView,
@@ -23,7 +23,7 @@ use crate::{
 };
 use ikada_model::Kind;
 use ikada_policy::MatchOptions;
-use outbounds::Outbounds;
+use outbounds::{Outbounds, Virtual};
 
 /// `protocols` and `assigned`: what those of legacy outbounds and the endpoints are made from; to be noted, also after an error.
 pub(crate) fn generate(
@@ -94,17 +94,15 @@ fn base(proxy: &ProxyView<'_>) -> Result<Base, GenerateError> {
     let transparent = Transparent::of(proxy)?;
     let outbounds = match transparent {
         // Virtual addresses are the machine's own, and nothing is redirected to get there.
-        _ if proxy.context.metadata.has_feature("feature-bind-outbounds") => {
-            Outbounds::of(proxy, virtual_outbounds(proxy).0.into_iter().map(|outbound| Outbound { bind: true, ..outbound }).collect())
-        }
+        _ if proxy.context.metadata.has_feature("feature-bind-outbounds") => Virtual::of(proxy, true).outbounds,
         None => Outbounds::listed(proxy)?,
         Some(t) => {
-            let (outbounds, domains) = virtual_outbounds(proxy);
+            let Virtual { outbounds, domains, .. } = Virtual::of(proxy, false);
             t.generate(proxy, &mut set);
-            direct_access::generate(proxy, &mut set, &outbounds);
+            direct_access::generate(proxy, &mut set, &outbounds.all);
             legacy::log::pass_through(proxy, &mut set);
             t.dns(proxy, &mut set, &mut dynamic, &domains);
-            Outbounds::of(proxy, outbounds)
+            outbounds
         }
     };
     Ok(Base { set, outbounds, dynamic, transparent: transparent.is_some() })

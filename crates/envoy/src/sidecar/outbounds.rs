@@ -8,7 +8,11 @@ use crate::{
         assignments::{Made, MadeList},
     },
     memo::{ByPtr, Remembered},
-    parts::outbound::Outbound,
+    parts::{
+        outbound::Outbound,
+        permitted::Permissions,
+        transparent::{Domains, VirtualKey, own_ports, virtual_outbounds},
+    },
     policies::outbound_rules::{Client, OutboundPolicies},
     sidecar::outbound,
     view::{MeshView, ProxyView, Refusal},
@@ -18,7 +22,7 @@ use crate::{
     },
 };
 use ikada_model::{dataplane, labels::TAG_SERVICE};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 /// Bytes that an outbound takes in a list, about.
 const OUTBOUND_WEIGHT: usize = 256;
@@ -29,6 +33,61 @@ pub(super) struct Outbounds {
     pub(super) all: Arc<[Outbound]>,
     /// Of the legacy ones; to be noted.
     pub(super) protocols: MadeList,
+}
+
+/// The outbounds that virtual addresses make.
+#[derive(Clone)]
+pub(super) struct Virtual {
+    pub(super) outbounds: Outbounds,
+    pub(super) domains: Arc<Domains>,
+    /// The addresses of the outbounds.
+    addresses: Arc<BTreeSet<(IpAddr, u32)>>,
+    /// The bytes that it takes in the cache, with its key.
+    weight: usize,
+}
+
+impl Remembered for VirtualKey {
+    type Value = Virtual;
+    const LIMIT: usize = 64 << 20;
+    fn weight(all: &Virtual) -> usize {
+        all.weight
+    }
+}
+
+impl Virtual {
+    /// Those of a proxy. All proxies with the same lists share them, however many services they reach.
+    pub(super) fn of(proxy: &ProxyView<'_>, binds: bool) -> Virtual {
+        let lists = proxy.dataplane.networking.transparent_proxying.clone().unwrap_or_default();
+        let (key, mut own) = (VirtualKey { lists, binds, taken: BTreeSet::new() }, own_ports(proxy));
+        // A key would keep the permissions of the whole mesh alive.
+        if let Some(permissions) = Permissions::of(proxy, &key.lists) {
+            return Virtual::new(proxy, &VirtualKey { taken: own, ..key }, Some(&permissions));
+        }
+        let shared = |key: VirtualKey| {
+            proxy.derived(key, |known: &Virtual| known.outbounds.protocols.is_right(proxy), |mesh_view, key| Virtual::new(mesh_view, key, None))
+        };
+        let all = shared(key.clone());
+        own.retain(|address| all.addresses.contains(address));
+        if own.is_empty() { all } else { shared(VirtualKey { taken: own, ..key }) }
+    }
+
+    fn new(mesh_view: &MeshView<'_>, key: &VirtualKey, permissions: Option<&Permissions>) -> Virtual {
+        let (outbounds, domains) = virtual_outbounds(mesh_view, key, permissions);
+        let domains = Arc::new(domains);
+        Virtual {
+            weight: 1024 + weight_of(&key.lists) + OUTBOUND_WEIGHT * (outbounds.len() + domains.len()),
+            addresses: Arc::new(outbounds.iter().filter_map(|o| Some((o.address.parse::<IpAddr>().ok()?, o.port))).collect()),
+            outbounds: Outbounds::of(mesh_view, outbounds),
+            domains: mesh_view.memo.intern(domains.clone(), || domains),
+        }
+    }
+}
+
+/// The bytes that a copy of a proxy's lists takes, about.
+fn weight_of(lists: &dataplane::TransparentProxying) -> usize {
+    let refs = lists.reachable_backends.iter().flat_map(|backends| &backends.refs);
+    let of_refs = refs.flat_map(|r| [&r.kind, &r.name, &r.namespace].into_iter().chain(r.labels.keys()).chain(r.labels.values()));
+    of_refs.chain(&lists.reachable_services).chain(&lists.direct_access_services).chain([&lists.ip_family_mode]).map(|text| 64 + text.len()).sum()
 }
 
 /// What Dataplanes say about their outbounds.
@@ -72,7 +131,7 @@ impl Remembered for ResourcesKey {
 
 impl Outbounds {
     /// These, which have just been found.
-    pub(super) fn of(mesh_view: &MeshView<'_>, all: Vec<Outbound>) -> Outbounds {
+    fn of(mesh_view: &MeshView<'_>, all: Vec<Outbound>) -> Outbounds {
         let protocol = |o: &Outbound| Some(Made { destination: o.destination.clone(), spread: None, trace: o.protocol.clone()? });
         Outbounds { protocols: MadeList::new(mesh_view.tick, all.iter().filter_map(protocol).collect()), all: all.into() }
     }

@@ -33,7 +33,7 @@ pub(crate) fn is_of_gateway(name: &str) -> bool {
 }
 
 /// Which of the two naming schemes is in force.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Naming {
     /// `feature-unified-resource-naming` and `meshServices.mode: Exclusive`.
     pub(crate) unified: bool,

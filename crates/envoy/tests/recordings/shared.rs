@@ -4,7 +4,7 @@ use crate::{
     common::Filler,
     robust::{dataplane, policy},
 };
-use ikada_envoy::{Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate, generate_shared, generate_traced};
+use ikada_envoy::{Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared, generate_traced};
 use ikada_model::Kind;
 use ikada_world::World;
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -18,6 +18,8 @@ enum Step {
     Raw(Value),
     /// A Dataplane, and another one with its outbounds that differs in this tag and this label.
     Twins(Value, &'static str, &'static str),
+    /// A transparent proxy without lists, and a replica of it at this address.
+    Replicas(&'static str),
     Delete(Kind, &'static str),
     Status(&'static str, &'static str),
     Host(Option<&'static str>),
@@ -41,7 +43,8 @@ fn service() -> impl Strategy<Value = Value> {
     ]);
     let labels = select(vec![json!({}), json!({"team": "x"}), json!({"kuma.io/display-name": "web"}), json!({"kuma.io/origin": "global"})]);
     let ids = select(vec![json!([]), json!([{"type": "ServiceTag", "value": "web"}])]);
-    let status = select(vec![json!({}), json!({"vips": [{"ip": "241.0.0.1"}], "addresses": [{"hostname": "web.mesh.local"}]})]);
+    let addresses = |ip: &str, name: &str| json!({"vips": [{"ip": ip}], "addresses": [{"hostname": name}]});
+    let status = select(vec![json!({}), addresses("241.0.0.1", "web.mesh.local"), addresses("241.0.0.2", "other.mesh.local")]);
     (select(vec!["web", "other"]), selector, ports, labels, ids, status).prop_map(|(name, selector, ports, labels, ids, status)| {
         json!({"type": "MeshService", "mesh": "default", "name": name, "labels": labels, "status": status,
             "spec": {"selector": selector, "ports": ports, "identities": ids}})
@@ -138,10 +141,25 @@ fn labelled(name: &'static str) -> impl Strategy<Value = Value> {
     })
 }
 
+fn legacy_addresses(service: &str) -> Value {
+    let table = json!({format!("0:{service}"): {"address": "240.0.0.1"}});
+    json!({"type": "Config", "name": "kuma-default-dns-vips", "config": table.to_string()})
+}
+
+fn replica(name: &str, address: &str) -> Value {
+    json!({"type": "Dataplane", "mesh": "default", "name": name, "labels": {"kuma.io/workload": name}, "networking": {
+        "address": address,
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": "web", "kuma.io/protocol": "http"}}],
+        "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001},
+    }})
+}
+
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => prop_oneof![labelled("web"), labelled("db"), labelled("third")].prop_map(Step::Put),
         4 => (labelled("web"), select(vec!["web", "db"]), select(vec!["a", "b"])).prop_map(|(dp, version, app)| Step::Twins(dp, version, app)),
+        3 => select(vec!["10.0.0.2", "241.0.0.1", "240.0.0.1"]).prop_map(Step::Replicas),
+        2 => select(vec!["web", "db"]).prop_map(legacy_addresses).prop_map(Step::Put),
         4 => service().prop_map(Step::Put),
         6 => sensible().prop_map(Step::Put),
         1 => policy().prop_map(Step::Raw),
@@ -154,6 +172,22 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// The outbounds that replicas share have a listener at the address of one replica's inbound, and that replica must not get it.
+#[test]
+fn a_shared_outbound_never_takes_the_address_of_an_inbound() {
+    let mut filler = Filler::default();
+    filler.put(&json!({"type": "Mesh", "name": "default"}));
+    [legacy_addresses("db"), replica("first", "10.0.0.1"), replica("second", "240.0.0.1")].iter().for_each(|body| filler.put(body));
+    let (world, memo, metadata) = (filler.world(), Memo::default(), ProxyMetadata::default());
+    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let has_outbound = |name: &str| {
+        let dataplane = world.find(Kind::Dataplane, "default", name).unwrap();
+        let context = ProxyContext { world: &world, dataplane, metadata: &metadata, settings: &settings, secrets: &secrets, include_shadow: false };
+        generate_shared(&context, &memo).unwrap().iter().any(|resource| &*resource.name == "outbound:240.0.0.1:80")
+    };
+    assert_eq!(["first", "second", "first"].map(has_outbound), [true, false, true]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -161,8 +195,10 @@ proptest! {
     #[test]
     fn shared_is_as_alone(start in mesh(), steps in vec(step(), 1..24)) {
         let features = json!(["feature-unified-resource-naming"]);
+        let dns = |workdir: &str| json!({"dataplane.dns.port": "15053", "features": ["feature-embedded-dns"], "workdir": workdir});
         let metadata = [json!({}), json!({"dataplane.admin.port": "9901", "dataplane.readinessReporter.port": 9902,
-            "dataplane.dns.port": "15053", "features": features, "ipv6Enabled": false})].map(|m| ProxyMetadata::from_json(&m));
+            "dataplane.dns.port": "15053", "features": features, "ipv6Enabled": false}), dns("/a"), dns("/b"),
+            json!({"features": ["feature-bind-outbounds"]})].map(|m| ProxyMetadata::from_json(&m));
         let (secrets, shared) = (ProxySecrets::dummy(), Memo::default());
         let mut filler = Filler::default();
         filler.put(&start);
@@ -177,6 +213,7 @@ proptest! {
                     body["networking"]["inbound"] = json!([{"port": 80, "tags": {"kuma.io/service": "web", "version": version}}]);
                     filler.put(&body);
                 }
+                Step::Replicas(address) => [replica("first", "10.0.0.1"), replica("second", address)].iter().for_each(|body| filler.put(body)),
                 Step::Raw(body) => filler.put_raw(&body),
                 Step::Delete(kind, name) => filler.delete(kind, name),
                 Step::Status(name, tls) => filler.status(Kind::MeshService, name, &json!({"tls": {"status": tls}})),
@@ -185,11 +222,11 @@ proptest! {
             }
             let world = world.unwrap_or_else(|| filler.world.clone());
             for dataplane in world.list(Kind::Dataplane) {
-                for (metadata, include_shadow) in metadata.iter().zip([true, false]) {
+                let variants = if dataplane.label("kuma.io/workload").is_some() { &metadata[1..] } else { &metadata[..2] };
+                for (metadata, include_shadow) in variants.iter().zip([true, false, false, false]) {
                     let context = ProxyContext { world: &world, dataplane, metadata, settings: &settings, secrets: &secrets, include_shadow };
-                    let alone = generate(&context);
-                    prop_assert_eq!(&alone, &generate_shared(&context, &shared));
                     let (fresh, traced) = (generate_traced(&context, &Memo::default()), generate_traced(&context, &shared));
+                    prop_assert_eq!(&fresh.resources, &traced.resources);
                     prop_assert_eq!(fresh.reach.unknown, traced.reach.unknown);
                     if !fresh.reach.unknown {
                         prop_assert_eq!(fresh.reach, traced.reach);

@@ -231,7 +231,7 @@ pub struct Gateway {
 }
 
 /// `networking.transparentProxying`.
-#[derive(Debug, Clone, Default, Deserialize, Proto)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize, Proto)]
 #[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.Dataplane.Networking.TransparentProxying")]
 pub struct TransparentProxying {
@@ -256,7 +256,7 @@ pub struct TransparentProxying {
 }
 
 /// `networking.transparentProxying.reachableBackends`.
-#[derive(Debug, Clone, Default, Deserialize, Proto)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize, Proto)]
 #[serde(default)]
 #[proto("kuma.mesh.v1alpha1.Dataplane.Networking.TransparentProxying.ReachableBackends")]
 pub struct ReachableBackends {
@@ -266,7 +266,7 @@ pub struct ReachableBackends {
 }
 
 /// One reachable backend reference.
-#[derive(Debug, Clone, Default, Deserialize, Proto)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize, Proto)]
 #[serde(default)]
 #[proto("kuma.mesh.v1alpha1.Dataplane.Networking.TransparentProxying.ReachableBackendRef")]
 pub struct ReachableRef {
