@@ -16,6 +16,8 @@ pub(crate) struct Response {
     resources: Box<[Arc<Encoded>]>,
     /// Fields after the resources.
     tail: Bytes,
+    /// Bytes that were not taken yet.
+    left: usize,
     /// Bytes of the current part that were taken.
     taken: usize,
     /// 0 = head, then the resources, [`PARTS`] each, then the tail.
@@ -72,7 +74,8 @@ impl Response {
         head.push(0);
         head.extend_from_slice(&len.to_be_bytes());
         head.extend_from_slice(&fields);
-        Some(Response { variant, head: head.into(), resources: out.resources.into(), tail: tail.into(), taken: 0, part: 0 })
+        let left = head.len() + resources + tail.len();
+        Some(Response { variant, head: head.into(), resources: out.resources.into(), tail: tail.into(), left, taken: 0, part: 0 })
     }
 
     fn current(&self) -> Option<&[u8]> {
@@ -88,9 +91,9 @@ impl Response {
     /// The next piece; `None` after the last one.
     pub fn piece(&mut self) -> Option<Bytes> {
         self.current()?;
-        let mut left = PIECE;
-        let rest: usize = self.resources.iter().skip(self.part.saturating_sub(1) / PARTS).map(|e| field_len(self.variant, e)).sum();
-        let mut out = BytesMut::with_capacity(left.min(self.head.len() + rest + self.tail.len()));
+        let mut left = PIECE.min(self.left);
+        self.left -= left;
+        let mut out = BytesMut::with_capacity(left);
         while left > 0 {
             let Some(rest) = self.current().and_then(|c| c.get(self.taken..)) else { break };
             let n = rest.len().min(left);
