@@ -71,7 +71,9 @@ fn limit(value: &Value) -> Option<Duration> {
 
 /// The timeouts that the `to` items of a policy set at these places.
 fn limits<'p>(spec: &'p PolicySpec, pointers: &'p [&'p str]) -> impl Iterator<Item = Duration> {
-    spec.to.iter().flat_map(|item| pointers.iter().filter_map(|pointer| limit(item.conf.pointer(pointer)?)))
+    // `Value::pointer` allocates for each step, and this runs for every policy of the mesh.
+    let at = |conf: &'p Value, pointer: &str| pointer.split('/').skip(1).try_fold(conf, |value, field| value.get(field));
+    spec.to.iter().flat_map(move |item| pointers.iter().filter_map(move |pointer| limit(at(&item.conf, pointer)?)))
 }
 
 fn dotted(pointer: &str) -> String {
@@ -127,6 +129,12 @@ impl<'a> Search<'_, 'a> {
         let gateways = check.gateways().into_iter().filter(|proxy| selects(proxy, &self.own, self.spec)).take(PROXIES);
         let sidecars = super::proxies::sidecars(check, self.spec).take(PROXIES);
         gateways.chain(sidecars).filter(|proxy| check.bounded(rivals.iter()).any(|(policy, spec)| selects(proxy, policy, spec))).collect()
+    }
+
+    /// The same for the rivals that set a timeout below `longest` at one of these places.
+    fn proxies_with_shorter(&self, kind: Kind, pointers: &[&str], longest: Duration) -> Vec<Proxy<'a>> {
+        // Most policies set none of the timeouts that are compared, and their writes need not read the other policies.
+        if longest.is_zero() { Vec::new() } else { self.proxies(kind, |spec| limits(spec, pointers).any(|limit| limit < longest)) }
     }
 
     fn matched(&self, proxy: &Proxy<'_>, kind: Kind) -> TypedMatch {
@@ -192,7 +200,7 @@ impl<'a> Search<'_, 'a> {
 
     fn timeouts(&self) {
         let longest = limits(self.spec, &[REQUEST]).max().unwrap_or_default();
-        for proxy in self.proxies(Kind::MeshRetry, |spec| limits(spec, &PER_TRY).any(|limit| limit < longest)) {
+        for proxy in self.proxies_with_shorter(Kind::MeshRetry, &PER_TRY, longest) {
             for to in self.destinations(&proxy, &self.matched(&proxy, Kind::MeshTimeout), &self.matched(&proxy, Kind::MeshRetry)) {
                 let field = format!("/{}/perTryTimeout", to.part);
                 let retries = setting(&to.other, &format!("/{}/numRetries", to.part)).is_none_or(|number| *number.value != 0);
@@ -202,7 +210,7 @@ impl<'a> Search<'_, 'a> {
         }
         let of_listeners = self.spec.from.iter().map(|item| &item.conf).chain(self.spec.rules.iter().map(|rule| &rule.default));
         let longest = of_listeners.filter_map(|conf| limit(conf.pointer(STREAM_IDLE)?)).fold(longest, Duration::max);
-        for proxy in self.proxies(Kind::MeshTimeout, |spec| limits(spec, &[STREAM_IDLE]).any(|limit| limit < longest)) {
+        for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[STREAM_IDLE], longest) {
             let own = self.matched(&proxy, Kind::MeshTimeout);
             let place = if proxy.gateway.is_some() { " on gateways" } else { "" };
             let effect = format!("ends a request{place} that is silent for so long. Set streamIdleTimeout in `to`");
@@ -220,7 +228,7 @@ impl<'a> Search<'_, 'a> {
 
     fn tries(&self) {
         let Some(longest) = limits(self.spec, &PER_TRY).filter(|limit| *limit != Duration::MAX).max() else { return };
-        for proxy in self.proxies(Kind::MeshTimeout, |spec| limits(spec, &[REQUEST]).any(|limit| limit < longest)) {
+        for proxy in self.proxies_with_shorter(Kind::MeshTimeout, &[REQUEST], longest) {
             for to in self.destinations(&proxy, &self.matched(&proxy, Kind::MeshRetry), &self.matched(&proxy, Kind::MeshTimeout)) {
                 let pointer = format!("/{}/perTryTimeout", to.part);
                 let own = setting(&to.own, &pointer).filter(|own| limit(own.value) != Some(Duration::MAX));
