@@ -98,7 +98,9 @@ impl Versions {
     }
 
     fn drop_revisions(&mut self, revisions: &BTreeSet<u64>) {
-        let edits = std::mem::take(&mut self.edits);
+        // The edits after the last dropped revision stay as they are, and they are most of the history.
+        let affected = self.edits.iter().take_while(|edit| Some(&edit.revision) <= revisions.last()).count();
+        let edits: Vec<Arc<Edit>> = std::iter::from_fn(|| self.edits.pop_front()).take(affected).collect();
         let mut kept: Vec<Arc<Edit>> = Vec::with_capacity(edits.len());
         let mut newest_kept = BTreeMap::new();
         for edit in &edits {
@@ -118,8 +120,9 @@ impl Versions {
                 *earlier = Arc::new(Edit { after, ..Edit::clone(earlier) });
             }
         }
-        self.bytes = kept.iter().map(|edit| edit.bytes()).sum();
-        self.edits = kept.into();
+        let bytes = |edits: &[Arc<Edit>]| edits.iter().map(|edit| edit.bytes()).sum::<u64>();
+        self.bytes = self.bytes + bytes(&kept) - bytes(&edits);
+        kept.into_iter().rev().for_each(|edit| self.edits.push_front(edit));
         self.forget_losses_below_floor();
     }
 
