@@ -68,7 +68,8 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             continue;
         }
         let by_match = rules.inbound.get(key).map_or(&[][..], |r| r.as_slice());
-        let filters = |is_tls: bool| match rules.from.get(key) {
+        let from = rules.from.get(key);
+        let filters = |is_tls: bool| match from {
             Some(from) if by_match.is_empty() => by_tags(from),
             // Without TLS, Envoy cannot evaluate a condition on the client's certificate, and would run the filter for everybody.
             _ => of_rules(proxy.mesh_name, by_match.iter().filter(|rule| is_tls || rule.r#match.as_ref().is_none_or(|m| m.spiffe_id.is_none()))),
