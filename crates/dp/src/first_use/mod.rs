@@ -180,6 +180,9 @@ impl Loader {
     /// Loads the services that a DNS answer leads to.
     pub async fn load_for_query(&self, addresses: &[IpAddr]) {
         let known: Vec<IpAddr> = addresses.iter().map(IpAddr::to_canonical).filter(|ip| self.note_use(*ip, None, &self.loads_by_dns)).collect();
+        if known.is_empty() {
+            return;
+        }
         let is_done = |ip: &IpAddr| {
             let progress = self.progress(*ip, None);
             !self.is_queued(*ip) && (progress.contains(&Progress::Loaded) || !progress.contains(&Progress::Pending))
