@@ -30,7 +30,7 @@ import packages
 import upgrade
 import upgrade_0_2
 from bed import HEADING, INSTALL, Bed
-from machines import CGROUP_PREFIX, Failure, Network, cgroup_root, expect, host, remove_cgroups
+from machines import CGROUP_PREFIX, RELAXED_RAFT, Failure, Network, cgroup_root, expect, host, remove_cgroups
 from manual import ROOT
 
 TARGET = (ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")).resolve()
@@ -146,7 +146,8 @@ def run_all(options: argparse.Namespace) -> list[str]:
 
 def run(name: str, options: argparse.Namespace) -> bool:
     print(f"\n{HEADING}  {name.upper()}", flush=True)
-    network = Network(options.out / name, (options.out / f"{SCENARIOS[name].image}-image").resolve(), options.out / "files", Path(os.environ[INSIDE]))
+    system = (options.out / f"{SCENARIOS[name].image}-image").resolve()
+    network = Network(options.out / name, system, options.out / "files", Path(os.environ[INSIDE]), RELAXED_RAFT if options.slow_host else "")
     bed, began = Bed(network, options.programs, TARGET), time.monotonic()
     try:
         SCENARIOS[name].run(bed)
@@ -176,6 +177,7 @@ def main() -> int:
     released = os.environ.get("IKADA_RELEASED_DIR")
     parser.add_argument("--released", type=Path, default=released, metavar="DIR", help="the programs of the last release [built from git]")
     parser.add_argument("--jobs", type=int, default=3, metavar="N", help="how many scenarios run at a time [%(default)s]")
+    parser.add_argument("--slow-host", action="store_true", help="give the nodes longer Raft timeouts than their defaults")
     parser.add_argument("--keep", action="store_true", help="run one scenario at a time, and keep the machines running after a failure")
     options = parser.parse_args()
     if unknown := set(options.scenarios) - set(SCENARIOS):

@@ -24,6 +24,10 @@ GATEWAY = "192.0.2.1"
 TIMEOUT = int(os.environ.get("IKADA_DEPLOY_TIMEOUT") or 300)
 EXT4_IOC_SHUTDOWN, WITHOUT_LOG_FLUSH = 0x8004587D, 2
 CGROUP_PREFIX = "ikada-deploy-"
+# With the default heartbeat, an idle cluster of debug programs uses a third of a core, and on a busy host it elects no leader.
+RELAXED_RAFT = (
+    "IKADA_RAFT_PROFILE=custom IKADA_RAFT_HEARTBEAT=500ms IKADA_RAFT_ELECTION_MIN=3s IKADA_RAFT_ELECTION_MAX=4s IKADA_RAFT_PROPOSAL_DEADLINE=30s"
+)
 
 # The disk is mounted only in the machine's own namespace. Any other copy of the mount would keep a dead file system alive.
 # Container engines need the system calls in the last line.
@@ -106,8 +110,9 @@ class Machine:
             "root/.ssh/authorized_keys": key.with_suffix(".pub").read_text(),
             "root/.ssh/id_ed25519": key.read_text(),
             "root/.ssh/config": SSH_OPTIONS,
+            "etc/systemd/system.conf.d/test.conf": f"[Manager]\nDefaultEnvironment={self.network.variables}",
         }
-        for folder in ("disk", "root", "seed/work", "seed/upper/etc", "seed/upper/root/.ssh"):
+        for folder in ("disk", "root", "seed/work", "seed/upper/etc/systemd/system.conf.d", "seed/upper/root/.ssh"):
             (self.home / folder).mkdir(parents=True, exist_ok=True)
         for path, text in files.items():
             (self.home / "seed/upper" / path).write_text(text.strip() + "\n")
@@ -204,10 +209,10 @@ class Machine:
 
 
 class Network:
-    """The machines of one scenario. Each sees the directory `files` as /mnt."""
+    """The machines of one scenario. Each sees the directory `files` as /mnt, and its services get the `variables`."""
 
-    def __init__(self, home: Path, image: Path, files: Path, cgroup: Path) -> None:
-        self.home, self.image, self.files, self.cgroup = home, image, files, cgroup
+    def __init__(self, home: Path, image: Path, files: Path, cgroup: Path, variables: str) -> None:
+        self.home, self.image, self.files, self.cgroup, self.variables = home, image, files, cgroup, variables
         self.machines: dict[str, Machine] = {}
         self.key, self.enter, self.ssh_config = home / "key", home / "on", home / "ssh_config"
         home.mkdir(parents=True)
