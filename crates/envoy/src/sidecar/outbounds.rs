@@ -37,7 +37,7 @@ pub(super) struct Outbounds {
 
 /// The outbounds that virtual addresses make.
 #[derive(Clone)]
-pub(super) struct Virtual {
+pub(crate) struct Virtual {
     pub(super) outbounds: Outbounds,
     pub(super) domains: Arc<Domains>,
     /// The addresses of the outbounds.
