@@ -171,6 +171,23 @@ async fn a_certificate_is_renewed_without_any_other_change() {
     tokio::time::timeout(Duration::from_secs(2), reconcile).await.expect("it stops").unwrap();
 }
 
+#[tokio::test]
+async fn a_certificate_is_replaced_only_when_its_subject_changes() {
+    let b = Bench::new(Duration::from_secs(3600)).await;
+    b.mesh(rotating("1h")).await;
+    let _session = b.connect("web").await;
+    let issued = || b.secrets("web").map(|()| b.proxy("web").certificates.insight().unwrap().regenerations).unwrap();
+    assert_eq!([issued(), issued()], [1, 1]);
+    let dataplane = |address: &str, service: &str| {
+        (b.id("web").key(), json!({"networking": {"address": address, "inbound": [{"port": 80, "tags": {"kuma.io/service": service}}]}}))
+    };
+    let mesh = (Key::new(Kind::Mesh, "", "default"), rotating("2h"));
+    for ((key, spec), expected) in [(dataplane("10.0.0.1", "other"), 2), (dataplane("10.0.0.2", "other"), 2), (mesh, 3)] {
+        b.apply(vec![Op::Put(Put { expect: Expect::Any, ..Put::new(key, Labels::new(), Json::from_value(&spec)) })]).await;
+        assert_eq!(issued(), expected, "{spec}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mtls_off_and_on_again() {
     let b = Bench::new(Duration::from_secs(3600)).await;

@@ -1,6 +1,10 @@
 //! The certificates of one stream, and what its insight reports about them.
 
-use super::{egress::EgressCertificates, version, workload::Identity};
+use super::{
+    egress::EgressCertificates,
+    version,
+    workload::{Identity, KnownSubject},
+};
 use ikada_model::{DataplaneInsight, ProxyId, Timestamp};
 use ikada_world::World;
 use ikada_xds::{Encoded, type_url};
@@ -75,6 +79,8 @@ pub(crate) struct Holder {
 pub(super) struct State {
     /// The certificate of a Dataplane.
     pub identity: Option<Identity>,
+    /// Most generations ask for the same certificate as the one before.
+    pub known_subject: Option<KnownSubject>,
     pub egress: EgressCertificates,
     /// The version of the identity secret that the proxy claims to have.
     pub claim: Option<Box<str>>,

@@ -20,7 +20,7 @@ use ikada_world::World;
 use ikada_xds::{Encoded, type_url};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::{Duration, SystemTime},
 };
 
@@ -97,6 +97,13 @@ impl Identity {
     }
 }
 
+/// The subject that a version of a Dataplane has with a CA. The CA is loaded again whenever its Mesh changes, so it stands for the Mesh too.
+pub(super) struct KnownSubject {
+    ca: Weak<MeshCa>,
+    dataplane_version: u64,
+    subject: Subject,
+}
+
 /// What the control plane does about the certificate of a proxy.
 enum Action {
     Issue(CertificateRequest),
@@ -117,18 +124,26 @@ struct CertificateRequest {
 /// The names in a certificate.
 enum Names {
     /// The mesh's CA certifies the proxy's services and tags.
-    Services { services: BTreeSet<String>, tags: BTreeMap<String, BTreeSet<String>> },
+    Services,
     /// A MeshIdentity certifies one SPIFFE ID.
     SpiffeId(String),
 }
 
 impl CertificateRequest {
-    fn issue(&self, mesh: &str, now: SystemTime) -> Result<WorkloadCertificate, ikada_pki::Error> {
-        match &self.names {
-            Names::Services { services, tags } => self.ca.ca.workload_certificate(mesh, services, tags, self.lifetime, now),
+    fn issue(&self, dataplane: &Resource, now: SystemTime) -> Result<WorkloadCertificate, CertificateError> {
+        let issued = match &self.names {
+            Names::Services => {
+                let spec = spec_of(dataplane)?;
+                self.ca.ca.workload_certificate(dataplane.mesh(), &spec.identities(&dataplane.labels), &spec.tag_set(), self.lifetime, now)
+            }
             Names::SpiffeId(id) => self.ca.ca.identity_certificate(id, self.lifetime, now),
-        }
+        };
+        issued.map_err(CertificateError::Issue)
     }
+}
+
+fn spec_of(dataplane: &Resource) -> Result<&Dataplane, CertificateError> {
+    dataplane.view::<Dataplane>().ok_or(CertificateError::UnreadableDataplane)
 }
 
 /// Whether a MeshService lists the old SPIFFE ID and not the new one.
@@ -187,7 +202,7 @@ impl Certificates {
         let state = &mut *holder.state.lock();
         match action {
             Action::Issue(request) => {
-                self.ensure_certificate(world, holder, state, &request)?;
+                self.ensure_certificate(world, holder, state, dataplane, &request)?;
                 if let (Some(identity), Names::SpiffeId(spiffe_id)) = (&mut state.identity, request.names) {
                     identity.name = Some(SpiffeName { issuer: trust.issuer.clone(), spiffe_id });
                 }
@@ -257,18 +272,24 @@ impl Certificates {
         backend: &CaBackend,
         dataplane: &Resource,
     ) -> Result<(Trust, Action), CertificateError> {
-        let (name, spec) = (&holder.id.mesh, dataplane.view::<Dataplane>().ok_or(CertificateError::UnreadableDataplane)?);
+        let (name, spec) = (&holder.id.mesh, spec_of(dataplane)?);
         let ca = self.cas.of_mesh(world, name, backend)?;
-        let mtls = world.mesh(name).and_then(|m| m.spec.value().get("mtls")).map(ToString::to_string).unwrap_or_default();
-        let (services, tags) = (spec.identities(&dataplane.labels), spec.tag_set());
-        let subject = subject(&mtls, &tags, &services, &ca.cert_pem);
+        let mut state = holder.state.lock();
+        state.known_subject.take_if(|known| known.dataplane_version != dataplane.version || known.ca.as_ptr() != Arc::as_ptr(&ca));
+        let known = state.known_subject.get_or_insert_with(|| {
+            let mtls = world.mesh(name).and_then(|m| m.spec.value().get("mtls")).map(ToString::to_string).unwrap_or_default();
+            let subject = subject(&mtls, &spec.tag_set(), &spec.identities(&dataplane.labels), &ca.cert_pem);
+            KnownSubject { ca: Arc::downgrade(&ca), dataplane_version: dataplane.version, subject }
+        });
+        let subject = known.subject;
+        drop(state);
         let accepts = mesh.mtls.iter().flat_map(|m| &m.backends).map(|b| b.name.clone()).collect();
         let mut trust = Trust { issuer: backend.name.clone(), accepts, ..Trust::default() };
         if has_identities(mesh) {
             trust.accepts.extend(trusted(world, name));
             trust.notices = notices(world, name);
         }
-        Ok((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::Services { services, tags }, lifetime: lifetime(backend) })))
+        Ok((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::Services, lifetime: lifetime(backend) })))
     }
 
     /// Returns the CA that a MeshIdentity's spec names, if it is `in_use`, the one that its status says all proxies trust.
@@ -307,6 +328,7 @@ impl Certificates {
         world: &World,
         holder: &Arc<Holder>,
         state: &mut State,
+        dataplane: &Resource,
         request: &CertificateRequest,
     ) -> Result<(), CertificateError> {
         let (now, id, subject) = (SystemTime::now(), &holder.id, request.subject);
@@ -325,8 +347,7 @@ impl Certificates {
                 return Ok(());
             }
             None => {
-                let issued = request.issue(&id.mesh, now);
-                let WorkloadCertificate { chain_pem, key_pem, not_after, .. } = issued.map_err(CertificateError::Issue)?;
+                let WorkloadCertificate { chain_pem, key_pem, not_after, .. } = request.issue(dataplane, now)?;
                 self.metrics.cert_generation(&id.mesh);
                 let version = version::sign(&request.ca, id, &subject, now, not_after);
                 ((now, not_after), Secret::Issued(Box::new(IssuedCertificate { chain_pem, key_pem, version })))
