@@ -38,7 +38,7 @@ pub(super) struct Hop<'a> {
     pub(super) number: usize,
     /// The client has a certificate.
     pub(super) has_identity: bool,
-    /// The client has never connected. It makes no calls yet, so the question is about the time when all proxies on the way have.
+    /// The client is not known to run, so the question is about a time when all proxies on the way have connected.
     pub(super) is_planned: bool,
 }
 

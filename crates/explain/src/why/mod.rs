@@ -178,7 +178,7 @@ impl Inquiry<'_> {
         let site = self.site(self.explainer.zone_of(stored), &question.mesh);
         let client = site.zone.world.get(&self.explainer.key_in_zone(stored)).ok_or_else(|| question.no_client())?;
         let (configuration, identities, request) = (site.configuration(client)?, site.zone.identities(client), question.request.as_sent());
-        let (has_identity, is_planned) = (!identities.is_empty(), self.health(&site, client) == Ok(ProxyHealth::NeverConnected));
+        let (has_identity, is_planned) = (!identities.is_empty(), !self.health(&site, client).is_ok_and(|health| health.is_connected()));
         let hop =
             Hop { inquiry: self, site: &site, proxy: client, configuration: &configuration, inbound: None, number: 0, has_identity, is_planned };
         let calls = Investigation { question, request: &request, identities: &identities, hop }.calls()?;
