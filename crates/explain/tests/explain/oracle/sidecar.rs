@@ -43,6 +43,7 @@ pub async fn serve(xds: Router, bootstrap: impl FnOnce(u16) -> Value, work_dir: 
     let mut tls = builder.with_single_cert(certificates_der(&pair.cert_pem).unwrap(), private_key_der(&pair.key_pem).unwrap()).unwrap();
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let mut bootstrap = bootstrap(port);
+    bootstrap["node"]["metadata"] = json!({"features": [ikada_first_use::FEATURE]});
     let trusted = json!({"trustedCa": {"inlineBytes": STANDARD.encode(&pair.cert_pem)}});
     bootstrap["staticResources"]["secrets"] = json!([{"name": "control-plane", "validationContext": trusted}]);
     let answer = Json(json!({"bootstrap": STANDARD.encode(bootstrap.to_string())}));
