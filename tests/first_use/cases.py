@@ -9,11 +9,12 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from pathlib import Path
 
 import apps
 from apps import GREETING, call, expect
 from bed import HUB, HUB_IPV6, Failure, Json, Machine, fetch, paused, resource, run, until
-from mesh import CALLS, CHAT, CROWD_CALLS, WEB, Call, Mesh, external, get, legacy_external, route, set_header, to_service, words
+from mesh import BANK, CALLS, CHAT, CROWD_CALLS, WEB, Call, Mesh, external, get, legacy_external, route, set_header, to_service, words
 
 CASES: dict[str, Callable[[Mesh], None]] = {}
 
@@ -78,6 +79,8 @@ def first_calls_by_name(mesh: Mesh) -> None:
 def first_calls_by_cached_address(mesh: Mesh) -> None:
     mesh.first_calls(*CALLS)
     assert (found := status(mesh))["loadsByConnection"] == len(CALLS) and found["loadsByDns"] == found["held"] == 0, found
+    # The detour would count each connection twice more.
+    assert not (counted := mesh.lazy.admin("/stats?filter=system_first_use|proxy_proto.versions")), counted
 
 
 @case
@@ -143,9 +146,14 @@ def patches_lead_to_other_clusters(mesh: Mesh) -> None:
     address = {"socketAddress": {"address": HUB, "portValue": apps.serve("patched")}}
     endpoints = {"clusterName": "patched", "endpoints": [{"lbEndpoints": [{"endpoint": {"address": address}}]}]}
     added = {"cluster": {"operation": "Add", "value": json.dumps({"name": "patched", "connectTimeout": "5s", "loadAssignment": endpoints})}}
+    # The listener on its real address would get the routes too, and load their clusters at once.
+    mesh.cp.delete(bank := mesh.cp.get("external-services/bank"))
+    until("the ExternalService has left", lambda: "bank" in words(mesh.lazy.clusters()))
     with applied(mesh, patch("/own", {"cluster": "patched"}, added), patch("/other", {"cluster": mesh.cluster("crowd0")})):
         mesh.first_calls(to_service("store", get("/other"), "200 crowd answers", also=("crowd0",)))
         mesh.first_calls(to_service("flaky", get("/own"), "200 patched answers"), by_name=True)
+    mesh.cp.apply(legacy_external("bank", bank["networking"]["address"]))
+    mesh.wait_for(BANK)
     # Nobody can know which cluster this route needs.
     with applied(mesh, patch("/any", {"clusterHeader": "x-key"})):
         mesh.same_result(to_service("blue", lambda stream: call(stream, "/any", mesh.cluster("crowd1")), "200 crowd answers"))
@@ -250,6 +258,35 @@ def a_hot_restart_keeps_connections_and_services(mesh: Mesh) -> None:
     assert mesh.lazy.envoy_pid() != old
     until("the new Envoy has the services in use", lambda: not all(all(mesh.presence(one)) for one in (WEB, CHAT, *CROWD_CALLS[:-1])))
     mesh.first_calls(CROWD_CALLS[-1])
+
+
+@case
+def a_failed_hot_restart_and_a_crash_lose_no_service(mesh: Mesh) -> None:
+    def reload() -> str:
+        return run(mesh.lazy.bed / "ikada-dp", "reload", f"--work-dir={mesh.lazy.home}/work")
+
+    def is_successor(pid: int) -> bool:
+        return "--restart-epoch\x001\x00" in Path(f"/proc/{pid}/cmdline").read_text()
+
+    with open_connections(mesh), ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
+        outcome_of_reload = pool.submit(reload)
+        until("the new Envoy runs", lambda: not is_successor(mesh.lazy.envoy_pid()), pause=0.01)
+        os.kill(successor := mesh.lazy.envoy_pid(), signal.SIGSTOP)
+        # Only the previous program can have told this one of these services.
+        stack.enter_context(paused(mesh.cp.pid))
+        mesh.first_calls(CROWD_CALLS[0])
+        os.kill(successor, signal.SIGKILL)
+        expect("the reload", str(outcome_of_reload.exception()), "nothing was reloaded")
+        mesh.first_calls(CROWD_CALLS[1])
+    reload()
+    mesh.assert_loaded(WEB, *CROWD_CALLS[:2])
+    # The first crash is that of an Envoy beside its predecessor, and the second one ends both.
+    for one in CROWD_CALLS[2:4]:
+        os.kill(killed := mesh.lazy.envoy_pid(), signal.SIGKILL)
+        until("another Envoy runs", lambda: mesh.lazy.envoy_pid() <= killed)
+        mesh.lazy.wait_until_ready(mesh.lazy.connect_to_launcher)
+        mesh.first_calls(one)
+        mesh.assert_loaded(WEB)
 
 
 @case

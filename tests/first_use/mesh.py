@@ -113,6 +113,8 @@ def to_service(name: str, talk: Callable[[socket.socket], str], *expected: str, 
 
 WEB = to_service("web", get(), "200 web answers", "URI=spiffe://default/client", "x-addresses: CLIENT to 241.")
 CHAT = to_service("chat", server_first, f"{GREETING.decode()}last words")
+# An ExternalService also has a listener on its real address, which is loaded at once, and with it the cluster.
+BANK = Call("bank.mesh", 80, get(), ("200 bank answers",), ())
 CALLS = (
     WEB,
     Call("old.mesh", 80, get(), ("200 old answers", "URI=spiffe://default/client"), ("old",)),
@@ -125,7 +127,7 @@ CALLS = (
     Call("everywhere.mzsvc.mesh.local", PORTS["zoned"], get(), ("200 zoned answers",), ("everywhere",)),
     # Virtual IPs are IPv4, so the AAAA record is a mapped address. This service's endpoint has IPv6.
     Call("pay.extsvc.mesh.local", 80, get(), ("200 pay answers",), ("pay",), socket.AF_INET6),
-    Call("bank.mesh", 80, get(), ("200 bank answers",), ("bank",)),
+    BANK,
 )
 CROWD_CALLS = [Call(f"{name}.extsvc.mesh.local", 80, get(), ("200 crowd answers",), (name,)) for name in CROWD]
 
