@@ -186,19 +186,21 @@ impl Session {
 
     /// Keeps a stream to the control plane open, until dropped.
     async fn follow_control_plane(&self, relay: &Relay) {
-        let (mut limit, mut last_reason, mut warning) = (BACKOFF.0, String::new(), ThrottledWarning::default());
+        let (mut limit, mut last_status, mut warning) = (BACKOFF.0, String::new(), ThrottledWarning::default());
         loop {
             relay.turn().await;
             let (start, mut has_responded) = (Instant::now(), false);
-            let reason = self.stream(relay, &mut has_responded).await.err().map(|e| format!("{e:#}")).unwrap_or_default();
+            let end = self.stream(relay, &mut has_responded).await;
             let has_lasted = self.is_connected() && start.elapsed() > BACKOFF.1;
             self.close_upstream();
             limit = if has_responded || has_lasted { BACKOFF.0 } else { (limit * 2).min(BACKOFF.1) };
-            if reason != last_reason {
-                warning = ThrottledWarning::default();
+            if let Err(e) = end {
+                // A new reason of the control plane, such as an expired token, must not be hidden by the outage before it.
+                if matches!(e.downcast_ref(), Some(StreamError::Status(..))) && std::mem::replace(&mut last_status, e.to_string()) != last_status {
+                    warning = ThrottledWarning::default();
+                }
+                warning.log(format_args!("no xDS stream to the control plane, so the proxy keeps its configuration: {e:#}"));
             }
-            warning.log(format_args!("cannot reach the control plane, so the proxy keeps its configuration: {reason}"));
-            last_reason = reason;
             sleep(limit * (RandomState::new().hash_one(start) % 1000) as u32 / 1000).await;
         }
     }

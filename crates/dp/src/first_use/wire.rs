@@ -105,11 +105,11 @@ pub enum StreamError {
     Ended,
     #[error("the stream has ended with gRPC status {0}: {1}")]
     Status(String, String),
-    #[error("the stream is broken: {0}")]
+    #[error("the stream is broken")]
     Transport(#[from] hyper::Error),
     #[error("a message is compressed, or longer than {MAX_MESSAGE} bytes")]
     Unsupported,
-    #[error("a message cannot be decoded: {0}")]
+    #[error("a message cannot be decoded")]
     Malformed(#[from] prost::DecodeError),
 }
 
