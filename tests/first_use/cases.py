@@ -227,6 +227,9 @@ def the_api_says_what_is_loaded(mesh: Mesh) -> None:
     assert len(added) == 2 and listeners() - before == added, f"Envoy has added {added}, and the API {listeners() - before}"
     wanted = {"known": len(virtual_listeners(mesh.eager)), "loaded": 2}
     until(f"the insight and ikada-dp count {wanted}", lambda: [one for one in (counts(), status(mesh)) if not wanted.items() <= one.items()])
+    shown = mesh.cp.ctl("inspect", "dataplane", "lazy", "--type=loaded")
+    expect("ikadactl inspect", shown, *added, "loads each service at its first use")
+    assert "blue" not in shown, shown
 
 
 @case
