@@ -48,14 +48,6 @@ impl Planner {
         self.deferred.extend(dataplanes.map(|key| key.mesh.clone()).filter(|mesh| !self.index.of(&Fact::Batched(mesh.clone())).is_empty()));
     }
 
-    /// Adds the proxies that reach the whole mesh and get no batches.
-    pub(crate) fn reaching_all(&self, wake: &mut Wake<'_>, mesh: &Arc<str>) {
-        let batched = self.index.of(&Fact::Batched(mesh.clone()));
-        for read in WHOLE_MESH {
-            wake.add(self.index.of(&Fact::Read(mesh.clone(), read)).difference(batched));
-        }
-    }
-
     /// Adds the proxies that get batches, but use the Dataplane that has changed.
     pub(crate) fn using(&self, wake: &mut Wake<'_>, change: &Change) {
         if !self.in_use.is_empty() {

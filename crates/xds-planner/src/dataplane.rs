@@ -94,20 +94,17 @@ impl Planner {
         }
     }
 
+    /// Adds those that reach the Dataplane, except the proxies that get batches.
     fn reaching<'s>(&self, wake: &mut Wake<'_>, key: &Key, services: impl Iterator<Item = &'s str>, offers: [&Offer<'_>; 2]) {
-        let read = |r: Read| Fact::Read(key.mesh.clone(), r);
-        for service in services {
-            wake.add(self.index.of(&read(Read::Service(service.into()))));
-        }
-        self.reaching_all(wake, &key.mesh);
-        for every in [Read::EveryDataplane, Read::Dataplane(key.name.clone())] {
-            wake.add(self.index.of(&read(every)));
+        let batched = self.index.of(&Fact::Batched(key.mesh.clone()));
+        let every = [Read::EveryDataplane, Read::EveryMeshService, Read::EveryAddress, Read::Dataplane(key.name.clone())];
+        for read in services.map(|service| Read::Service(service.into())).chain(every) {
+            wake.add(self.index.of(&Fact::Read(key.mesh.clone(), read)).difference(batched));
         }
         for offer in offers {
-            wake.slots.extend(self.index.selecting(&key.mesh, About::Labels, offer.labels));
-            for inbound in &offer.inbounds {
-                wake.slots.extend(self.index.selecting(&key.mesh, About::Tags, inbound.tags));
-            }
+            let by_tags = offer.inbounds.iter().flat_map(|inbound| self.index.selecting(&key.mesh, About::Tags, inbound.tags));
+            let selecting = self.index.selecting(&key.mesh, About::Labels, offer.labels).chain(by_tags);
+            wake.slots.extend(selecting.filter(|slot| !batched.contains(slot)));
         }
     }
 }

@@ -92,6 +92,11 @@ impl Bench {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_those_who_use_a_service_are_regenerated_for_its_instances() {
     let (b, _running) = Bench::with_services(NEVER).await;
+    // A service that a route leads to is not in use for that alone.
+    let backends = SERVICES.map(|name| json!({"kind": "MeshService", "name": name, "port": 80}));
+    let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": backends}}]);
+    let route = json!({"to": [{"targetRef": {"kind": "MeshService", "name": "by-tag"}, "rules": rules}]});
+    b.apply(vec![Op::Put(put(Kind::MeshHTTPRoute, "split", &[], &route))]).await;
     let mut users = Vec::new();
     for service in SERVICES {
         users.push(b.client(&format!("uses-{service}"), Some(&[service])).await);
