@@ -121,6 +121,8 @@ class Node(Program):
             "KUMA_MONITORING_ASSIGNMENT_SERVER_ENABLED": "false",
             "IKADA_RAFT_LISTEN": self.peer,
             "IKADA_RAFT_ADVERTISE": self.peer,
+            # The nodes wait for cores that they share, which the timeouts of `lan` would take for a failure.
+            "IKADA_RAFT_PROFILE": "wan",
             # Rebalancing after a restart would add its reconnects to the later steps.
             "IKADA_DP_SERVER_REBALANCE_INTERVAL": "0s",
         }
@@ -246,9 +248,10 @@ class Run:
     def nodes_cpu(self) -> float:
         return sum(node.cpu() for node in self.nodes)
 
-    def settle(self) -> None:
-        """Waits until the nodes are quiet, for at most a minute."""
-        for _ in range(120):
+    def settle(self, seconds: float) -> None:
+        """Waits until the nodes are quiet, for at most this long."""
+        end = time.monotonic() + seconds
+        while time.monotonic() < end:
             before = self.nodes_cpu()
             time.sleep(0.5)
             if self.nodes_cpu() - before < QUIET * 0.5:
@@ -260,9 +263,10 @@ class Run:
         try:
             result, has_failed = work(), False
         except (StepError, OSError, HTTPException, ValueError, StopIteration) as error:
-            result, has_failed = f"FAILED: {self.stopped or error}", True
+            result, has_failed = " ".join(f"FAILED: {self.stopped or error}".split()), True
         seconds = time.monotonic() - start
-        self.settle()
+        # Proxies that have connected cause certificates, insights and statuses for a while.
+        self.settle(45 if step in ("connect", "kill the leader") else 2)
         cpu, own, memory = self.nodes_cpu() - cpu, self.generator.cpu() - own, [node.memory() // MIB for node in self.nodes]
         self.rows.append(Row(self.proxies, step, seconds, cpu, own, memory, self.generator.memory() // MIB, result, has_failed))
         shown = f"{self.proxies:,} | {step} | {seconds:.2f} | {cpu:.2f} | {own:.1f} | {' '.join(map(str, memory))} | {self.rows[-1].generator_mib}"
@@ -309,7 +313,7 @@ class Run:
         of_service = "service" if self.options.mesh_services == "Disabled" else "meshService"
         return {
             "proxies": [proxies],
-            "last page": [f"{proxies}&offset={self.proxies - 50}"],
+            "last page": [f"{proxies}&offset={max(0, self.proxies - 50)}"],
             "by name": [f"{proxies}&name=77"],
             "by status": [f"{proxies}&status=offline"],
             "with an error": [f"{proxies}&status=failing"],
