@@ -311,7 +311,12 @@ impl Oracle {
                 self.count("calls for which a conversion lists a change");
                 continue;
             }
-            let [old_ends, new_ends] = [old, new].map(|observed| observed.essence(!has_timeouts));
+            let [mut old_ends, mut new_ends] = [old, new].map(|observed| observed.essence(!has_timeouts));
+            // An upgrade gets 403 from a route that answers 404, and 404 without any route. The same request is also sent without the upgrade.
+            if probe.headers.iter().any(|(name, _)| name == "upgrade") {
+                let not_found = Seen::Stopped { status: Some(404), location: None };
+                [&mut old_ends, &mut new_ends].into_iter().for_each(|ends| ends.retain(|end| *end != not_found));
+            }
             let has_same_attempts = has_retries || old.attempts.zip(new.attempts).is_none_or(|(old, new)| old == new);
             let context = || format!("{probe:?}\nbefore {old:?}\nafter {new:?}\n{plan:#}\n{}", json!(plan.created));
             require!(old_ends == new_ends && has_same_attempts, "convert changes traffic", "{}", context());
