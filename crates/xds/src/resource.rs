@@ -1,6 +1,6 @@
 //! One encoded resource, and the table in which equal ones of many proxies are one.
 
-use crate::type_url;
+use crate::{snapshot::Typed, type_url};
 use bytes::Bytes;
 use prost::{
     Message,
@@ -253,34 +253,39 @@ const SWEEP_FROM: usize = 256;
 /// Resources by version and name. Those of no snapshot go by themselves: the table holds them weakly.
 #[derive(Debug)]
 pub struct Interner {
-    shards: [Mutex<Shard>; SHARDS],
+    shards: [Mutex<Shard<Encoded>>; SHARDS],
+    /// Whole lists of resources, by their digest.
+    lists: Mutex<Shard<Typed>>,
 }
 
 impl Default for Interner {
     fn default() -> Self {
-        Interner { shards: std::array::from_fn(|_| Mutex::default()) }
+        Interner { shards: std::array::from_fn(|_| Shard::empty()), lists: Shard::empty() }
     }
 }
 
-#[derive(Debug, Default)]
-struct Shard {
-    all: HashMap<u64, Weak<Encoded>>,
+#[derive(Debug)]
+struct Shard<T> {
+    all: HashMap<u64, Weak<T>>,
     /// Size at which it is swept.
     sweep_at: usize,
 }
 
-impl Shard {
-    fn get(&self, key: u64, resource: &Resource, version: u64) -> Option<Arc<Encoded>> {
-        self.all.get(&key)?.upgrade().filter(|found| found.is(resource, version))
+impl<T> Shard<T> {
+    fn empty() -> Mutex<Self> {
+        Mutex::new(Shard { all: HashMap::new(), sweep_at: 0 })
     }
-    fn put(&mut self, key: u64, encoded: &Arc<Encoded>) {
+    fn get(&self, key: u64, is_wanted: impl FnOnce(&T) -> bool) -> Option<Arc<T>> {
+        self.all.get(&key)?.upgrade().filter(|found| is_wanted(found))
+    }
+    fn put(&mut self, key: u64, value: &Arc<T>) {
         if self.all.len() >= self.sweep_at.max(SWEEP_FROM) {
             self.all.retain(|_, e| e.strong_count() > 0);
             self.sweep_at = 2 * self.all.len();
             self.all.shrink_to(self.sweep_at);
         }
         if self.all.len() < SHARD_LIMIT {
-            self.all.insert(key, Arc::downgrade(encoded));
+            self.all.insert(key, Arc::downgrade(value));
         }
     }
 }
@@ -293,22 +298,33 @@ impl Interner {
         let key = end.iter().fold(mix(version, len as u64), |k, b| k.rotate_left(8) ^ u64::from(*b));
         let shard = usize::try_from(key % SHARDS as u64).ok().and_then(|i| self.shards.get(i));
         let lock = || shard.map(|s| s.lock().unwrap_or_else(PoisonError::into_inner));
-        if let Some(found) = lock().and_then(|s| s.get(key, resource, version)) {
+        if let Some(found) = lock().and_then(|s| s.get(key, |found| found.is(resource, version))) {
             return found;
         }
         let new = Arc::new(Encoded::new(resource, version, &version_text(version)));
         if let Some(mut shard) = lock() {
             // Another thread may have been here meanwhile.
-            if let Some(found) = shard.get(key, resource, version) {
+            if let Some(found) = shard.get(key, |found| found.is(resource, version)) {
                 return found;
             }
             shard.put(key, &new);
         }
         new
     }
+    /// The list with the same resources that is there, else this one.
+    pub(crate) fn list(&self, new: Typed) -> Arc<Typed> {
+        let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(found) = lists.get(new.digest(), |found| found.is(new.as_slice())) {
+            return found;
+        }
+        let new = Arc::new(new);
+        lists.put(new.digest(), &new);
+        new
+    }
     /// How many resources are alive.
     pub fn len(&self) -> usize {
-        let alive = |s: &Mutex<Shard>| s.lock().unwrap_or_else(PoisonError::into_inner).all.values().filter(|e| e.strong_count() > 0).count();
+        let alive =
+            |s: &Mutex<Shard<Encoded>>| s.lock().unwrap_or_else(PoisonError::into_inner).all.values().filter(|e| e.strong_count() > 0).count();
         self.shards.iter().map(alive).sum()
     }
     /// None is alive.

@@ -46,7 +46,7 @@ impl Typed {
     pub(crate) fn has_names_of(&self, other: &Typed) -> bool {
         self.len() == other.len() && self.iter().zip(other.iter()).all(|(a, b)| Arc::ptr_eq(a, b) || by_name(a.name(), b.name()).is_eq())
     }
-    fn is(&self, entries: &[Arc<Encoded>]) -> bool {
+    pub(crate) fn is(&self, entries: &[Arc<Encoded>]) -> bool {
         self.entries.len() == entries.len() && self.entries.iter().zip(entries).all(|(a, b)| Arc::ptr_eq(a, b))
     }
 }
@@ -92,7 +92,7 @@ impl Snapshot {
             let version = wire_version(r.version, owners.into_iter().map(|c| c.version()));
             *entries.get_mut(at)? = interner.encoded(&r, version);
         }
-        let typed = Arc::new(Typed::new(entries));
+        let typed = interner.list(Typed::new(entries));
         let types = self.types.iter().map(|(url, t)| (*url, if *url == ENDPOINTS { typed.clone() } else { t.clone() }));
         Some(Snapshot::of(types.collect()))
     }
@@ -217,7 +217,11 @@ impl<'a> SnapshotBuilder<'a> {
             }
         };
         let entries: Vec<_> = group.iter().map(entry).collect();
-        before.filter(|t| t.is(&entries)).cloned().unwrap_or_else(|| Arc::new(Typed::new(entries.into())))
+        before.filter(|t| t.is(&entries)).cloned().unwrap_or_else(|| {
+            let new = Typed::new(entries.into());
+            // The other types mostly have a resource that is the proxy's own.
+            if url == ENDPOINTS { self.interner.list(new) } else { Arc::new(new) }
+        })
     }
 }
 

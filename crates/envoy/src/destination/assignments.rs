@@ -16,7 +16,10 @@ use crate::{
 use ikada_model::{Kind, Mesh};
 use ikada_policy::budget;
 use ikada_world::World;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 /// Something about a destination, by what it was made from.
 #[derive(Clone)]
@@ -30,8 +33,7 @@ pub(crate) struct Made {
 /// That of all outbounds of a proxy.
 #[derive(Clone)]
 pub(crate) struct MadeList {
-    /// In the order of their clusters' names.
-    each: Arc<[Made]>,
+    shared: SharedList,
     /// Of all of them.
     pub(crate) trace: Arc<Trace>,
     /// The meshes that their tags name.
@@ -43,11 +45,11 @@ impl MadeList {
     pub(crate) fn new(tick: u64, mut each: Vec<Made>) -> Self {
         each.sort_by(|a, b| a.destination.cluster.cmp(&b.destination.cluster));
         let named_meshes = Arc::new(each.iter().filter_map(|made| made.destination.named_mesh()).map(str::to_owned).collect());
-        MadeList { trace: Trace::of_all(tick, each.iter().map(|made| made.trace.clone())), named_meshes, each: each.into() }
+        MadeList { trace: Trace::of_all(tick, each.iter().map(|made| made.trace.clone())), named_meshes, shared: SharedList::new(tick, each.into()) }
     }
     /// These and some more, which are right at this tick too.
     pub(crate) fn and(&self, tick: u64, more: Vec<Made>) -> Self {
-        MadeList::new(tick, self.each.iter().cloned().chain(more).collect())
+        MadeList::new(tick, self.shared.each.iter().cloned().chain(more).collect())
     }
     /// All are right in this world.
     pub(crate) fn is_right(&self, mesh_view: &MeshView<'_>) -> bool {
@@ -55,14 +57,48 @@ impl MadeList {
     }
 }
 
-/// Makes those anew that are out of date. A list stays shared with other proxies until one is.
-fn renew_stale(all: &mut Arc<[Made]>, mesh_view: &MeshView<'_>, mut anew: impl FnMut(&Made) -> Option<Arc<Trace>>) -> Option<()> {
-    let is_stale = |made: &Made| !mesh_view.memo.is_right(&made.trace, mesh_view.tick);
-    let Some(first) = all.iter().position(is_stale) else { return Some(()) };
-    for made in Arc::make_mut(all).iter_mut().skip(first).filter(|made| is_stale(made)) {
-        made.trace = anew(made)?;
+/// One proxy's version of a list. All clones renew it together, so those that are renewed in one world have one list again, whichever
+/// worlds each has skipped.
+#[derive(Clone)]
+struct SharedList {
+    /// In the order of their clusters' names. Versions differ only in their traces.
+    each: Arc<[Made]>,
+    latest: Arc<Mutex<Latest>>,
+}
+
+/// The newest version of a list, and a tick at which all of it is right.
+#[derive(Clone)]
+struct Latest {
+    tick: u64,
+    each: Arc<[Made]>,
+}
+
+impl SharedList {
+    fn new(tick: u64, each: Arc<[Made]>) -> Self {
+        SharedList { latest: Arc::new(Mutex::new(Latest { tick, each: each.clone() })), each }
     }
-    Some(())
+
+    /// Goes on to the version of this world. The first clone to get there makes those anew that are out of date.
+    fn renew(&mut self, mesh_view: &MeshView<'_>, anew: impl Fn(&Made) -> Option<Arc<Trace>>) -> Option<()> {
+        let lock = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        // The work charges the budget, so it must not hold the lock.
+        let Latest { tick, mut each } = lock().clone();
+        let is_stale = |made: &Made| !mesh_view.memo.is_right(&made.trace, mesh_view.tick);
+        if tick != mesh_view.tick
+            && let Some(first) = each.iter().position(is_stale)
+        {
+            for made in Arc::make_mut(&mut each).iter_mut().skip(first).filter(|made| is_stale(made)) {
+                made.trace = anew(made)?;
+            }
+        }
+        let mut latest = lock();
+        if latest.tick < mesh_view.tick {
+            *latest = Latest { tick: mesh_view.tick, each: each.clone() };
+        }
+        // Another thread may have been faster, or be in a later world.
+        self.each = if latest.tick == mesh_view.tick { latest.each.clone() } else { each };
+        Some(())
+    }
 }
 
 /// What the endpoints of a proxy were made from, and what else depends on the Dataplanes of others.
@@ -71,15 +107,15 @@ pub struct Assignments {
     membership: Arc<Membership>,
     ipv6: bool,
     /// Those of legacy outbounds, which are found by the inbounds behind them.
-    protocols: Arc<[Made]>,
-    endpoints: Arc<[Made]>,
+    protocols: SharedList,
+    endpoints: SharedList,
     others: Box<[Arc<Trace>]>,
 }
 
 impl Assignments {
     pub(crate) fn new(proxy: &ProxyView<'_>, protocols: MadeList, endpoints: MadeList, others: Vec<Arc<Trace>>) -> Self {
         let (naming, membership, ipv6) = (proxy.naming, proxy.membership.clone(), proxy.ipv6);
-        Assignments { naming, membership, ipv6, protocols: protocols.each, endpoints: endpoints.each, others: others.into() }
+        Assignments { naming, membership, ipv6, protocols: protocols.shared, endpoints: endpoints.shared, others: others.into() }
     }
 
     /// The Dataplanes on which these assignments depend, or anything of the proxy that is no assignment. `None` if that takes more than `most`
@@ -88,14 +124,24 @@ impl Assignments {
         if self.others.len() > most {
             return None;
         }
+        let each = &self.endpoints.each;
+        let named = assignments.flat_map(|name| {
+            let first = each.partition_point(|made| made.destination.cluster.as_str() < name);
+            each.iter().skip(first).take_while(move |made| made.destination.cluster == name).map(|made| &made.trace)
+        });
         let mut all = BTreeSet::new();
-        self.others.iter().for_each(|trace| trace.add_instances(&mut all));
-        for name in assignments {
-            let first = self.endpoints.partition_point(|made| made.destination.cluster.as_str() < name);
-            let named = self.endpoints.iter().skip(first).take_while(|made| made.destination.cluster == name);
-            named.for_each(|made| made.trace.add_instances(&mut all));
+        for trace in self.others.iter().chain(named) {
+            trace.add_instances(&mut all);
+            if all.len() > most {
+                return None;
+            }
         }
-        (all.len() <= most).then_some(all)
+        Some(all)
+    }
+
+    /// Whether the two proxies have one list of what their endpoints were made from.
+    pub fn is_shared_with(&self, other: &Assignments) -> bool {
+        Arc::ptr_eq(&self.endpoints.each, &other.endpoints.each)
     }
 
     /// Goes on to a later world, in which nothing that concerns the proxy has changed but other Dataplanes. Gives the assignments that are others
@@ -114,18 +160,20 @@ impl Assignments {
         let mesh = world.mesh(mesh_name)?.view::<Mesh>()?;
         let world = Tracked::new(world, settings);
         let mesh_view = MeshView { world, memo, tick, mesh_name, mesh, naming: self.naming, membership: &self.membership, ipv6: self.ipv6 };
-        renew_stale(&mut self.protocols, &mesh_view, |made| {
+        self.protocols.renew(&mesh_view, |made| {
             let (protocol, trace) = made.destination.legacy_protocol(&mesh_view)?;
             (protocol == made.destination.protocol).then_some(trace)
         })?;
+        let current = |made: &Made| endpoints(&mesh_view, &made.destination, made.spread.clone()).ok();
+        let before = self.endpoints.each.clone();
+        // Should they ever leave traces of their own, the planner has to know the new ones.
+        self.endpoints.renew(&mesh_view, |made| current(made).map(|(_, trace)| trace).filter(|trace| trace.print == made.trace.print))?;
         let mut changed = Vec::new();
-        renew_stale(&mut self.endpoints, &mesh_view, |made| {
-            let (endpoints, trace) = endpoints(&mesh_view, &made.destination, made.spread.clone()).ok()?;
+        for (_, made) in before.iter().zip(self.endpoints.each.iter()).filter(|(old, new)| !Arc::ptr_eq(&old.trace, &new.trace)) {
+            let (endpoints, _) = current(made)?;
             crate::budget::keep(&endpoints);
             changed.push(endpoints);
-            // Should they ever leave traces of their own, the planner has to know the new ones.
-            (trace.print == made.trace.print).then_some(trace)
-        })?;
+        }
         Some(changed)
     }
 }

@@ -37,7 +37,7 @@ const MAX_REVISIONS: usize = 1024;
 pub(crate) struct Loaded {
     /// The number of listeners that it has loaded at their first use.
     pub(crate) listeners: usize,
-    /// The assignments that it uses. It is `None` if they are too many.
+    /// The assignments that it uses, in order and each once. It is `None` if they are too many.
     assignments: Option<Vec<String>>,
     /// Is dropped when the proxy has been generated from this revision.
     waiter: Option<(u64, oneshot::Sender<()>)>,
@@ -118,11 +118,21 @@ impl Proxies {
         let last = self.configure.deferred.last(&proxy.id.mesh);
         let is_batched = proxy.sync.lock().is_batched;
         let (sender, receiver) = (is_batched && proxy.is_older_than(last)).then(oneshot::channel).unzip();
-        let (assignments, waiter) = (Some(report.endpoints).filter(is_small), sender.map(|sender| (last, sender)));
-        proxy.state.lock().loaded = Some(Box::new(Loaded { listeners: report.listeners.len(), assignments, waiter }));
+        let mut assignments = Some(report.endpoints).filter(is_small);
+        if let Some(names) = &mut assignments {
+            names.sort_unstable();
+            names.dedup();
+        }
+        let waiter = sender.map(|sender| (last, sender));
+        let mut state = proxy.state.lock();
+        let has_changed = state.loaded.as_ref().is_none_or(|before| before.assignments != assignments);
+        state.loaded = Some(Box::new(Loaded { listeners: report.listeners.len(), assignments, waiter }));
+        drop(state);
         self.count_changed(proxy);
-        self.configure.inbox.lock().reported.insert(proxy.id.clone());
-        self.configure.wake.notify_one();
+        if has_changed || receiver.is_some() {
+            self.configure.inbox.lock().reported.insert(proxy.id.clone());
+            self.configure.wake.notify_one();
+        }
         receiver
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct Configure {
     pub(super) settings: ArcSwap<Settings>,
     /// Caches what proxies have in common.
     pub(super) memo: Arc<Memo>,
-    pub(super) inbox: Mutex<plan::Inbox>,
+    pub(crate) inbox: Mutex<plan::Inbox>,
     pub(super) deferred: batches::Deferred,
     pub(super) wake: Notify,
     /// Signals that a round of DNS lookups has ended.

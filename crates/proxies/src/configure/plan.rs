@@ -37,7 +37,7 @@ pub(crate) struct Inbox {
     /// DNS names that have another address now.
     resolved: BTreeSet<String>,
     /// The proxies that have reported what they have loaded.
-    pub(super) reported: BTreeSet<ProxyId>,
+    pub(crate) reported: BTreeSet<ProxyId>,
 }
 
 impl Proxies {

@@ -167,3 +167,56 @@ async fn a_rollout_starts_its_batch_and_waits_for_the_ack() {
     ack(&idle);
     assert_eq!((states(unrelated), b.proxies.observed().waiting["rejected"]), (vec![], 0));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxies_share_their_lists_again_whichever_worlds_each_has_skipped() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let (user, idle) = (b.client("user", Some(&["by-tag"])).await, b.client("idle", Some(&[])).await);
+    let is_shared = || {
+        let [one, other] = [&user, &idle].map(|session| session.snapshots().borrow().as_ref().unwrap().typed(type_url::ENDPOINTS).unwrap().clone());
+        let proxies = [b.proxy("user"), b.proxy("idle")];
+        let states = [proxies[0].state.lock(), proxies[1].state.lock()];
+        let has_one_list = states[0].assignments.as_ref().zip(states[1].assignments.as_ref()).is_some_and(|(x, y)| x.is_shared_with(y));
+        (has_one_list, Arc::ptr_eq(&one, &other))
+    };
+    assert_eq!(is_shared(), (true, true));
+    b.move_instance("by-label", "10.2.0.2").await;
+    for address in ["10.3.0.3", "10.4.0.4"] {
+        b.move_instance("by-tag", address).await;
+        eventually("the new address", LIMIT, || has(&user, "by-tag", address)).await;
+    }
+    assert_eq!(is_shared(), (false, false));
+
+    // The second proxy catches up in a later world than the first.
+    b.apply(vec![Op::Put(Put::new(Key::new(Kind::GlobalSecret, "", "other"), Labels::new(), Json::from_value(&json!({"data": "YQ=="}))))]).await;
+    idle.on_report(report(&["by-name"]));
+    eventually("both changes", LIMIT, || has(&idle, "by-tag", "10.4.0.4") && has(&idle, "by-label", "10.2.0.2")).await;
+    assert_eq!(is_shared(), (true, true));
+}
+
+/// The planner shares the test's thread, so it empties its inbox only at an await.
+#[tokio::test]
+async fn a_report_reaches_the_planner_only_with_news_or_a_question() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let user = b.client("user", Some(&["by-tag", "by-label"])).await;
+    let reaches_planner = |services: &[&str]| {
+        b.proxies.configure.inbox.lock().reported.clear();
+        user.on_report(report(services));
+        !b.proxies.configure.inbox.lock().reported.is_empty()
+    };
+    assert!(!reaches_planner(&["by-label", "by-tag", "by-label"]));
+    assert!(reaches_planner(&["by-tag"]));
+    assert!(!reaches_planner(&["by-tag"]));
+    b.affected_by(b.move_instance("by-name", "10.2.0.2").await).await;
+    assert!(reaches_planner(&["by-tag"]));
+    eventually("the deferred change", LIMIT, || has(&user, "by-name", "10.2.0.2")).await;
+
+    // The lookups end at the limit.
+    let (names, proxy) = (SERVICES.map(cluster), b.proxy("user"));
+    let state = proxy.state.lock();
+    let assignments = state.assignments.as_ref().unwrap();
+    let most = assignments.instances(names.iter().take(1).map(String::as_str), 1000).unwrap().len();
+    let mut rest = names.iter().map(String::as_str);
+    assert!(assignments.instances(&mut rest, most).is_none());
+    assert_eq!(rest.len(), 1);
+}
