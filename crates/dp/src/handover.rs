@@ -9,7 +9,7 @@
 
 use crate::{
     cli::{Reload, ReloadStep},
-    first_use::Loader,
+    first_use::{Loader, Saved},
     input::read_file,
     plan::Plan,
     workdir::write_secret,
@@ -205,6 +205,8 @@ impl Handover {
         handled_signals().thread_block()?;
         let Err(error) = set_flags(FdFlag::empty()).and_then(|()| nix::unistd::execv(&arguments[0], &arguments));
         handled_signals().thread_unblock()?;
+        // It would be out of date at the next reload.
+        Saved::withdraw();
         set_flags(FdFlag::FD_CLOEXEC)?;
         Err(error).with_context(|| format!("cannot execute {}", self.program.display()))
     }

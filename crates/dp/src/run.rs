@@ -205,7 +205,8 @@ impl Runner<'_> {
     async fn replace(&mut self, checked: Plan, serving: &Plan, old: Pid) -> Result<Running, TakeoverError> {
         if checked.is_edit_of(serving) {
             tracing::info!("the definition has changed, so the new Envoy is first tried with the previous one");
-            self.attempt(serving.clone(), serving, old, true).await?.prepared.services.tasks.shutdown().await;
+            let trial = self.attempt(serving.clone(), serving, old, true).await?;
+            self.end_attempt(trial.prepared).await;
         }
         self.attempt(checked, serving, old, false).await
     }
@@ -228,10 +229,16 @@ impl Runner<'_> {
                 Ok(Running { envoy, prepared, came: Came::After(old) })
             }
             Err(error) => {
-                prepared.services.tasks.shutdown().await;
+                self.end_attempt(prepared).await;
                 Err(error)
             }
         }
+    }
+
+    /// The old Envoy may have followed the control plane during an attempt. What was saved before that would roll it back.
+    async fn end_attempt(&mut self, mut prepared: Prepared) {
+        self.saved = prepared.services.loader.save_predecessor(self.epoch().saturating_sub(1));
+        prepared.services.tasks.shutdown().await;
     }
 
     /// Continues a reload in the new program. If the new Envoy fails, this program serves the old one as the previous program did.

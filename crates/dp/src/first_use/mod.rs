@@ -207,8 +207,18 @@ impl Loader {
 
     /// Returns what the next Envoy needs to start without the control plane, or the next program to serve this one.
     pub fn save(&self) -> Option<Saved> {
-        let responses = self.own.get()?.read(|machine| machine.is_complete().then(|| machine.save()))?;
-        Some(Saved { epoch: 0, responses, in_use: self.in_use.lock().addresses.iter().map(IpAddr::to_string).collect() })
+        self.save_of(self.own.get()?, 0)
+    }
+
+    /// Returns what the previous Envoy, which has this restart epoch, has been given until now. That is unknown if it has no session.
+    pub fn save_predecessor(&self, epoch: u32) -> Option<Saved> {
+        let predecessor = self.predecessor.lock().upgrade()?;
+        self.save_of(&predecessor, epoch)
+    }
+
+    fn save_of(&self, session: &Session, epoch: u32) -> Option<Saved> {
+        let responses = session.read(|machine| machine.is_complete().then(|| machine.save()))?;
+        Some(Saved { epoch, responses, in_use: self.in_use.lock().addresses.iter().map(IpAddr::to_string).collect() })
     }
 
     /// Whether Envoy lacks a listener or cluster only because it has not been used.

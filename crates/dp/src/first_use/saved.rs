@@ -77,6 +77,11 @@ impl Saved {
         Ok(())
     }
 
+    /// Undoes [`Saved::pass_on`].
+    pub fn withdraw() {
+        drop(handover::release(DESCRIPTOR));
+    }
+
     /// Takes what the previous program has passed on.
     pub fn inherit() -> Option<Saved> {
         let mut bytes = Vec::new();
