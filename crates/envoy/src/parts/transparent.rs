@@ -113,14 +113,21 @@ impl Transparent {
 }
 
 /// Redirected connections pass the inspectors of a MeshPassthrough before they reach their outbound, which may lead to a server that speaks first.
+///
+/// A connection that was held for a first use stays on this listener, and is drained if the wait changes. So there it must not depend on the services.
 pub(crate) fn limit_wait_of_handoffs(proxy: &ProxyView<'_>, set: &mut ResourceSet, outbounds: &[Outbound]) {
+    let holds_connections = proxy.context.metadata.has_feature(ikada_first_use::FEATURE);
     let direct = set.listeners.keys().filter(|name| name.starts_with("direct_access_"));
     let direct: Vec<u32> = direct.filter_map(|name| name.rsplit(':').next()?.parse().ok()).collect();
     for family in ["ipv4", "ipv6"] {
         let item = set.listeners.get_mut(&proxy.naming.passthrough("outbound", family));
         if let Some(item) = item.filter(|item| !item.listener.listener_filters.is_empty()) {
-            let tcp = outbounds.iter().filter(|o| !o.destination.protocol.is_http()).map(|o| o.port);
-            inspectors::limit_wait_for_handoff(&mut item.listener, tcp.chain(direct.iter().copied()));
+            if holds_connections {
+                inspectors::limit_wait_for_any_handoff(&mut item.listener);
+            } else {
+                let tcp = outbounds.iter().filter(|o| !o.destination.protocol.is_http()).map(|o| o.port);
+                inspectors::limit_wait_for_handoff(&mut item.listener, tcp.chain(direct.iter().copied()));
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::wire::{
 };
 use envoy_types::pb::envoy::{
     config::listener::v3::{
-        FilterChain, Listener, ListenerFilterChainMatchPredicate as Predicate,
+        FilterChain, Listener, ListenerFilter, ListenerFilterChainMatchPredicate as Predicate,
         listener_filter_chain_match_predicate::{MatchSet, Rule},
     },
     r#type::v3::Int32Range,
@@ -36,6 +36,13 @@ pub(crate) fn limit_wait_for_handoff(listener: &mut Listener, mut ports: impl It
     }
 }
 
+/// Does the same for a listener that may hand connections to a TCP listener on any port.
+pub(crate) fn limit_wait_for_any_handoff(listener: &mut Listener) {
+    if listener.listener_filters.iter().any(is_inspector) {
+        continue_after_wait(listener);
+    }
+}
+
 fn continue_after_wait(listener: &mut Listener) {
     listener.listener_filters_timeout = seconds(WAIT);
     listener.continue_on_listener_filters_timeout = true;
@@ -50,8 +57,12 @@ fn takes_silent_clients(chain: &FilterChain) -> bool {
     !needs_first_bytes && chain.transport_socket.is_none() && chain.filters.last().is_some_and(|filter| filter.name != HCM)
 }
 
+fn is_inspector(filter: &ListenerFilter) -> bool {
+    filter.name == TLS_INSPECTOR || filter.name == HTTP_INSPECTOR
+}
+
 fn inspects(listener: &Listener, port: u32) -> bool {
-    let mut inspectors = listener.listener_filters.iter().filter(|f| f.name == TLS_INSPECTOR || f.name == HTTP_INSPECTOR);
+    let mut inspectors = listener.listener_filters.iter().filter(|f| is_inspector(f));
     inspectors.any(|f| !f.filter_disabled.as_ref().is_some_and(|disabled| holds(disabled, port)))
 }
 
