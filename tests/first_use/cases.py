@@ -14,7 +14,7 @@ from pathlib import Path
 import apps
 from apps import GREETING, call, expect
 from bed import HUB, HUB_IPV6, Failure, Json, Machine, fetch, paused, resource, run, until
-from mesh import BANK, CALLS, CHAT, CROWD_CALLS, WEB, Call, Mesh, external, get, legacy_external, route, set_header, to_service, words
+from mesh import BANK, CALLS, CHAT, CROWD_CALLS, WEB, Call, Mesh, external, get, legacy_external, route, server_first, set_header, to_service, words
 
 CASES: dict[str, Callable[[Mesh], None]] = {}
 
@@ -134,6 +134,18 @@ def passthrough_rules_hide_no_service(mesh: Mesh) -> None:
         assert_outside("200 outside answers", HUB)
         assert_outside("closed", HUB_IPV6)
         mesh.first_calls(WEB, CROWD_CALLS[1])
+
+
+@case
+def a_new_service_on_an_inspected_port_keeps_open_connections(mesh: Mesh) -> None:
+    only_tls = {"default": {"appendMatch": [{"type": "IP", "value": HUB, "protocol": "tls", "port": 443}]}}
+    # Its server speaks first, so the TLS inspector must stop waiting for the client.
+    service = external("mail", apps.serve("mail", apps.greet_and_echo))
+    service["spec"]["match"] = {"port": 443, "protocol": "tcp"}
+    mail = Call("mail.extsvc.mesh.local", 443, server_first, CHAT.expected, ("mail",))
+    with applied(mesh, resource("MeshPassthrough", "outside", only_tls)), open_connections(mesh), applied(mesh, service):
+        until("the new service answers", lambda: mesh.same_result(mail))
+        until("no listener drains", lambda: ": 0" not in mesh.lazy.admin("/stats?filter=^listener_manager.total_listeners_draining$"))
 
 
 @case
@@ -271,16 +283,28 @@ def a_failed_hot_restart_and_a_crash_lose_no_service(mesh: Mesh) -> None:
     def is_successor(pid: int) -> bool:
         return "--restart-epoch\x001\x00" in Path(f"/proc/{pid}/cmdline").read_text()
 
+    new = Call("new.extsvc.mesh.local", 80, get(), ("200 new answers",), ("new",))
+    changed = to_service("blue", get(), "200 blue answers", "x-changed: yes")
+    mesh.first_calls(replace(changed, expected=()))
     with open_connections(mesh), ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
         outcome_of_reload = pool.submit(reload)
         until("the new Envoy runs", lambda: not is_successor(mesh.lazy.envoy_pid()), pause=0.01)
         os.kill(successor := mesh.lazy.envoy_pid(), signal.SIGSTOP)
         # Only the previous program can have told this one of these services.
+        with paused(mesh.cp.pid):
+            mesh.first_calls(CROWD_CALLS[0])
+        # The new Envoy has no stream, so the old one follows the control plane.
+        stack.enter_context(applied(mesh, route("blue", set_header("x-changed", "yes")), external("new", apps.serve("new"))))
+        until("the old Envoy has the changed route", lambda: mesh.same_result(changed))
+        until("the old Envoy has the new service", lambda: mesh.same_result(new))
+        # The control plane would repair a rollback.
         stack.enter_context(paused(mesh.cp.pid))
-        mesh.first_calls(CROWD_CALLS[0])
         os.kill(successor, signal.SIGKILL)
         expect("the reload", str(outcome_of_reload.exception()), "nothing was reloaded")
         mesh.first_calls(CROWD_CALLS[1])
+        mesh.same_result(changed)
+        mesh.same_result(new)
+    until("the deleted service has left Envoy", lambda: "new" in words(mesh.lazy.clusters()))
     reload()
     mesh.assert_loaded(WEB, *CROWD_CALLS[:2])
     # The first crash is that of an Envoy beside its predecessor, and the second one ends both.
