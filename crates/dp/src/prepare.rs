@@ -59,9 +59,14 @@ pub async fn check_reload(args: &Run, binary: &Path, dir: &WorkDir, state: &hand
     let (running, new) = (&state.hot_restart_version, envoy::hot_restart_version(binary).await?);
     ensure!(*running == new, "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: restart the proxy instead");
     let plan = Plan::make_next(args, binary, dir, state.serving().as_ref()).await?;
-    let rerouted = control_plane::reroute(&plan.bootstrap()?.yaml, &relay_socket(dir, state.epoch))?;
-    envoy::validate(binary, &dir.write_secret("checked-bootstrap.yaml", with_detour(rerouted.config, dir)?.as_bytes())?).await?;
+    validate(&plan, binary, dir).await?;
     dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?).map(drop)
+}
+
+/// Fails if this Envoy rejects the bootstrap configuration of the plan.
+pub async fn validate(plan: &Plan, binary: &Path, dir: &WorkDir) -> anyhow::Result<()> {
+    let rerouted = control_plane::reroute(&plan.bootstrap()?.yaml, &relay_socket(dir, 0))?;
+    envoy::validate(binary, &dir.write_secret("checked-bootstrap.yaml", with_detour(rerouted.config, dir)?.as_bytes())?).await
 }
 
 pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {

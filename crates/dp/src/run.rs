@@ -265,8 +265,8 @@ impl Runner<'_> {
         prepared.readiness.set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
         let came = match error {
             TakeoverError::Stopping => Came::StayedToStop,
-            // An Envoy that is restarted would get no configuration either.
-            TakeoverError::Late(_) | TakeoverError::Hangs(_) => Came::Stayed,
+            // An Envoy that is restarted would lack the same configuration.
+            TakeoverError::Late(_) | TakeoverError::Hangs(_) | TakeoverError::Rejected(_) => Came::Stayed,
             _ if is_outage => Came::Stranded,
             _ => Came::Stayed,
         };

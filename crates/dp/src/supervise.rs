@@ -7,7 +7,7 @@ use crate::{
     handover::Handover,
     machine::{self, Change},
     plan::Plan,
-    prepare::Prepared,
+    prepare::{self, Prepared},
     readiness::Readiness,
     run::notify,
     signals::{ExitSignals, Signals},
@@ -81,7 +81,9 @@ impl Supervision<'_> {
             tracing::warn!("nobody can reach the proxy, so Envoy is restarted");
         }
         ensure!(is_outage, "Envoy is not ready, so it cannot hand over its listeners");
-        Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await
+        let plan = Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await?;
+        prepare::validate(&plan, self.binary, self.dir).await?;
+        Ok(plan)
     }
 
     /// Changes of the machine are followed only after `pause`.
