@@ -149,6 +149,19 @@ fn a_switch_to_newer_forms_names_the_older_ones_that_stop_working() {
 }
 
 #[test]
+fn faults_on_different_inbounds_do_not_override_each_other() {
+    let mut shop = Shop::new();
+    let inbound = |name: &str, port: u16| json!({"name": name, "port": port, "tags": {SERVICE: name, "kuma.io/protocol": "http"}});
+    shop.put(Kind::Dataplane, "web", json!({"networking": {"address": "192.0.2.1", "inbound": [inbound("api", 80), inbound("admin", 81)]}}));
+    let on = |section: &str| json!({"kind": "Dataplane", "name": "web", "sectionName": section});
+    let fault = json!({"http": [{"abort": {"httpStatus": 500, "percentage": 1}}]});
+    shop.put(Kind::MeshFaultInjection, "by-tags", json!({"targetRef": on("api"), "from": [{"targetRef": {"kind": "Mesh"}, "default": fault}]}));
+    let rules = |section: &str| json!({"targetRef": on(section), "rules": [{"default": fault}]});
+    shop.new_one(Kind::MeshFaultInjection, rules("admin"), &[]);
+    shop.new_one(Kind::MeshFaultInjection, rules("api"), &["switches off MeshFaultInjection \"by-tags\""]);
+}
+
+#[test]
 fn a_timeout_names_the_policy_that_ends_a_request_sooner() {
     let mut shop = Shop::new();
     let (web, timeout) = (json!({"kind": "Dataplane", "labels": {}}), |target: &Value, http: Value| to_mesh(target, json!({ "http": http })));

@@ -262,7 +262,11 @@ fn forms_of_faults(check: &Check<'_>) {
     let others = check.all(Kind::MeshFaultInjection).filter(|other| other.key != check.resource.key && has_rules(other) == Some(!own));
     let (mut left, mut met): (Vec<_>, Vec<_>) = (others.collect(), Vec::new());
     for proxy in proxies(check, !left.is_empty()).filter(|proxy| !proxy.dataplane.is_builtin_gateway()) {
-        met.extend(left.extract_if(.., |other| check.pay(STEPS) && selects(check, &proxy, other)));
+        let inbounds = |policy: &Resource| {
+            policy.view::<PolicySpec>().and_then(|spec| proxy.select(check.world, policy, spec).ok()).unwrap_or_default().inbounds
+        };
+        let selected = inbounds(check.resource);
+        met.extend(left.extract_if(.., |other| check.pay(STEPS) && inbounds(other).iter().any(|inbound| selected.contains(inbound))));
     }
     match met.first() {
         Some(winner) if !own => check.tell("spec.from", &format!("MeshFaultInjection {:?} overrides it: {RULE}", winner.display_name())),
