@@ -180,7 +180,7 @@ def main() -> None:
     parser.add_argument("--on-first-use", type=int, nargs="*", default=[1000, 10000], metavar="SERVICES", help="the sizes besides 20 %(default)s")
     parser.add_argument("--all", type=int, nargs="*", default=[1000], metavar="SERVICES", help="the same for a sidecar that loads all %(default)s")
     parser.add_argument("--runs", type=int, default=3, help="starts per size; a large mesh with `all` gets one [%(default)s]")
-    parser.add_argument("--rounds", type=int, default=40, help="rounds of requests [%(default)s]")
+    parser.add_argument("--rounds", type=int, default=25, help="rounds of requests [%(default)s]")
     parser.add_argument("--only", choices=("starts", "requests"), help="measure only one part")
     parser.add_argument("--concurrency", type=int, default=2, help="Envoy's worker threads [%(default)s]")
     options = parser.parse_args()
