@@ -20,7 +20,7 @@ import conformance_exceptions
 SUITES = ["envoyconfig-builtingateway", "envoyconfig-sidecars", "envoyconfig-zoneproxies"]
 ACCEPTS = "envoy-accepts"
 UNSHARE = ["unshare", *(["--map-root-user"] if os.geteuid() else []), "--net", "--pid", "--kill-child", "--mount-proc"]
-PATIENCE = 60
+WAIT_LIMIT = 60
 # These exist only inside the namespaces.
 API, DP, DIAGNOSTICS = "http://127.0.0.1:5681", "https://localhost:5678", "http://127.0.0.1:5680"
 CONTROL_PLANE = "192.0.2.1"
@@ -107,11 +107,11 @@ class Bed:
         with open(self.dir / "log", "wb") as log:
             subprocess.Popen([task["cp"], "run"], env=SETTINGS | {"IKADA_DATA_DIR": str(self.dir / "data")}, stdout=log, stderr=log)
         self.until(lambda: self.call("GET", DIAGNOSTICS + "/ready"))
-        self.runner = run.Runner(argparse.Namespace(api=API, dp=DP, zone="kuma-3", proxies=True, timeout=PATIENCE, no_diff=False))
+        self.runner = run.Runner(argparse.Namespace(api=API, dp=DP, zone="kuma-3", proxies=True, timeout=WAIT_LIMIT, no_diff=False))
         self.cp = self.runner.cp
 
     def until(self, attempt):
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + WAIT_LIMIT
         while True:
             try:
                 return attempt()

@@ -16,7 +16,7 @@ pub const HUB: &str = "10.77.0.1";
 pub const OUTSIDE: &str = "10.77.0.9";
 /// Runs the proxies.
 pub const PROXY_USER: u32 = 5678;
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_LIMIT: Duration = Duration::from_secs(60);
 /// Set in the process that has a network of its own.
 const INSIDE: &str = "IKADA_TEST_HAS_MACHINES";
 
@@ -112,7 +112,7 @@ impl Machine {
         command.args(["--net", "--mount", "--uts", "sh", "-ec", &script]).arg(workspace().join("tests/machine_app.py")).current_dir(dir);
         let app = Process::start(name, &mut command, &dir.join(format!("{name}.app.log")))?;
         // Before that, whatever enters its namespaces would enter ours.
-        eventually("the machine has its namespaces", PATIENCE, || async { app.output().contains("apart") }).await?;
+        eventually("the machine has its namespaces", WAIT_LIMIT, || async { app.output().contains("apart") }).await?;
         Ok(Machine { name: name.to_owned(), dir: dir.to_owned(), app })
     }
 
@@ -146,7 +146,7 @@ impl Machine {
         loop {
             match self.get(url)? {
                 answer if answer.contains(wanted) => return Ok(answer),
-                answer if start.elapsed() > PATIENCE => bail!("{} gets no {wanted:?} from {url}, but: {answer}", self.name),
+                answer if start.elapsed() > WAIT_LIMIT => bail!("{} gets no {wanted:?} from {url}, but: {answer}", self.name),
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }

@@ -15,7 +15,7 @@ use std::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// How long anything may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_LIMIT: Duration = Duration::from_secs(90);
 /// Where proxies listen. One at 127.0.0.1 would have no listener for its admin.
 pub const ADDRESS: &str = "127.0.0.2";
 
@@ -48,7 +48,7 @@ pub async fn shows(cp: &ControlPlane, path: &str, wanted: impl Fn(&Value) -> boo
         }
         seen
     };
-    let waited = eventually(path, PATIENCE, seen).await;
+    let waited = eventually(path, WAIT_LIMIT, seen).await;
     let last = cp.api.get(path).await.map(|a| a.text).unwrap_or_default();
     waited.with_context(|| format!("the last answer: {last}\n{}", cp.process.output()))
 }
@@ -109,7 +109,7 @@ impl Global {
     /// The file with the CA of its certificate.
     pub async fn ca_file(&self) -> Result<String> {
         let ca = self.cp.data().join("tls/kuma-cp.crt");
-        eventually("the global has its CA", PATIENCE, || async { ca.exists() }).await?;
+        eventually("the global has its CA", WAIT_LIMIT, || async { ca.exists() }).await?;
         Ok(ca.display().to_string())
     }
 
@@ -198,7 +198,7 @@ pub async fn answers(port: u16, in_a_row: usize, wanted: impl Fn(&apps::Answer) 
     while good < in_a_row {
         let answer = apps::get(port, "/").await;
         good = if answer.as_ref().is_ok_and(&wanted) { good + 1 } else { 0 };
-        ensure!(start.elapsed() < PATIENCE, "after {PATIENCE:?} port {port} still answers {answer:?}");
+        ensure!(start.elapsed() < WAIT_LIMIT, "after {WAIT_LIMIT:?} port {port} still answers {answer:?}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     Ok(())

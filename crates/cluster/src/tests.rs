@@ -33,7 +33,7 @@ use tempfile::TempDir;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Far longer than anything here takes on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_LIMIT: Duration = Duration::from_secs(90);
 
 /// The system's clock, moved.
 #[derive(Default)]
@@ -124,7 +124,7 @@ async fn eventually<F: Future<Output = bool>>(what: &str, mut check: impl FnMut(
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, waited).await.is_ok(), "{what} did not happen");
+    assert!(tokio::time::timeout(WAIT_LIMIT, waited).await.is_ok(), "{what} did not happen");
 }
 
 async fn status_is(node: &ClusterNode, what: &str, check: impl Fn(&ClusterStatus) -> bool) -> ClusterStatus {
@@ -140,7 +140,7 @@ async fn status_is(node: &ClusterNode, what: &str, check: impl Fn(&ClusterStatus
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let done = tokio::time::timeout(PATIENCE, waited).await.is_ok();
+    let done = tokio::time::timeout(WAIT_LIMIT, waited).await.is_ok();
     let status = found.into_inner().unwrap();
     assert!(done, "{what} did not happen: {status:#?}");
     status

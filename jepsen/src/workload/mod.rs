@@ -25,7 +25,7 @@ use std::{
 };
 
 /// How long a client waits for an answer; shorter than the deadline of the store, so that some writes get their answer from nobody.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What all clients share.
 pub struct Shared {
@@ -98,7 +98,7 @@ impl<'a> Connections<'a> {
     async fn ask(&mut self, host: usize, ask: &Ask) -> (Reply, Extra) {
         let before = self.shared.boot(host);
         let reply = match self.clients.get_mut(host) {
-            Some(client) => client.ask(ask, PATIENCE).await,
+            Some(client) => client.ask(ask, CLIENT_TIMEOUT).await,
             None => Reply::NotSent("no such host".into()),
         };
         let mut extra = vec![("node".to_owned(), Edn::text(crate::bed::net::name(host)))];

@@ -100,7 +100,7 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     second["networking"]["address"] = json!("127.0.0.3");
     let mut second = east.sidecar(envoy, &second).await?;
     // Clients avoid for a while an instance that they have called before it listened.
-    eventually("web listens in east", zones::PATIENCE, || async { tokio::net::TcpStream::connect(("127.0.0.3", port)).await.is_ok() }).await?;
+    eventually("web listens in east", zones::WAIT_LIMIT, || async { tokio::net::TcpStream::connect(("127.0.0.3", port)).await.is_ok() }).await?;
     let spec = json!({"selector": {"meshService": {"matchLabels": web}}, "ports": [{"port": port, "appProtocol": "http"}]});
     global.cp.api.apply(&json!({"type": "MeshMultiZoneService", "mesh": "default", "name": "web", "spec": spec})).await?;
     answers(to_nearest, SETTLED, from("east")).await?;

@@ -9,7 +9,7 @@ pub use services::Ports;
 
 use crate::{
     process::{ControlPlane, Dataplane, eventually, free_port},
-    zones::{self, Global, PATIENCE, Zone, api_url, ikadactl, shows},
+    zones::{self, Global, WAIT_LIMIT, Zone, api_url, ikadactl, shows},
 };
 use anyhow::{Context, Result, ensure};
 use line::Line;
@@ -123,7 +123,7 @@ impl Shop {
                 }
                 works
             };
-            eventually(&format!("the call from {name} gets {wanted}"), PATIENCE, works).await?;
+            eventually(&format!("the call from {name} gets {wanted}"), WAIT_LIMIT, works).await?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ikada_tests::{
     process::{ControlPlane, eventually, free_port},
-    zones::{Global, PATIENCE, Zone, ikadactl, permission, shows},
+    zones::{Global, WAIT_LIMIT, Zone, ikadactl, permission, shows},
 };
 use serde_json::json;
 use std::{fs, path::Path};
@@ -40,13 +40,13 @@ async fn a_leader_without_address_ca_and_token_syncs_with_those_of_the_others() 
     // The first node ran before the strict one joined, and was not restarted.
     let user = json!({"name": "jane", "groups": [], "validFor": "1h"});
     let is_refused = || async { first.api.request("POST", "/tokens/user", Some(&user)).await.is_ok_and(|answer| answer.status != 200) };
-    eventually("the first node issues no user tokens", PATIENCE, is_refused).await?;
+    eventually("the first node issues no user tokens", WAIT_LIMIT, is_refused).await?;
     let request = json!({"mesh": "default", "name": "web", "proxyType": "dataplane"});
     let client = reqwest::Client::builder().danger_accept_invalid_certs(true).build()?;
     let answer = client.post(format!("https://127.0.0.1:{}/bootstrap", bare.dp_port)).json(&request).send().await?.text().await?;
     assert!(answer.contains("Token is required"), "{answer}");
 
-    eventually("the bare node leads", PATIENCE, || async { ikadactl(&bare, &["cluster", "transfer-leader", "bare"]).await.is_ok() }).await?;
+    eventually("the bare node leads", WAIT_LIMIT, || async { ikadactl(&bare, &["cluster", "transfer-leader", "bare"]).await.is_ok() }).await?;
     drop(first);
     global.cp.api.apply(&permission("Deny")).await?;
     shows(&bare, PERMISSIONS, |all| all["total"] == 1).await?;
@@ -77,7 +77,7 @@ async fn a_zone_is_renamed_with_its_policies_when_all_nodes_have_the_name() -> R
 
     let mut second = member(dir.path(), "second", &first, &[(NAME, "west")]).await?;
     let waits = || async { second.readiness().await.is_ok_and(|(status, why)| status == 503 && why.contains("its cluster is zone \"default\"")) };
-    eventually("the second node says why it does not serve", PATIENCE, waits).await?;
+    eventually("the second node says why it does not serve", WAIT_LIMIT, waits).await?;
     warns(&first, "multizone.zone.name differs").await?;
     assert_eq!(first.api.get(&format!("{PERMISSIONS}/all")).await?.json()?["labels"]["kuma.io/zone"], "default");
 

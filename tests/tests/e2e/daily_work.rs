@@ -3,7 +3,7 @@
 use crate::cluster::{ctl, done};
 use ikada_tests::{
     process::{ControlPlane, program},
-    zones::{PATIENCE, api_url},
+    zones::{WAIT_LIMIT, api_url},
 };
 use serde_json::{Value, json};
 use std::{fs, path::Path, process::Stdio};
@@ -44,7 +44,7 @@ async fn get_selects_by_labels_and_watches_across_a_restart() {
 
     let mut watch = command(dir.path(), &["get", "meshtimeouts", "-l", "team=shop", "-w", "-o", "name"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let mut next = async || tokio::time::timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().unwrap();
+    let mut next = async || tokio::time::timeout(WAIT_LIMIT, lines.next_line()).await.unwrap().unwrap().unwrap();
     assert_eq!(next().await, "ADDED a");
     cp.api.apply(&timeout("a", "shop", "2s")).await.unwrap();
     assert_eq!(next().await, "MODIFIED a");

@@ -2,7 +2,7 @@
 
 use ikada_tests::{
     process::{ControlPlane, eventually, free_port, program, workspace},
-    zones::{PATIENCE, api_url, permission, shows},
+    zones::{WAIT_LIMIT, api_url, permission, shows},
 };
 use std::{collections::BTreeMap, fs, path::PathBuf};
 use tokio::process::Command;
@@ -98,7 +98,7 @@ async fn on_prem_and_cloud_works_as_written() {
         machines.running.remove(first).unwrap().process.kill();
     }
     let global = &machines.running["global-3"];
-    eventually("the global takes a write", PATIENCE, || async { global.api.apply(&permission("Allow")).await.is_ok() }).await.unwrap();
+    eventually("the global takes a write", WAIT_LIMIT, || async { global.api.apply(&permission("Allow")).await.is_ok() }).await.unwrap();
     for cp in machines.running.values() {
         shows(cp, "/meshtrafficpermissions", |all| all["total"] == 1).await.unwrap();
     }

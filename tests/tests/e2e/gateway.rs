@@ -7,7 +7,7 @@ use ikada_pki::{Ca, PemPair};
 use ikada_tests::{
     apps::App,
     process::{envoy, eventually},
-    zones::{ADDRESS, Global, PATIENCE, answers, dataplane, mesh, permission, shows},
+    zones::{ADDRESS, Global, WAIT_LIMIT, answers, dataplane, mesh, permission, shows},
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ async fn responds(port: u16, ca: &str, path: &str, wanted: &[&str]) {
         tokio::time::sleep(Duration::from_millis(20)).await;
         https(port, ca, path).await.is_ok_and(|response| wanted.iter().all(|text| response.contains(text)))
     };
-    let waited = eventually(path, PATIENCE, seen).await;
+    let waited = eventually(path, WAIT_LIMIT, seen).await;
     assert!(waited.is_ok(), "{path} lacks {wanted:?}: {:?}", https(port, ca, path).await);
 }
 

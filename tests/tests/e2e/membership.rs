@@ -69,7 +69,7 @@ async fn a_zone_joins_loses_its_global_and_seeds_another_without_a_failed_reques
     assert_eq!(get(&zone.cp, "/meshes").await["total"], 2);
     let in_step =
         || async { zone.cp.propagation(1).await.is_ok_and(|r| r["proxies"].as_array().is_some_and(|p| p.len() == 2) && r["synced"] == true) };
-    ikada_tests::process::eventually("both proxies are back with their first tokens", zones::PATIENCE, in_step).await.unwrap();
+    ikada_tests::process::eventually("both proxies are back with their first tokens", zones::WAIT_LIMIT, in_step).await.unwrap();
     answers(out, 20, |answer| answer.status == 200).await.unwrap();
     let (sent, failed) = traffic.end().await.unwrap();
     assert!(failed.is_empty(), "of {sent}: {failed:?}");

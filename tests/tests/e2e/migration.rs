@@ -142,7 +142,7 @@ async fn a_global_and_then_its_zone_are_replaced() {
     shows(&new.cp, "/zone-insights/west", is_online).await.unwrap();
     // The zone notices that its global has another history. It does not stay frozen, because both sides are equal.
     let in_sync = || async { ctl(Some(&west.cp), &["zone", "status", "--check"]).await.status.success() };
-    eventually("the zone is in sync", zones::PATIENCE, in_sync).await.unwrap();
+    eventually("the zone is in sync", zones::WAIT_LIMIT, in_sync).await.unwrap();
     new.cp.api.apply(&zones::permission("Deny")).await.unwrap();
     shows(&west.cp, permissions, action("Deny")).await.unwrap();
 

@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, ctl, done};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_tests::{
     process::{ControlPlane, eventually},
-    zones::PATIENCE,
+    zones::WAIT_LIMIT,
 };
 use serde_json::{Value, json};
 use std::{
@@ -24,7 +24,7 @@ async fn check_shows(cp: &ControlPlane, code: i32, topic: &str, text: &str) -> V
         if out.status.code() == Some(code) && found.is_some_and(|check| check.to_string().contains(text)) {
             return report;
         }
-        assert!(start.elapsed() < PATIENCE, "no {topic} finding with {text:?} and exit code {code}: {report:#}");
+        assert!(start.elapsed() < WAIT_LIMIT, "no {topic} finding with {text:?} and exit code {code}: {report:#}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -61,7 +61,7 @@ async fn a_node_without_quorum_is_checked_and_backed_up() {
         let is_zero = |name: &str| metrics.lines().any(|line| line.starts_with(name) && line.ends_with(" 0"));
         ["leader{", "raft_leader{", "ikada_cluster_writable{"].into_iter().all(is_zero)
     };
-    eventually("the metrics name no leader", PATIENCE, names_no_leader).await.unwrap();
+    eventually("the metrics name no leader", WAIT_LIMIT, names_no_leader).await.unwrap();
     // The survivor restarts too: it never becomes ready, and still writes a scheduled backup after a while.
     let survivor = &mut cluster.nodes[0];
     survivor.process.kill();
@@ -77,7 +77,7 @@ async fn a_node_without_quorum_is_checked_and_backed_up() {
     done(Some(&*survivor), &["support-bundle", text(&bundle)]).await;
     assert!(unpacked(&bundle).contains("resources/meshes.json"));
     let folder = dir.path();
-    eventually("a scheduled backup", PATIENCE, || async {
+    eventually("a scheduled backup", WAIT_LIMIT, || async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         !backups(folder).is_empty()
     })
@@ -105,7 +105,7 @@ async fn encrypted_backups_recover_from_a_failure_and_restore() {
     fs::remove_file(&folder).unwrap();
     check_shows(&cp, 1, "backups", r#""status":"ok""#).await;
     let first = backups(&folder).remove(0);
-    eventually("the first backup is pruned", PATIENCE, || async { !first.exists() }).await.unwrap();
+    eventually("the first backup is pruned", WAIT_LIMIT, || async { !first.exists() }).await.unwrap();
     let metrics = reqwest::get(format!("http://127.0.0.1:{}/metrics", cp.diagnostics_port)).await.unwrap().text().await.unwrap();
     for name in ["ikada_backup_failures_total", "ikada_backup_last_success_timestamp_seconds", "ikada_backup_size_bytes"] {
         assert!(metrics.lines().any(|line| line.starts_with(name) && !line.ends_with(" 0")), "{name}");

@@ -7,7 +7,7 @@ use crate::{
 use ikada_tests::{
     apps::App,
     process::{envoy, eventually},
-    zones::{PATIENCE, Zone, answers, dataplane, mesh},
+    zones::{WAIT_LIMIT, Zone, answers, dataplane, mesh},
 };
 use serde_json::{Value, json};
 use std::{io, time::Duration};
@@ -96,7 +96,7 @@ async fn they_act_on_real_traffic() {
     mesh["networking"] = json!({"webSockets": true});
     mesh["routing"] = json!({"defaultForbidMeshExternalServiceAccess": true});
     api.apply(&mesh).await.unwrap();
-    eventually("the upgrade passes", PATIENCE, || async { upgrade().await.0 == 101 }).await.unwrap();
+    eventually("the upgrade passes", WAIT_LIMIT, || async { upgrade().await.0 == 101 }).await.unwrap();
     let (mut socket, mut echo) = (upgrade().await.1, [0; 4]);
     socket.write_all(b"ping").await.unwrap();
     socket.read_exact(&mut echo).await.unwrap();
@@ -116,10 +116,10 @@ async fn a_retry_budget_limits_retries(zone: &Zone, app: &App, web: u16) {
     };
     app.answer_with(503);
     zone.cp.api.apply(&to_web("MeshRetry", json!({"http": {"numRetries": 2, "retryOn": ["5xx"]}}))).await.unwrap();
-    eventually("a request is retried twice", PATIENCE, || async { attempts().await == 3 }).await.unwrap();
+    eventually("a request is retried twice", WAIT_LIMIT, || async { attempts().await == 3 }).await.unwrap();
     let budget = json!({"connectionLimits": {"retryBudget": {"percent": 0, "minConcurrency": 0}}});
     zone.cp.api.apply(&to_web("MeshCircuitBreaker", budget)).await.unwrap();
-    eventually("the budget allows no retry", PATIENCE, || async { attempts().await == 1 }).await.unwrap();
+    eventually("the budget allows no retry", WAIT_LIMIT, || async { attempts().await == 1 }).await.unwrap();
     app.answer_with(200);
 }
 
@@ -159,7 +159,7 @@ async fn permissions_read_the_path_and_the_method(zone: &Zone, web: u16, raw: u1
         ("GET /api/..%2fsecret", 307),
     ])
     .await;
-    eventually("a TCP port allows nobody", PATIENCE, || async { send(raw, "GET /api", "").await.0 == 0 }).await.unwrap();
+    eventually("a TCP port allows nobody", WAIT_LIMIT, || async { send(raw, "GET /api", "").await.0 == 0 }).await.unwrap();
 
     let apply = async |conf: Value| {
         std::fs::write(&file, permission(conf).to_string()).unwrap();

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ikada_tests::{
     process::{ControlPlane, Dataplane, envoy, eventually, free_port},
-    zones::{Global, PATIENCE, Zone, dataplane, mesh, permission, shows},
+    zones::{Global, WAIT_LIMIT, Zone, dataplane, mesh, permission, shows},
 };
 use serde_json::json;
 use std::{
@@ -51,7 +51,7 @@ pub(super) async fn counts(cp: &ControlPlane, family: &str, labels: &str) -> Res
         tokio::time::sleep(Duration::from_millis(20)).await;
         Scrape::of(cp).await.is_ok_and(|scrape| scrape.sum(family, labels) > 0.0)
     };
-    eventually(&format!("{family}{{{labels}}} is above 0"), PATIENCE, is_counted).await
+    eventually(&format!("{family}{{{labels}}} is above 0"), WAIT_LIMIT, is_counted).await
 }
 
 /// The zone has one virtual IP for its two MeshMultiZoneServices.

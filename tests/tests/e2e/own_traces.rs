@@ -5,7 +5,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_tests::{
     collector::Collector,
     process::{Api, ControlPlane, envoy, eventually, free_port, path_of},
-    zones::{PATIENCE, Zone, dataplane, mesh, permission, shows},
+    zones::{WAIT_LIMIT, Zone, dataplane, mesh, permission, shows},
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, time::Duration};
@@ -61,7 +61,7 @@ async fn trace(collector: &Collector, trace: u128, wanted: impl Fn(&[Span]) -> b
         tokio::time::sleep(Duration::from_millis(if is_complete { 0 } else { 200 })).await;
         is_complete
     };
-    let waited = eventually(&format!("trace {trace}"), PATIENCE, is_complete).await;
+    let waited = eventually(&format!("trace {trace}"), WAIT_LIMIT, is_complete).await;
     let spans = spans(collector, trace).await?;
     waited.with_context(|| format!("its spans: {:?}", spans.iter().map(Span::title).collect::<Vec<_>>()))?;
     Ok(spans)
@@ -86,7 +86,7 @@ fn timeout(seconds: u128) -> Value {
 async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     let (dir, ports) = (tempfile::tempdir()?, [free_port()?, free_port()?, free_port()?]);
     let collector = Collector::start(dir.path())?;
-    eventually("the collector answers", PATIENCE, || async { collector.received("traces").await.is_ok() }).await?;
+    eventually("the collector answers", WAIT_LIMIT, || async { collector.received("traces").await.is_ok() }).await?;
     let [grpc, http] = [collector.grpc, collector.http].map(|port| format!("http://127.0.0.1:{port}"));
     let common = [
         ("KUMA_TRACING_OPENTELEMETRY_ENABLED", "true"),
@@ -179,7 +179,7 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     drop(collector);
     write(api.clone(), permission("Deny"), 4, "01").await?;
     shows(&zone.cp, "/meshes/default/meshtrafficpermissions", |list| list.to_string().contains("Deny")).await?;
-    eventually("the warning", PATIENCE, || async { global[1].process.output().contains("OTLP export of traces failed") }).await?;
+    eventually("the warning", WAIT_LIMIT, || async { global[1].process.output().contains("OTLP export of traces failed") }).await?;
     Ok(())
 }
 
@@ -188,7 +188,7 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
 async fn an_endpoint_alone_turns_the_export_of_metrics_on() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let collector = Collector::start(dir.path())?;
-    eventually("the collector answers", PATIENCE, || async { collector.received("metrics").await.is_ok() }).await?;
+    eventually("the collector answers", WAIT_LIMIT, || async { collector.received("metrics").await.is_ok() }).await?;
     let endpoint = format!("http://127.0.0.1:{}", collector.grpc);
     let env = [("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()), ("OTEL_METRIC_EXPORT_INTERVAL", "5000")];
     let cp = ControlPlane::start(dir.path(), &env, &[]).await?;

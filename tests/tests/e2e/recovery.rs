@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use ikada_tests::{
     process::{ControlPlane, eventually},
-    zones::{Global, PATIENCE, Zone, api_url, dataplane, ikadactl, mesh, permission, shows},
+    zones::{Global, WAIT_LIMIT, Zone, api_url, dataplane, ikadactl, mesh, permission, shows},
 };
 use serde_json::{Value, json};
 use std::{fs, path::Path, process::Command};
@@ -23,7 +23,7 @@ async fn has_frozen_metric(cp: &ControlPlane, value: &str) -> Result<()> {
         let Ok(answer) = reqwest::get(format!("http://127.0.0.1:{}/metrics", cp.diagnostics_port)).await else { return false };
         answer.text().await.is_ok_and(|all| all.lines().any(|line| line.starts_with("ikada_kds_frozen{") && line.ends_with(value)))
     };
-    eventually("the metric of the freeze", PATIENCE, shown).await.map(drop)
+    eventually("the metric of the freeze", WAIT_LIMIT, shown).await.map(drop)
 }
 
 async fn keys(cp: &ControlPlane) -> Result<Vec<Value>> {

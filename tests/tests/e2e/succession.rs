@@ -4,7 +4,7 @@ use crate::cluster::done;
 use anyhow::Result;
 use ikada_tests::{
     process::{ControlPlane, Dataplane, envoy, eventually, free_port},
-    zones::{Global, PATIENCE, Zone, dataplane, ikadactl, mesh, permission, shows},
+    zones::{Global, WAIT_LIMIT, Zone, dataplane, ikadactl, mesh, permission, shows},
 };
 use std::{fs, path::Path};
 
@@ -40,7 +40,7 @@ async fn a_sidecar_goes_back_to_old_data_only_after_a_recovery_of_it() -> Result
 
     old.restart().await?;
     let sidecar = Dataplane::start_on_nodes(&[&old, &new], &envoy, dir.path(), "web", &web, &token).await?;
-    eventually("the sidecar refuses", PATIENCE, || async { sidecar.process.output().contains("was replaced by the cluster") }).await?;
+    eventually("the sidecar refuses", WAIT_LIMIT, || async { sidecar.process.output().contains("was replaced by the cluster") }).await?;
     assert_eq!(old.api.get("/meshes/default/dataplanes/web").await?.status, 404);
     recover(&mut old).await?;
     shows(&old, "/meshes/default/dataplanes/web", |_| true).await.map(drop)

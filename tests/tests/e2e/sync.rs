@@ -12,7 +12,7 @@ use ikada_pki::token::unverified_claims;
 use ikada_tests::{
     apps::App,
     process::{ControlPlane, envoy, eventually, free_port},
-    zones::{Global, PATIENCE, Traffic, Zone, answers, api_url, dataplane, ikadactl, mesh, outbound, permission, shows},
+    zones::{Global, Traffic, WAIT_LIMIT, Zone, answers, api_url, dataplane, ikadactl, mesh, outbound, permission, shows},
 };
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ async fn has(cp: &ControlPlane, path: &str, total: u64) -> Result<Duration> {
 
 /// A permission that is written on the global arrives.
 async fn follows(global: &ControlPlane, zone: &ControlPlane, action: &str) -> Result<Duration> {
-    eventually("the global writes", PATIENCE, || async { global.api.apply(&permission(action)).await.is_ok() }).await?;
+    eventually("the global writes", WAIT_LIMIT, || async { global.api.apply(&permission(action)).await.is_ok() }).await?;
     shows(zone, "/meshes/default/meshtrafficpermissions", |list| list["items"][0]["spec"]["from"][0]["default"]["action"] == action).await
 }
 
@@ -145,7 +145,7 @@ async fn a_zone_outlives_its_first_token_and_a_restart_until_the_id_is_revoked()
     let (mut claims, start) = (Value::Null, Instant::now());
     // On a slow machine a token can expire before the zone has used it.
     while !east.cp.process.output().contains("renewed the zone's token") {
-        anyhow::ensure!(start.elapsed() < PATIENCE, "no token was renewed: {}", east.cp.process.output());
+        anyhow::ensure!(start.elapsed() < WAIT_LIMIT, "no token was renewed: {}", east.cp.process.output());
         let made = global.cp.api.request("POST", "/enrollments", Some(&request)).await?.json()?;
         let Invitation::Zone(invitation) = Invitation::decode(made["token"].as_str().unwrap())? else { panic!("{made}") };
         claims = unverified_claims(&invitation.token).unwrap();
@@ -209,7 +209,7 @@ async fn over_the_protocol_of_kuma_a_stall_is_named_and_mends_itself() -> Result
     has(&global.cp, "/dataplanes", 1).await?;
     // A zone of Kuma counts no services itself: after the first, empty response it gets what the global has counted.
     let is_counted = |all: String| all.lines().any(|l| l.contains("\"ServiceInsight\",confirmation=\"ACK\"") && !l.ends_with(" 1"));
-    eventually("a ServiceInsight", PATIENCE, || async { metrics(&global.cp).await.is_ok_and(is_counted) }).await?;
+    eventually("a ServiceInsight", WAIT_LIMIT, || async { metrics(&global.cp).await.is_ok_and(is_counted) }).await?;
 
     east.cp.process.signal(Signal::SIGSTOP)?;
     global.cp.api.apply(&permission("Deny")).await?;
@@ -278,7 +278,7 @@ async fn holder(nodes: &mut Vec<ControlPlane>) -> Result<ControlPlane> {
         }
         anyhow::bail!("there is no node")
     };
-    tokio::time::timeout(PATIENCE, found).await?
+    tokio::time::timeout(WAIT_LIMIT, found).await?
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use crate::zone_traffic::{bare, behind_tls, egress, in_mesh, own_token, port};
 use ikada_tests::{
     apps::{self, App},
     process::{envoy, eventually},
-    zones::{ADDRESS, PATIENCE, Zone, answers, dataplane, mesh, permission},
+    zones::{ADDRESS, WAIT_LIMIT, Zone, answers, dataplane, mesh, permission},
 };
 use serde_json::{Value, json};
 use std::{
@@ -208,7 +208,7 @@ async fn retries_follow_their_conditions(setup: &Setup) {
         apps::get(setup.out(service), &path).await.map(|answer| answer.body).unwrap_or_default()
     };
     for (service, header) in [("ledger", "grpc-status/1"), ("stream", "x-busy/1")] {
-        eventually(header, PATIENCE, || async { body(service, header).await == "again" }).await.unwrap();
+        eventually(header, WAIT_LIMIT, || async { body(service, header).await == "again" }).await.unwrap();
     }
     assert_eq!(body("ledger", "grpc-status/13").await, "first", "Internal is not listed");
 
@@ -220,7 +220,7 @@ async fn retries_follow_their_conditions(setup: &Setup) {
         let clusters = setup.zone.cp.api.get("/meshes/default/dataplanes/cli/clusters").await.unwrap().text;
         clusters.lines().any(|line| line.contains("ledger") && line.contains("127.0.0.3"))
     };
-    eventually("the client knows the second instance", PATIENCE, is_known).await.unwrap();
+    eventually("the client knows the second instance", WAIT_LIMIT, is_known).await.unwrap();
     for _ in 0..10 {
         assert_eq!(apps::get(setup.out("ledger"), "/").await.unwrap().status, 200);
     }
@@ -235,7 +235,7 @@ async fn external_services_fail_over_by_priority(setup: &Setup) {
     answers(setup.out("pay"), 30, |a| a.app == "standby").await.unwrap();
     let endpoints = [endpoint(port(), 0), endpoint(greeter().await, 1)];
     setup.apply("MeshExternalService", "queue", json!({"match": {"port": 80, "protocol": "tcp"}, "endpoints": endpoints})).await;
-    eventually("the standby greets", PATIENCE, || is_greeted("127.0.0.1", "127.0.0.1", setup.out("queue"), b"")).await.unwrap();
+    eventually("the standby greets", WAIT_LIMIT, || is_greeted("127.0.0.1", "127.0.0.1", setup.out("queue"), b"")).await.unwrap();
 }
 
 async fn external_servers_get_tls_13_and_their_own_host(setup: &Setup) {
@@ -259,17 +259,17 @@ async fn external_servers_get_tls_13_and_their_own_host(setup: &Setup) {
     for (http, host) in [(json!({}), "localhost"), (json!({"requestHeadersToAdd": set_host}), "status.example")] {
         let to = json!([{"targetRef": {"kind": "MeshExternalService", "name": "modern"}, "default": {"interval": "1s", "noTrafficInterval": "1s", "http": http}}]);
         setup.apply("MeshHealthCheck", "modern", json!({"to": to})).await;
-        eventually(host, PATIENCE, || async { hosts.lock().unwrap().contains(host) }).await.unwrap();
+        eventually(host, WAIT_LIMIT, || async { hosts.lock().unwrap().contains(host) }).await.unwrap();
     }
     assert_eq!(hosts.lock().unwrap().len(), 2, "{hosts:?}");
 }
 
 async fn a_server_that_speaks_first_is_heard_until_its_route_leads_nowhere(setup: &Setup) {
     setup.apply("MeshTLS", "open", json!({"rules": [{"default": {"mode": "Permissive"}}]})).await;
-    eventually("a client outside of the mesh is greeted", PATIENCE, || is_greeted("127.0.0.1", ADDRESS, setup.mail, b"")).await.unwrap();
+    eventually("a client outside of the mesh is greeted", WAIT_LIMIT, || is_greeted("127.0.0.1", ADDRESS, setup.mail, b"")).await.unwrap();
     let through_mesh = || is_greeted("127.0.0.1", "127.0.0.1", setup.out("mail"), b"");
-    eventually("a client of the mesh is greeted", PATIENCE, through_mesh).await.unwrap();
+    eventually("a client of the mesh is greeted", WAIT_LIMIT, through_mesh).await.unwrap();
     let backends = json!([{"kind": "MeshService", "name": "mail", "port": 25}]);
     setup.apply_to("MeshTCPRoute", "mail", json!({"rules": [{"default": {"backendRefs": backends}}]})).await;
-    eventually("the connection is closed", PATIENCE, || async { !through_mesh().await }).await.unwrap();
+    eventually("the connection is closed", WAIT_LIMIT, || async { !through_mesh().await }).await.unwrap();
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use ikada_tests::{
     process::{ControlPlane, eventually, program},
-    zones::{Global, PATIENCE, Zone, api_url, dataplane, ikadactl, permission, shows},
+    zones::{Global, WAIT_LIMIT, Zone, api_url, dataplane, ikadactl, permission, shows},
 };
 use serde_json::{Value, json};
 use std::{fs, time::Duration};
@@ -28,7 +28,7 @@ async fn diagnostics(cp: &ControlPlane, path: &str) -> Result<String> {
 
 async fn has_metric(cp: &ControlPlane, name: &str, end: &str) -> Result<()> {
     let has = |all: String| all.lines().any(|line| line.starts_with(name) && line.ends_with(end));
-    eventually(&format!("{name}…{end}"), PATIENCE, || async { diagnostics(cp, "/metrics").await.is_ok_and(has) }).await.map(drop)
+    eventually(&format!("{name}…{end}"), WAIT_LIMIT, || async { diagnostics(cp, "/metrics").await.is_ok_and(has) }).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +76,7 @@ async fn each_mistake_in_the_way_to_the_global_is_named() -> Result<()> {
     let _closes = AbortOnDropHandle::new(tokio::spawn(async move { while closing.accept().await.is_ok() {} }));
     // The global without TLS has no CA, so the zone's own stands for that of another global.
     let zone_ca = zone.cp.data().join("tls/kuma-cp.crt");
-    eventually("the zone has its CA", PATIENCE, || async { zone_ca.exists() }).await?;
+    eventually("the zone has its CA", WAIT_LIMIT, || async { zone_ca.exists() }).await?;
     let (ca, other_ca) = (fs::read_to_string(global.ca_file().await?)?, fs::read_to_string(zone_ca)?);
     let (token, other_token) = (global.token("west", "cp").await?, other.token("west", "cp").await?);
     for (scheme, port, ca, token, wanted) in [

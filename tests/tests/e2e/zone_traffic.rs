@@ -5,7 +5,7 @@ use ikada_tests::{
     apps::{self, App},
     process::{envoy, eventually, free_port},
     stock::{Features, StockEnvoy},
-    zones::{ADDRESS, Global, PATIENCE, Zone, answers, dataplane, mesh, outbound, permission, shows},
+    zones::{ADDRESS, Global, WAIT_LIMIT, Zone, answers, dataplane, mesh, outbound, permission, shows},
 };
 use nix::sys::signal::Signal;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -54,7 +54,7 @@ async fn counts(proxy: &StockEnvoy, statistic: &str, above: u64, out: u16) {
         let text = proxy.admin(&format!("/stats?filter={statistic}")).await.unwrap_or_default();
         text.lines().filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).any(|n| n > above)
     };
-    eventually(statistic, PATIENCE, counted).await.unwrap();
+    eventually(statistic, WAIT_LIMIT, counted).await.unwrap();
 }
 
 async fn two_zones(dir: &Path, mesh: &Value) -> (Global, Zone, Zone) {
@@ -230,7 +230,7 @@ async fn an_egress_calls_a_mesh_external_service() {
     let mut unfit = service(with_key(&other.key_pem));
     unfit["name"] = "unfit".into();
     apply(&unfit).await;
-    eventually("the log says why", PATIENCE, || async { zone.cp.process.output().contains("clientKey: is not the key") }).await.unwrap();
+    eventually("the log says why", WAIT_LIMIT, || async { zone.cp.process.output().contains("clientKey: is not the key") }).await.unwrap();
     apply(&service(with_key(&other.key_pem))).await;
     answers(out, 2, |a| a.status == 503).await.unwrap();
     apply(&service(with_key(&own.key_pem))).await;
@@ -259,14 +259,14 @@ async fn an_ingress_needs_its_token_and_leaves_with_its_stream() {
         (&foreign, &token, "belongs to another zone"),
     ] {
         let refused = bare(&zone, &envoy, resource, token).await;
-        eventually(reason, PATIENCE, || async { refused.process.output().replace("%20", " ").contains(reason) }).await.unwrap();
+        eventually(reason, WAIT_LIMIT, || async { refused.process.output().replace("%20", " ").contains(reason) }).await.unwrap();
         assert!(is_gone().await);
     }
     let mut proxy = bare(&zone, &envoy, &own, &token).await;
     let is_connected = |o: &Value| o["zoneIngressInsight"]["subscriptions"][0]["connectTime"].is_string();
     shows(&zone.cp, "/zoneingresses/in/_overview", is_connected).await.unwrap();
     let address = format!("{ADDRESS}:{}", own["networking"]["port"]);
-    eventually("it listens without any service", PATIENCE, || async { TcpStream::connect(&address).await.is_ok() }).await.unwrap();
+    eventually("it listens without any service", WAIT_LIMIT, || async { TcpStream::connect(&address).await.is_ok() }).await.unwrap();
     proxy.process.kill();
-    eventually("it is deregistered", PATIENCE, is_gone).await.unwrap();
+    eventually("it is deregistered", WAIT_LIMIT, is_gone).await.unwrap();
 }

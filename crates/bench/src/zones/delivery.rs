@@ -15,7 +15,7 @@ use ikada_loadgen::{
 use ikada_tests::{
     apps::App,
     process::{self, free_port},
-    zones::{self, Global, PATIENCE},
+    zones::{self, Global, WAIT_LIMIT},
 };
 use std::{
     path::PathBuf,
@@ -42,9 +42,9 @@ pub async fn policies(dir: PathBuf) -> Result<Vec<Row>> {
     let api = Api::new(&zones::api_url(&global.cp), None, &ServerTrust { ca_pem: None, skip_verify: true })?;
     let dp_addresses = all.iter().map(|zone| format!("127.0.0.1:{}", zone.cp.dp_port)).collect();
     let fleet = Fleet::new(&scenario, Target { dp_addresses, ca: None, api, pid: None }).await?;
-    fleet.connect_all(false, PATIENCE).await?;
-    fleet.quiet(Duration::from_secs(5), PATIENCE).await;
-    let times = |times, pause| Times { times, pause: Span(pause), timeout: Span(PATIENCE), keep: false };
+    fleet.connect_all(false, WAIT_LIMIT).await?;
+    fleet.quiet(Duration::from_secs(5), WAIT_LIMIT).await;
+    let times = |times, pause| Times { times, pause: Span(pause), timeout: Span(WAIT_LIMIT), keep: false };
     let mut rows = Vec::new();
     for (what, step, p50, p99, target) in [
         ("policy on one service", Step::ServicePolicy(times(CHANGES, PAUSE)), Some(30.0), 200.0, "p50 ≤ 30 ms, p99 ≤ 200 ms"),

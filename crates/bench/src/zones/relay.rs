@@ -43,7 +43,7 @@ impl Link {
     /// Carries the next connection to one port of this machine on to another. Before and after it connections are refused.
     pub async fn open(from: u16, to: u16) -> Result<Link> {
         let listener = TcpListener::bind(("127.0.0.1", from)).await?;
-        let (mut near, _) = tokio::time::timeout(ikada_tests::zones::PATIENCE, listener.accept()).await??;
+        let (mut near, _) = tokio::time::timeout(ikada_tests::zones::WAIT_LIMIT, listener.accept()).await??;
         let mut far = TcpStream::connect(("127.0.0.1", to)).await?;
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;

@@ -116,7 +116,7 @@ async fn a_leader_is_removed_and_a_learner_takes_its_vote() {
 
     // Who was removed hears it, stops, and stays out.
     let mut ended = gone[0].ended();
-    let why = tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some)).await.expect("it is told").unwrap().clone().unwrap();
+    let why = tokio::time::timeout(WAIT_LIMIT, ended.wait_for(Option::is_some)).await.expect("it is told").unwrap().clone().unwrap();
     assert!(why.contains("was removed") && why.contains("--join-token") && !why.contains('\n'), "{why}");
     gone[0].shutdown().await.ok();
     let name = lab.ports.iter().find(|(_, port)| **port == gone[0].listening().port()).unwrap().0.clone();
@@ -144,7 +144,7 @@ async fn a_removed_node_that_was_away_learns_it_at_start() {
     assert!(e.contains(&format!("node {id} was removed")), "{e}");
     let b = lab.start("b").await;
     let mut ended = b.ended();
-    assert!(tokio::time::timeout(PATIENCE, ended.wait_for(Option::is_some)).await.is_ok());
+    assert!(tokio::time::timeout(WAIT_LIMIT, ended.wait_for(Option::is_some)).await.is_ok());
     b.shutdown().await.ok();
     a.shutdown().await.unwrap();
 }

@@ -23,7 +23,7 @@ async fn end_of(started: Result<Arc<ClusterNode>, StartError>) -> String {
         Err(StartError::Removed(why)) => return why,
         Err(other) => panic!("{other}"),
     };
-    let why = tokio::time::timeout(PATIENCE, node.ended().wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap();
+    let why = tokio::time::timeout(WAIT_LIMIT, node.ended().wait_for(Option::is_some)).await.unwrap().unwrap().clone().unwrap();
     node.shutdown().await.ok();
     why
 }

@@ -6,7 +6,7 @@ use ikada_raft::{RaftStore, Settings};
 use ikada_world::{Applied, Command, Expect, Op, ProposeError, Put, Replicator, World};
 use std::time::Duration;
 
-/// As in one data centre, with more patience for a machine that does other things too.
+/// As in one data centre, with longer timeouts for a machine that does other things too.
 fn settings() -> Settings {
     Settings {
         heartbeat: Duration::from_millis(100),

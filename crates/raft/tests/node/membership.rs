@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-/// As in one data centre, with more patience for a machine that does other things too.
+/// As in one data centre, with longer timeouts for a machine that does other things too.
 fn settings() -> Settings {
     Settings {
         heartbeat: Duration::from_millis(100),

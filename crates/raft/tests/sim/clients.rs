@@ -40,7 +40,7 @@ pub enum Wish {
 }
 
 /// A client does not wait longer for an answer. Above the store's own deadline.
-const PATIENCE: Duration = Duration::from_secs(8);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A piece of work that is counted while it runs.
 pub struct Busy(Rc<Shared>);
@@ -228,7 +228,7 @@ impl Client {
                 }
             })
         });
-        tokio::time::timeout(PATIENCE, asked).await.ok();
+        tokio::time::timeout(CLIENT_TIMEOUT, asked).await.ok();
     }
 
     async fn read_local(&mut self) {
@@ -277,7 +277,7 @@ pub async fn propose(shared: &Rc<Shared>, host: &Rc<Host>, command: &Command) ->
             }
         })
     });
-    match tokio::time::timeout(PATIENCE, asked).await {
+    match tokio::time::timeout(CLIENT_TIMEOUT, asked).await {
         Ok(Ok(known)) => known,
         // The node died, or does not answer.
         Ok(Err(_)) | Err(_) => {

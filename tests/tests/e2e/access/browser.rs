@@ -2,7 +2,7 @@
 
 use ikada_tests::{
     process::{ControlPlane, Process, eventually, init, workspace},
-    zones::PATIENCE,
+    zones::WAIT_LIMIT,
 };
 use reqwest::{Method, RequestBuilder, Response, Url, redirect::Policy};
 use serde_json::Value;
@@ -31,7 +31,7 @@ pub async fn start_provider(dir: &Path, port: u16, has_claims_in_id_token: bool)
         tokio::time::sleep(Duration::from_millis(20)).await;
         tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_ok()
     };
-    eventually("the provider", PATIENCE, listens).await.unwrap();
+    eventually("the provider", WAIT_LIMIT, listens).await.unwrap();
     process
 }
 
@@ -48,7 +48,7 @@ pub struct Browser {
 impl Browser {
     pub fn new(nodes: &[ControlPlane]) -> Browser {
         init();
-        let http = reqwest::Client::builder().no_proxy().redirect(Policy::none()).pool_max_idle_per_host(0).timeout(PATIENCE).build().unwrap();
+        let http = reqwest::Client::builder().no_proxy().redirect(Policy::none()).pool_max_idle_per_host(0).timeout(WAIT_LIMIT).build().unwrap();
         Browser { http, ports: nodes.iter().map(|node| node.api.port).collect(), requests: 0, cookies: BTreeMap::new(), set_cookies: BTreeMap::new() }
     }
 

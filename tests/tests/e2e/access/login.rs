@@ -8,7 +8,7 @@ use super::{
 use crate::cluster::done;
 use ikada_tests::{
     process::{ControlPlane, eventually, free_port, program},
-    zones::{PATIENCE, api_url},
+    zones::{WAIT_LIMIT, api_url},
 };
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ async fn answers(node: &ControlPlane, path: &str, token: &str, status: u16) {
         tokio::time::sleep(Duration::from_millis(50)).await;
         node.api.request_with("GET", path, None, &[("authorization", header.as_str())]).await.is_ok_and(|answer| answer.status == status)
     };
-    eventually(&format!("{status} from {path}"), PATIENCE, has_status).await.unwrap();
+    eventually(&format!("{status} from {path}"), WAIT_LIMIT, has_status).await.unwrap();
 }
 
 async fn a_browser_logs_in_and_out(nodes: &[ControlPlane]) {

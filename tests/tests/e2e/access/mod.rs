@@ -9,7 +9,7 @@ mod team;
 use super::cluster::{TIMES, done};
 use ikada_tests::{
     process::{ControlPlane, eventually},
-    zones::{PATIENCE, shows},
+    zones::{WAIT_LIMIT, shows},
 };
 use serde_json::{Value, json};
 use std::{
@@ -87,6 +87,6 @@ async fn audited(node: &ControlPlane, user: &str, count: usize) -> Vec<String> {
         tokio::time::sleep(Duration::from_millis(20)).await;
         read().len() >= count
     };
-    eventually("the audit records", PATIENCE, is_complete).await.unwrap_or_else(|error| panic!("{error}: {:?}", read()));
+    eventually("the audit records", WAIT_LIMIT, is_complete).await.unwrap_or_else(|error| panic!("{error}: {:?}", read()));
     read()
 }

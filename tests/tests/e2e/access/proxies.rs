@@ -5,7 +5,7 @@ use ikada_enroll::Invitation;
 use ikada_pki::token::{key_id, unverified_claims};
 use ikada_tests::{
     process::{Api, ControlPlane, Dataplane, envoy, eventually, free_port},
-    zones::{PATIENCE, dataplane, shows},
+    zones::{WAIT_LIMIT, dataplane, shows},
 };
 use serde_json::{Value, json};
 use std::fs;
@@ -39,7 +39,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
     let web = dataplane("web", free_port().unwrap(), 1, &[]).unwrap().to_string();
     let _web = Dataplane::start(&cp, &envoy(), dir.path(), "default", "web", &web).await.unwrap();
     for api in ports.map(|port| Api::new(port).unwrap()) {
-        eventually("the tunnel", PATIENCE, || async { api.get("/").await.is_ok() }).await.unwrap();
+        eventually("the tunnel", WAIT_LIMIT, || async { api.get("/").await.is_ok() }).await.unwrap();
         assert_eq!(api.get("/global-secrets/admin-user-token").await.unwrap().status, 403);
     }
     assert_eq!(Api::new(cp.api.port).unwrap().get("/global-secrets/admin-user-token").await.unwrap().status, 200);
@@ -87,7 +87,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
         &["READ", "inline key", "meshproxypatches/key"],
     ];
     for parts in records {
-        eventually(&parts.join(" "), PATIENCE, || async { has(parts) }).await.unwrap_or_else(|e| panic!("{e}: {:?}", fs::read_to_string(&log)));
+        eventually(&parts.join(" "), WAIT_LIMIT, || async { has(parts) }).await.unwrap_or_else(|e| panic!("{e}: {:?}", fs::read_to_string(&log)));
     }
     assert!(!has(&["inline key", r#"/meshes/plain""#]) && !has(&["hunter2"]));
 }
