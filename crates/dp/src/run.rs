@@ -213,7 +213,7 @@ impl Runner<'_> {
 
     /// Starts the checked plan beside the Envoy of the `serving` one.
     async fn attempt(&mut self, checked: Plan, serving: &Plan, old: Pid, is_trial: bool) -> Result<Running, TakeoverError> {
-        let mut prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(checked), self.saved.as_ref()).await?;
+        let prepared = prepare(self.args, &self.binary, &self.dir, self.epoch(), Some(checked), self.saved.as_ref()).await?;
         prepared.readiness.inherit();
         let taken = async {
             let served = match serving.bootstrap()?.admin {
