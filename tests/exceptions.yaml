@@ -61,6 +61,13 @@
   kuma: '((.+?)\.)rbac\.'
   ikada: '^((.+?)\.)rbac\.'
 
+- name: status-tag-has-a-prefix
+  reason: The pattern of the statistics tag `status` begins with a whole word, so Envoy tries it only on the statistics of gRPC.
+  cases: [bootstrap/*, live/*/bootstrap-*]
+  paths: [statsTags/1/regex]
+  kuma: '^grpc.*streams_closed(_([0-9]+))'
+  ikada: '^grpc\..*streams_closed(_([0-9]+))'
+
 - name: percent-is-escaped
   reason: A `%` that starts no command is doubled. Kuma leaves it single, and Envoy then rejects the listener.
   cases: [envoyconfig-sidecars/meshaccesslog.outbound*]

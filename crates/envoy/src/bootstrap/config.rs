@@ -331,7 +331,8 @@ fn stats_config() -> Value {
     let tag = |name: &str, regex: &str| json!({"tagName": name, "regex": regex});
     json!({"statsTags": [
         tag("name", r"^grpc\.((.+)\.)"),
-        tag("status", r"^grpc.*streams_closed(_([0-9]+))"),
+        // Envoy skips a pattern that begins with another word and a dot. Kuma's lacks the dot, which all these statistics have.
+        tag("status", r"^grpc\..*streams_closed(_([0-9]+))"),
         tag("kafka_name", r"^kafka(\.(\S*[0-9]))\."),
         tag("kafka_type", r"^kafka\..*\.(.*?(?=_duration|$))"),
         tag("worker", r"(worker_([0-9]+)\.)"),
