@@ -116,6 +116,8 @@ pub struct Upstream {
     unanswered: Option<(String, BTreeSet<Name>)>,
     /// Envoy has rejected these after their response was ACKed.
     rejected_late: BTreeSet<Name>,
+    /// The last response with each of these was NACKed for it.
+    nacked: BTreeSet<Name>,
 }
 
 #[derive(Default)]
@@ -244,7 +246,7 @@ impl Resources {
         let is_owed = |name: &Name| owed.is_some_and(|owed| owed.contains(name));
         // One bad service must not take along those that were first used at the same time.
         let is_split = names.len() > 1 && !envoy.needs_whole_sets && !names.iter().all(is_owed);
-        let mut rejected_late = Vec::new();
+        let mut rejected = Vec::new();
         for name in &names {
             let Some(slot) = envoy.slots.get_mut(name).filter(|slot| slot.outcome == Outcome::Sent(nonce)) else { continue };
             slot.outcome = match &error {
@@ -258,13 +260,16 @@ impl Resources {
                 Outcome::Accepted if envoy.due.contains(name) => {}
                 Outcome::Accepted if !self.held.contains_key(name) => drop(envoy.slots.remove(name)),
                 Outcome::Accepted => slot.is_active = true,
-                Outcome::Rejected(_) => rejected_late.extend((!is_owed(name)).then(|| name.clone())),
+                Outcome::Rejected(_) => rejected.push(name.clone()),
                 _ if envoy.needs_whole_sets => slot.is_active = true,
                 _ => drop(envoy.due.insert(name.clone())),
             }
         }
+        // Two invalid resources of a whole set would otherwise request each other in turn, without end.
+        let is_nack_due = rejected.iter().any(is_owed);
+        rejected.retain(|name| !is_owed(name));
         if let Some(upstream) = &mut self.upstream {
-            upstream.rejected_late.extend(rejected_late);
+            upstream.rejected_late.extend(rejected.into_iter().filter(|name| !is_nack_due || !upstream.nacked.contains(name)));
         }
     }
 
@@ -411,12 +416,16 @@ impl Resources {
     pub fn answer(&mut self) -> Option<Request> {
         let envoy = self.envoy.as_ref();
         let is_settled = |names: &BTreeSet<Name>| envoy.is_none_or(|envoy| !envoy.awaits_first && !names.iter().any(|name| envoy.is_pending(name)));
-        let (nonce, names) = self.upstream.as_mut()?.unanswered.take_if(|(_, names)| is_settled(names))?;
+        let upstream = self.upstream.as_mut()?;
+        let (nonce, names) = upstream.unanswered.take_if(|(_, names)| is_settled(names))?;
         let mut errors: Vec<&Arc<Status>> = Vec::new();
-        for slot in names.iter().filter_map(|name| envoy?.slot(name)) {
-            if let Outcome::Rejected(error) = &slot.outcome
-                && !errors.iter().any(|known| Arc::ptr_eq(known, error))
-            {
+        for name in names {
+            let Some(Slot { outcome: Outcome::Rejected(error), .. }) = envoy.and_then(|envoy| envoy.slot(&name)) else {
+                upstream.nacked.remove(&name);
+                continue;
+            };
+            upstream.nacked.insert(name);
+            if !errors.iter().any(|known| Arc::ptr_eq(known, error)) {
                 errors.push(error);
             }
         }

@@ -444,3 +444,11 @@ fn a_first_use_does_not_make_a_proxy_ready_whose_listeners_are_rejected() {
     assert_eq!((bed.names(LISTENER), bed.machine.progress(ip(1), None)), ("l1".to_owned(), Progress::Loaded));
     assert!(!bed.envoy.has_accepted_listeners);
 }
+
+#[test]
+fn two_invalid_listeners_of_a_new_envoy_are_each_reported_and_the_messages_end() {
+    let invalid = Service { is_marked: false, is_invalid: true, ..PLAIN };
+    let mut bed = mesh(&[invalid]);
+    bed.play([Event::Put(1, invalid), Event::Settle]);
+    assert_eq!(bed.server.rejected.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["l0", "l1"]);
+}
