@@ -140,7 +140,7 @@ mod tests {
         };
         let empty = || survey(std::iter::empty(), &HealthStatus::HEALTHY);
         assert_eq!(down(survey(std::iter::once("a\"b".to_owned()), &HealthStatus::HEALTHY), 0).len(), 0);
-        assert_eq!(down(empty(), 3500), [r#"ikada_service_vanished{mesh="m",service="a\"b",service_zone="z"} 1"#]);
+        assert_eq!(down(empty(), 3500), [r#"ikada_service_vanished{zone="default",mesh="m",service="a\"b",service_zone="z"} 1"#]);
         assert_eq!(down(empty(), 3700).len(), 0);
         assert_eq!(down(survey((1000..3000).map(|n| n.to_string()), &HealthState::Failing.because("")), 3800).len(), MOST_LABELS);
     }

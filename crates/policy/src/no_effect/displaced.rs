@@ -255,7 +255,7 @@ fn under_identity(check: &Check<'_>) {
 fn forms_of_faults(check: &Check<'_>) {
     const RULE: &str = "an inbound to which `rules` apply ignores all faults of `from`";
     let has_rules = |policy: &Resource| {
-        let spec = policy.view::<PolicySpec>().filter(|spec| !is_shadow(policy) && !(spec.rules.is_empty() && spec.from.is_empty()))?;
+        let spec = policy.view::<PolicySpec>().filter(|spec| !is_shadow(policy) && (!spec.rules.is_empty() || !spec.from.is_empty()))?;
         Some(!spec.rules.is_empty())
     };
     let Some(own) = has_rules(check.resource) else { return };
