@@ -7,7 +7,7 @@ use super::{
 };
 use crate::users::UNAUTHENTICATED;
 use ikada_model::{
-    Dataplane, Key, Kind, Labels, Resource,
+    Dataplane, Json, Key, Kind, Labels, Resource,
     kinds::{
         access::{Access, AccessRoleBinding, Qualifier},
         mesh_service::MeshService,
@@ -16,6 +16,7 @@ use ikada_model::{
 };
 use ikada_pki::token::DataplaneClaims;
 use ikada_world::World;
+use serde_json::json;
 use std::sync::LazyLock;
 
 /// Why a user may not do something.
@@ -48,6 +49,9 @@ pub enum Denial {
     /// The Dataplane would get the traffic or the identity of another team.
     #[error("the Dataplane would join the {0}, which has no other Dataplane that the user may update")]
     Joins(String),
+    /// A mesh with any TrafficRoute routes all of its outbounds by TrafficRoutes.
+    #[error("the first and the last TrafficRoute of a mesh change all its outbounds, so they need the right to a route between all services")]
+    SwitchesRouting,
     /// A zone proxy carries the traffic of all services, and an egress gets their client keys.
     #[error("a dataplane token of the type ingress or egress needs GENERATE_ZONE_TOKEN too, or a rule without `when`")]
     ZoneListener,
@@ -208,6 +212,7 @@ impl<'w> Rights<'w> {
                 return Err(Denial::UnknownRole(name.clone()));
             }
         }
+        self.check_routing(access, key)?;
         for resource in stored.into_iter().chain(new) {
             if key.kind == Kind::AccessRole && !self.covers(&Role::of(resource)) {
                 return Err(Denial::Escalation(key.name.to_string()));
@@ -245,6 +250,17 @@ impl<'w> Rights<'w> {
         let has_name = |r: &Resource| r.display_name() == shown && place(r) == place(new) && r.key != *key;
         let takes_place = self.world.list_in(key.kind, &key.mesh).any(|other| has_name(other) && !self.allows(Access::Update, other));
         if takes_place || !self.allows(access, &renamed) { Err(Denial::DisplayName(shown.to_owned())) } else { Ok(()) }
+    }
+
+    /// Once a mesh has a TrafficRoute, each outbound that matches none closes its connections.
+    fn check_routing(&self, access: Access, key: &Key) -> Result<(), Denial> {
+        let is_alone = || self.world.list_in(key.kind, &key.mesh).all(|route| route.key == *key);
+        if key.kind != Kind::TrafficRoute || access == Access::Update || !is_alone() {
+            return Ok(());
+        }
+        let all = json!([{"match": {labels::TAG_SERVICE: "*"}}]);
+        let between_all = Resource::new(key.clone(), Json::from_value(&json!({"sources": all, "destinations": all})));
+        if self.allows(access, &between_all) { Ok(()) } else { Err(Denial::SwitchesRouting) }
     }
 
     /// A condition limits a Dataplane's service tag, but a MeshService can select it by anything else, and its workload can give it an identity.

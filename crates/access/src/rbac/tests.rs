@@ -109,6 +109,23 @@ fn legacy_selectors_are_checked_in_pairs() {
 }
 
 #[test]
+fn the_first_and_the_last_traffic_route_need_the_right_to_all_services() {
+    let between = |name: &str| json!({"sources": {"match": {"kuma.io/service": name}}, "destinations": {"match": {"kuma.io/service": name}}});
+    let web = json!([{"match": {"kuma.io/service": "web"}}]);
+    let route = |name| unchecked(Kind::TrafficRoute, "m", name, json!({"sources": web, "destinations": web}));
+    for (owned, has_another, expected) in [("web", false, Err(Denial::SwitchesRouting)), ("web", true, Ok(())), ("*", false, Ok(()))] {
+        let mut ops = vec![put(role("team", json!([{"access": WRITE, "when": [between(owned)]}]))), put(binding("team", "team", "team"))];
+        ops.push(put(unchecked(Kind::Mesh, "", "m", json!({}))));
+        ops.extend(has_another.then(|| put(route("other"))));
+        let (world, groups, rbac, own) = (try_apply(&with_defaults(), ops).unwrap(), ["team".to_owned()], Rbac::default(), route("own"));
+        let rights = rbac.rights(&world, "ann", &groups);
+        assert_eq!(create(&rights, &own), expected);
+        assert_eq!(rights.check_write(&own.key, Some(&own), None), expected);
+        assert_eq!(rights.check_write(&own.key, Some(&own), Some(&own)), Ok(()));
+    }
+}
+
+#[test]
 fn a_rule_with_a_mesh_reaches_nothing_outside_of_it() {
     with_rules(json!([{"mesh": "m", "access": WRITE}]), |rights| {
         assert!(!rights.is_administrator() && rights.reads_everything(Some("m")) && !rights.reads_everything(None));
