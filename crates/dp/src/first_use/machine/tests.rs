@@ -126,6 +126,7 @@ struct Envoy {
     warming: BTreeMap<String, bool>,
     /// No cluster is ACKed while any warms.
     withheld: Vec<Request>,
+    has_received_clusters: bool,
     has_subscribed_to_listeners: bool,
     has_accepted_listeners: bool,
     rejects_whole_responses: bool,
@@ -186,6 +187,7 @@ impl Envoy {
         self.has_accepted_listeners |= type_url == LISTENER && error.is_none();
         let answer = Request { type_url: type_url.clone(), nonce, error, ..Default::default() };
         if type_url == CLUSTER {
+            self.has_received_clusters = true;
             self.withheld.push(answer)
         } else {
             self.out.push_back(answer)
@@ -196,7 +198,7 @@ impl Envoy {
     }
 
     fn release(&mut self) {
-        if self.warming.is_empty() && !self.withheld.is_empty() {
+        if self.warming.is_empty() && self.has_received_clusters {
             self.out.extend(self.withheld.drain(..));
             if !std::mem::replace(&mut self.has_subscribed_to_listeners, true) {
                 self.subscribe(LISTENER, Vec::new());
