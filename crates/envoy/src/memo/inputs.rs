@@ -76,7 +76,7 @@ impl Input {
             return Vec::new();
         }
         if status && !key.kind.descriptor().insight {
-            return vec![Input::Status(key.clone())];
+            return Vec::from_iter((!has_only_counts(change)).then(|| Input::Status(key.clone())));
         }
         let mut out = vec![Input::Resource(key.clone()), Input::All(key.kind, key.mesh.clone())];
         out.extend(zones::moves_zone_proxy(change).then_some(Input::ZoneProxies));
@@ -90,6 +90,13 @@ impl Input {
         }
         out
     }
+}
+
+/// Whether a status has nothing but the counts of a service's proxies, before and after. They change with every proxy that connects, and
+/// generation does not read them.
+fn has_only_counts(change: &Change) -> bool {
+    let is_counts = |r: &Arc<Resource>| r.status.value().as_object().is_some_and(|fields| fields.keys().all(|name| name == "dataplaneProxies"));
+    change.before.iter().chain(&change.after).all(is_counts)
 }
 
 /// Rewritten as it was. Of times the creation counts: it decides which of two is the older one.
@@ -297,5 +304,28 @@ impl<'a> Tracked<'a> {
         }
         self.note(Input::Host(address.into()));
         self.settings.hosts.get(address).map(String::as_str).filter(|ip| ip.parse::<IpAddr>().is_ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::Json;
+    use serde_json::json;
+
+    #[test]
+    fn the_counts_of_a_service_are_no_input_but_its_address_is() {
+        let key = Key::new(Kind::MeshService, "m", "web");
+        let overlay = |status: &Value| {
+            let mut resource = Resource::new(key.clone(), Json::default());
+            resource.status = Json::from_value(status);
+            Some(Arc::new(resource))
+        };
+        let changed = |before: &Value, after: &Value| Input::changed_by(&Change { before: overlay(before), after: overlay(after) }, true);
+        let [one, two] = [1, 2].map(|total| json!({"dataplaneProxies": {"total": total}}));
+        let addressed = json!({"dataplaneProxies": {"total": 1}, "vips": [{"ip": "241.0.0.1"}]});
+        assert_eq!(changed(&one, &two), []);
+        assert_eq!(changed(&one, &addressed), [Input::Status(key.clone())]);
+        assert_eq!(changed(&addressed, &one), [Input::Status(key.clone())]);
     }
 }
