@@ -95,7 +95,7 @@ pub static SETTINGS: &[Setting] = &[
     local("raft.snapshotEvery", "RAFT_SNAPSHOT_EVERY", Int, "",
         "Number of log entries after which a snapshot is written."),
     local("raft.snapshotBytes", "RAFT_SNAPSHOT_BYTES", Int, "",
-        "Bytes of log entries after which a snapshot is written, if that comes first."),
+        "Bytes of log entries after which a snapshot is written, if that comes first. Half the size of the last snapshot applies if that is more."),
     local("raft.keepEntries", "RAFT_KEEP_ENTRIES", Int, "",
         "Number of log entries kept behind a snapshot. A follower that needs older ones gets the whole snapshot."),
     local("raft.keepBytes", "RAFT_KEEP_BYTES", Int, "",

@@ -21,7 +21,10 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tokio::sync::{Notify, broadcast, oneshot, watch};
@@ -126,6 +129,8 @@ pub(crate) struct Machine {
     pub grown: u64,
     pub snapshot_bytes: u64,
     pub snapshot_due: Arc<Notify>,
+    /// The bytes of the newest snapshot that this process has written.
+    pub snapshot_size: Arc<AtomicU64>,
     /// The last entry of the newest snapshot that was written here.
     pub snapshot_written: watch::Sender<Option<LogId>>,
     /// Files are read and written off the runtime.
@@ -211,7 +216,8 @@ impl Machine {
             responder.send(reply);
         }
         self.grown += bytes;
-        if self.grown >= self.snapshot_bytes {
+        // With a fixed limit, the cost of a write would grow with the state.
+        if self.grown >= self.snapshot_bytes.max(self.snapshot_size.load(Ordering::Relaxed) / 2) {
             self.grown = 0;
             self.snapshot_due.notify_one();
         }
@@ -268,6 +274,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             log: self.log.clone(),
             snapshot_turn: self.snapshot_turn.clone(),
             written: self.snapshot_written.clone(),
+            size: self.snapshot_size.clone(),
             blocking: self.blocking,
             closing: self.closing.clone(),
         }
@@ -350,24 +357,29 @@ pub(crate) struct Builder {
     log: Arc<dyn LogStore>,
     snapshot_turn: Arc<tokio::sync::Mutex<()>>,
     written: watch::Sender<Option<LogId>>,
+    size: Arc<AtomicU64>,
     blocking: bool,
     closing: watch::Receiver<bool>,
 }
 
+/// Writes a snapshot, and returns its description and the bytes of its records.
 pub(crate) fn write_snapshot(
     snapshots: &SnapshotStore,
     world: &World,
     at: &LogId,
     membership: &Membership,
-) -> Result<ikada_store::SnapshotMeta, StoreError> {
+) -> Result<(ikada_store::SnapshotMeta, u64), StoreError> {
     let invalid = |e: &dyn std::fmt::Display| StoreError::Invalid(e.to_string());
     let meta = record::encode_meta(world, at, membership).map_err(|e| invalid(&e))?;
     let mut writer = snapshots.create(&meta)?;
+    let mut size = 0;
     for bytes in record::encode_world(world) {
-        writer.push(&bytes.map_err(|e| invalid(&e))?)?;
+        let bytes = bytes.map_err(|e| invalid(&e))?;
+        writer.push(&bytes)?;
+        size += bytes.len() as u64;
     }
     writer.finish()?;
-    Ok(meta)
+    Ok((meta, size))
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -384,7 +396,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let done = if self.blocking { tokio::task::spawn_blocking(write).await.map_err(io::Error::other)? } else { write() };
             drop(turn);
             match done {
-                Ok(stored) => {
+                Ok((stored, size)) => {
+                    self.size.store(size, Ordering::Relaxed);
                     tracing::info!("snapshot of {} resources at {}", self.world.len(), mark(&last));
                     crate::log::note_length(self.log.clone(), self.blocking).await;
                     let meta = SnapshotMeta { last_log_id: Some(last), last_membership: self.membership.clone() };

@@ -159,6 +159,7 @@ impl RaftStore {
             pending,
             grown: 0,
             snapshot_bytes: settings.snapshot_bytes,
+            snapshot_size: Arc::default(),
             snapshot_due: snapshot_due.clone(),
             snapshot_written: snapshot_written.clone(),
             blocking,

@@ -125,6 +125,33 @@ async fn a_write_of_many_short_texts_is_read_again() {
 }
 
 #[tokio::test]
+async fn a_large_state_is_written_again_when_the_log_has_half_its_size() {
+    let tmp = tempfile::tempdir().unwrap();
+    let profile = Profile::Custom(Settings { snapshot_bytes: 64 << 10, ..Settings::lan() });
+    let store = RaftStore::open(Options { profile, ..Options::new(tmp.path()) }).await.unwrap();
+    let snapshot_since = async |index: u64| {
+        let end = Instant::now() + Duration::from_secs(60);
+        loop {
+            if let Some(at) = store.status().snapshot.filter(|at| *at >= index) {
+                return at;
+            }
+            assert!(Instant::now() < end, "there is no snapshot since {index}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    store.propose(command(&store, put("large", 1 << 20))).await.unwrap();
+    let first = snapshot_since(store.world().index()).await;
+    for n in 0..5 {
+        store.propose(command(&store, put(&format!("small-{n}"), 70 << 10))).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(store.status().snapshot, Some(first));
+    store.propose(command(&store, put("last", 1 << 20))).await.unwrap();
+    snapshot_since(store.world().index()).await;
+    store.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn idempotency_and_rejection_survive_a_restart() {
     let tmp = tempfile::tempdir().unwrap();
     let store = RaftStore::open(Options::new(tmp.path())).await.unwrap();
