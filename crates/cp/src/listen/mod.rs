@@ -66,11 +66,11 @@ const TLS_BUFFER: usize = 32 * 1024;
 const STREAM_BUFFER: usize = 64 * 1024;
 /// Longest wait between requests on an HTTP/1 connection, unless the listener has timeouts of its own.
 const IDLE: Duration = Duration::from_secs(60);
-/// Interval of HTTP/2 pings, and how long the answer to one may take. Kuma's is 15 s: with ten thousand idle
-/// proxies that alone would be the load. The kernel finds out about machines that are gone, for nothing ([`keep_alive`]); these are for what stands
-/// between.
+/// The interval of HTTP/2 pings. Kuma's is 15 s: with ten thousand idle proxies that alone would be the load. The kernel finds out about machines
+/// that are gone, for nothing ([`keep_alive`]); these are for what stands between.
 const PING: Duration = Duration::from_secs(300);
-const PONG: Duration = Duration::from_secs(15);
+/// A proxy answers a ping only after the configuration that was sent before it, and a mesh-wide change can keep it busy for a minute or more.
+const PONG: Duration = Duration::from_secs(120);
 /// When the kernel asks whether the other side of an idle connection is there, how often again, and how many times; and how long what was sent
 /// may stay unacknowledged. Seconds.
 const PROBE_AFTER: u32 = 60;
