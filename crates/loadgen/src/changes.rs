@@ -149,10 +149,11 @@ impl Change {
 #[derive(Debug)]
 pub struct Pending {
     change: Arc<Change>,
+    /// At 0 the proxy has seen the change, and has yet to acknowledge it.
     left: u32,
 }
 
-/// What a proxy has to see.
+/// What a proxy has to see and to acknowledge. It outlives a stream, as the proxy's configuration does.
 #[derive(Debug, Default)]
 pub struct Pendings(Mutex<Vec<Pending>>);
 
@@ -167,26 +168,24 @@ impl Pendings {
         self.0.lock().retain(|p| !Arc::ptr_eq(&p.change, change));
     }
 
-    /// Looks at the resources of one response. Gives the changes that it completes, for [`acknowledged`].
-    pub fn look<'a>(&self, kind: Type, resources: impl Iterator<Item = &'a [u8]>) -> Vec<Arc<Change>> {
+    /// Looks at the resources of one response.
+    pub fn look<'a>(&self, kind: Type, resources: impl Iterator<Item = &'a [u8]>) {
         let mut pendings = self.0.lock();
-        if !pendings.iter().any(|p| p.change.kind == kind) {
-            return Vec::new();
+        if !pendings.iter().any(|p| p.change.kind == kind && p.left > 0) {
+            return;
         }
         for resource in resources {
             for p in pendings.iter_mut().filter(|p| p.change.kind == kind && p.left > 0) {
                 p.left -= u32::from(p.change.shown_by(resource));
             }
         }
-        pendings.extract_if(.., |p| p.left == 0).map(|p| p.change).collect()
     }
-}
 
-/// The response that completed these changes was acknowledged.
-pub fn acknowledged(changes: Vec<Arc<Change>>, proxy: usize) {
-    let now = Instant::now();
-    for change in changes {
-        change.acknowledged(proxy, now);
+    /// Completes the changes of these types that the proxy has seen.
+    pub fn acknowledge(&self, kinds: &[Type], proxy: usize) {
+        for seen in self.0.lock().extract_if(.., |p| p.left == 0 && kinds.contains(&p.change.kind)) {
+            seen.change.acknowledged(proxy, Instant::now());
+        }
     }
 }
 
@@ -198,6 +197,13 @@ mod tests {
         addresses.iter().flat_map(|a| address(a)).collect()
     }
 
+    /// Whether a change is complete after one more response and its acknowledgement.
+    async fn completes(pendings: &Pendings, change: &Change, kind: Type, resources: &[&[u8]]) -> bool {
+        pendings.look(kind, resources.iter().copied());
+        pendings.acknowledge(&[kind], 7);
+        change.wait(Duration::ZERO).await.is_empty()
+    }
+
     #[tokio::test]
     async fn a_change_is_recognised_where_it_is() {
         let pendings = Pendings::default();
@@ -205,28 +211,24 @@ mod tests {
         let removed = Change::endpoint_removed("10.128.0.1", "10.0.0.1", vec![7]);
         pendings.expect(&added);
         pendings.expect(&removed);
-        let longer = assignment(&["10.128.0.10"]);
-        assert!(pendings.look(Type::Endpoints, [&*longer].into_iter()).is_empty(), "another address, and another service");
+        assert!(!completes(&pendings, &added, Type::Endpoints, &[&assignment(&["10.128.0.10"])]).await, "another address, and another service");
         let with = assignment(&["10.0.0.1", "10.128.0.1"]);
-        assert!(pendings.look(Type::Cluster, [&*with].into_iter()).is_empty(), "another type");
-        let seen = pendings.look(Type::Endpoints, [&*with].into_iter());
-        assert!(seen.len() == 1 && Arc::ptr_eq(&seen[0], &added));
-        assert_eq!(added.wait(Duration::ZERO).await, [7], "seen is not acknowledged");
-        acknowledged(seen, 7);
-        assert!(added.wait(Duration::ZERO).await.is_empty());
-        let without = assignment(&["10.0.0.1"]);
-        acknowledged(pendings.look(Type::Endpoints, [&*without].into_iter()), 7);
-        assert!(removed.wait(Duration::ZERO).await.is_empty());
+        assert!(!completes(&pendings, &added, Type::Cluster, &[&with]).await, "another type");
+        assert!(completes(&pendings, &added, Type::Endpoints, &[&with]).await);
+        assert_eq!(removed.wait(Duration::ZERO).await, [7]);
+        assert!(completes(&pendings, &removed, Type::Endpoints, &[&assignment(&["10.0.0.1"])]).await);
     }
 
     #[tokio::test]
-    async fn all_clusters_must_show_a_policy() {
+    async fn all_clusters_must_show_a_policy_and_be_acknowledged() {
         let pendings = Pendings::default();
-        let change = Change::timeout(Duration::from_millis(5007), 2, vec![0]);
+        let change = Change::timeout(Duration::from_millis(5007), 2, vec![7]);
         pendings.expect(&change);
         let new = connect_timeout(Duration::from_millis(5007));
         let old = connect_timeout(Duration::from_millis(5006));
-        assert!(pendings.look(Type::Cluster, [&*old, &*new].into_iter()).is_empty());
-        assert_eq!(pendings.look(Type::Cluster, [&*new].into_iter()).len(), 1);
+        assert!(!completes(&pendings, &change, Type::Cluster, &[&old, &new]).await);
+        pendings.look(Type::Cluster, [&*new].into_iter());
+        assert!(!completes(&pendings, &change, Type::Endpoints, &[]).await, "seen is not acknowledged");
+        assert!(completes(&pendings, &change, Type::Cluster, &[]).await);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     ads::{Client, Expected, Outcome, Response},
-    changes::{self, Change, Pendings},
+    changes::Pendings,
     names::{TYPES, Type},
     node::node,
     scenario::Variant,
@@ -263,10 +263,13 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
     grpc_status(response.headers())?;
     let _open = Open::new(&shared.counters);
     *proxy.acknowledged_at.lock() = Some(Instant::now());
+    if proxy.resume.load(Ordering::Acquire) {
+        // The versions in its first requests acknowledge what it had received when it lost its stream. That is not sent again.
+        proxy.pendings.acknowledge(&TYPES, n);
+    }
     note_configured(shared, proxy, n, client, &mut requests)?;
     let mut body = response.into_body();
     let mut buffer = Messages::default();
-    let mut done: Vec<(Type, Vec<Arc<Change>>)> = Vec::new();
     let mut cold_at: Option<tokio::time::Instant> = None;
     loop {
         let data = tokio::select! {
@@ -282,7 +285,7 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
                 let mut outcome = Outcome::default();
                 client.warm(&mut outcome);
                 cold_at = None;
-                finish(shared, proxy, n, client, &mut requests, outcome, &mut done)?;
+                finish(shared, proxy, n, client, &mut requests, outcome)?;
                 continue;
             }
         };
@@ -295,15 +298,15 @@ async fn stream(shared: &FleetState, proxy: &Proxy, n: usize, client: &mut Clien
         body.flow_control().release_capacity(data.len())?;
         buffer.push(data)?;
         while let Some(message) = buffer.next()? {
-            let outcome = take(shared, proxy, client, &message, &mut done)?;
-            finish(shared, proxy, n, client, &mut requests, outcome, &mut done)?;
+            let outcome = take(shared, proxy, client, &message)?;
+            finish(shared, proxy, n, client, &mut requests, outcome)?;
         }
         cold_at = client.is_warming().then(|| cold_at.unwrap_or_else(|| tokio::time::Instant::now() + WARMING));
     }
 }
 
-/// One response: what is to be sent for it, and the changes that it shows.
-fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8], done: &mut Vec<(Type, Vec<Arc<Change>>)>) -> Result<Outcome> {
+/// Notes the changes that a response shows, and returns what is to be sent for it.
+fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8]) -> Result<Outcome> {
     let c = &shared.counters;
     c.answered.fetch_add(usize::from(!proxy.answered.swap(true, Ordering::Relaxed)), Ordering::Relaxed);
     c.bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
@@ -315,22 +318,11 @@ fn take(shared: &FleetState, proxy: &Proxy, client: &mut Client, message: &[u8],
         c.nacks.fetch_add(1, Ordering::Relaxed);
         return Ok(client.reject(&response, "rejected by the load generator"));
     }
-    let shown = proxy.pendings.look(response.kind, response.resources());
-    if !shown.is_empty() {
-        done.push((response.kind, shown));
-    }
+    proxy.pendings.look(response.kind, response.resources());
     Ok(client.accept(&response))
 }
 
-fn finish(
-    shared: &FleetState,
-    proxy: &Proxy,
-    n: usize,
-    client: &Client,
-    requests: &mut h2::SendStream<Bytes>,
-    outcome: Outcome,
-    done: &mut Vec<(Type, Vec<Arc<Change>>)>,
-) -> Result<()> {
+fn finish(shared: &FleetState, proxy: &Proxy, n: usize, client: &Client, requests: &mut h2::SendStream<Bytes>, outcome: Outcome) -> Result<()> {
     for message in &outcome.requests {
         requests.send_data(framed(message), false)?;
     }
@@ -338,9 +330,7 @@ fn finish(
         return Ok(());
     }
     *proxy.acknowledged_at.lock() = Some(Instant::now());
-    for (_, changes) in done.extract_if(.., |(t, _)| outcome.acknowledged.contains(t)) {
-        changes::acknowledged(changes, n);
-    }
+    proxy.pendings.acknowledge(&outcome.acknowledged, n);
     note_configured(shared, proxy, n, client, requests)
 }
 
