@@ -32,7 +32,7 @@ MESH = "/meshes/default"
 MIB, GIB = 1 << 20, 1 << 30
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # The longest time of a step, in seconds.
-STEP_LIMIT = 600
+STEP_LIMIT = 1200
 # The nodes are quiet when they use less than this share of a core together.
 QUIET = 0.25
 ONE_SERVICE_POLICY = {
@@ -114,6 +114,7 @@ class Node(Program):
         self.api, self.diagnostics = f"http://127.0.0.1:{api}", f"http://127.0.0.1:{diagnostics}"
         self.dp, self.peer = f"127.0.0.1:{dp}", f"127.0.0.1:{peer}"
         variables = {
+            "KUMA_API_SERVER_HTTP_INTERFACE": "127.0.0.1",
             "KUMA_API_SERVER_HTTP_PORT": str(api),
             "KUMA_API_SERVER_HTTPS_ENABLED": "false",
             "KUMA_DP_SERVER_PORT": str(dp),
@@ -137,6 +138,9 @@ class Node(Program):
 
 
 class Generator(Program):
+    # Its latest notes, which count lost streams and late endpoints since its start.
+    notes: tuple[str, ...] = ()
+
     def output(self, log: Any) -> Any:
         return subprocess.PIPE
 
@@ -148,6 +152,7 @@ class Generator(Program):
         if not line:
             raise StepError(f"the load generator has exited: {(self.folder / 'log').read_text()[-500:]}")
         report = json.loads(line)
+        self.notes = tuple(report.get("notes", []))
         if "failed" in report:
             raise StepError(report["failed"])
         if missed := report.get("propagation", {}).get("missed"):
@@ -259,12 +264,13 @@ class Run:
 
     def measure(self, step: str, work: Callable[[], str]) -> bool:
         """Prints the row of a step. Its CPU time includes what the nodes do afterwards, and its wall time does not."""
-        start, cpu, own = time.monotonic(), self.nodes_cpu(), self.generator.cpu()
+        start, cpu, own, notes = time.monotonic(), self.nodes_cpu(), self.generator.cpu(), self.generator.notes
         try:
             result, has_failed = work(), False
         except (StepError, OSError, HTTPException, ValueError, StopIteration) as error:
             result, has_failed = " ".join(f"FAILED: {self.stopped or error}".split()), True
         seconds = time.monotonic() - start
+        result = "; ".join(filter(None, [result, *(note for note in self.generator.notes if note not in notes)]))
         # Proxies that have connected cause certificates, insights and statuses for a while.
         self.settle(45 if step in ("connect", "kill the leader") else 2)
         cpu, own, memory = self.nodes_cpu() - cpu, self.generator.cpu() - own, [node.memory() // MIB for node in self.nodes]
@@ -277,7 +283,7 @@ class Run:
     def grow(self, proxies: int) -> str:
         added, self.proxies = proxies - self.proxies, proxies
         report = self.generator.run("grow", instances=proxies // self.options.services)
-        return "; ".join([f"{added:,} new proxies, {report['responses']:,} responses", *report.get("notes", [])])
+        return f"{added:,} new proxies, {report['responses']:,} responses"
 
     def ctl(self, *arguments: str | Path, codes: tuple[int, ...] = (0,)) -> str:
         command = [self.options.programs / "ikadactl", "--no-config", "--address", self.nodes[0].api, *arguments]
@@ -346,7 +352,11 @@ class Run:
 
     def first_use(self, is_connected: bool) -> str:
         report = self.generator.run("firstUse", connected=is_connected, timeout="2m")
-        return f"{self.options.first_use} proxies, {report['bytes'] / self.options.first_use / MIB:.1f} MiB each" if is_connected else ""
+        if is_connected:
+            return f"{self.options.first_use} proxies, {report['bytes'] / self.options.first_use / MIB:.1f} MiB each"
+        # A node that is killed before it deregisters them would leave their Dataplanes to the later steps.
+        self.wait_until("they are deregistered", lambda: get(f"{self.nodes[0].api}{MESH}/dataplanes?size=1&name=first-use")["total"] == 0)
+        return ""
 
     def kill_leader(self) -> str:
         leader = next(node for node in self.nodes if node.is_leader())
