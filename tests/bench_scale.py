@@ -369,7 +369,7 @@ class Run:
         for node in self.nodes:
             if node.process.poll() is not None and not self.stopped:
                 node.restart()
-        self.wait_until("all nodes serve", lambda: all(get(node.api + MESH) for node in self.nodes))
+        self.wait_until("all nodes serve", lambda: all(get(node.api + MESH) and node.proxies() >= 0 for node in self.nodes))
         return "proxies per node: " + ", ".join(f"{node.proxies():,}" for node in self.nodes)
 
     def steps(self) -> Iterator[tuple[str, str, Callable[[], str]]]:
