@@ -33,14 +33,14 @@ const LAYERS: [(Layer, &[Layer], &str); 7] = [
     (
         Base,
         &[],
-        "access api-types base2histogram ca cli config-types connection-limiter enroll first-use go-compat health http-client log log-rotation model \
-         model-derive otlp otlp-client pki request-budget store tcp-connect trace world xds zone-state",
+        "access api-types aws base2histogram ca cli config-types connection-limiter enroll first-use go-compat health http-client issuers log log-rotation model \
+         model-derive otlp otlp-client pki rego request-budget store tcp-connect trace world xds zone-state",
     ),
     (Node, &[Base], "config metrics"),
     (Core, &[Base], "admission envoy explain policy traffic xds-planner"),
     (Components, &[Base, Node, Core], "cluster controllers kds mads proxies raft"),
     (Rest, &[Base, Core], "api gui"),
-    (Programs, &[Base, Node, Core, Components, Rest], "backup checks cp dp ikadactl installer profiler"),
+    (Programs, &[Base, Node, Core, Components, Rest], "backup checks cp dp ikadactl installer profiler rate-limit"),
     (TestSupport, &[Base, Node, Core, Components, Rest, Programs], "bench fake-store jepsen loadgen protogen testkit tests workspace-hack"),
 ];
 

@@ -1,0 +1,1 @@
+//! Finds AWS credentials, and signs and sends requests to AWS.

@@ -1,0 +1,1 @@
+//! Issues the certificates of proxies, locally or through an external CA.
