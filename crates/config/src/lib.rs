@@ -5,6 +5,7 @@
 
 mod access;
 mod backup;
+mod cloud;
 mod encryption;
 mod exposure;
 pub mod joining;
@@ -23,6 +24,7 @@ mod zone_proxies;
 
 pub use access::AccessControl;
 pub use backup::Backup;
+pub use cloud::{Cloud, Route53};
 pub use exposure::OpenPort;
 pub use mads::Mads;
 pub use multizone::{KdsServer, Multizone};
@@ -218,6 +220,8 @@ pub struct Config {
     pub access: StaticAccess,
     /// RBAC, the audit log and OIDC.
     pub access_control: AccessControl,
+    /// Proxies that join with an IAM role or a JWT, and records in Route 53.
+    pub cloud: Cloud,
     /// CIDR of the VIPs of legacy services and their host names.
     pub legacy_cidr: String,
     /// Legacy services get VIPs.
@@ -420,6 +424,7 @@ impl Config {
             auto_reachable_services: v.flag("experimental.autoReachableServices"),
             access: access(&v),
             access_control: AccessControl::read(&mut v)?,
+            cloud: Cloud::read(&mut v)?,
             legacy_cidr: v.text("dnsServer.CIDR"),
             service_vips: v.flag("dnsServer.serviceVipEnabled"),
             create_mesh_routing_resources: v.flag("defaults.createMeshRoutingResources"),
@@ -455,8 +460,14 @@ impl Config {
         }
         set("bootstrapServer.params.xdsPort", self.bootstrap.xds_port.into());
         let auth = |required, kind: &str| if required { kind.to_owned() } else { "none".to_owned() };
-        set("dpServer.authn.dpProxy.type", auth(self.bootstrap.dp_token_required, "dpToken").into());
-        set("dpServer.authn.zoneProxy.type", auth(self.bootstrap.zone_token_required, "zoneToken").into());
+        set(
+            "dpServer.authn.dpProxy.type",
+            auth(self.bootstrap.dp_token_required, if self.cloud.aws_dataplanes { cloud::AWS_IAM } else { "dpToken" }).into(),
+        );
+        set(
+            "dpServer.authn.zoneProxy.type",
+            auth(self.bootstrap.zone_token_required, if self.cloud.aws_zone_proxies { cloud::AWS_IAM } else { "zoneToken" }).into(),
+        );
         let cidrs = self.known_internal_cidrs.clone().unwrap_or_else(|| KNOWN_INTERNAL_CIDRS.map(str::to_owned).to_vec());
         set("ipam.knownInternalCIDRs", cidrs.into());
         let general = self.tls.as_ref();

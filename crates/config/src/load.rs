@@ -161,7 +161,9 @@ impl Values {
         }
         let env: BTreeMap<String, String> = env
             .into_iter()
-            .filter(|(k, _)| ["IKADA_", "KUMA_", "KMESH_MULTIZONE_", "KMESH_ACCESS_"].iter().any(|p| k.starts_with(p)))
+            .filter(|(k, _)| {
+                ["IKADA_", "KUMA_", "KMESH_MULTIZONE_", "KMESH_ACCESS_", "KMESH_AWSIAM_", "KMESH_RUNTIME_AWS_"].iter().any(|p| k.starts_with(p))
+            })
             .map(|(k, v)| (from_kong_mesh(k), v))
             .collect();
         for prefix in ["KMESH_", "KUMA_", "IKADA_"] {
@@ -356,6 +358,9 @@ fn as_meant(setting: &Setting, value: &Value) -> Value {
         Value::Bool(b) if setting.kind == ValueKind::Text => return Value::String(b.to_string()),
         Value::Array(all) if setting.key == "multizone.zone.globalAddress" && all.iter().all(Value::is_string) => {
             return all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into();
+        }
+        Value::Object(all) if setting.key == "awsIAM.rolesToAssumeForAccounts" => {
+            return all.iter().map(|(account, role)| format!("{account}={}", role.as_str().unwrap_or_default())).collect();
         }
         _ => return value.clone(),
     };

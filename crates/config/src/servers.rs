@@ -206,10 +206,10 @@ fn address(v: &Values, interface: &str, port: &str) -> Result<SocketAddr> {
 
 pub(super) fn auth(v: &Values, key: &str, token: &str) -> Result<ProxyAuth> {
     match v.text(key).as_str() {
-        "" => Ok(ProxyAuth::Token),
+        "" | super::cloud::AWS_IAM => Ok(ProxyAuth::Token),
         t if t == token => Ok(ProxyAuth::Token),
         "none" => Ok(ProxyAuth::None),
-        other => bail!("{key}{}: {other:?} is not supported, use {token:?} or \"none\"", v.origin(key)),
+        other => bail!("{key}{}: {other:?} is not supported, use {token:?}, \"aws-iam\" or \"none\"", v.origin(key)),
     }
 }
 

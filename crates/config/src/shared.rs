@@ -5,6 +5,7 @@
 
 use super::{
     Config, ProxyAuth, access_rows,
+    cloud::AWS_IAM,
     load::insert,
     settings::{SETTINGS, Setting, Sharing},
 };
@@ -65,8 +66,8 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
     ("apiServer.authn.tokens.bootstrapAdminToken", Merge::Off, |c, v| c.api.bootstrap_admin_token = v == true),
     ("apiServer.authn.tokens.enableIssuer", Merge::Off, |c, v| c.api.user_token_issuer = v == true),
     ("apiServer.authn.tokens.validator.useSecrets", Merge::Off, |c, v| c.api.token_keys.secrets = v == true),
-    ("dpServer.authn.dpProxy.type", Merge::FirstOf(&["dpToken"]), |c, _| {
-        c.bootstrap.dp_token_required = true;
+    ("dpServer.authn.dpProxy.type", Merge::FirstOf(&["dpToken", AWS_IAM]), |c, v| {
+        (c.bootstrap.dp_token_required, c.cloud.aws_dataplanes) = (true, c.cloud.aws_dataplanes && v == AWS_IAM);
         dp(c, |dp| dp.dp_auth = ProxyAuth::Token);
     }),
     ("dpServer.authn.dpProxy.dpToken.enableIssuer", Merge::Off, |c, v| {
@@ -74,7 +75,10 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
         dp(c, |dp| dp.dp_token_issuer = v == true);
     }),
     ("dpServer.authn.dpProxy.dpToken.validator.useSecrets", Merge::Off, |c, v| dp(c, |dp| dp.token_keys.secrets = v == true)),
-    ("dpServer.authn.zoneProxy.type", Merge::FirstOf(&["zoneToken"]), |c, _| (c.bootstrap.zone_token_required, c.zone_proxies.require_token) = (true, true)),
+    ("dpServer.authn.zoneProxy.type", Merge::FirstOf(&["zoneToken", AWS_IAM]), |c, v| {
+        (c.bootstrap.zone_token_required, c.zone_proxies.require_token) = (true, true);
+        c.cloud.aws_zone_proxies &= v == AWS_IAM;
+    }),
     ("dpServer.authn.zoneProxy.zoneToken.enableIssuer", Merge::Off, |c, v| {
         c.multizone.zone_token_issuer &= v == true;
         dp(c, |dp| dp.zone_token_issuer = v == true);

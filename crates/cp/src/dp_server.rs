@@ -4,6 +4,7 @@ use crate::{
     check_in,
     cluster::Agreement,
     listen::{Peer, Reply, reply},
+    login::Logins,
     tls::Identity,
 };
 use bytes::Bytes;
@@ -51,6 +52,7 @@ pub struct DpServer {
     params: BootstrapParams,
     zone: String,
     identity: Identity,
+    logins: Logins,
     load: Load,
     lookups: Arc<Semaphore>,
     ads: ikada_xds::Ads<ProxySource>,
@@ -71,6 +73,7 @@ impl DpServer {
     ) -> Self {
         let hds = params.hds_enabled.then(|| health::service(proxies.clone()));
         DpServer {
+            logins: Logins::new(proxies.clone(), agreement.clone(), identity.clone()),
             store,
             proxies: proxies.clone(),
             agreement,
@@ -103,6 +106,7 @@ impl DpServer {
             "/bootstrap" => {}
             ikada_enroll::check_in::CA_PATH => return check_in::ca(&self.identity),
             ikada_enroll::check_in::PATH => return check_in::answer(&self.proxies, &self.agreement, request).await,
+            ikada_enroll::login::PATH => return self.logins.answer(request).await,
             _ => return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
         }
         let (parts, body) = request.into_parts();

@@ -18,6 +18,7 @@ mod first_steps;
 mod inspector;
 pub mod listen;
 mod logging;
+mod login;
 mod node;
 mod socket;
 mod telemetry;

@@ -4,6 +4,7 @@ use crate::{
     first_use::LoadServices,
     flags::Switch,
     join::args::{Join, Leave},
+    login::Auth,
     redirect::args::{Guard, Install, Uninstall},
 };
 use clap::{
@@ -30,7 +31,7 @@ pub struct Cli {
 pub enum Command {
     /// Fetch the bootstrap configuration and run Envoy
     Run(Box<Run>),
-    /// Set up this machine's proxy from a token of `ikadactl enroll`, and start it
+    /// Set up this machine's proxy from a token of `ikadactl enroll` or from its cloud identity, and start it
     Join(Box<Join>),
     /// Stop a proxy that has joined, and remove its files and firewall rules
     Leave(Leave),
@@ -88,6 +89,7 @@ Examples:
   ikada-dp run -d dataplane.yaml -v name=web-1,address=10.0.0.7 --dataplane-token-file web.token
   ikada-dp run --name web-1 --mesh default --dataplane-token-file web.token    # the Dataplane is in the control plane already
   ikada-dp run -d web.yaml --dataplane-token-file web.token --transparent-proxy
+  ikada-dp run -d web.yaml --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem
   ikada-dp run --proxy-type ingress -d zone-ingress.yaml --dataplane-token-file zone.token
 
 If the file has no name or no networking.address, this machine's host name or address is used.
@@ -226,6 +228,8 @@ pub struct Run {
     pub unused: Unused,
     #[command(flatten)]
     pub dns: Dns,
+    #[command(flatten)]
+    pub auth: Auth,
 }
 
 /// The flags of `run` for DNS.

@@ -22,6 +22,7 @@ mod host;
 mod input;
 mod join;
 mod logging;
+mod login;
 mod machine;
 mod metrics;
 mod net;

@@ -7,6 +7,7 @@ use crate::{
     control_plane::Nodes,
     envoy, host,
     input::read_file,
+    login::Login,
     proxy::Proxy,
     resource::Identity,
     token::{self, Token},
@@ -45,6 +46,9 @@ impl Plan {
         if let Some(state) = &args.state_dir {
             let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(state);
             created.with_context(|| format!("cannot create the state directory {}", state.display()))?;
+        }
+        if let Some(login) = Login::of(args)? {
+            dir.write_secret(token::COPY, login.token_within(args.retry_max_duration).await?.as_bytes())?;
         }
         let (token, serving) = (Token::load(args, dir)?, serving.map(|plan| &plan.identity));
         let version = envoy::version(binary).await?;

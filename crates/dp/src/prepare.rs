@@ -9,6 +9,7 @@ use crate::{
     first_use::{self, Saved},
     handover,
     input::read_file,
+    login::Login,
     net::listen_at,
     plan::Plan,
     proxy::Proxy,
@@ -151,6 +152,11 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     let (identity, bootstrap, token) = (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
     let (predecessor, replaced) = oneshot::channel();
     let is_renewable = token.as_ref().is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
+    let login = Login::of(args)?.zip(token.clone());
+    let is_renewable = is_renewable || login.is_some();
+    if let Some((login, token)) = login {
+        services.tasks.spawn(login.repeat(token));
+    }
     let has_several_nodes = args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
     let needs_relay = is_renewable || args.hot_restart || has_several_nodes || first_use::applies_to(&bootstrap.yaml);
     if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {

@@ -21,6 +21,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// The file in the work directory that Envoy reads.
+pub const COPY: &str = "ikada-dp.token";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The renewed token's file in the state directory.
 pub const RENEWED_FILE: &str = "token";
@@ -92,6 +94,11 @@ fn read(path: &Path) -> anyhow::Result<String> {
 impl Token {
     /// Reads the token and writes its copy. Returns `None` if the flags give no token.
     pub fn load(args: &Run, dir: &WorkDir) -> anyhow::Result<Option<Token>> {
+        if args.auth.auth_type.is_some() {
+            // The last login has left it, so a reload does not depend on the cloud once it has begun.
+            let copy = dir.path().join(COPY);
+            return Ok(Some(Token { value: Arc::new(Mutex::new(read(&copy)?)), copy, source: None, renewed: None }));
+        }
         let value = match (&args.dataplane_token_file, &args.dataplane_token) {
             (Some(path), _) => read(path)?,
             (None, Some(token)) => cleaned(token, &"--dataplane-token")?,
@@ -99,7 +106,7 @@ impl Token {
         };
         let renewed = args.state_dir.as_ref().map(|dir| dir.join(RENEWED_FILE));
         let value = newest(value, renewed.as_ref().and_then(|path| read(path).ok()));
-        let copy = dir.write_secret("ikada-dp.token", value.as_bytes())?;
+        let copy = dir.write_secret(COPY, value.as_bytes())?;
         Ok(Some(Token { copy, value: Arc::new(Mutex::new(value)), source: args.dataplane_token_file.clone(), renewed }))
     }
 
@@ -114,6 +121,12 @@ impl Token {
         tracing::info!(id = id(&value), "renewed the token");
         let path = self.renewed.as_ref().context("the renewed token is lost at the next start, because --state-dir is not set")?;
         write_secret(path, value.as_bytes())
+    }
+
+    /// Switches to the token of a new login. An error means that it is in use, but its copy was not written.
+    pub fn replace(&self, value: String) -> anyhow::Result<()> {
+        self.value.lock().clone_from(&value);
+        write_secret(&self.copy, value.as_bytes())
     }
 
     /// Keeps the token and its copy up to date until dropped.

@@ -93,7 +93,7 @@ pub struct Workload {
     pub service: String,
     /// Tags besides `kuma.io/service`.
     pub tags: BTreeMap<String, String>,
-    /// Labels besides `app` and `kuma.io/workload`.
+    /// Further labels. Without them, `app` and `kuma.io/workload` are the name of the service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 }

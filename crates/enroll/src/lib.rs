@@ -4,6 +4,7 @@
 pub mod check_in;
 mod environment;
 mod invitation;
+pub mod login;
 mod machine;
 mod service;
 

@@ -38,7 +38,7 @@ const LAYERS: [(Layer, &[Layer], &str); 7] = [
     ),
     (Node, &[Base], "config metrics"),
     (Core, &[Base], "admission envoy explain policy traffic xds-planner"),
-    (Components, &[Base, Node, Core], "cluster controllers kds mads proxies raft"),
+    (Components, &[Base, Node, Core], "cloud cluster controllers kds mads proxies raft"),
     (Rest, &[Base, Core], "api gui"),
     (Programs, &[Base, Node, Core, Components, Rest], "backup checks cp dp ikadactl installer profiler rate-limit"),
     (TestSupport, &[Base, Node, Core, Components, Rest, Programs], "bench fake-store jepsen loadgen protogen testkit tests workspace-hack"),

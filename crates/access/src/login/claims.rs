@@ -37,33 +37,46 @@ fn rejected<T>(why: impl Into<String>) -> Result<T, LoginError> {
 }
 
 /// The items of a list, or a single value.
-fn values(claim: &Value) -> &[Value] {
+pub(super) fn values(claim: &Value) -> &[Value] {
     claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice)
+}
+
+/// Dots in a name lead into nested objects, unless a claim has the whole name.
+pub(super) fn claim<'a>(all: &'a Value, name: &str) -> Option<&'a Value> {
+    all.get(name).or_else(|| name.split('.').try_fold(all, |object, field| object.get(field)))
 }
 
 fn is_listed<'a>(value: &Value, mut list: impl Iterator<Item = &'a String>) -> bool {
     list.any(|listed| value == listed)
 }
 
+/// Why a signed token is no credential of this issuer now, whoever it is for. `now` is in seconds since 1970.
+pub(super) fn fault(token: &Value, issuer: &str, now: f64) -> Option<&'static str> {
+    if token["iss"] != issuer {
+        return Some("it has another issuer");
+    }
+    if token["sub"].as_str().is_none_or(str::is_empty) {
+        return Some("it has no subject");
+    }
+    if token["exp"].as_f64().is_none_or(|end| end + LEEWAY < now) {
+        return Some("it has expired, or has no expiry");
+    }
+    if token.get("nbf").is_some_and(|start| start.as_f64().is_none_or(|start| start - LEEWAY > now)) {
+        return Some("its validity has not begun; check the clocks");
+    }
+    // A logout token has the same issuer, audience and subject as an ID token.
+    if token.get("events").is_some_and(Value::is_object) {
+        return Some("it reports an event, and is not a credential");
+    }
+    None
+}
+
 impl<'a> Claims<'a> {
     /// Checks the issuer, the times, the audience and the party of a signed token. `now` is in seconds since 1970.
     pub(super) fn validate(options: &'a OidcOptions, token: Value, origin: Origin<'_>, now: f64) -> Result<Claims<'a>, LoginError> {
         let invalid = |why: &str| rejected(format!("the provider's token is not valid: {why}"));
-        if token["iss"] != options.issuer {
-            return invalid("it has another issuer");
-        }
-        if token["sub"].as_str().is_none_or(str::is_empty) {
-            return invalid("it has no subject");
-        }
-        if token["exp"].as_f64().is_none_or(|end| end + LEEWAY < now) {
-            return invalid("it has expired, or has no expiry");
-        }
-        if token.get("nbf").is_some_and(|start| start.as_f64().is_none_or(|start| start - LEEWAY > now)) {
-            return invalid("its validity has not begun; check the clocks");
-        }
-        // A logout token has the same issuer, audience and subject as an ID token.
-        if token.get("events").is_some_and(Value::is_object) {
-            return invalid("it reports an event, and is not a credential");
+        if let Some(why) = fault(&token, &options.issuer, now) {
+            return invalid(why);
         }
         let (other_audiences, other_parties) = match origin {
             Origin::Login { nonce } if token["nonce"] != nonce => return invalid("it belongs to another login"),
@@ -83,10 +96,9 @@ impl<'a> Claims<'a> {
         Ok(Claims { options, token, user_info: Value::Null })
     }
 
-    /// The first value that is not empty, in the token or else in the UserInfo response. Dots in a name lead into nested objects.
+    /// The first value that is not empty, in the token or else in the UserInfo response.
     fn get(&self, name: &str) -> Option<&Value> {
-        let found =
-            [&self.token, &self.user_info].map(|all| all.get(name).or_else(|| name.split('.').try_fold(all, |object, field| object.get(field))));
+        let found = [&self.token, &self.user_info].map(|all| claim(all, name));
         found.into_iter().flatten().find(|value| !value.is_null() && *value != "" && !values(value).is_empty())
     }
 

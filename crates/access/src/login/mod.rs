@@ -1,9 +1,11 @@
-//! Login by OpenID Connect: the identity provider, and the sessions that a login creates.
+//! Login by OpenID Connect: the identity provider, the sessions that a login creates, and the tokens of workloads.
 
 mod claims;
+mod issuer;
 mod jwt;
 mod provider;
 pub mod session;
+pub mod workloads;
 
 pub use provider::{LoginError, Provider};
 

@@ -125,6 +125,11 @@ impl Agreement {
         self.current.load_full()
     }
 
+    /// The id of the Raft cluster.
+    pub fn cluster_id(&self) -> &str {
+        &self.record.cluster
+    }
+
     /// Calls `listener` now, and whenever the configuration that applies may have changed.
     pub fn follow(&self, listener: impl Fn(&Config) + Send + 'static) {
         let mut state = self.state.lock();

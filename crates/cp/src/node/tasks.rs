@@ -144,6 +144,12 @@ impl Node {
     fn run_zone_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         let c = &self.config;
         self.tracker.spawn(tasks.named("clean-up", proxies.clone().run_cleanup(self.stop.clone())));
+        if c.cloud.route53.is_some() {
+            let (records, stop) = (ikada_cloud::route53::run(self.store.clone(), self.agreement.current()), self.stop.clone());
+            self.tracker.spawn(tasks.named("Route 53", async move {
+                stop.run_until_cancelled(records).await;
+            }));
+        }
         let instances = Instances(self.store.clone());
         self.tracker.spawn(
             tasks.named("finalizer", proxies.clone().run_finalizer(move |world, timeout| instances.living(world, timeout), self.stop.clone())),

@@ -121,7 +121,8 @@ impl DpRequest {
         if ikada_request_budget::grpc::has_grpc_content_type(request.headers()) {
             return None;
         }
-        let handler = ["/bootstrap", check_in::PATH, check_in::CA_PATH].into_iter().find(|path| *path == request.uri().path());
+        let handler =
+            ["/bootstrap", check_in::PATH, check_in::CA_PATH, ikada_enroll::login::PATH].into_iter().find(|path| *path == request.uri().path());
         Some(DpRequest { method: HttpRequest::method_label(request.method().as_str()), measured: metrics.dp_server.begin(handler.unwrap_or(OTHER)) })
     }
 

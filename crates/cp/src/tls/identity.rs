@@ -36,6 +36,11 @@ impl Certificate {
         let key = Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(|e| anyhow!("{e}"))?);
         Ok(Certificate { key, anchor_pem: anchor_pem.unwrap_or(chain_pem).to_owned(), info })
     }
+
+    /// The server's own certificate, as DER.
+    pub fn leaf(&self) -> &[u8] {
+        self.key.cert.first().map_or(&[], |leaf| leaf)
+    }
 }
 
 /// The certificate of a server, as it is now: it may be renewed while the server runs.

@@ -1,5 +1,6 @@
 //! The flags of `join` and `leave`.
 
+use crate::login::Auth;
 use clap::Args;
 use ikada_enroll::MachineArgs;
 use serde_json::{Value, json};
@@ -13,11 +14,22 @@ Running it again with other flags replaces the Dataplane and restarts the proxy.
 Examples:
   ikada-dp join ikada1-... --transparent-proxy
   ikada-dp join ikada1-... --outbound 5432:db:5432
-  ikada-dp join - --advertised-address west.example.org < ingress.token"
+  ikada-dp join - --advertised-address west.example.org < ingress.token
+  ikada-dp join --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem --port 8080"
 )]
 pub struct Join {
     /// The token from `ikadactl enroll`; - reads it from standard input, where other users cannot see it
-    pub token: String,
+    #[arg(required_unless_present = "auth_type", conflicts_with = "auth_type")]
+    pub token: Option<String>,
+    /// With --auth-type, connect to the control plane at these addresses, separated by commas
+    #[arg(long, value_name = "URL", requires = "auth_type", conflicts_with = "token")]
+    pub cp_address: Option<String>,
+    /// With --auth-type, receive requests on this port [default for an ingress: 10001, for an egress: 10002]
+    #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// With --auth-type, give the service this protocol, unless its role has the tag kuma.io/protocol [default: http]
+    #[arg(long, requires = "auth_type", conflicts_with = "token", value_parser = ["http", "http2", "grpc", "tcp", "kafka"])]
+    pub protocol: Option<String>,
     /// Redirect this machine's traffic through the sidecar, so that applications call services by name
     #[arg(long)]
     pub transparent_proxy: bool,
@@ -48,7 +60,7 @@ pub struct Join {
     /// Tell other zones this port of an ingress [default: the port that it listens on]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub advertised_port: Option<u16>,
-    /// Verify the control plane with this CA instead of the one that the token names, if the nodes have your own certificates
+    /// Verify the control plane with this CA instead of the one that the token names, if the nodes have your own certificates; --auth-type needs it
     #[arg(long, value_name = "FILE")]
     pub ca_cert_file: Option<PathBuf>,
     /// Run this Envoy binary [default: the one of an earlier join, or envoy in PATH]
@@ -65,6 +77,8 @@ pub struct Join {
     pub admin_port: Option<u16>,
     #[command(flatten)]
     pub machine: MachineArgs,
+    #[command(flatten)]
+    pub auth: Auth,
 }
 
 #[derive(Clone, Debug)]

@@ -83,8 +83,8 @@ pub fn build(role: &ProxyRole, args: &Join, name: &str, address: IpAddr, admin_p
     if let ProxyRole::Sidecar { workload, .. } | ProxyRole::Gateway { workload } = role {
         resource["mesh"] = json!(workload.mesh);
         resource["labels"] = json!({"app": workload.service});
-        workload.labels.iter().for_each(|(name, value)| resource["labels"][name] = json!(value));
         resource["labels"][labels::WORKLOAD] = json!(workload.service);
+        workload.labels.iter().for_each(|(name, value)| resource["labels"][name] = json!(value));
     }
     decode::decode(kind(role).resource(), &resource).map_err(|e| match e {
         DecodeError::Malformed(reason) => anyhow!("the proxy's definition is not valid: {reason}"),

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 pub struct Credentials {
     pub ca_pem: String,
-    /// `None`: the stored token is good.
+    /// `None`: the stored token is good, or the proxy needs none.
     pub token: Option<String>,
 }
 

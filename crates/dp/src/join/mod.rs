@@ -1,6 +1,7 @@
 //! `ikada-dp join` and `leave`. Everything that can be checked is checked before the first file is written.
 
 pub mod args;
+mod cloud;
 mod definition;
 mod exchange;
 mod transparent;
@@ -164,9 +165,11 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
 }
 
 pub async fn join(args: &Join) -> anyhow::Result<()> {
-    let invitation = match Invitation::from_argument(&args.token)? {
-        Invitation::Proxy(invitation) => invitation,
-        other => bail!(other.wrong_command()),
+    let given_ca = args.ca_cert_file.as_deref().map(|file| read_file(file, "CA certificate")).transpose()?;
+    let invitation = match args.token.as_deref().map(Invitation::from_argument).transpose()? {
+        Some(Invitation::Proxy(invitation)) => invitation,
+        Some(other) => bail!(other.wrong_command()),
+        None => cloud::invitation(args, given_ca.as_deref()).await?,
     };
     let (role, machine) = (&invitation.role, &Machine::open(&args.machine)?);
     let instance = Instance { machine, name: definition::instance(role) };
@@ -213,8 +216,11 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     if args.transparent_proxy {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
     }
-    let given_ca = args.ca_cert_file.as_deref().map(|file| read_file(file, "CA certificate")).transpose()?;
-    let credentials = exchange::exchange(&invitation, &name, given_ca.as_deref(), &instance.stored(), |warning| machine.say(warning)).await?;
+    cloud::configure(&args.auth, &mut environment)?;
+    let credentials = match given_ca {
+        Some(ca_pem) if args.token.is_none() => Credentials { ca_pem, token: None },
+        _ => exchange::exchange(&invitation, &name, given_ca.as_deref(), &instance.stored(), |warning| machine.say(warning)).await?,
+    };
 
     let unit = instance.unit();
     machine.create_users(USERS, "")?;
@@ -226,6 +232,10 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     }
     machine.configure(&unit, &instance.file("yaml"), &text, 0o644)?;
     instance.store(&credentials)?;
+    if args.token.is_none() {
+        // An earlier enrollment must not leave its secrets.
+        [instance.file("token"), instance.state_file(token::RENEWED_FILE)].iter().try_for_each(|file| machine.remove(file))?;
+    }
     let start = async {
         if let Some(configuration) = &redirection {
             transparent::set_up(machine, configuration)?;

@@ -43,13 +43,12 @@ impl Proxies {
         }
     }
 
-    /// Records a token that a proxy got for another one.
-    pub(super) fn audit_renewal(&self, scope: &KeyScope, is_exchange: bool, token: &str, peer: Option<SocketAddr>) {
+    /// Records a token that a proxy got for another credential.
+    pub(super) fn audit_issue(&self, scope: &KeyScope, reason: &str, token: &str, peer: Option<SocketAddr>) {
         let (access, mesh) = match scope {
             KeyScope::Dataplane { mesh } => (Access::GenerateDataplaneToken, mesh.as_str()),
             _ => (Access::GenerateZoneToken, ""),
         };
-        let reason = if is_exchange { "an enrollment token was exchanged" } else { "a token was renewed" };
         self.audit(peer, Record { mesh, reason, token: Token::of(token), ..Record::new(Activity::Access(access), Outcome::Allowed) });
     }
 }

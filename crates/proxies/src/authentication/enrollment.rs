@@ -30,7 +30,7 @@ pub enum EnrollmentError {
     Store(#[from] ProposeError),
 }
 
-/// Why a token is not renewed.
+/// Why a token is not renewed, or not issued for a login.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalRejection {
     #[error("the token is malformed")]
@@ -43,6 +43,8 @@ pub enum RenewalRejection {
     NotEnrolled,
     #[error("the token is not valid for a proxy of this name")]
     OtherName,
+    #[error("its token id {0} is revoked")]
+    Revoked(String),
 }
 
 /// Why this control plane cannot sign a token.
@@ -63,7 +65,7 @@ pub enum SigningError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct AnyClaims(Map<String, Value>);
+pub(super) struct AnyClaims(pub Map<String, Value>);
 
 impl Claims for AnyClaims {}
 
@@ -74,7 +76,7 @@ pub(crate) fn bound_name(token: &str) -> Option<String> {
 }
 
 impl Proxies {
-    fn signing_key(&self, world: &World, scope: &KeyScope) -> Result<SigningKey, SigningError> {
+    pub(super) fn signing_key(&self, world: &World, scope: &KeyScope) -> Result<SigningKey, SigningError> {
         let required = self.required();
         let key = match scope {
             KeyScope::Dataplane { mesh } if required.dataplane_token_secrets && required.issues_dataplane_tokens => {
@@ -135,7 +137,8 @@ impl Proxies {
         let key = self.signing_key(&world, &scope)?;
         let life = limit.shorten(Duration::from_secs(life));
         let renewed = issue_with_id(&AnyClaims(claims), &key, id, life, SystemTime::now()).map_err(SigningError::from)?;
-        self.audit_renewal(&scope, bound_name(token).is_none(), &renewed, peer);
+        let reason = if bound_name(token).is_none() { "an enrollment token was exchanged" } else { "a token was renewed" };
+        self.audit_issue(&scope, reason, &renewed, peer);
         Ok(renewed)
     }
 }

@@ -36,7 +36,10 @@ pub enum AuthError {
     ProxyType { actual: &'static str, bound: &'static str },
     #[error("the dataplane needs the label {label:?} with one of the values {values:?}, because its token binds that label")]
     MissingLabel { label: String, values: Vec<String> },
-    #[error("the dataplane has the label or tag {name:?} with the value {value:?}, which its token does not list: create a token with --label")]
+    #[error(
+        "the dataplane has the label or tag {name:?} with the value {value:?}, which its token does not list: create a token with --label, or \
+         for an IAM role or a JWT see dpServer.authn.login.freeLabels"
+    )]
     UnlistedLabel { name: String, value: String },
     #[error("the cluster requires tokens now, and this stream was opened without a token check")]
     TokenRequired,

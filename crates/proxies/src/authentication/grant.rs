@@ -118,10 +118,11 @@ fn has(values: &[String], value: &str) -> bool {
     values.iter().any(|allowed| allowed == value)
 }
 
-/// Checks that a Dataplane has the labels that its token binds. One that `is_replaced` may lack them, as after an earlier enrollment.
+/// Checks that a Dataplane has the labels that its token binds. One that `is_replaced` may lack them, as after an earlier enrollment. An
+/// empty value in the token makes the label optional.
 pub fn check_bound_labels(claims: &DataplaneClaims, dataplane: &Resource, is_replaced: bool) -> Result<(), AuthError> {
     for (label, values) in claims.labels.iter().flatten() {
-        if !has(values, "*") && !dataplane.label(label).map_or(is_replaced, |value| has(values, value)) {
+        if !has(values, "*") && !dataplane.label(label).map_or(is_replaced || has(values, ""), |value| has(values, value)) {
             return Err(AuthError::MissingLabel { label: label.clone(), values: values.clone() });
         }
     }

@@ -8,6 +8,7 @@ mod audit;
 mod enrollment;
 mod error;
 mod grant;
+mod login;
 mod required;
 mod token_cache;
 mod tokens;
@@ -19,6 +20,7 @@ pub use enrollment::{EnrollmentError, RenewalRejection, SigningError};
 pub use error::AuthError;
 pub(crate) use error::unauthenticated;
 pub(crate) use grant::Grant;
+pub(crate) use login::validity;
 pub use required::Required;
 pub(crate) use zone_proxy_keys::is_zone_proxy_key;
 

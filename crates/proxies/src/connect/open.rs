@@ -237,7 +237,7 @@ impl Proxies {
             registered,
             certificates: Holder::new(id.clone(), open.stream_id, grant.is_bound, open.resumes),
             grant,
-            token_validity: open.credential.as_deref().and_then(ikada_pki::token::unverified_validity),
+            token_validity: open.credential.as_deref().and_then(crate::authentication::validity),
             state: Mutex::new(state),
             sync: Mutex::new(sync::State::default()),
         });

@@ -1,0 +1,113 @@
+//! Writes the host names and virtual IPs of services to a hosted zone, for proxies that bind their outbounds and have no DNS of their own.
+
+mod api;
+mod plan;
+
+use crate::aws::Aws;
+use anyhow::{Context, Result};
+use api::HostedZone;
+use ikada_config::{Config, Route53};
+use ikada_model::Kind;
+use ikada_policy::legacy::addresses::{self, Table};
+use ikada_world::{Replicator, World};
+use ikada_zone_state::CLUSTER_ID;
+use plan::Names;
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// Without a change in the mesh, the hosted zone is read again after this many intervals.
+const REREAD: u32 = 30;
+/// The most names in one change. Route 53 allows 32,000 characters of values in it.
+const BATCH: usize = 50;
+/// The longest wait after failures.
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
+
+/// The names of all meshes. Where two have the same name, the older mesh keeps it.
+fn names(world: &World, legacy_domain: &str) -> Names {
+    let (mut all, mut meshes) = (Names::new(), world.list(Kind::Mesh).collect::<Vec<_>>());
+    meshes.sort_by_key(|mesh| mesh.creation_time);
+    let mut add = |name: &str, address: &str| {
+        if let Ok(address) = address.parse() {
+            all.entry(name.to_ascii_lowercase()).or_insert(address);
+        }
+    };
+    for mesh in meshes {
+        let kinds = [Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService];
+        for status in kinds.into_iter().flat_map(|kind| world.list_in(kind, mesh.name())).map(|service| world.status_of(service)) {
+            let hosts = status["addresses"].as_array().into_iter().flatten().filter_map(|address| address["hostname"].as_str());
+            hosts.for_each(|host| add(host, ikada_admission::import::vip(&status).unwrap_or_default()));
+        }
+        // The host of an ExternalService is a real name, which the proxies themselves must resolve.
+        for (key, entry) in Table::of(world, mesh.name()).entries.into_iter().filter(|(key, _)| !key.starts_with(addresses::HOST)) {
+            addresses::names(&key, legacy_domain).iter().for_each(|name| add(name, &entry.address));
+        }
+    }
+    all
+}
+
+#[derive(Default)]
+struct Writer {
+    aws: Aws,
+    /// The names of the last complete update, and its time.
+    written: Option<(Names, Instant)>,
+    /// The names that were last reported as somebody else's.
+    taken: BTreeSet<String>,
+}
+
+impl Writer {
+    async fn update(&mut self, store: &dyn Replicator, config: &Config, settings: &Route53) -> Result<()> {
+        // A leader that was deposed must not write what it last knew.
+        let (world, domain) = (store.linearizable().await?, config.dns_domain.clone());
+        let cluster = world.find(Kind::Config, "", CLUSTER_ID).and_then(|id| id.spec.value()["config"].as_str());
+        let owner = settings.owner.clone().or(cluster.map(|id| format!("{id}/{}", config.zone))).context("the cluster has no id yet")?;
+        let wanted = tokio::task::spawn_blocking(move || names(&world, &domain)).await?;
+        if self.written.as_ref().is_some_and(|(written, at)| *written == wanted && at.elapsed() / REREAD < settings.refresh_interval) {
+            return Ok(());
+        }
+        self.written = None;
+        let zone = HostedZone { aws: &self.aws, id: &settings.hosted_zone_id };
+        let domain = zone.domain().await?;
+        let plan = plan::plan(&wanted, &zone.records().await?, &domain, &owner);
+        if plan.taken != self.taken && !plan.taken.is_empty() {
+            let (count, first) = (plan.taken.len(), plan.taken.iter().take(10).cloned().collect::<Vec<_>>().join(", "));
+            tracing::warn!(owner, count, "Route 53 has records that this zone did not write, so it leaves these names alone: {first}");
+        }
+        self.taken = plan.taken;
+        if !wanted.is_empty() && !wanted.keys().any(|name| plan::fits(name, &domain)) {
+            tracing::warn!("no service has a name below {domain}, so Route 53 gets none: add a HostnameGenerator, or set dnsServer.domain");
+        }
+        let mut outcome = Ok(());
+        for batch in plan.changes.chunks(BATCH) {
+            if !*store.leadership().borrow() {
+                return outcome;
+            }
+            // One rejected batch does not hold up the others.
+            let changed = zone.change(&batch.concat()).await;
+            outcome = outcome.and(changed.inspect(|()| tracing::info!(names = batch.len(), "updated records in Route 53")));
+        }
+        outcome.map(|()| self.written = Some((wanted, Instant::now())))
+    }
+}
+
+/// Keeps the hosted zone up to date while this node leads, until dropped.
+pub async fn run(store: Arc<dyn Replicator>, config: Arc<Config>) {
+    let Some(settings) = &config.cloud.route53 else { return };
+    let (mut writer, mut pause) = (Writer::default(), settings.refresh_interval);
+    loop {
+        tokio::time::sleep(pause).await;
+        if !*store.leadership().borrow() {
+            (writer.written, pause) = (None, settings.refresh_interval);
+            continue;
+        }
+        pause = match writer.update(&*store, &config, settings).await {
+            Ok(()) => settings.refresh_interval,
+            Err(e) => {
+                tracing::warn!(hosted_zone = settings.hosted_zone_id, "cannot update Route 53, trying again: {e:#}");
+                pause.saturating_mul(2).min(MAX_BACKOFF).max(settings.refresh_interval)
+            }
+        };
+    }
+}
