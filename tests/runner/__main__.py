@@ -38,6 +38,7 @@ TYPED_PYTHON = (
     "tests/runner",
     "tests/deploy",
     "tests/faults",
+    "tests/cloud_identity",
     "tests/first_use",
     "tests/openapi",
     "tests/bench_scale.py",

@@ -52,6 +52,10 @@ SUITES = {
         full=(script("faults", seconds=900, alone=True),),
         short=(script("faults", "--short", seconds=30),),
     ),
+    "cloud-identity": Suite(
+        (*NAMESPACES, program("openssl")), full=(script("cloud_identity", "jwt", seconds=40),), short=(script("cloud_identity", "jwt", seconds=20),)
+    ),
+    "aws-identity": Suite((*NAMESPACES, tools.MOTO), full=(script("cloud_identity", "aws", seconds=90),)),
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
     "openapi": Suite((), full=(script("openapi", "long", seconds=2400),), short=(script("openapi", "short", seconds=60),)),
 }
