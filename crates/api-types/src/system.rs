@@ -24,6 +24,20 @@ pub struct ServerInfo {
     pub version: String,
 }
 
+/// The answer that tools for Kong Mesh expect. Ikada needs no license key, and has no limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct License {
+    /// Always the largest signed number of 32 bits.
+    pub allowed_dataplane_proxies: u64,
+    /// The Dataplanes that are not gateways, connected or not. A global counts those of all zones.
+    pub active_dataplane_proxies: u64,
+    /// Always the last day of the year 9999.
+    pub expiration_date: String,
+    /// Always false.
+    pub demo: bool,
+}
+
 /// The caller of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -50,6 +50,7 @@ pub fn http_client(url: &str, trust: &ServerTrust, timeout: Duration) -> anyhow:
 pub fn client_builder(url: &str, trust: &ServerTrust, timeout: Duration) -> anyhow::Result<reqwest::ClientBuilder> {
     // The addresses of a name share the connect timeout. Without one, a silent first address would use up the time of the whole request.
     let builder = reqwest::Client::builder().timeout(timeout).connect_timeout((timeout / 5 * 3).min(MAX_CONNECT_TIMEOUT)).no_proxy();
+    #[cfg(unix)]
     if let Some(path) = url.strip_prefix("unix:") {
         return Ok(builder.use_preconfigured_tls(client_config(Trust::Anything)?).unix_socket(Path::new(path)));
     }
@@ -61,6 +62,9 @@ pub fn client_builder(url: &str, trust: &ServerTrust, timeout: Duration) -> anyh
             let config = client_config(pem.as_deref().map_or(Trust::Anything, Trust::Bundle)).context("the CA certificate cannot be used")?;
             Ok(builder.use_preconfigured_tls(config))
         }
-        _ => bail!("{url} is not a valid address: it must begin with http://, https:// or unix:"),
+        _ => bail!(
+            "{url} is not a valid address: it must begin with {}",
+            if cfg!(unix) { "http://, https:// or unix:" } else { "http:// or https://" }
+        ),
     }
 }

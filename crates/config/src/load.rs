@@ -211,8 +211,8 @@ impl Values {
                 }
                 continue;
             }
-            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal.
-            if key == "store.kubernetes" || key == "runtime.kubernetes" {
+            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal. So is Kong Mesh's license.
+            if ["store.kubernetes", "runtime.kubernetes", "license"].contains(&key.as_str()) {
                 continue;
             }
             if let Some(setting) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(&key)) {
@@ -435,6 +435,13 @@ mod tests {
         let mut f = tempfile::NamedTempFile::new().unwrap();
         f.write_all(text.as_bytes()).unwrap();
         f
+    }
+
+    #[test]
+    fn kong_meshs_license_is_ignored() {
+        let f = file("kmesh:\n  license: {path: /nowhere, inline: '{'}\n");
+        let v = Values::load(Some(f.path()), env(&[("KMESH_LICENSE_PATH", "/nowhere"), ("KMESH_LICENSE_INLINE", "{")])).unwrap();
+        assert!(v.set.is_empty() && v.warnings.is_empty(), "{v:?}");
     }
 
     #[test]

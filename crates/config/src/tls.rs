@@ -52,11 +52,14 @@ fn restrict(v: &mut Values, key: &str, all: &mut Vec<SupportedCipherSuite>) -> R
     let known: Vec<String> = aws_lc_rs::ALL_CIPHER_SUITES.iter().map(name).collect();
     // Go has an older name for one of them.
     let wanted: Vec<String> = listed.iter().map(|n| if n.ends_with("_CHACHA20_POLY1305") { format!("{n}_SHA256") } else { n.clone() }).collect();
-    for name in wanted.iter().filter(|n| !known.contains(n)) {
-        if !is_weak(name) {
-            bail!("{key}{}: {name:?} is not supported, use some of {}", v.origin(key), known.join(", "));
+    // A FIPS build offers fewer suites than it knows.
+    let offered: Vec<String> = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().map(name).collect();
+    for name in wanted.iter().filter(|n| !offered.contains(n)) {
+        if !is_weak(name) && !known.contains(name) {
+            bail!("{key}{}: {name:?} is not supported, use some of {}", v.origin(key), offered.join(", "));
         }
-        let warning = format!("{key}{}: {name} is weak and never offered", v.origin(key));
+        let flaw = if is_weak(name) { "weak" } else { "not approved by FIPS" };
+        let warning = format!("{key}{}: {name} is {flaw} and never offered", v.origin(key));
         // "general" is read for every server.
         if !v.warnings.contains(&warning) {
             v.warnings.push(warning);

@@ -130,6 +130,7 @@ pub fn main() -> ExitCode {
 }
 
 fn execute(cli: Cli) -> anyhow::Result<()> {
+    ikada_pki::install_provider()?;
     let output = match cli.command {
         Command::Run(args) => return run(&args, &cli.log),
         Command::Init(args) => return set_up(ikada_installer::init(&args)),
@@ -142,7 +143,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             script
         }
         Command::Openapi => format!("{:#}\n", ikada_api::openapi::document()).into(),
-        Command::Version { .. } => Cli::command().render_version().into(),
+        Command::Version { .. } => (Cli::command().render_version() + &ikada_pki::fips_line()).into(),
         Command::Migrate { .. } => {
             "There is nothing to migrate: Ikada has no database, and a node upgrades its data directory when it starts.\n".into()
         }
@@ -151,13 +152,10 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
 }
 
 fn set_up(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
 fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
-    // The only provider that is compiled in; installing it cannot fail at this point.
-    tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default().ok();
     logging::init(log)?;
     // Before keys are read; the configuration may allow them again.
     ikada_profiler::allow_core_dumps(false);

@@ -13,7 +13,11 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, ExitStatus},
+};
 
 /// Starts each line that this command adds to the file.
 const NOTE: &str = "#! ";
@@ -37,14 +41,21 @@ pub struct Edit {
     mesh: String,
 }
 
+/// Runs the editor through the shell, because the variable may hold arguments, as in `code --wait`.
+fn run_editor(editor: &str, file: &Path) -> std::io::Result<ExitStatus> {
+    #[cfg(unix)]
+    return Command::new("/bin/sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file).status();
+    #[cfg(windows)]
+    return std::os::windows::process::CommandExt::raw_arg(&mut Command::new("cmd"), format!("/S /C \"{editor} \"{}\"\"", file.display())).status();
+}
+
 /// Opens the text in the editor, below the notes. Returns what was saved, without notes.
 fn in_editor(file: &Path, notes: &str, text: &str) -> Result<String> {
     let notes: String = notes.lines().map(|line| format!("{NOTE}{line}\n")).collect();
     fs::write(file, notes + text).with_context(|| format!("cannot write {}", file.display()))?;
     let editor = ["VISUAL", "EDITOR"].into_iter().filter_map(|name| std::env::var(name).ok()).find(|editor| !editor.trim().is_empty());
-    let editor = editor.unwrap_or_else(|| "vi".to_owned());
-    // The variable may hold arguments, as in `code --wait`.
-    let status = Command::new("/bin/sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file).status().context("cannot start the editor")?;
+    let editor = editor.unwrap_or_else(|| if cfg!(windows) { "notepad" } else { "vi" }.to_owned());
+    let status = run_editor(&editor, file).context("cannot start the editor")?;
     ensure!(status.success(), "the editor {editor:?} failed ({status})");
     let saved = ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     Ok(saved.split_inclusive('\n').skip_while(|line| line.starts_with(NOTE)).collect())
@@ -77,10 +88,11 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
     let conditional = Client::to(api, root.api_timeout)?;
     let original = without_read_only_fields(response.json().await.context("the control plane's answer is not a resource")?);
 
-    // The resource may be a secret, so only this user can enter the directory.
-    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-    let directory =
-        tempfile::Builder::new().prefix("ikadactl-edit-").permissions(private).tempdir().context("cannot create a temporary directory")?;
+    let mut directory = tempfile::Builder::new();
+    // The resource may be a secret, so only this user can enter the directory. On Windows each user has a temporary folder.
+    #[cfg(unix)]
+    directory.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    let directory = directory.prefix("ikadactl-edit-").tempdir().context("cannot create a temporary directory")?;
     let file = directory.path().join("resource.yaml");
     let (mut text, mut rejection) = (output::resource_yaml(&original)?, None::<anyhow::Error>);
     let failure = loop {

@@ -79,13 +79,12 @@ fn values_by_name(pairs: &[Pairs]) -> BTreeMap<String, Vec<String>> {
 
 /// A line of a file of keys (format: `ikada_store::seal::Keys`).
 fn encryption_key(id: Option<&str>) -> anyhow::Result<String> {
-    let random = || format!("key-{:08x}", rand::random::<u32>());
+    let random = || format!("key-{:08x}", u32::from_be_bytes(ikada_pki::random()));
     let id = id.map_or_else(random, str::to_owned);
     if !(1..=32).contains(&id.len()) || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b)) {
         anyhow::bail!("--id: {id:?} must have 1 to 32 letters, digits, '-', '_' or '.'");
     }
-    // From the generator of the operating system, through a cryptographic one that it seeds.
-    Ok(format!("{id}:{}", STANDARD.encode(rand::random::<[u8; 32]>())))
+    Ok(format!("{id}:{}", STANDARD.encode(ikada_pki::random::<32>())))
 }
 
 /// The key of a file as PEM or DER. It may be in base64, as `generate signing-key` prints it.

@@ -37,8 +37,6 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let cli = cli::parse();
-    // Err: somebody installed one before; it serves as well.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {
@@ -56,6 +54,7 @@ fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    ikada_pki::install_provider()?;
     let root = &cli.root;
     let done = match cli.command {
         Command::Cluster(args) => return cluster::run(root, &args).await,

@@ -16,7 +16,7 @@ pub struct Version {
 /// # Errors
 /// Standard output cannot be written; an unreachable control plane is only told.
 pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
-    output::line(&format!("Client: Ikada {}", env!("CARGO_PKG_VERSION")))?;
+    output::write(format!("Client: Ikada {}\n{}", env!("CARGO_PKG_VERSION"), ikada_pki::fips_line()).as_bytes())?;
     let index = match Client::new(root) {
         Ok(client) => match client.get("/").await {
             Ok(answer) => answer.ok().and_then(|a| Ok((a.json()?, a.body))),

@@ -63,8 +63,7 @@ fn main() -> ExitCode {
 }
 
 fn execute(cli: Cli) -> anyhow::Result<()> {
-    // This fails only if a provider is installed already.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    ikada_pki::install_provider()?;
     logging::init(&cli.log)?;
     // One thread: Envoy is bound to the life of the thread that starts it (PDEATHSIG), so that has to be the main thread.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start")?;
@@ -100,7 +99,7 @@ fn completion(shell: clap_complete::Shell) -> anyhow::Result<()> {
 fn version() -> anyhow::Result<()> {
     use std::io::Write;
     writeln!(std::io::stdout(), "ikada-dp {} (compatible with Kuma {})", env!("CARGO_PKG_VERSION"), bootstrap::KUMA_VERSION)?;
-    Ok(())
+    Ok(std::io::stdout().write_all(ikada_pki::fips_line().as_bytes())?)
 }
 
 /// Property tests try the same cases in every run.

@@ -3,7 +3,6 @@
 use std::{
     fs::{self, Metadata},
     io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -62,7 +61,18 @@ impl Naming {
 
 /// Whether another program has moved, replaced or deleted the file that was opened at `path`. `open` is the metadata of the open file.
 pub fn is_moved(path: &Path, open: &Metadata) -> bool {
-    is_ordinary(path, open) && !path.metadata().is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino()))
+    is_ordinary(path, open) && !path.metadata().is_ok_and(|named| identity(&named) == identity(open))
+}
+
+#[cfg(unix)]
+fn identity(file: &Metadata) -> (u64, u64) {
+    use std::os::unix::fs::MetadataExt;
+    (file.dev(), file.ino())
+}
+
+#[cfg(not(unix))]
+fn identity(file: &Metadata) -> Option<std::time::SystemTime> {
+    file.created().ok()
 }
 
 fn is_ordinary(path: &Path, open: &Metadata) -> bool {

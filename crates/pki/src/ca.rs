@@ -104,7 +104,7 @@ fn instant(at: OffsetDateTime) -> SystemTime {
 
 /// Random in [2^126, 2^127): DER integers are signed, so with the first octet in 0x40..=0x7f all 16 octets are written as they are.
 pub(crate) fn random_serial() -> SerialNumber {
-    let mut bytes: [u8; 16] = rand::random();
+    let mut bytes: [u8; 16] = crate::random();
     bytes[0] = (bytes[0] & 0x3f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }

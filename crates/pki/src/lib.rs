@@ -11,6 +11,7 @@ mod cert;
 mod cluster;
 mod error;
 mod key;
+mod library;
 mod listener;
 mod mac;
 mod pem;
@@ -30,6 +31,7 @@ pub use cert::{
 };
 pub use cluster::{CLUSTER_CA_EXPIRY, CertificateRequest, certificate_fingerprint, certificate_request, cluster_ca, generate_key, sha256};
 pub use error::Error;
+pub use library::{fips_line, install_provider, random};
 pub use listener::{BundleFlaw, ServerKey, server_bundle};
 pub use mac::MacKey;
 pub use provided::{CaViolation, validate_provided};

@@ -1,7 +1,6 @@
 //! What the store takes from outside besides the disk: time and randomness. A simulation replaces both.
 
 use ikada_model::Timestamp;
-use rand::RngCore;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The wall clock that a leader stamps into entries. Nothing else of the store reads it.
@@ -21,21 +20,19 @@ impl Clock for SystemClock {
     }
 }
 
-/// Source of cluster ids and idempotency keys.
+/// Source of cluster ids, idempotency keys, salts and join tokens.
 pub trait Randomness: Send + Sync + 'static {
     /// Sixteen random bytes, never the same twice.
     fn bytes16(&self) -> [u8; 16];
 }
 
-/// Random numbers of the operating system, through a generator that it seeds.
+/// Random numbers of the cryptographic library, which the operating system seeds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsRandomness;
 
 impl Randomness for OsRandomness {
     fn bytes16(&self) -> [u8; 16] {
-        let mut bytes = [0; 16];
-        rand::rng().fill_bytes(&mut bytes);
-        bytes
+        ikada_pki::random()
     }
 }
 

@@ -34,7 +34,7 @@ const LAYERS: [(Layer, &[Layer], &str); 7] = [
         Base,
         &[],
         "access api-types aws base2histogram ca cli config-types connection-limiter enroll first-use go-compat health http-client issuers log log-rotation model \
-         model-derive otlp otlp-client pki rego request-budget store tcp-connect trace world xds zone-state",
+         model-derive otlp otlp-client pki portable-fs rego request-budget store tcp-connect trace world xds zone-state",
     ),
     (Node, &[Base], "config metrics"),
     (Core, &[Base], "admission envoy explain policy traffic xds-planner"),
@@ -48,7 +48,7 @@ const LAYERS: [(Layer, &[Layer], &str); 7] = [
 const FOLDERS: [(&str, &[&str]); 3] = [("api/src/base", &["base"]), ("api/src/handlers", &["base", "handlers"]), ("ctl/src/base", &["base"])];
 
 /// The members of the workspace, with their dependencies other than those of tests.
-fn members() -> BTreeMap<String, Vec<String>> {
+pub(crate) fn members() -> BTreeMap<String, Vec<String>> {
     let arguments = ["metadata", "--no-deps", "--offline", "--format-version=1"];
     let output = Command::new(env!("CARGO")).args(arguments).current_dir(workspace()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -93,7 +93,7 @@ fn only_raft_depends_on_openraft() {
     assert_eq!(Vec::from_iter(users.keys()), ["ikada-raft"]);
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

@@ -3,11 +3,11 @@
 use super::{Activity, Outcome, Position, Record, now};
 use ikada_log_rotation::{Naming, Rotation, Rotator, is_moved};
 use ikada_model::Timestamp;
+use ikada_portable_fs::{FileExt, OpenOptionsExt};
 use serde::Deserialize;
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 

@@ -4,12 +4,12 @@
 
 use ikada_log_rotation::Rotator;
 use ikada_model::{Timestamp, now};
+use ikada_portable_fs::OpenOptionsExt;
 use serde::Deserialize;
 use std::{
     collections::HashMap,
     fs::{self, File, OpenOptions},
     io::{self, BufRead, BufReader, BufWriter, Write},
-    os::unix::fs::OpenOptionsExt,
     path::PathBuf,
 };
 

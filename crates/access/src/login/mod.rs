@@ -9,7 +9,6 @@ pub use provider::{LoginError, Provider};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// The settings below `apiServer.authn.oidc`.
@@ -77,12 +76,12 @@ pub struct Identity {
 
 /// 256 random bits as text that is safe in URLs and cookies.
 pub fn random_secret() -> String {
-    URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
+    URL_SAFE_NO_PAD.encode(ikada_pki::random::<32>())
 }
 
 /// The S256 challenge of PKCE for a verifier.
 pub fn challenge(verifier: &str) -> String {
-    URL_SAFE_NO_PAD.encode(Sha256::digest(verifier))
+    URL_SAFE_NO_PAD.encode(ikada_pki::sha256(verifier.as_bytes()))
 }
 
 #[cfg(test)]

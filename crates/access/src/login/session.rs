@@ -8,7 +8,6 @@ use ikada_model::{Json, Key, Kind, Labels, Resource};
 use ikada_world::{Expect, Op, Put, World};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use std::cmp::Reverse;
 
 /// The start of every session token.
@@ -34,7 +33,7 @@ fn read(resource: &Resource) -> Option<Stored> {
 }
 
 fn key(challenge: &str, code: &str) -> Key {
-    let hash: String = Sha256::digest(format!("{challenge}.{code}")).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash: String = ikada_pki::sha256(format!("{challenge}.{code}").as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
     Key::new(Kind::Config, "", &format!("{NAME_PREFIX}{hash}"))
 }
 

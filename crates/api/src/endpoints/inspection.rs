@@ -128,6 +128,8 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .hidden("Only services have host names."),
         Endpoint::view("/global-insight", Permission::Do(Action::Summary), everything, global_insight::overview)
             .doc("getGlobalInsight", "Counts the proxies, services, policies and zones of all meshes."),
+        Endpoint::view("/license", Permission::Do(Action::Summary), everything, global_insight::license)
+            .doc("getLicense", "Counts the sidecars for tools that were written for Kong Mesh. There is no limit."),
         Endpoint::view("/global-insights", Permission::Do(Action::Summary), outside_meshes, global_insight::resources)
             .doc("countGlobalResources", "Counts the resources outside of meshes."),
     ];

@@ -334,6 +334,9 @@ async fn everything_is_counted_when_asked() {
     };
     let gone = json!({"disconnectTime": "2026-01-02T00:00:00Z"});
     app.store.preload(vec![insight("ZoneIngressInsight", "a", stream(json!({}))), insight("ZoneIngressInsight", "b", stream(gone))]).await;
+    let unlimited =
+        json!({"allowedDataplaneProxies": i32::MAX, "activeDataplaneProxies": 1, "expirationDate": "9999-12-31T00:00:00Z", "demo": false});
+    assert_eq!(app.get("/license").await.json(), unlimited, "the gateway is not counted");
     let found = app.get("/global-insight").await.json();
     let of = |total: u64| json!({"total": total, "online": 0, "offline": total, "partiallyDegraded": 0});
     assert_eq!(found["dataplanes"], json!({"standard": of(1), "gatewayBuiltin": of(1), "gatewayDelegated": of(0)}));

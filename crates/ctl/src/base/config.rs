@@ -123,9 +123,10 @@ pub fn path(root: &Root) -> anyhow::Result<PathBuf> {
     if let Some(path) = &root.config_file {
         return Ok(path.clone());
     }
-    let home = std::env::var_os("HOME").filter(|h| !h.is_empty());
+    let home = std::env::var_os(if cfg!(windows) { "USERPROFILE" } else { "HOME" }).filter(|h| !h.is_empty());
     Ok(PathBuf::from(home.ok_or_else(|| anyhow!("there is no home directory: name a configuration file with --config-file"))?)
-        .join(".ikadactl/config"))
+        .join(".ikadactl")
+        .join("config"))
 }
 
 /// The configuration in use. Until ikadactl has a file of its own, that is kumactl's, which it never writes.
@@ -171,7 +172,7 @@ fn parse(text: &str) -> Result<Configuration, SyntaxError> {
 /// # Errors
 /// It cannot be written.
 pub fn save(path: &Path, config: &Configuration) -> anyhow::Result<()> {
-    use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+    use ikada_portable_fs::{DirBuilderExt, OpenOptionsExt};
     let failed = || format!("cannot write the configuration file {}", path.display());
     if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir).with_context(failed)?;
@@ -209,6 +210,7 @@ pub fn target(root: &Root) -> anyhow::Result<ApiServer> {
         }
     };
     override_with(&mut api, root)?;
+    #[cfg(target_os = "linux")]
     if let Some(socket) = local_socket().filter(|_| root.address.is_none() && api.url == DEFAULT_ADDRESS && api.auth_type.is_empty()) {
         api.url = format!("unix:{}", socket.display());
     }
@@ -216,6 +218,7 @@ pub fn target(root: &Root) -> anyhow::Result<ApiServer> {
 }
 
 /// The API's socket on a node from `ikada-cp init` or `join`, if this user is the administrator there.
+#[cfg(target_os = "linux")]
 fn local_socket() -> Option<PathBuf> {
     use std::os::unix::fs::MetadataExt;
     let root = std::env::var_os("IKADA_ROOT").filter(|root| !root.is_empty()).map_or_else(|| PathBuf::from("/"), PathBuf::from);

@@ -3,12 +3,12 @@
 use super::args::Node;
 use crate::base::client::Client;
 use anyhow::{Context, anyhow, bail};
+use ikada_portable_fs::OpenOptionsExt;
 use ikada_raft::{Keys, Options, Start};
 use serde_json::{Value, json};
 use std::{
     fs::{self, File},
     io::{BufReader, IsTerminal, Read, Write},
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -88,7 +88,7 @@ impl Beside {
             fs::hard_link(&self.path, file).map_err(to)?;
         }
         let dir = file.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        File::open(dir).and_then(|d| d.sync_all()).map_err(to)
+        ikada_portable_fs::sync_dir(dir).map_err(to)
     }
 }
 

@@ -3,7 +3,15 @@
 
 mod archive;
 mod args;
+#[cfg(unix)]
 mod owner;
+#[cfg(not(unix))]
+mod owner {
+    /// Refuses all work on a data directory, because no node runs on this system.
+    pub async fn keep<T>(_: &std::path::Path, _: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        anyhow::bail!("this command works on a node's data directory: run it on the node's Linux machine")
+    }
+}
 pub mod show;
 
 pub use args::Cluster;

@@ -15,11 +15,11 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use flate2::{Compression, write::GzEncoder};
 use ikada_model::Kind;
+use ikada_portable_fs::OpenOptionsExt;
 use serde_json::Value;
 use std::{
     fs::File,
     io::{Read, Seek, SeekFrom},
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 

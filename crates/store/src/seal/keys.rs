@@ -14,7 +14,6 @@ use std::{
     ffi::OsStr,
     fmt,
     io::Read,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -125,7 +124,10 @@ impl Keys {
         let named = |what: &dyn fmt::Display| KeysError(format!("{}: {what}", path.display()));
         let mut text = String::new();
         let file = std::fs::File::open(path).map_err(|e| named(&e))?;
-        let mode = file.metadata().map_err(|e| named(&e))?.mode();
+        #[cfg(unix)]
+        let mode = std::os::unix::fs::MetadataExt::mode(&file.metadata().map_err(|e| named(&e))?);
+        #[cfg(not(unix))]
+        let mode = 0o600;
         file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|e| match e.kind() {
             std::io::ErrorKind::InvalidData => named(&"it is not UTF-8 text (UTF-16, or raw bytes?): save it as UTF-8"),
             _ => named(&e),

@@ -7,6 +7,7 @@ use crate::{
 use ikada_api_types::{
     common::Total,
     insights::{DataplaneTotals, GlobalInsight, GlobalResources, OnlineCounts, ServiceTotals, ZoneTotals},
+    system::License,
 };
 use ikada_model::{Dataplane, DataplaneInsight, Kind, Resource, dataplane::GatewayType, now};
 use ikada_traffic::insights::{State, services, state_of};
@@ -23,6 +24,17 @@ pub fn resources(_: &Call, world: &World) -> Result<Json<GlobalResources>, ApiEr
     let kinds = Kind::all().filter(|k| !k.is_mesh_scoped() && !k.descriptor().insight && !k.descriptor().path.is_empty() && !k.is_access_control());
     let resources = kinds.map(|k| (k.name().to_owned(), total(world.list(k).count()))).collect();
     Ok(Json(GlobalResources { creation_time: now().to_string(), resources, r#type: "GlobalInsights".to_owned() }))
+}
+
+/// `GET /license`: the number of sidecars, with a limit and a date that are out of reach.
+pub fn license(_: &Call, world: &World) -> Result<Json<License>, ApiError> {
+    let sidecars = world.list(Kind::Dataplane).filter_map(|r| r.view::<Dataplane>()).filter(|dp| dp.networking.gateway.is_none());
+    Ok(Json(License {
+        allowed_dataplane_proxies: i32::MAX as u64,
+        active_dataplane_proxies: sidecars.count() as u64,
+        expiration_date: "9999-12-31T00:00:00Z".to_owned(),
+        demo: false,
+    }))
 }
 
 /// Zone control planes or zone proxies that were ever seen, and how many of them are connected.
