@@ -22,7 +22,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' FORMATS='$(FORMATS)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
+ASKED := ARCH='$(ARCH)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B tests/runner/targets.py $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
@@ -90,9 +90,12 @@ gui-preview: gui ## Serve the GUI of the working tree for the control plane at I
 
 # Programs
 
+# Cargo unifies features, so this one also puts the FIPS module into the other programs of the same command.
+FEATURES := $(if $(FIPS),--features ikada-cp/fips)
+
 .PHONY: build
-build: gui-if-possible ## Build all programs.
-	cargo build --workspace --locked
+build: gui-if-possible ## Build all programs. FIPS=1 builds them, the demos and the packages with the FIPS module of AWS-LC.
+	cargo build --workspace --locked $(FEATURES)
 
 PROGRAMS := -p ikada-cp -p ikada-dp -p ikadactl -p ikada-tests
 # The demo does without the large dependencies behind cargo features, such as jemalloc. tests/runner/workspace_hack.py checks this selection.
@@ -100,7 +103,7 @@ DEMO := $(PROGRAMS) --no-default-features
 
 .PHONY: programs
 programs: gui-if-possible
-	cargo build $(DEMO) --locked
+	cargo build $(DEMO) --locked $(FEATURES)
 
 .PHONY: demo
 demo: setup programs ## Run a mesh of three real Envoys, apply policies and show their effect on traffic.
@@ -122,9 +125,10 @@ screenshots: test-tools programs ## Run the browser tests, and write a light and
 
 TRIPLE = $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))-unknown-linux-gnu
 .PHONY: packages
-packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", FROM=directory of built programs.
-	$(if $(FROM),,PYTHON='$(PYTHON)' packaging/compile.sh $(TRIPLE))
-	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS))
+packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, FROM=directory of built programs.
+	$(if $(FROM),,PYTHON='$(PYTHON)' packaging/compile.sh $(TRIPLE) $(if $(FIPS),fips))
+	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
+		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)')
 
 # The tiers of tests. ONLY=text runs the tests whose names contain that text. RECORD=1 updates the times that order the queue.
 

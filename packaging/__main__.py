@@ -54,10 +54,14 @@ def main() -> None:
     parser.add_argument("--formats", nargs="+", choices=FORMATS, default=list(FORMATS), help="the formats to write [all]")
     parser.add_argument("--compression", type=int, choices=range(10), default=9, metavar="LEVEL", help="the level of gzip, from 0 to 9 [9]")
     parser.add_argument("--any-glibc", action="store_true", help="accept programs that need a later glibc than packaging/glibc-version")
+    parser.add_argument("--fips", action="store_true", help="the programs are FIPS builds")
+    parser.add_argument("--base-image", type=Path, metavar="FILE", help="an OCI archive on which the container image is built")
     options = parser.parse_args()
     os.umask(0o022)
     with tempfile.TemporaryDirectory(prefix="ikada-packages-") as work:
-        release = Release.of(options.programs.resolve(), ARCHITECTURES[options.arch], Path(work), options.compression)
+        release = Release.of(
+            options.programs.resolve(), ARCHITECTURES[options.arch], Path(work), options.compression, options.fips, options.base_image
+        )
         if not options.any_glibc:
             release.require_old_glibc()
         gui.require_embedded(release)

@@ -11,17 +11,16 @@ from payload import Files, Package
 from release import ROOT, Release
 
 
-def write_tar(release: Release, file: Path, files: Files, directories: dict[str, tuple[int, int]] | None = None) -> None:
-    """Writes an archive. `directories` has the mode and the owner of further directories. Everything else belongs to root."""
+def write_tar(release: Release, file: Path, files: Files, directories: dict[str, tuple[int, int, int]] | None = None) -> None:
+    """Writes an archive. `directories` has the mode, the owner and the group of further directories. Everything else belongs to root."""
     given = directories or {}
-    parents = {str(parent): (0o755, 0) for path in [*files, *given] for parent in PurePosixPath(path).parents[:-1]} | given
+    parents = {str(parent): (0o755, 0, 0) for path in [*files, *given] for parent in PurePosixPath(path).parents[:-1]} | given
     with tarfile.open(file, "w", format=tarfile.GNU_FORMAT) as archive:
         for path in sorted([*files, *parents]):
             entry = tarfile.TarInfo(path)
             entry.mtime = release.time
             if path in parents:
-                entry.type, (entry.mode, entry.uid) = tarfile.DIRTYPE, parents[path]
-                entry.gid = entry.uid
+                entry.type, (entry.mode, entry.uid, entry.gid) = tarfile.DIRTYPE, parents[path]
                 archive.addfile(entry)
                 continue
             content = files[path]
@@ -40,7 +39,7 @@ def compress(release: Release, file: Path) -> Path:
 
 
 def write_tarball(release: Release, packages: list[Package]) -> list[Path]:
-    name = f"ikada-{release.version}-linux-{release.architecture.debian}"
+    name = f"ikada-{release.tag}-linux-{release.architecture.debian}"
     files: Files = {f"{name}/{path.removeprefix('usr/')}": content for package in packages for path, content in package.files.items()}
     files[f"{name}/share/doc/ikadactl/LICENSE"] = ROOT / "LICENSE"
     write_tar(release, file := release.work / f"{name}.tar", files)

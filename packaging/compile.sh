@@ -2,7 +2,7 @@
 # Compiles the programs for the packages into target/TRIPLE/dist. The result does not depend on where the clone or cargo's home is.
 set -euo pipefail
 
-triple=${1:?Usage: packaging/compile.sh x86_64-unknown-linux-gnu}
+triple=${1:?Usage: packaging/compile.sh x86_64-unknown-linux-gnu [fips]}
 cd "$(dirname "$0")/.."
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
@@ -29,12 +29,18 @@ if [[ $triple == aarch64-* ]]; then
   export JEMALLOC_SYS_WITH_LG_PAGE=16
 fi
 
-# Zig compiles the C code and links, because it has the symbols of old versions of glibc.
-zig=$target/zig
-[[ -x $zig/bin/pip ]] || "${PYTHON:-python3}" -m venv "$zig"
-"$zig/bin/pip" install --quiet --disable-pip-version-check -r packaging/requirements.txt
-export PATH=$zig/bin:$PATH CARGO_ZIGBUILD_CACHE_DIR=$zig/wrappers ZIG_GLOBAL_CACHE_DIR=$zig/cache ZIG_LOCAL_CACHE_DIR=$zig/cache
-cargo-zigbuild build --locked --target "$triple.$(<packaging/glibc-version)" --profile dist -p ikada-cp -p ikada-dp -p ikadactl
+programs=(--locked --profile dist -p ikada-cp -p ikada-dp -p ikadactl)
+if [[ ${2:-} == fips ]]; then
+  # The module's build rewrites the compiler's assembly, so it gets this machine's own C compiler. The programs then need this machine's glibc.
+  cargo build "${programs[@]}" --target "$triple" --features ikada-cp/fips
+else
+  # Zig compiles the C code and links, because it has the symbols of old versions of glibc.
+  zig=$target/zig
+  [[ -x $zig/bin/pip ]] || "${PYTHON:-python3}" -m venv "$zig"
+  "$zig/bin/pip" install --quiet --disable-pip-version-check -r packaging/requirements.txt
+  export PATH=$zig/bin:$PATH CARGO_ZIGBUILD_CACHE_DIR=$zig/wrappers ZIG_GLOBAL_CACHE_DIR=$zig/cache ZIG_LOCAL_CACHE_DIR=$zig/cache
+  cargo-zigbuild build "${programs[@]}" --target "$triple.$(<packaging/glibc-version)"
+fi
 
 objcopy=objcopy
 [[ $triple == "$(uname -m)"-* ]] || objcopy=${triple/-unknown/}-objcopy

@@ -28,7 +28,7 @@ def debian_path(path: str) -> str:
 def documents(release: Release, package: Package) -> Files:
     name = package.name
     date = formatdate(release.time).replace("-0000", "+0000")
-    changelog = f"{name} ({release.package_version}) stable; urgency=medium\n\n  * CHANGELOG.md in the source lists the changes.\n\n -- {MAINTAINER}  {date}\n"
+    changelog = f"{name} ({release.epoch_and_version}) stable; urgency=medium\n\n  * CHANGELOG.md in the source lists the changes.\n\n -- {MAINTAINER}  {date}\n"
     copyright = (
         f"Ikada, {release.homepage}\n\nCopyright {date.split()[3]} The Ikada authors\n\n"
         "Licensed under the Apache License, Version 2.0. Its text is in\n/usr/share/common-licenses/Apache-2.0.\n\n"
@@ -45,10 +45,10 @@ def control(release: Release, package: Package, size: int) -> str:
     depends = [f"libc6 (>= {release.glibc_version(package.name)})"]
     depends += ["libgcc-s1"] if release.needs_library(package.name, "libgcc_s.so.1") else []
     depends += ["systemd"] if package.has_service else []
-    depends += {"ikada-cp": [f"ikadactl (= {release.package_version})"]}.get(package.name, [])
+    depends += {"ikada-cp": [f"ikadactl (= {release.epoch_and_version})"]}.get(package.name, [])
     fields = {
         "Package": package.name,
-        "Version": release.package_version,
+        "Version": release.epoch_and_version,
         "Architecture": release.architecture.debian,
         "Maintainer": MAINTAINER,
         "Installed-Size": str(size // 1024 + 1),

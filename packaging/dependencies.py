@@ -48,16 +48,21 @@ def add_gui(crates: dict[str, Crate]) -> None:
 
 def read(release: Release) -> dict[str, Crate]:
     triple = release.architecture.triple
-    metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={triple}"))
+    features = ["--features=ikada-cp/fips"] if release.is_fips else []
+    metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={triple}", *features))
     known = {(package["name"], package["version"]): package for package in metadata["packages"]}
     locked = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
     checksums = {(package["name"], package["version"]): package.get("checksum") for package in locked}
     # Unlike `cargo metadata`, `cargo tree` resolves features as the build of these programs does.
-    selection = [f"--package={program}" for program in PROGRAMS]
+    selection = [f"--package={program}" for program in PROGRAMS] + features
+    # A FIPS build compiles the ordinary AWS-LC too, and does not link it.
+    unlinked = "aws-lc-sys" if release.is_fips else ""
     tree = output("cargo", "tree", "--locked", "--color=never", "--edges=normal,no-proc-macro", "--prefix=depth", f"--target={triple}", *selection)
     crates: dict[str, Crate] = {}
     path: list[Crate] = []
     for depth, name, version in re.findall(r"^(\d+)(\S+) v(\S+)", tree, re.MULTILINE):
+        if name == unlinked:
+            continue
         package = known[name, version]
         licence = (package["license"] or "").replace(" / ", "/").replace("/", " OR ")
         crate = Crate(name, version, licence, Path(package["manifest_path"]).parent, checksums[name, version])
@@ -109,7 +114,7 @@ def write_sbom(release: Release, crates: dict[str, Crate]) -> Path:
     content = {
         "metadata": {
             "timestamp": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(release.time)),
-            "component": {"type": "application", "bom-ref": "ikada", "name": "ikada", "version": release.version},
+            "component": {"type": "application", "bom-ref": "ikada", "name": "ikada", "version": release.tag},
             "properties": [
                 {"name": "rustc", "value": output("rustc", "--version").strip()},
                 {"name": "target", "value": release.architecture.triple},
@@ -119,6 +124,6 @@ def write_sbom(release: Release, crates: dict[str, Crate]) -> Path:
         "dependencies": [{"ref": "ikada", "dependsOn": programs}] + [{"ref": name, "dependsOn": sorted(crates[name].needs)} for name in crates],
     }
     serial = uuid.uuid5(uuid.NAMESPACE_URL, release.homepage + json.dumps(content))
-    file = release.work / f"ikada-{release.version}-linux-{release.architecture.debian}.cdx.json"
+    file = release.work / f"ikada-{release.tag}-linux-{release.architecture.debian}.cdx.json"
     file.write_text(json.dumps({"bomFormat": "CycloneDX", "specVersion": "1.5", "serialNumber": serial.urn, "version": 1} | content, indent=1) + "\n")
     return file

@@ -1,5 +1,6 @@
 """Describes what is packaged: the version, the date, the architecture and the programs."""
 
+import mmap
 import os
 import platform
 import re
@@ -46,6 +47,12 @@ def numbers(version: str) -> list[int]:
     return [int(part) for part in version.split(".")]
 
 
+def has_fips_module(program: Path) -> bool:
+    """The symbols of the module start with the name and the version of its crate."""
+    with program.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        return re.search(rb"aws_lc_fips_[0-9_]+FIPS_mode", content) is not None
+
+
 def commit_time() -> int:
     if given := os.environ.get("SOURCE_DATE_EPOCH"):
         return int(given)
@@ -66,11 +73,15 @@ class Release:
     # A temporary directory for the files that are written.
     work: Path
     compression: int
+    # The programs contain the FIPS module of AWS-LC.
+    is_fips: bool
+    # An OCI archive on which the container image is built.
+    base_image: Path | None
 
     @staticmethod
-    def of(programs: Path, architecture: Architecture, work: Path, compression: int) -> "Release":
+    def of(programs: Path, architecture: Architecture, work: Path, compression: int, is_fips: bool, base_image: Path | None) -> "Release":
         project = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
-        release = Release(project["version"], project["repository"], commit_time(), programs, architecture, work, compression)
+        release = Release(project["version"], project["repository"], commit_time(), programs, architecture, work, compression, is_fips, base_image)
         for name in PROGRAMS:
             with (programs / name).open("rb") as program:
                 header = program.read(20)
@@ -78,6 +89,10 @@ class Release:
                 raise PackagingError(f"{programs / name} is not a Linux program for {architecture.debian}. Set ARCH to its architecture.")
             if ".symtab" not in output("readelf", "--section-headers", programs / name):
                 raise PackagingError(f"{programs / name} has no symbol table, which CPU profiles and backtraces need.")
+            if has_fips_module(programs / name) != is_fips:
+                raise PackagingError(
+                    f"{programs / name} is {'not ' * is_fips}a FIPS build. Compile and package either both with FIPS=1 or both without."
+                )
         if release.version not in (found := release.run("ikada-cp", "--version")).split():
             raise PackagingError(f"{programs} has {found.strip()}, and this clone is version {release.version}.")
         return release
@@ -85,7 +100,17 @@ class Release:
     @property
     def package_version(self) -> str:
         """dpkg and rpm sort 1.0.0~dev before 1.0.0."""
-        return self.version.replace("-", "~")
+        return self.version.replace("-", "~") + "+fips" * self.is_fips
+
+    @property
+    def epoch_and_version(self) -> str:
+        """The epoch sorts every FIPS package after every ordinary one, so that no upgrade replaces it with one of those."""
+        return "1:" * self.is_fips + self.package_version
+
+    @property
+    def tag(self) -> str:
+        """The version in the names of archives and of the image."""
+        return self.version + "-fips" * self.is_fips
 
     def environment(self) -> dict[str, str]:
         """Returns the environment of the tools that write packages."""

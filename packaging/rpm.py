@@ -20,9 +20,15 @@ def file_list(name: str, files: Files) -> list[str]:
 
 
 def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
-    version = release.package_version
-    lines = [f"Name: {package.name}", f"Version: {version}", "Release: 1", f"Summary: {package.summary[0].upper()}{package.summary[1:]}"]
+    version = release.epoch_and_version
+    lines = [
+        f"Name: {package.name}",
+        f"Version: {release.package_version}",
+        "Release: 1",
+        f"Summary: {package.summary[0].upper()}{package.summary[1:]}",
+    ]
     lines += ["License: Apache-2.0", "Group: System Environment/Daemons", f"URL: {release.homepage}", f"Packager: {MAINTAINER}"]
+    lines += ["Epoch: 1"] if release.is_fips else []
     lines += ["Requires: systemd"] if package.has_service else []
     lines += {"ikada-cp": [f"Requires: ikadactl = {version}"], "ikada-dp": ["Recommends: (nftables or iptables)"]}.get(package.name, [])
     lines += ["%description", package.description, "%install", f"cp -a '{staged}/.' %{{buildroot}}"]

@@ -40,6 +40,7 @@ TYPED_PYTHON = (
     "tests/faults",
     "tests/first_use",
     "tests/openapi",
+    "tests/platforms",
     "tests/bench_scale.py",
     "packaging",
     "crates/envoy/assets",
@@ -189,7 +190,7 @@ class Run:
             own = [*(suite.short if self.short else suite.full), *(test.job() for test in tests if test.reason == suite.reason)]
             if named and name not in named:
                 self.skip(own, "SUITES leaves them out.")
-            else:
+            elif own:
                 todo += self.given(suite.needs, own)
         tools.link_monitoring_programs()
         return todo

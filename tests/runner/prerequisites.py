@@ -131,6 +131,7 @@ VENV = (
     writable(ROOT),
 )
 NODE = Need(has_node, "The GUI and the tests need npm and Node.js 20.19 or a later 20, or 22.12 or later. Install them from https://nodejs.org.")
+FIPS_TOOLS = (program("cmake"), program("go", "golang-go"), program("perl"))
 GIT = program("git")
 SHELLCHECK = program("shellcheck")
 CHROMIUM = Need(has_chromium, "Chromium is missing. Install it, or set IKADA_CHROMIUM to its path.", "chromium")

@@ -6,7 +6,21 @@ from dataclasses import dataclass
 
 import tools
 from jobs import Job
-from prerequisites import CHROMIUM, DISKS, FAKETIME, FIREWALL, NAMESPACES, ROOT, SYSTEMD_MACHINES, Need, program
+from prerequisites import (
+    AS_ROOT,
+    CHROMIUM,
+    DISKS,
+    FAKETIME,
+    FIPS_TOOLS,
+    FIREWALL,
+    NAMESPACES,
+    PACKAGERS,
+    READELF,
+    ROOT,
+    SYSTEMD_MACHINES,
+    Need,
+    program,
+)
 
 GUI = ROOT / "crates/gui"
 
@@ -19,6 +33,9 @@ class Suite:
     # The other jobs of the full form, and those of the short form, which CI runs.
     full: tuple[Job, ...] = ()
     short: tuple[Job, ...] = ()
+
+    def has_form(self, short: bool) -> bool:
+        return bool(self.reason or (self.short if short else self.full))
 
 
 def chaos(seconds: int, zones: bool) -> Job:
@@ -43,6 +60,12 @@ SUITES = {
         SYSTEMD_MACHINES,
         full=(script("deploy", seconds=4500, alone=True), script("deploy", "upgrade-0.2", seconds=1200, alone=True)),
         short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
+    ),
+    "base-image": Suite((AS_ROOT, *NAMESPACES, READELF, program("skopeo"), program("umoci")), full=(script("platforms", "base-image", seconds=40),)),
+    "fips": Suite((*NAMESPACES, *FIPS_TOOLS, READELF, *PACKAGERS.values()), full=(script("platforms", "fips", seconds=900, alone=True),)),
+    "windows": Suite(
+        (*NAMESPACES, tools.RUST_FOR_WINDOWS, program("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-posix"), program("wine")),
+        full=(script("platforms", "windows", seconds=600, alone=True),),
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),

@@ -16,6 +16,7 @@ import suites
 import tools
 from prerequisites import (
     CHROMIUM,
+    FIPS_TOOLS,
     FIREWALL,
     GIT,
     NAMESPACES,
@@ -54,7 +55,7 @@ def table() -> dict[str, Target]:
     demo = (*RUST, *VENV)
     tests = (*demo, NODE, program("curl"))
     linters = Target((*demo, NODE, RUST_LINTERS, GIT), (SHELLCHECK, tools.CARGO_DENY), installs=True)
-    every_suite = tuple(need for suite in suites.SUITES.values() for need in suite.needs)
+    every_suite = tuple(need for suite in suites.SUITES.values() if suite.has_form(bool(os.environ.get("SHORT"))) for need in suite.needs)
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
     reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
     rust_only = ("build", "programs", "docs", "proto", "sim", "bench-store", "bench-xds", "bench-policies", "bench-scale", "bench-parts")
@@ -115,6 +116,7 @@ def check(goals: list[str], may_install: bool) -> None:
     if may_install:
         install([need for target in targets if target.installs for need in target.needs + target.wants])
     needs, wants = [need for target in targets for need in target.needs], [need for target in targets for need in target.wants]
+    needs += FIPS_TOOLS if os.environ.get("FIPS") else ()
     if found := problems(needs + wants if os.environ.get("IKADA_NO_SKIPS") else needs):
         sys.exit("\n".join([f"{command} cannot run on this machine:", *found]))
     if found := problems(wants):

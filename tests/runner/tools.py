@@ -14,6 +14,8 @@ from prerequisites import ROOT, Need, obstacle, output
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
 DENY = ROOT / ".venv/cargo-deny"
+# Without the standard library for Windows, tests/platforms builds it from the sources in this folder.
+RUST_SOURCES = Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src")
 PROGRAMS = ("prometheus", "promtool")
 WITH_KUMA_SD = "prometheus-kuma"
 
@@ -77,6 +79,12 @@ KUMA_SD = Need(
     lambda: monitoring_program(WITH_KUMA_SD),
     "No prometheus with kuma_sd_configs was found. Put one into PATH, or install micromamba.",
     fetch=lambda: install_conda("prometheus", MONITORING / "conda"),
+    fetcher="micromamba",
+)
+RUST_FOR_WINDOWS = Need(
+    lambda: RUST_SOURCES.is_dir() or Path((output("rustc", "--print=sysroot") or "").strip(), "lib/rustlib/x86_64-pc-windows-gnu").is_dir(),
+    "Rust cannot compile for Windows. Run `rustup target add x86_64-pc-windows-gnu`, or install micromamba.",
+    fetch=lambda: install_conda(f"rust-src={(output('rustc', '--version') or '').split()[1]}", RUST_SOURCES),
     fetcher="micromamba",
 )
 

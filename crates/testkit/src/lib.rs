@@ -15,6 +15,8 @@
 pub mod exceptions;
 #[cfg(test)]
 mod layers;
+#[cfg(test)]
+mod platforms;
 mod ports;
 
 pub use ports::free_port;
