@@ -9,7 +9,7 @@ pub use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 #[cfg(windows)]
 mod windows;
 #[cfg(windows)]
-pub use windows::{FileExt, Mode as DirBuilderExt, Mode as OpenOptionsExt};
+pub use windows::{DirBuilderExt, FileExt, OpenOptionsExt};
 
 /// Makes the names in a directory durable. It does nothing on Windows, which cannot open a directory as a file.
 ///

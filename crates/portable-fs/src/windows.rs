@@ -6,15 +6,23 @@ use std::{
     os::windows::fs::FileExt as _,
 };
 
-/// Accepts the mode of a new file or directory, and ignores it.
-pub trait Mode {
+/// Accepts the mode of a new file, and ignores it.
+pub trait OpenOptionsExt {
     fn mode(&mut self, _: u32) -> &mut Self {
         self
     }
 }
 
-impl Mode for OpenOptions {}
-impl Mode for DirBuilder {}
+impl OpenOptionsExt for OpenOptions {}
+
+/// Accepts the mode of a new directory, and ignores it.
+pub trait DirBuilderExt {
+    fn mode(&mut self, _: u32) -> &mut Self {
+        self
+    }
+}
+
+impl DirBuilderExt for DirBuilder {}
 
 /// Reads and writes at an offset. Unlike on Unix, they move the file's cursor, so only one thread may use a file at a time.
 pub trait FileExt {
