@@ -59,6 +59,10 @@ class ControlPlane(Node):
         )
         self.command += ["--config-file", "cp.yaml"]
 
+    def start(self) -> None:
+        super().start()
+        self.apply({"type": "AccessAudit", "name": "all", "rules": [{"accessAll": True}]})
+
     def log_in(self, proof: Json | None) -> tuple[int, str]:
         return send(f"{self.url}/ikada/login", None if proof is None else json.dumps(proof), {}, create_default_context(cafile=self.ca))
 

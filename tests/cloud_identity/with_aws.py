@@ -13,10 +13,11 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import tools
-from bed import PORTS, Json, Process, http, resource, until
+from bed import PORTS, Json, Process, http, resource, run, until
 from machines import ControlPlane, Proxy, Server, join, send
 
 OWN, PARTNER, NAMESAKE, STRANGER = "123456789012", "222222222222", "333333333333", "444444444444"
+VPC_ADDRESS = "192.0.2.7"
 FORM = "application/x-www-form-urlencoded; charset=utf-8"
 ALLOW_ALL = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]})
 WHO_AM_I = "Action=GetCallerIdentity&Version=2011-06-15"
@@ -101,6 +102,9 @@ def task(cp: ControlPlane, keys: Keys) -> Proxy:
     credentials = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": Server(lambda _path, _headers: json.dumps(keys)).url}
     proxy = Proxy(cp, "task", "", *sidecar["command"][1:], env=variables | credentials)
     proxy.command.remove("--dataplane-file=dataplane.json")
+    # The definition names no address, so the proxy takes the one from which it reaches the control plane.
+    run("ip", "address", "add", VPC_ADDRESS, "dev", "lo")
+    proxy.command[proxy.command.index(cp.url)] = f"https://{VPC_ADDRESS}:{cp.dp_port}"
     return proxy
 
 
@@ -118,7 +122,7 @@ def steps(folder: Path) -> Iterator[str]:
 
     config = {"kmesh": {"awsIAM": {"authorizedAccountIds": [OWN, NAMESAKE], "rolesToAssumeForAccounts": {PARTNER: "reader"}}}}
     settings = {"DP_SERVER_AUTHN_DP_PROXY_TYPE": "aws-iam", "IPAM_MESH_SERVICE_CIDR": "127.4.0.0/16", "DNS_SERVER_CIDR": "127.1.0.0/16"}
-    cp, other = (ControlPlane(folder, name, config, **settings) for name in ("cp", "other"))
+    cp, other = (ControlPlane(folder, name, config, GENERAL_TLS_NAMES=VPC_ADDRESS, **settings) for name in ("cp", "other"))
     for node in (cp, other):
         node.env |= moto.variables(own)
         node.start()
@@ -127,7 +131,7 @@ def steps(folder: Path) -> Iterator[str]:
     good = moto.proof(web, here)
     assert (answer := cp.log_in({"aws": good}))[0] == 200, answer
     other.refuses({"aws": good}, "for another cluster")
-    other.refuses({"aws": good | {"audience": there}}, "SignatureDoesNotMatch")
+    other.refuses({"aws": good | {"audience": there}}, "STS does not accept")
     other.refuses({"aws": moto.proof(web, f"{there.split('/')[0]}/{here.split('/')[1]}")}, "another certificate")
     yield "a proof cannot be replayed against another cluster, even by a node that has claimed that cluster's id"
 

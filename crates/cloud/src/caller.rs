@@ -89,7 +89,7 @@ pub async fn ask(aws: &Aws, request: &Request) -> Result<Caller, Failure> {
     let Identity { arn, user_id } = answer.map(|answer| answer.get_caller_identity_result).map_err(|e| match e.downcast_ref::<ServiceError>() {
         // Only the code is repeated, because AWS's message may quote the request.
         Some(error) if matches!(error.status.as_u16(), 400 | 401 | 403) && !error.code.contains("Throttl") => {
-            Failure::Refused(format!("STS does not accept the proof: {}", error.code))
+            Failure::Refused(format!("STS does not accept the proof: {} {}", error.status, error.code).trim_end().to_owned())
         }
         _ => Failure::Unavailable(format!("STS cannot be asked: {e:#}")),
     })?;
