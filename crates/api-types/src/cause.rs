@@ -96,6 +96,7 @@ causes! {
         ProxyNotReady = "proxy-not-ready",
         ProxiesUnknown = "proxies-unknown",
         ServiceDown = "service-down",
+        RateLimitUnreachable = "rate-limit-unreachable",
     }
     Policies {
         VipsExhausted = "vips-exhausted",

@@ -133,6 +133,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         // Kuma has no such flag, and passes plain text to a strict port on the machine's other addresses.
         (args.strict_inbound_ports && proxy.redirect.is_some(), "feature-strict-inbound-addresses"),
         (args.reuse_port, "feature-reuse-port"),
+        (args.rate_limit_service, ikada_model::kinds::mesh_global_rate_limit::FEATURE),
         (args.unified_resource_naming, "feature-unified-resource-naming"),
         // Not Kuma's flag: with that Envoy's `:authority` is the name of a cluster, with two colons, which the relay's HTTP/2 refuses.
         (proxy.otel.is_some(), "feature-otel-via-ikada-dp"),

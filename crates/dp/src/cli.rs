@@ -183,6 +183,12 @@ pub struct Run {
     /// Listen on the virtual IP of every service, without firewall rules; the control plane must allocate loopback addresses
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_BIND_OUTBOUNDS", switch = false)]
     pub bind_outbounds: bool,
+    /// Serve the proxy's gRPC inbounds as the rate limit service of MeshGlobalRateLimit, instead of forwarding them to an application
+    #[arg(long, env = "IKADA_DP_RATE_LIMIT_SERVICE", switch = false)]
+    pub rate_limit_service: bool,
+    /// Keep the counters of the rate limit service in the Redis or Valkey whose URL is in this file
+    #[arg(long, env = "IKADA_DP_REDIS_URL_FILE", value_name = "FILE", requires = "rate_limit_service")]
+    pub redis_url_file: Option<PathBuf>,
     /// Serve Prometheus metrics with this PEM certificate when their TLS mode is ProvidedTLS
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_METRICS_CERT_PATH", value_name = "FILE")]
     pub metrics_cert_path: Option<String>,

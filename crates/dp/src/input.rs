@@ -57,8 +57,10 @@ pub fn read_file_or_stdin(path: &Path, what: &str) -> anyhow::Result<String> {
 /// `ikada-dp copy-inputs`. A file that cannot be read gets no copy, and `run` then reports it.
 pub fn copy_all(args: &Run) -> anyhow::Result<()> {
     let directory = runtime_directory().context("RUNTIME_DIRECTORY is not set: this command is for systemd units")?;
-    let mut inputs =
-        [&args.dataplane_file, &args.dataplane_token_file, &args.ca_cert_file].into_iter().flatten().chain(&args.transparent_proxy_config);
+    let mut inputs = [&args.dataplane_file, &args.dataplane_token_file, &args.ca_cert_file, &args.redis_url_file]
+        .into_iter()
+        .flatten()
+        .chain(&args.transparent_proxy_config);
     inputs.try_for_each(|path| copy(path, &directory).with_context(|| format!("cannot copy {} to {}", path.display(), directory.display())))
 }
 

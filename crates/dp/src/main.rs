@@ -29,6 +29,7 @@ mod otel;
 mod plan;
 mod prepare;
 mod proxy;
+mod rate_limit;
 mod readiness;
 mod redirect;
 mod resource;

@@ -74,7 +74,7 @@ pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {
 }
 
 /// Whoever connects to the relay acts with the proxy's token, so the socket gets its name only when nobody else can connect.
-fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
+pub fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
     let private = tempfile::Builder::new().prefix("x").permissions(PermissionsExt::from_mode(0o700)).tempdir_in(socket.with_file_name(""))?;
     let listener = listen_at(&private.path().join("s"))?;
     std::fs::set_permissions(private.path().join("s"), PermissionsExt::from_mode(0o600))?;

@@ -73,7 +73,7 @@ impl Services {
         });
     }
 
-    /// Starts access logs, metrics and OpenTelemetry.
+    /// Starts access logs, metrics, OpenTelemetry and the rate limit service.
     pub fn start_reporting(&mut self, args: &Run, proxy: &Proxy, bootstrap: &Bootstrap, dir: &WorkDir) -> anyhow::Result<()> {
         let (name, mesh) = (&proxy.identity.name, &proxy.identity.mesh);
         self.tasks.spawn(Streamer::create(&dir.socket(&format!("kuma-al-{name}-{mesh}")))?.run());
@@ -83,6 +83,7 @@ impl Services {
             address: bootstrap.address.clone(),
             dns: self.dns_counters.clone(),
             loader: self.loader.clone(),
+            limiter: crate::rate_limit::start(args, dir, &mut self.tasks)?,
             warning: Default::default(),
         };
         let metrics = Metrics::new(name, scraper, policy.clone(), bootstrap.aggregate.clone());

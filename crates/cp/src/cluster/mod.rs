@@ -6,6 +6,7 @@ mod enrollment;
 mod identity;
 mod instances;
 mod monitor;
+mod rate_limits;
 mod readiness;
 mod rebalance;
 mod reporter;

@@ -1,8 +1,9 @@
 //! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members. `ikada-checks` computes the findings.
 
-use super::{agreement::Agreement, monitor::Monitor};
+use super::{agreement::Agreement, monitor::Monitor, rate_limits};
 use crate::tls::Identity;
 use async_trait::async_trait;
+use ikada_api::Envoys;
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Severity},
@@ -20,7 +21,10 @@ use ikada_raft::MAX_PROMOTION_LAG;
 use ikada_world::Replicator;
 use ikada_zone_state::zones::{self, Membership};
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 /// What a node asks the others. Neither is valid protobuf, so the other users of the relay ignore them.
 const CHECK: &[u8] = b"\0check";
@@ -42,6 +46,8 @@ pub struct Reporter {
     stored: Mutex<(u64, Vec<Credential>)>,
     /// One check runs at a time, because it reads every policy and every insight.
     running: tokio::sync::Mutex<()>,
+    /// The way to the proxies' statistics. The API sets it before it serves.
+    pub envoys: OnceLock<Arc<dyn Envoys>>,
 }
 
 impl Reporter {
@@ -57,7 +63,7 @@ impl Reporter {
         backups: Option<Arc<Backups>>,
     ) -> Arc<Reporter> {
         let (servers, stored, running) = Default::default();
-        let reporter = Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers, stored, running });
+        let reporter = Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers, stored, running, envoys: OnceLock::new() });
         reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
     }
@@ -205,6 +211,11 @@ impl ikada_api::Checker for Reporter {
 
         let (world, config) = (self.cluster.store().world(), self.agreement.current());
         let is_stale = survey.as_ref().is_some_and(|survey| !survey.vantage.is_current);
+        if let Some((envoys, survey)) = self.envoys.get().zip(survey.clone()) {
+            let world = world.clone();
+            let limited = tokio::task::spawn_blocking(move || ikada_checks::limited_proxies(&world, &survey)).await;
+            findings.extend(rate_limits::findings(envoys, limited.unwrap_or_default()).await);
+        }
         let of_state = move || survey.map(|survey| ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, &survey, now()));
         let failed = || {
             let message = "checking certificates, zones, proxies and policies has failed";

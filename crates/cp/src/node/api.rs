@@ -67,6 +67,7 @@ impl Node {
         let options = move || ApiOptions { names: names.clone(), complete_dataplanes, waiters, ..node.api_options(node.agreement.instance()) };
         let state =
             ApiState::new(self.store.clone(), Arc::new(Inspector(proxies.clone())), options()).until(self.stop.clone()).with_load(proxies.load());
+        services.reporter.envoys.get_or_init(|| envoys.clone());
         let mut state = state.with_envoys(envoys.clone()).with_cluster(Arc::new(Admin(self.cluster.clone(), self.agreement.clone())));
         state.prober = Some(Arc::new(self.clone()));
         let service_options = self.service_options();

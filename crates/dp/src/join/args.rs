@@ -36,6 +36,12 @@ pub struct Join {
     /// Get requests only while the application passes this probe: tcp, or an HTTP path such as /healthz
     #[arg(long, value_name = "tcp|PATH", value_parser = probe)]
     pub service_probe: Option<Value>,
+    /// Run the rate limit service of MeshGlobalRateLimit in place of an application; the token must have the protocol grpc
+    #[arg(long, conflicts_with_all = ["transparent_proxy", "service_port", "service_address", "service_probe"])]
+    pub rate_limit_service: bool,
+    /// Keep its counters in the Redis or Valkey whose URL is in this file; a join without this flag returns to counters in memory
+    #[arg(long, value_name = "FILE", requires = "rate_limit_service")]
+    pub redis_url_file: Option<PathBuf>,
     /// Give the proxy this name, which must be unique in its zone [default: SERVICE-HOSTNAME]
     #[arg(long)]
     pub name: Option<String>,

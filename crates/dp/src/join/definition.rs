@@ -28,6 +28,8 @@ pub fn check_flags(role: &ProxyRole, args: &Join) -> anyhow::Result<()> {
     let for_sidecar = args.transparent_proxy || !args.outbound.is_empty() || for_service;
     let is_sidecar = matches!(role, ProxyRole::Sidecar { .. });
     ensure!(is_sidecar || !for_sidecar, "this token is not for a sidecar, so --transparent-proxy, --outbound and --service-… do not apply");
+    let is_grpc = matches!(role, ProxyRole::Sidecar { protocol, .. } if protocol == "grpc");
+    ensure!(is_grpc || !args.rate_limit_service, "--rate-limit-service needs a token from `ikadactl enroll ratelimit --port PORT --protocol grpc`");
     let for_ingress = args.advertised_address.is_some() || args.advertised_port.is_some();
     ensure!(kind(role) == ProxyKind::Ingress || !for_ingress, "this token is not for a zone ingress, so --advertised-… does not apply");
     Ok(())
@@ -59,7 +61,7 @@ pub fn build(role: &ProxyRole, args: &Join, name: &str, address: IpAddr, admin_p
             }
             // Without redirection Envoy listens on the machine's address itself, and would forward to its own port.
             if let Some(to) = args.service_address.or((!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into())) {
-                let is_loop = !args.transparent_proxy && to == address && inbound["servicePort"] == *port;
+                let is_loop = !args.transparent_proxy && !args.rate_limit_service && to == address && inbound["servicePort"] == *port;
                 ensure!(!is_loop, "the proxy and the application cannot both listen on {to}:{port}: set --service-port");
                 inbound["serviceAddress"] = json!(to);
             }

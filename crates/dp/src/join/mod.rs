@@ -33,6 +33,8 @@ const FIRST_READINESS_PORT: u16 = 9902;
 const BINARY: &str = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
+const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
+const REDIS_URL_FILE: &str = "IKADA_DP_REDIS_URL_FILE";
 const REDIRECT: &str = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG";
 
 /// One proxy of the machine.
@@ -206,6 +208,14 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     environment.set("KUMA_DATAPLANE_PROXY_TYPE", definition::kind(role).as_str())?;
     environment.set(BINARY, &binary.to_string_lossy())?;
     environment.set(READINESS_PORT, &readiness_port.to_string())?;
+    let redis_url = args.redis_url_file.as_deref().map(crate::rate_limit::read_redis_url).transpose()?.map(|(url, _)| url);
+    let redis_file = redis_url.as_ref().map(|_| real(&instance.file("redis")));
+    for (name, value) in [(RATE_LIMIT_SERVICE, args.rate_limit_service.then_some("true")), (REDIS_URL_FILE, redis_file.as_deref())] {
+        match value {
+            Some(value) => environment.set(name, value)?,
+            None => environment.remove(name),
+        }
+    }
     // A proxy that has joined before keeps its mode.
     if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
         environment.set(LOAD_SERVICES, "on-first-use")?;
@@ -225,6 +235,10 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         machine.write(&instance.file("yaml.orig"), &previous, 0o600)?;
     }
     machine.configure(&unit, &instance.file("yaml"), &text, 0o644)?;
+    match &redis_url {
+        Some(url) => machine.configure(&unit, &instance.file("redis"), url, 0o600)?,
+        None => machine.remove(&instance.file("redis"))?,
+    }
     instance.store(&credentials)?;
     let start = async {
         if let Some(configuration) = &redirection {
@@ -262,7 +276,7 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
         machine.uninstall_unit(UNIT.0)?;
     }
     // The variables go last, so that an interrupted command can be run again.
-    for extension in ["token", "ca.pem", "yaml.orig", "yaml", "env"] {
+    for extension in ["token", "redis", "ca.pem", "yaml.orig", "yaml", "env"] {
         machine.remove(&instance.file(extension))?;
     }
     machine.finish(&format!("The proxy of {name} has left the mesh."));

@@ -284,7 +284,7 @@ mod tests {
         let (_, policy) = tokio::sync::watch::channel(Some(Arc::new(serde_json::from_str::<Document>(document).unwrap())));
         Metrics::new(
             "web",
-            Scraper { admin: None, address: String::new(), dns: Arc::default(), loader: Arc::default(), warning: Default::default() },
+            Scraper { admin: None, address: String::new(), dns: Arc::default(), loader: Arc::default(), limiter: None, warning: Default::default() },
             policy,
             Vec::new(),
         )
@@ -319,7 +319,8 @@ mod tests {
     async fn a_silent_application_is_given_up_before_prometheus_gives_up() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let application = serde_json::json!([{"name": "silent", "address": "127.0.0.1", "port": silent.local_addr().unwrap().port(), "path": "/"}]);
-        let scraper = Scraper { admin: None, address: String::new(), dns: Arc::default(), loader: Arc::default(), warning: Default::default() };
+        let scraper =
+            Scraper { admin: None, address: String::new(), dns: Arc::default(), loader: Arc::default(), limiter: None, warning: Default::default() };
         let metrics = Metrics::new("web", scraper, tokio::sync::watch::channel(None).1, serde_json::from_value(application).unwrap());
         for (header_value, seconds) in [("2.5", 2), ("3600", 10), ("-1", 10), ("soon", 10)] {
             let request = http::Request::get("/").header("x-prometheus-scrape-timeout-seconds", header_value).body(()).unwrap();

@@ -88,6 +88,7 @@ pub struct Scraper {
     pub address: String,
     pub dns: Arc<dns::Counters>,
     pub loader: Arc<Loader>,
+    pub limiter: Option<Arc<ikada_rate_limit::Limiter>>,
     pub warning: ThrottledWarning,
 }
 
@@ -166,6 +167,19 @@ impl Scraper {
             family("kuma_dp_dns_queries_total", Kind::Counter, "DNS queries by the source of their answer.", questions),
         ]);
         families.extend(of_first_use.into_iter().filter(|_| status.mode == LoadServices::OnFirstUse));
+        if let Some(limiter) = &self.limiter {
+            let stats = &limiter.stats;
+            let results = [("allowed", &stats.allowed), ("over_limit", &stats.over_limit), ("rejected", &stats.rejected)].map(|(result, count)| {
+                Sample { labels: Packed::new([("result", result)]), value: count.load(Ordering::Relaxed) as f64, ..Sample::default() }
+            });
+            let [overflows, failures] = [&stats.overflows, &stats.redis_failures].map(|count| single(count.load(Ordering::Relaxed)));
+            families.extend([
+                family("ikada_dp_rate_limit_decisions_total", Kind::Counter, "Questions to the rate limit service by result.", results.into()),
+                family("ikada_dp_rate_limit_keys", Kind::Gauge, "Counters in the memory of the rate limit service.", single(limiter.keys() as u64)),
+                family("ikada_dp_rate_limit_overflows_total", Kind::Counter, "Requests of clients that got no counter of their own.", overflows),
+                family("ikada_dp_rate_limit_redis_failures_total", Kind::Counter, "Decisions made from memory because Redis failed.", failures),
+            ]);
+        }
         families
     }
 
@@ -253,6 +267,7 @@ mod tests {
         tokio::spawn(async move { accept_all(|| listener.accept(), serve).await });
         let applications: Vec<_> = paths.iter().map(|path| Application { port, path: (*path).to_owned(), ..Application::default() }).collect();
         let scraper = Scraper {
+            limiter: None,
             admin: None,
             address: "127.0.0.1".to_owned(),
             dns: Arc::default(),

@@ -7,8 +7,8 @@ use crate::{
     view::ProxyView,
     wire::{
         hcm::{http, manager, prefix_route, static_cluster, tcp_proxy, to_cluster},
-        naming::{SENDER, self_inbound},
-        proto::{boolv, sanitize, seconds, socket, socket_address, tags_metadata, unified_name_metadata},
+        naming::{SENDER, self_inbound, socket_path},
+        proto::{boolv, pipe, sanitize, seconds, socket, socket_address, tags_metadata, unified_name_metadata},
         resources::{
             Chain, HttpVersion, ListenerItem, NETWORK_RBAC, NetworkFilter, Protocol, ProxyPart, ResourceSet, TLS_INSPECTOR, http_filter,
             network_filter,
@@ -31,7 +31,7 @@ use envoy_types::pb::envoy::{
     },
 };
 use ikada_model::forwarding::{SOURCE_V4, SOURCE_V6};
-use ikada_model::{dataplane::Inbound, mesh::TlsMode};
+use ikada_model::{dataplane::Inbound, kinds::mesh_global_rate_limit, mesh::TlsMode};
 use ikada_policy::InboundKey;
 use std::{net::IpAddr, sync::Arc};
 
@@ -112,7 +112,10 @@ fn add_cluster(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, transp
     let address =
         proxy.world.resolve(text).ok_or_else(|| proxy.invalid(format!("service address {text:?} is not an IP address and could not be resolved")))?;
     let part = ProxyPart::Inbound(i.key(proxy), i.protocol);
-    let mut item = static_cluster(&i.cluster, socket(address, i.inbound.workload_port()), part);
+    // The rate limit service believes what Envoy says about the client, so no other process may reach it.
+    let is_limiter = proxy.context.metadata.has_feature(mesh_global_rate_limit::FEATURE) && i.protocol == Protocol::Grpc;
+    let limiter = is_limiter.then(|| pipe(&socket_path(&proxy.context.metadata.workdir, mesh_global_rate_limit::SOCKET)));
+    let mut item = static_cluster(&i.cluster, limiter.unwrap_or_else(|| socket(address, i.inbound.workload_port())), part);
     item.cluster.connect_timeout = seconds(CONNECT);
     if i.protocol.is_http() {
         item.http.get_or_insert_default().common_http_protocol_options =
@@ -124,7 +127,7 @@ fn add_cluster(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, transp
     // A control plane would take the clients of a TCP inbound for its local administrator. An HTTP inbound adds a forwarding header.
     let reaches_control_plane = !i.protocol.is_http() && proxy.context.settings.control_plane_ports.contains(&i.inbound.workload_port());
     let binds_source = is_loopback && reaches_control_plane || transparent && !matches!(address, "127.0.0.1" | "::1");
-    if binds_source {
+    if binds_source && !is_limiter {
         let source = &if address.contains(':') { SOURCE_V6.to_string() } else { SOURCE_V4.to_string() };
         item.cluster.upstream_bind_config = Some(BindConfig { source_address: Some(socket_address(source, 0)), ..Default::default() });
     }

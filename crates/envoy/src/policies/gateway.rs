@@ -51,7 +51,7 @@ pub(super) enum Scope {
 pub(super) struct Listening<'a> {
     pub(super) proxy: &'a ProxyView<'a>,
     pub(super) rules: &'a TypedMatch,
-    key: &'a InboundKey,
+    pub(super) key: &'a InboundKey,
     /// It routes requests rather than connections.
     pub(super) is_http: bool,
 }

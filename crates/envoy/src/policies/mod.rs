@@ -11,6 +11,7 @@ pub(crate) mod conf;
 pub(crate) mod egress;
 mod fault_injection;
 pub(crate) mod gateway;
+pub(crate) mod global_rate_limit;
 mod health_check;
 pub(crate) mod http_route;
 pub(crate) mod legacy;
@@ -176,6 +177,7 @@ pub const POLICIES: &[Policy] = &[
         predecessor: Some(&legacy::rate_limit::LEGACY),
         ..policy(Kind::MeshRateLimit)
     },
+    Policy { own: Some(global_rate_limit::own), gateway: OnGateways::listener(global_rate_limit::gateway), ..policy(Kind::MeshGlobalRateLimit) },
     Policy {
         own: Some(timeout::own),
         outbound: timeout::OUTBOUND,

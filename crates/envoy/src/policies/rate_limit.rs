@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::{
-    config::core::v3::{RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
+    config::core::v3::{HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction},
     extensions::filters::{
         http::local_ratelimit::v3::LocalRateLimit as HttpLimit, network::http_connection_manager::v3::HttpFilter,
         network::local_ratelimit::v3::LocalRateLimit as TcpLimit,
@@ -24,7 +24,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{
     Kind,
-    kinds::mesh_rate_limit::{Conf, Rate},
+    kinds::mesh_rate_limit::{Conf, OnRateLimit, Rate},
 };
 use ikada_policy::{InboundRule, TypedMatch};
 
@@ -109,11 +109,9 @@ fn always(runtime_key: &str) -> Option<RuntimeFractionalPercent> {
     Some(RuntimeFractionalPercent { default_value, runtime_key: runtime_key.to_owned() })
 }
 
-/// What a conf says about requests; `None` when it limits none.
-pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
-    let http = conf.local.as_ref()?.http.as_ref().filter(|http| http.disabled != Some(true))?;
-    let token_bucket = bucket(http.request_rate.as_ref()?)?;
-    let answer = http.on_rate_limit.clone().unwrap_or_default();
+/// The status and the headers of the response to a request over a limit.
+pub(super) fn answer(given: Option<&OnRateLimit>) -> (Option<HttpStatus>, Vec<HeaderValueOption>) {
+    let answer = given.cloned().unwrap_or_default();
     let changes = answer.headers.unwrap_or_default();
     let mut headers: Vec<_> =
         changes.add.iter().flatten().filter_map(|h| option(&h.name, &h.value, HeaderAppendAction::AppendIfExistsOrAdd)).collect();
@@ -123,9 +121,17 @@ pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
     headers.truncate(MAX_HEADERS);
     // Envoy refuses a listener with a status that it does not know; without one it answers 429.
     let status = answer.status.and_then(|code| StatusCode::try_from(i32::try_from(code).ok()?).ok());
+    (status.filter(|code| *code != StatusCode::Empty).map(|code| HttpStatus { code: code as i32 }), headers)
+}
+
+/// What a conf says about requests; `None` when it limits none.
+pub(super) fn http_limit(conf: &Conf) -> Option<HttpLimit> {
+    let http = conf.local.as_ref()?.http.as_ref().filter(|http| http.disabled != Some(true))?;
+    let token_bucket = bucket(http.request_rate.as_ref()?)?;
+    let (status, headers) = answer(http.on_rate_limit.as_ref());
     Some(HttpLimit {
         stat_prefix: STAT_PREFIX.to_owned(),
-        status: status.filter(|code| *code != StatusCode::Empty).map(|code| HttpStatus { code: code as i32 }),
+        status,
         token_bucket: Some(token_bucket),
         filter_enabled: always("local_rate_limit_enabled"),
         filter_enforced: always("local_rate_limit_enforced"),

@@ -82,7 +82,7 @@ impl Section {
             (Kind::MeshRetry, Protocol::Grpc) => &["http", "tcp"],
             (Kind::MeshRetry, Protocol::Tcp) => &["http", "grpc"],
             (Kind::MeshRetry, _) => &["http", "grpc", "tcp"],
-            (Kind::MeshTimeout | Kind::MeshFaultInjection, _) if !protocol.is_http() => &["http"],
+            (Kind::MeshTimeout | Kind::MeshFaultInjection | Kind::MeshGlobalRateLimit, _) if !protocol.is_http() => &["http"],
             _ => &[],
         };
         for layer in self.layers.iter_mut().filter(|layer| unused.iter().any(|field| layer.conf.get(field).is_some())) {

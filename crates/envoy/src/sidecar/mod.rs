@@ -53,6 +53,7 @@ pub(crate) fn generate(
         *protocols = protocols.take().map(|made| made.and(proxy.tick, reached.protocols));
         *assigned = assigned.take().map(|made| made.and(proxy.tick, reached.endpoints));
     }
+    policies::global_rate_limit::add_clusters(proxy, &mut set, &matched);
     zone_listeners::add(proxy, &mut set, &matched, &said)?;
     policies::add_own(proxy, &mut Added { set: &mut set, dynamic: &mut dynamic }, &matched);
     dynamic.generate(proxy, &mut set);

@@ -11,13 +11,15 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The filters that Ikada generates, by the last part of their names. None of them but `rbac` decides about permissions.
-const OWN_FILTERS: [&str; 14] = [
+const OWN_FILTERS: [&str; 16] = [
     "http_connection_manager",
     "tcp_proxy",
     "router",
     "fault",
     "local_ratelimit",
     "LocalRateLimit",
+    "ratelimit",
+    "set_metadata",
     "grpc_stats",
     "kafka_broker",
     "set_filter_state",

@@ -15,9 +15,11 @@ use ikada_envoy::type_urls;
 use serde_json::Value;
 
 /// The filters that let every call pass. A rate limit does so until the load exceeds it.
-const HARMLESS: [&str; 6] = [
+const HARMLESS: [&str; 8] = [
     "network.set_filter_state.v3.Config",
     "local_ratelimit.v3.LocalRateLimit",
+    "http.ratelimit.v3.RateLimit",
+    "http.set_metadata.v3.Config",
     "kafka_broker.v3.KafkaBroker",
     "grpc_stats.v3.FilterConfig",
     "compressor.v3.Compressor",
@@ -232,6 +234,8 @@ impl<'c> Passage<'c> {
         } else if is(config, ".HTTPFault") {
             let applies = caller.request.and_then(|request| all(items(&config["headers"]).map(|wanted| header(wanted, request))));
             if applies.ok_or_else(unknown)? { self.fault(config, flight) } else { Ok(()) }
+        } else if is(config, "http.ratelimit.v3.RateLimit") && config["failureModeDeny"] == true {
+            Err(Stop::unknown("Whether the rate limit service answers, without which the request is denied,"))
         } else if names_route || HARMLESS.iter().any(|message| is(config, message)) {
             Ok(())
         } else {

@@ -60,6 +60,7 @@ export const PURPOSES: Record<string, string> = {
   MeshCircuitBreaker: "Limits connections, and ejects failing endpoints.",
   MeshHealthCheck: "Probes endpoints, and ejects those that fail.",
   MeshRateLimit: "Limits requests and connections per proxy.",
+  MeshGlobalRateLimit: "Limits the requests of all instances of a service together.",
   MeshFaultInjection: "Delays, aborts or throttles requests.",
   MeshAccessLog: "Logs to a file, over TCP or to OpenTelemetry.",
   MeshTrace: "Sends spans to Zipkin, Datadog or OpenTelemetry.",

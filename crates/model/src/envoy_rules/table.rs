@@ -22,6 +22,7 @@ pub(super) fn rules(kind: Kind, for_gateway: bool) -> impl Iterator<Item = &'sta
         Kind::MeshLoadBalancingStrategy => LOAD_BALANCING,
         Kind::MeshHealthCheck => HEALTH_CHECK,
         Kind::MeshRateLimit => RATE_LIMIT,
+        Kind::MeshGlobalRateLimit => GLOBAL_RATE_LIMIT,
         Kind::MeshFaultInjection => FAULT_INJECTION,
         Kind::MeshAccessLog => ACCESS_LOG,
         Kind::MeshTrace => TRACE,
@@ -96,6 +97,13 @@ const RATE_LIMIT: &[Rule] = &[
     rule("local/http/onRateLimit/headers/set/*!/value", header_value),
     rule("local/http/onRateLimit/headers/add/*!/name", header_name),
     rule("local/http/onRateLimit/headers/add/*!/value", header_value),
+];
+
+const GLOBAL_RATE_LIMIT: &[Rule] = &[
+    rule("http/onRateLimit/headers/set/*!/name", header_name),
+    rule("http/onRateLimit/headers/set/*!/value", header_value),
+    rule("http/onRateLimit/headers/add/*!/name", header_name),
+    rule("http/onRateLimit/headers/add/*!/value", header_value),
 ];
 
 const FAULT_INJECTION: &[Rule] = &[rule("http/*/abort/httpStatus", final_status), rule("http/*/responseBandwidth/limit", bandwidth)];

@@ -179,24 +179,38 @@ fn validate_conf(conf: &Conf, at: &Path, by_client: bool, out: &mut Violations) 
         let (rate, answer) = (http.request_rate.as_ref(), http.on_rate_limit.as_ref());
         common::at_least_one(&[("disabled", http.disabled.is_some()), ("requestRate", rate.is_some()), ("onRateLimit", answer.is_some())], &at, out);
         validate_rate(rate, &at.field("requestRate"), out);
-        let at = at.field("onRateLimit");
-        common::uint_positive(answer.and_then(|a| a.status), &at.field("status"), out);
-        let headers = answer.and_then(|a| a.headers.as_ref());
-        for (name, list) in [("set", headers.and_then(|h| h.set.as_ref())), ("add", headers.and_then(|h| h.add.as_ref()))] {
-            let mut seen = BTreeSet::new();
-            for (i, _) in list.into_iter().flatten().enumerate().filter(|(_, h)| !seen.insert(&h.name)) {
-                out.add(at.field("headers").field(name).index(i).field("name"), "duplicate header name");
-            }
+        validate_answer(answer, &at.field("onRateLimit"), out);
+    }
+}
+
+pub(super) fn validate_answer(answer: Option<&OnRateLimit>, at: &Path, out: &mut Violations) {
+    common::uint_positive(answer.and_then(|a| a.status), &at.field("status"), out);
+    let headers = answer.and_then(|a| a.headers.as_ref());
+    for (name, list) in [("set", headers.and_then(|h| h.set.as_ref())), ("add", headers.and_then(|h| h.add.as_ref()))] {
+        let mut seen = BTreeSet::new();
+        for (i, _) in list.into_iter().flatten().enumerate().filter(|(_, h)| !seen.insert(&h.name)) {
+            out.add(at.field("headers").field(name).index(i).field("name"), "duplicate header name");
         }
     }
 }
 
-fn validate_rate(rate: Option<&Rate>, at: &Path, out: &mut Violations) {
+pub(super) fn validate_rate(rate: Option<&Rate>, at: &Path, out: &mut Violations) {
     let Some(rate) = rate else { return };
     common::uint_positive(Some(rate.num), &at.field("num"), out);
     if GoDuration::parse(LEAST).is_ok_and(|least| rate.interval <= least) {
         out.add(at.field("interval"), format!("must be greater than: {LEAST}"));
     }
+}
+
+/// What Envoy does not do as `onRateLimit` says.
+pub(super) fn answer_warnings(answer: &OnRateLimit, at: &str) -> Vec<String> {
+    let mut all = Vec::from_iter(answer.status.filter(|s| !is_known(*s)).map(|s| format!("{at}.status: Envoy does not know {s} and answers 429")));
+    let headers = answer.headers.as_ref();
+    let set = headers.and_then(|h| h.set.as_ref()).into_iter().flatten().map(|h| h.value.split(',').count()).sum::<usize>();
+    if set + headers.and_then(|h| h.add.as_ref()).map_or(0, Vec::len) > MAX_HEADERS {
+        all.push(format!("{at}.headers: Envoy takes {MAX_HEADERS}, the rest is left out"));
+    }
+    all
 }
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
@@ -217,14 +231,9 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
                 all.push(format!(
                     "'spec.{name}[{i}].default.local.http.requestRate.status' must be 400 or higher. Please update your configuration."
                 ));
-            } else if let Some(status) = answer.status.filter(|s| !is_known(*s)) {
-                all.push(format!("spec.{name}[{i}].default.local.http.onRateLimit.status: Envoy does not know {status} and answers 429"));
             }
-            let headers = answer.headers.as_ref();
-            let set = headers.and_then(|h| h.set.as_ref()).into_iter().flatten().map(|h| h.value.split(',').count()).sum::<usize>();
-            if set + headers.and_then(|h| h.add.as_ref()).map_or(0, Vec::len) > MAX_HEADERS {
-                all.push(format!("spec.{name}[{i}].default.local.http.onRateLimit.headers: Envoy takes {MAX_HEADERS}, the rest is left out"));
-            }
+            let answer = OnRateLimit { status: answer.status.filter(|s| *s >= 400), ..answer.clone() };
+            all.extend(answer_warnings(&answer, &format!("spec.{name}[{i}].default.local.http.onRateLimit")));
         }
     }
     if !spec.to().is_empty() {

@@ -51,6 +51,7 @@ fn through_types(kind: Kind, spec: &Value) -> Value {
         Kind::MeshCircuitBreaker => through::<mesh_circuit_breaker::MeshCircuitBreaker>(spec),
         Kind::MeshHealthCheck => through::<PolicySpec<mesh_health_check::Conf>>(spec),
         Kind::MeshRateLimit => through::<PolicySpec<mesh_rate_limit::Conf>>(spec),
+        Kind::MeshGlobalRateLimit => through::<PolicySpec<mesh_global_rate_limit::Conf>>(spec),
         Kind::MeshTrafficPermission => through::<mesh_traffic_permission::MeshTrafficPermission>(spec),
         Kind::MeshHTTPRoute => through::<mesh_http_route::MeshHTTPRoute>(spec),
         Kind::MeshTCPRoute => through::<mesh_tcp_route::MeshTCPRoute>(spec),

@@ -45,7 +45,7 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
     let kind = check.resource.kind();
     let written = check.resource.spec.value()["to"].as_array().into_iter().flatten();
     for (i, (item, written)) in spec.to.iter().zip(written).enumerate() {
-        if matches!(kind, Kind::MeshRateLimit | Kind::MeshFaultInjection) {
+        if matches!(kind, Kind::MeshRateLimit | Kind::MeshGlobalRateLimit | Kind::MeshFaultInjection) {
             if !super::proxies::selected(check, spec, |proxy, _| proxy.dataplane.is_builtin_gateway()) {
                 check.warn(&format!("spec.to[{i}]"), &format!("`to` of a {kind} applies only to builtin gateways, and it selects none: use `rules`"));
             }

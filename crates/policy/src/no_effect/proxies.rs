@@ -19,8 +19,12 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// Parts of a `rules` or `from` item that apply only to HTTP inbounds.
-const HTTP_ONLY: &[(Kind, &str)] =
-    &[(Kind::MeshFaultInjection, "default.http"), (Kind::MeshRateLimit, "default.local.http"), (Kind::MeshTimeout, "default.http")];
+const HTTP_ONLY: &[(Kind, &str)] = &[
+    (Kind::MeshFaultInjection, "default.http"),
+    (Kind::MeshRateLimit, "default.local.http"),
+    (Kind::MeshGlobalRateLimit, "default.http"),
+    (Kind::MeshTimeout, "default.http"),
+];
 
 pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
     let kind = check.resource.kind();

@@ -24,6 +24,7 @@ const SPECS: Record<string, object> = {
   MeshMetric: whole({ backends: [{ type: "Prometheus", prometheus: { port: 5670, path: "/metrics" } }] }),
   MeshPassthrough: whole({ passthroughMode: "Matched", appendMatch: [{ type: "Domain", value: "api.example.com", port: 443, protocol: "tls" }] }),
   MeshProxyPatch: whole({ appendModifications: [{ cluster: { operation: "Patch", match: { origin: "outbound" }, value: "connectTimeout: 3s" } }] }),
+  MeshGlobalRateLimit: incoming({ http: { requestRate: { num: 100, interval: "1s" } } }),
   MeshRateLimit: incoming({ local: { http: { requestRate: { num: 100, interval: "1s" } } } }),
   MeshRetry: outgoing({ http: { numRetries: 3, perTryTimeout: "5s" } }),
   MeshTCPRoute: route({}),

@@ -1,0 +1,47 @@
+//! Whether proxies reach the rate limit services of their MeshGlobalRateLimits. Only their own health checks can tell.
+
+use ikada_api_types::{
+    cause::Cause,
+    check::{Finding, Severity},
+};
+use ikada_health::Survey;
+use ikada_model::{Key, Kind, Resource, kinds::mesh_global_rate_limit::CLUSTER};
+use ikada_policy::{PolicySpec, Proxy, spec::is_shadow};
+use ikada_world::World;
+use std::sync::Arc;
+
+/// The connected proxies that a MeshGlobalRateLimit may select. It reads every Dataplane of such a mesh, so call it off the async runtime.
+pub fn limited_proxies(world: &World, survey: &Survey) -> Vec<Arc<Resource>> {
+    let mut all = Vec::new();
+    for mesh in world.list(Kind::Mesh) {
+        let policies = world.list_in(Kind::MeshGlobalRateLimit, mesh.name()).filter(|policy| !is_shadow(policy));
+        let policies: Vec<_> = policies.filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?))).collect();
+        if policies.is_empty() {
+            continue;
+        }
+        let is_selected = |proxy: Proxy<'_>| policies.iter().any(|(policy, spec)| proxy.select(world, policy, spec).is_ok_and(|it| !it.is_empty()));
+        let selected = world.list_in(Kind::Dataplane, mesh.name()).filter(|proxy| Proxy::new(world, proxy).is_some_and(is_selected));
+        all.extend(selected.filter(|proxy| survey.vantage.proxy(world, proxy).is_connected()).cloned());
+    }
+    all
+}
+
+/// The finding about one proxy, from its page of statistics.
+pub fn of_rate_limit_stats(proxy: &Key, page: &str) -> Option<Finding> {
+    let prefix = format!("cluster.{CLUSTER}_");
+    let cluster = page.lines().find_map(|line| line.strip_prefix(&prefix)?.strip_suffix(".membership_healthy: 0"))?;
+    let (why, fix) = if page.contains(&format!("{prefix}{cluster}.membership_total: 0")) {
+        ("has no instance", "Start one with `ikada-dp join --rate-limit-service`, or correct backend.rateLimitService.url.")
+    } else {
+        ("does not answer it", "Start the service and open its port. Ikada's service also needs mTLS, and a MeshTrafficPermission for this proxy.")
+    };
+    let message = format!("its rate limit service {why}, so its requests are not counted, or are denied if limitOnServiceFail is set");
+    Some(Cause::RateLimitUnreachable.finding(Severity::Critical, proxy, message, fix))
+}
+
+/// The finding about the proxies whose statistics were not read. `reason` is that of one of them.
+pub fn of_unread_rate_limits(unread: usize, total: usize, reason: &str) -> Option<Finding> {
+    let message = format!("it is unknown whether {unread} of {total} proxies with a MeshGlobalRateLimit reach their rate limit service: {reason}");
+    let fix = "Let the control plane reach the proxies' admin ports, or watch envoy_cluster_ratelimit_error.";
+    (unread > 0).then(|| Cause::ProxiesUnknown.finding(Severity::Warning, "rate limits", message, fix))
+}

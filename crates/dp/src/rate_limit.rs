@@ -1,0 +1,30 @@
+//! Runs the rate limit service of MeshGlobalRateLimit behind this sidecar's gRPC inbounds.
+
+use crate::{cli::Run, input::read_file, net::accept_all, prepare::listen_privately, workdir::WorkDir};
+use anyhow::Context;
+use futures::TryFutureExt;
+use ikada_model::kinds::mesh_global_rate_limit::SOCKET;
+use ikada_rate_limit::{Limiter, Redis};
+use std::{path::Path, sync::Arc};
+use tokio::task::JoinSet;
+
+/// The text of a file that has a URL of Redis, and that server.
+pub fn read_redis_url(file: &Path) -> anyhow::Result<(String, Redis)> {
+    let url = read_file(file, "Redis URL file")?;
+    let redis = Redis::new(&url).with_context(|| format!("cannot use {}", file.display()))?;
+    Ok((url, redis))
+}
+
+/// Starts the service if the flags ask for it. It ends with the `tasks`.
+pub fn start(args: &Run, dir: &WorkDir, tasks: &mut JoinSet<()>) -> anyhow::Result<Option<Arc<Limiter>>> {
+    if !args.rate_limit_service {
+        return Ok(None);
+    }
+    let redis = args.redis_url_file.as_deref().map(read_redis_url).transpose()?.map(|(_, redis)| redis);
+    let (limiter, listener) = (Arc::new(Limiter::new(redis)), listen_privately(&dir.socket(SOCKET))?);
+    let served = limiter.clone();
+    tasks.spawn(async move {
+        tokio::join!(served.maintain(), accept_all(|| listener.accept(), |stream| ikada_rate_limit::serve(served.clone(), stream).err_into()));
+    });
+    Ok(Some(limiter))
+}
