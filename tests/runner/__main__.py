@@ -38,8 +38,10 @@ TYPED_PYTHON = (
     "tests/runner",
     "tests/deploy",
     "tests/faults",
+    "tests/cloud_identity",
     "tests/first_use",
     "tests/openapi",
+    "tests/platforms",
     "tests/bench_scale.py",
     "packaging",
     "crates/envoy/assets",
@@ -189,7 +191,7 @@ class Run:
             own = [*(suite.short if self.short else suite.full), *(test.job() for test in tests if test.reason == suite.reason)]
             if named and name not in named:
                 self.skip(own, "SUITES leaves them out.")
-            else:
+            elif own:
                 todo += self.given(suite.needs, own)
         tools.link_monitoring_programs()
         return todo

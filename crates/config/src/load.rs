@@ -161,7 +161,9 @@ impl Values {
         }
         let env: BTreeMap<String, String> = env
             .into_iter()
-            .filter(|(k, _)| ["IKADA_", "KUMA_", "KMESH_MULTIZONE_", "KMESH_ACCESS_"].iter().any(|p| k.starts_with(p)))
+            .filter(|(k, _)| {
+                ["IKADA_", "KUMA_", "KMESH_MULTIZONE_", "KMESH_ACCESS_", "KMESH_AWSIAM_", "KMESH_RUNTIME_AWS_"].iter().any(|p| k.starts_with(p))
+            })
             .map(|(k, v)| (from_kong_mesh(k), v))
             .collect();
         for prefix in ["KMESH_", "KUMA_", "IKADA_"] {
@@ -211,8 +213,8 @@ impl Values {
                 }
                 continue;
             }
-            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal.
-            if key == "store.kubernetes" || key == "runtime.kubernetes" {
+            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal. So is Kong Mesh's license.
+            if ["store.kubernetes", "runtime.kubernetes", "license"].contains(&key.as_str()) {
                 continue;
             }
             if let Some(setting) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(&key)) {
@@ -357,6 +359,9 @@ fn as_meant(setting: &Setting, value: &Value) -> Value {
         Value::Array(all) if setting.key == "multizone.zone.globalAddress" && all.iter().all(Value::is_string) => {
             return all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into();
         }
+        Value::Object(all) if setting.key == "awsIAM.rolesToAssumeForAccounts" => {
+            return all.iter().map(|(account, role)| format!("{account}={}", role.as_str().unwrap_or_default())).collect();
+        }
         _ => return value.clone(),
     };
     match (setting.kind, text.trim().to_ascii_lowercase().as_str()) {
@@ -435,6 +440,13 @@ mod tests {
         let mut f = tempfile::NamedTempFile::new().unwrap();
         f.write_all(text.as_bytes()).unwrap();
         f
+    }
+
+    #[test]
+    fn kong_meshs_license_is_ignored() {
+        let f = file("kmesh:\n  license: {path: /nowhere, inline: '{'}\n");
+        let v = Values::load(Some(f.path()), env(&[("KMESH_LICENSE_PATH", "/nowhere"), ("KMESH_LICENSE_INLINE", "{")])).unwrap();
+        assert!(v.set.is_empty() && v.warnings.is_empty(), "{v:?}");
     }
 
     #[test]
