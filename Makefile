@@ -238,6 +238,11 @@ bench-envoy: setup ## Measure a real sidecar in meshes of 20 to 10,000 services,
 	cargo build --release --locked -p ikada-cp -p ikada-dp
 	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/bench.py $(ARGS)
 
+.PHONY: bench-rate-limit
+bench-rate-limit: setup ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.
+	cargo build --release --locked $(PROGRAMS)
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/rate_limit/bench.py $(ARGS)
+
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen

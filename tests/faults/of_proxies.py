@@ -141,6 +141,20 @@ def proxies_cannot_reach_the_node(bed: Mesh) -> Steps:
     bed.node.restart(DP_SERVER_PORT=bed.node.dp_port)
 
 
+@row(Mesh, "rate-limit-unreachable", "Start the service")
+def rate_limit_service_is_down(bed: Mesh) -> Steps:
+    """Requests still pass. A proxy only connects to check a service outside the mesh, so any server stands for one that is back."""
+    port = next(PORTS)
+    limit = {"http": {"requestRate": {"num": 100, "interval": "1s"}}, "backend": {"rateLimitService": {"url": f"http://127.0.0.1:{port}"}}}
+    policy = for_web("MeshGlobalRateLimit", {"rules": [{"default": limit}]})
+    bed.node.apply(policy)
+    yield
+    service = App(port)
+    yield
+    bed.node.delete(policy)
+    service.shutdown()
+
+
 @row(Mesh, ERRORS, "look at that instance")
 def application_fails(bed: Mesh) -> Steps:
     bed.app.status = 500

@@ -41,6 +41,7 @@ TYPED_PYTHON = (
     "tests/cloud_identity",
     "tests/first_use",
     "tests/openapi",
+    "tests/rate_limit",
     "tests/platforms",
     "tests/bench_scale.py",
     "packaging",

@@ -69,6 +69,7 @@ SUITES = {
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
+    "rate-limit": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, *NAMESPACES, FAKETIME, program("openssl")),

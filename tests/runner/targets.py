@@ -72,6 +72,7 @@ def table() -> dict[str, Target]:
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
         "packages": Target(packages()),
+        "bench-rate-limit": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
         "bench-envoy": Target((*demo, *FIREWALL, program("openssl"))),
         "test": Target(tests, NAMESPACES),
         "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),

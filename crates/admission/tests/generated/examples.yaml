@@ -203,6 +203,28 @@ spec:
   targetRef: {kind: MeshGateway, name: edge}
   to: [{targetRef: {kind: Mesh}, default: {local: {http: {requestRate: {num: 5, interval: 1s}}}}}]
 ---
+type: MeshGlobalRateLimit
+spec:
+  targetRef: {kind: Dataplane}
+  rules:
+  - default:
+      mode: Limit
+      backend: {rateLimitService: {url: "mesh://ratelimit", timeout: 1s, limitOnServiceFail: true}}
+      http:
+        requestRate: {num: 5, interval: 10s}
+        algorithm: SlidingWindow
+        key: {kind: Header, name: x-key}
+        rateLimitHeaders: true
+        ratelimitOnRequest: [{kind: OnHeader, name: "h{n}", limits: [{value: "v{n}", requestRate: {num: 1, interval: 1s}}]}]
+        onRateLimit: {status: 429, headers: {set: [{name: "s{n}", value: v}], add: [{name: "a{n}", value: v}]}}
+---
+type: MeshGlobalRateLimit
+spec:
+  targetRef: {kind: MeshGateway, name: edge}
+  to:
+  - targetRef: {kind: Mesh}
+    default: {mode: Shadow, backend: {rateLimitService: {url: "http://127.0.0.1:1"}}, http: {requestRate: {num: 5, interval: 1s}, key: {kind: Address}}}
+---
 type: MeshTimeout
 spec:
   to:

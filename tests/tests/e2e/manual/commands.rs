@@ -20,6 +20,7 @@ const MESH: &[&str] = &[
     "mesh/workload",
     "mesh/policies",
     "mesh/explain",
+    "mesh/rate-limits",
     "mesh/legacy-policies",
     "operate/history",
     "operate/ikadactl",
