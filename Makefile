@@ -234,6 +234,11 @@ bench-envoy: setup ## Measure a real sidecar in meshes of 20 to 10,000 services,
 	cargo build --release --locked -p ikada-cp -p ikada-dp
 	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/bench.py $(ARGS)
 
+.PHONY: bench-opa
+bench-opa: setup ## Measure the latency, CPU and memory that an OPA policy adds. Needs root and h2load. Options in ARGS, e.g. ARGS="--rounds 5".
+	cargo build --release --locked -p ikada-cp -p ikada-dp
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/opa_bench.py $(ARGS)
+
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen

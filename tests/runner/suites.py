@@ -46,6 +46,7 @@ SUITES = {
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
+    "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, *NAMESPACES, FAKETIME, program("openssl")),

@@ -72,6 +72,7 @@ def table() -> dict[str, Target]:
         "screenshots": Target((*tests, CHROMIUM), installs=True),
         "packages": Target(packages()),
         "bench-envoy": Target((*demo, *FIREWALL, program("openssl"))),
+        "bench-opa": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
         "test": Target(tests, NAMESPACES),
         "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
         "conformance": Target((*tests, *map(shared_folder, ("conformance", "live", "recorded"))), FIREWALL, installs=True),

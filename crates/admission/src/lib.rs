@@ -16,6 +16,7 @@ pub mod import;
 pub mod limits;
 mod mesh;
 mod native;
+mod opa;
 mod origin;
 mod own_fields;
 mod pipeline;

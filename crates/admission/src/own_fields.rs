@@ -42,7 +42,7 @@ pub(crate) fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
     static KUMA: LazyLock<Capabilities> = LazyLock::new(|| Capabilities::of_format(1));
     let kind = Capability::Kind(key.kind);
     let zones = (!KUMA.has(kind) || key.kind.guards_inbounds()).then(|| lacking(insights(world, key), kind)).flatten();
-    let of_kind = zones.map(|zones| format!("some zones ({zones}) do not know {kind}, so {}", own_fields::without_kind(key.kind)));
+    let of_kind = zones.map(|zones| format!("some zones ({zones}) do not know {kind}, so {}", own_fields::without_kind(key.kind, spec)));
     let of_fields = used(key.kind, spec).filter_map(|field| {
         let zones = lacking(insights(world, key), Capability::Field(field))?;
         Some(format!("zones that run Kuma or an older Ikada ({zones}) ignore {}, so {}", field.name, field.without))

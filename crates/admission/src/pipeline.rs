@@ -134,6 +134,12 @@ impl Draft<'_> {
         !self.request.origin.is_in(table::ENVOY_TRIAL) && !self.has_unknown_key()
     }
 
+    fn rego_trials(&self) -> Result<Vec<crate::opa::Trial>, AdmissionError> {
+        let is_exempt =
+            self.request.origin.is_in(table::REGO_TRIAL) || !(self.key.kind == Kind::Secret || crate::opa::KINDS.contains(&self.key.kind));
+        if is_exempt || self.has_unknown_key() { Ok(Vec::new()) } else { crate::opa::trials(self.cx.world, self.key, self.encoded()) }
+    }
+
     fn needs_mesh_resources(&self) -> bool {
         self.key.kind == Kind::Mesh && !self.request.origin.is_in(table::MESH_RESOURCES)
     }
@@ -190,6 +196,11 @@ impl<'a> Candidate<'a> {
         if self.draft.needs_envoy_trial() {
             envoy::check(self.draft.key.kind, self.draft.encoded()).await?;
         }
+        let trials = self.draft.rego_trials()?;
+        if !trials.is_empty() {
+            let compiled = tokio::task::spawn_blocking(|| crate::opa::compile(trials)).await.map_err(|e| AdmissionError::Failed(e.to_string()))?;
+            compiled.map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
+        }
         let mut companions = Vec::new();
         if self.draft.needs_mesh_resources() {
             // The future is boxed, because every write would otherwise carry its state.
@@ -232,6 +243,7 @@ pub fn admit_blocking(cx: Context<'_>, request: WriteRequest<'_>) -> Result<Admi
     if draft.needs_envoy_trial() {
         envoy::check_blocking(draft.key.kind, draft.encoded())?;
     }
+    crate::opa::compile(draft.rego_trials()?).map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
     if draft.needs_mesh_resources() {
         return Err(AdmissionError::Failed("the keys of a mesh cannot be generated on this thread".to_owned()));
     }

@@ -107,6 +107,8 @@ pub(crate) static CONTENT: &[Rule] = &[
 
 /// The exemptions from the last rule, which is slow: Envoy's types accept the spec, and a proxy can be generated from it within the budget.
 pub(crate) const ENVOY_TRIAL: Origins = LEFT_TO_SERVER;
+/// The exemptions from another slow rule: the Rego modules of an OPA policy compile. A copy is stored even so, and its proxies fail closed.
+pub(crate) const REGO_TRIAL: Origins = COPY | LEFT_TO_SERVER;
 /// The exemptions from the last step, which is slow too: a Mesh gets its CAs, its signing key and its default policies.
 pub(crate) const MESH_RESOURCES: Origins = COPY | OFFLINE;
 
@@ -141,6 +143,8 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NO_READER | AS_IN_KUMA | OFFLINE, warnings::certificates),
     (NOT_WRITING | OFFLINE, warnings::display_name),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::unused_fields),
+    (NO_READER | REPORT | LEFT_TO_SERVER, warnings::opa_settings),
+    (NO_READER | OFFLINE, warnings::opa_modules),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::log_format),
     (NOT_AN_IMPORT, warnings::left_out_values),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::patches),

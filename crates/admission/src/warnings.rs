@@ -1,6 +1,6 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
-use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, own_fields, revocations, table};
+use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa, own_fields, revocations, table};
 use ikada_model::{Decoded, Json, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
 use ikada_policy::{
     effect::{Idle, idle},
@@ -208,6 +208,22 @@ pub(crate) fn mixed_permissions(s: &Subject<'_>) -> Vec<Warning> {
         &[Kind::MeshTrafficPermission],
         is_permission.then(|| permission::with_other_form(s.world(), s.resource)).flatten(),
     )
+}
+
+fn opa_conf(s: &Subject<'_>) -> Option<kinds::mesh_opa::Conf> {
+    opa::KINDS.contains(&s.resource.kind()).then(|| kinds::mesh_opa::Conf::of(s.resource.kind(), s.spec()))?
+}
+
+pub(crate) fn opa_settings(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::UnusedField.of(opa_conf(s).into_iter().flat_map(|conf| opa::unused(s.world(), s.resource, &conf)))
+}
+
+pub(crate) fn opa_modules(s: &Subject<'_>) -> Vec<Warning> {
+    let (Some(conf), mesh) = (opa_conf(s), s.resource.mesh()) else { return Vec::new() };
+    let of_secrets = if conf.secrets().next().is_some() { &[Kind::Secret][..] } else { &[] };
+    let mut all = WarningKind::NoEffect.about(mesh, of_secrets, opa::of_modules(s.world(), s.resource, &conf));
+    all.extend(WarningKind::Conflict.about(mesh, &[Kind::Dataplane, Kind::MeshOPA], opa::of_proxies(s.world(), s.resource, &conf)));
+    all
 }
 
 pub(crate) fn inert_kind(s: &Subject<'_>) -> Vec<Warning> {

@@ -140,6 +140,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (proxy.redirect.is_some(), "feature-transparent-proxy-in-dataplane-metadata"),
         (args.bind_outbounds, "feature-bind-outbounds"),
         (args.spire, "feature-spire"),
+        (ikada_rego::HAS_EVALUATOR && args.proxy_type == ProxyKind::Dataplane, ikada_model::kinds::mesh_opa::FEATURE),
         (first_use::is_asked_for(args, proxy), ikada_first_use::FEATURE),
     ];
     all.into_iter().filter_map(|(on, name)| on.then_some(name)).collect()

@@ -1,4 +1,4 @@
-//! Polls the configuration of DNS, metrics and OpenTelemetry. The control plane sends it to Envoy, which serves it on a Unix socket.
+//! Polls the configuration of DNS, metrics, OpenTelemetry and OPA. The control plane sends it to Envoy, which serves it on a Unix socket.
 
 use crate::{
     admin::{self, AdminAddress},
@@ -42,7 +42,8 @@ impl Source {
         latest
     }
 
-    async fn refresh<T: DeserializeOwned + Send + Sync + 'static>(
+    /// Asks once, and passes on what has changed.
+    pub async fn refresh<T: DeserializeOwned + Send + Sync + 'static>(
         &self,
         path: &str,
         etag: &mut Option<HeaderValue>,

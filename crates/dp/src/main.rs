@@ -25,6 +25,7 @@ mod logging;
 mod machine;
 mod metrics;
 mod net;
+mod opa;
 mod otel;
 mod plan;
 mod prepare;
@@ -48,6 +49,9 @@ use std::process::ExitCode;
 
 /// The `User-Agent` of scrapes and OTLP exports.
 const USER_AGENT: &str = "ikada-dp";
+
+#[global_allocator]
+static ALLOCATOR: ikada_rego::Metered = ikada_rego::Metered;
 
 fn main() -> ExitCode {
     let cli = match cli::parse(std::env::args_os()) {

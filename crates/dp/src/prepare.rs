@@ -18,7 +18,7 @@ use crate::{
     workdir::WorkDir,
 };
 use anyhow::ensure;
-use ikada_model::ProxyKind;
+use ikada_model::{ProxyKind, kinds::mesh_opa};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
@@ -83,9 +83,9 @@ fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
 }
 
 /// The next program inherits the socket, so that Envoy's questions wait in it during a reload.
-fn listen_for_held_connections(dir: &WorkDir) -> anyhow::Result<tokio::net::UnixListener> {
-    let open = || listen_privately(&dir.socket(HOLD_SOCKET)).map_err(|e| std::io::Error::other(format!("{e:#}")))?.into_std();
-    Ok(tokio::net::UnixListener::from_std(handover::descriptor(HOLD_SOCKET, open)?)?)
+fn listen_for_questions(dir: &WorkDir, name: &str) -> anyhow::Result<tokio::net::UnixListener> {
+    let open = || listen_privately(&dir.socket(name)).map_err(|e| std::io::Error::other(format!("{e:#}")))?.into_std();
+    Ok(tokio::net::UnixListener::from_std(handover::descriptor(name, open)?)?)
 }
 
 /// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own. The previous Envoy has one until `replaced`.
@@ -110,7 +110,7 @@ fn start_relays(
         let (own, previous) = services.loader.start(args.state_dir.as_deref().unwrap_or(dir.path()), epoch, saved);
         (session, previous_session) = (Some(own), previous);
         services.tasks.spawn(services.loader.clone().run());
-        services.tasks.spawn(first_use::hold(listen_for_held_connections(dir)?, services.loader.clone()));
+        services.tasks.spawn(first_use::hold(listen_for_questions(dir, HOLD_SOCKET)?, services.loader.clone()));
     }
     let (listener, own) = (listen_privately(&relay_socket(dir, epoch))?, relay.clone());
     services.tasks.spawn(async move { first_use::serve(&listener, own, session).await });
@@ -176,6 +176,13 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
         services.start_reporting(args, &proxy, &bootstrap, dir)?;
     }
     let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
+    if args.proxy_type == ProxyKind::Dataplane && ikada_rego::HAS_EVALUATOR {
+        // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a decision.
+        match listen_for_questions(dir, mesh_opa::SOCKET) {
+            Ok(listener) => readiness.wait_for(services.start_authorizer(listener)),
+            Err(e) => tracing::warn!("cannot evaluate OPA policies: {e:#}"),
+        }
+    }
     services.tasks.spawn(readiness::serve(listener, readiness.clone(), services.loader.clone()));
     Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config, predecessor: Some(predecessor) })
 }

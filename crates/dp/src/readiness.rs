@@ -6,6 +6,7 @@ use crate::{
     dynamic::Latest,
     first_use::Loader,
     net::{accept_all, serve_http},
+    opa::Authorizer,
 };
 use anyhow::Context;
 use bytes::Bytes;
@@ -32,6 +33,9 @@ const LISTENER_UPDATES: &str = "/stats?filter=%5Elistener_manager%5C.lds%5C.upda
 /// The answer of a new proxy whose listeners Envoy has rejected.
 pub const LISTENERS_REJECTED: &str = "NOT_READY: Envoy has rejected its listeners";
 
+/// The answer of a new proxy whose OPA policy is not compiled.
+const NO_POLICY: &str = "NOT_READY: the OPA policy is not compiled";
+
 /// Shared state of the reporter.
 #[derive(Debug)]
 pub struct Readiness {
@@ -39,6 +43,9 @@ pub struct Readiness {
     admin: Option<AdminAddress>,
     /// `None`: nobody needs them.
     records: Option<Latest<Records>>,
+    authorizer: OnceLock<Arc<Authorizer>>,
+    /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of service.
+    has_policy: AtomicBool,
     envoy_ready: OnceLock<Instant>,
     /// Envoy has applied a listener update in full.
     has_listeners: AtomicBool,
@@ -54,6 +61,8 @@ impl Readiness {
         Arc::new(Readiness {
             admin,
             records,
+            authorizer: OnceLock::new(),
+            has_policy: AtomicBool::new(false),
             envoy_ready: OnceLock::new(),
             has_listeners: AtomicBool::new(false),
             terminating: AtomicBool::new(false),
@@ -71,6 +80,16 @@ impl Readiness {
     }
     pub fn set_admin_lost(&self, is_lost: bool) {
         self.is_admin_lost.store(is_lost, Ordering::Relaxed);
+    }
+    /// A new proxy is not ready before this has compiled its OPA policy.
+    pub fn wait_for(&self, authorizer: Arc<Authorizer>) {
+        self.authorizer.get_or_init(|| authorizer);
+    }
+    async fn lacks_policy(&self) -> bool {
+        let Some(authorizer) = self.authorizer.get().filter(|_| !self.has_policy.load(Ordering::Relaxed)) else { return false };
+        let is_ready = authorizer.is_ready().await;
+        self.has_policy.fetch_or(is_ready, Ordering::Relaxed);
+        !is_ready
     }
     fn waits_for_records(&self) -> bool {
         self.envoy_ready.get_or_init(Instant::now).elapsed() < RECORDS_TIMEOUT
@@ -98,6 +117,7 @@ impl Readiness {
         match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
             Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => (StatusCode::OK, "READY"),
             Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED),
+            Ok(status) if status == StatusCode::OK && self.lacks_policy().await => (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY),
             Ok(status) if status == StatusCode::OK && !self.waits_for_records() => (StatusCode::OK, "READY"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
         }

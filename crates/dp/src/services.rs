@@ -10,6 +10,7 @@ use crate::{
     host,
     metrics::{self, Metrics, Scraper},
     net::listen_at,
+    opa::Authorizer,
     otel::{self, Environment, Exporter, Signal},
     proxy::Proxy,
     redirect::{self, config::RESOLV_CONF},
@@ -71,6 +72,13 @@ impl Services {
             }
             server.run(is_transparent, addresses).await;
         });
+    }
+
+    /// Starts the evaluator of OPA policies.
+    pub fn start_authorizer(&mut self, listener: tokio::net::UnixListener) -> Arc<Authorizer> {
+        let authorizer = Authorizer::new(self.source.clone());
+        self.tasks.spawn(authorizer.clone().run(listener));
+        authorizer
     }
 
     /// Starts access logs, metrics and OpenTelemetry.

@@ -61,7 +61,7 @@ pub use memo::{
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
-pub use policies::{POLICIES, Policy, ROUTE_LOG_SCRIPT, legacy::kinds as legacy_kinds, proxy_patch::apply_modifications};
+pub use policies::{OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT, legacy::kinds as legacy_kinds, proxy_patch::apply_modifications};
 pub use versions::version_warnings;
 pub use wire::{encode, json};
 pub use zone_proxy::subsets::ROUTE_KINDS;

@@ -184,6 +184,8 @@ impl Zone {
         let mut metadata = ProxyMetadata::from_json(&insight.map_or(Value::Null, |i| i.spec.parsed()["metadata"].take()));
         // A service that is loaded at its first use takes the same calls in the same way.
         metadata.features.remove(ikada_first_use::FEATURE);
+        // A proxy that has never connected is taken to run ikada-dp.
+        metadata.features.extend(insight.is_none().then(|| ikada_model::kinds::mesh_opa::FEATURE.to_owned()));
         if metadata.readiness_port == 0 && self.settings.readiness_port == 0 {
             metadata.readiness_port = READINESS_PORT;
         }

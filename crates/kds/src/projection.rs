@@ -56,13 +56,14 @@ impl Projection {
     fn adapt(&self, item: &Item) -> Adapted {
         let (key, to_zone) = (&item.key, self.direction == Direction::ToZone);
         if !self.peer.has(Capability::Kind(key.kind)) {
+            let spec = if key.kind.guards_inbounds() { item.spec.parsed() } else { serde_json::Value::Null };
             // A global configures no proxies, so it needs no stand-in.
             let note = if to_zone {
-                format!("{key}: the zone does not know the kind, so {}; upgrade the zone", own_fields::without_kind(key.kind))
+                format!("{key}: the zone does not know the kind, so {}; upgrade the zone", own_fields::without_kind(key.kind, &spec))
             } else {
                 format!("{key}: the global does not know the kind; upgrade the global")
             };
-            return Adapted { item: (to_zone && key.kind.guards_inbounds()).then(|| stand_in(item)), note: Some(note) };
+            return Adapted { item: (to_zone && own_fields::needs_stand_in(key.kind, &spec)).then(|| stand_in(item)), note: Some(note) };
         }
         if self.peer.missing_fields(key.kind).next().is_none() {
             return Adapted::default();

@@ -173,8 +173,11 @@ const NO_GUARD: bool = false;
 const fn tr(to: u8, from: u8, rules: u8, far: u8, order: u16, on_egress: Option<EgressRole>, guards: bool) -> Option<PolicyInfo> {
     Some(PolicyInfo { target_ref: true, to: to != 0, from: from != 0, rules: rules != 0, from_as_rules: far != 0, order, on_egress, guards })
 }
-const LEGACY: Option<PolicyInfo> =
-    Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0, on_egress: None, guards: false });
+const fn legacy(guards: bool) -> Option<PolicyInfo> {
+    Some(PolicyInfo { target_ref: false, to: false, from: false, rules: false, from_as_rules: false, order: 0, on_egress: None, guards })
+}
+const LEGACY: Option<PolicyInfo> = legacy(NO_GUARD);
+const LEGACY_GUARD: Option<PolicyInfo> = legacy(GUARD);
 
 use EgressRole::{Client, Server};
 use kds::{G2Z, POLICY, PROVIDED_BY_GLOBAL as PG, PROVIDED_BY_ZONE as PZ, SYNCED_ACROSS_ZONES as X, Z2G};
@@ -208,6 +211,7 @@ registry! {
     MeshTCPRoute in mesh_tcp_route::KIND { "meshtcproutes" None, Mesh Spec "mtcpr", "meshtcproute" "meshtcproutes" NO, POLICY, 0, "Mesh TCP Route" "Mesh TCP Routes", tr(1, 0, 0, 0, 200, None, NO_GUARD) }
     MeshTLS in mesh_tls::KIND { "meshtlses" None, Mesh Spec "mtls", "meshtls" "meshtlses" NO, POLICY, 0, "Mesh TLS" "Mesh TLSes", tr(0, 1, 1, 1, 300, None, GUARD) }
     MeshLoadBalancingStrategy in mesh_load_balancing_strategy::KIND { "meshloadbalancingstrategies" None, Mesh Spec "mlbs", "meshloadbalancingstrategy" "meshloadbalancingstrategies" NO, POLICY, 0, "Mesh Load Balancing Strategy" "Mesh Load Balancing Strategies", tr(1, 0, 0, 0, 400, Some(Client), NO_GUARD) }
+    MeshOPA in mesh_opa::KIND { "meshopas" None, Mesh Spec "mopa", "meshopa" "meshopas" NO, POLICY, 0, "Mesh OPA" "Mesh OPAs", tr(0, 0, 0, 0, 1150, None, GUARD) }
     MeshPassthrough in mesh_passthrough::KIND { "meshpassthroughs" None, Mesh Spec "mp", "meshpassthrough" "meshpassthroughs" NO, POLICY, 0, "Mesh Passthrough" "Mesh Passthroughs", tr(0, 0, 0, 0, 500, None, NO_GUARD) }
     MeshAccessLog in mesh_access_log::KIND { "meshaccesslogs" None, Mesh SpecStatus "mal", "meshaccesslog" "meshaccesslogs" NO, POLICY, 0, "Mesh Access Log" "Mesh Access Logs", tr(1, 1, 1, 1, 600, None, NO_GUARD) }
     MeshTrace in mesh_trace::KIND { "meshtraces" None, Mesh SpecStatus "mtr", "meshtrace" "meshtraces" NO, POLICY, 0, "Mesh Trace" "Mesh Traces", tr(0, 0, 0, 0, 700, None, NO_GUARD) }
@@ -233,6 +237,7 @@ registry! {
     TrafficTrace in traffic_trace::KIND { "traffic-traces" None, Mesh Flat "", "traffic-trace" "traffic-traces" NO, G2Z, 0, "Traffic Trace" "Traffic Traces", LEGACY }
     VirtualOutbound in virtual_outbound::KIND { "virtual-outbounds" None, Mesh Flat "", "virtual-outbound" "virtual-outbounds" NO, G2Z, 0, "Virtual Outbound" "Virtual Outbounds", LEGACY }
     MeshGatewayRoute in mesh_gateway_route::KIND { "meshgatewayroutes" None, Mesh Flat "", "meshgatewayroute" "meshgatewayroutes" NO, G2Z, 0, "Mesh Gateway Route" "Mesh Gateway Routes", LEGACY }
+    OPAPolicy in opa_policy::KIND { "opa-policies" Some("opapolicies"), Mesh Flat "", "opa-policy" "opa-policies" &["opapolicy", "opapolicies"], G2Z, 0, "OPA Policy" "OPA Policies", LEGACY_GUARD }
     Config in config::KIND { "" None, Global Flat "", "" "" NO, G2Z | PZ, 0, "Config" "Configs", None }
     AccessRole in access::ROLE { "access-roles" None, Global Flat "", "access-role" "access-roles" &["accessrole", "accessroles"], PG | PZ, 0, "Access Role" "Access Roles", None }
     AccessRoleBinding in access::BINDING { "access-role-bindings" None, Global Flat "", "access-role-binding" "access-role-bindings" &["accessrolebinding", "accessrolebindings"], PG | PZ, 0, "Access Role Binding" "Access Role Bindings", None }
@@ -256,7 +261,7 @@ impl Kind {
     pub fn on_egress(self) -> Option<EgressRole> {
         self.descriptor().policy?.on_egress
     }
-    /// Whether it is a targetRef policy without which proxies accept more traffic. A zone that lacks the kind is sent a
+    /// Whether it is a policy without which proxies accept more traffic. A zone that lacks the kind is sent a
     /// [denial](crate::own_fields::deny_all) in its place.
     pub fn guards_inbounds(self) -> bool {
         self.descriptor().policy.is_some_and(|p| p.guards)
@@ -287,8 +292,9 @@ impl Kind {
     }
     /// Whether it decides who gets access or whom a proxy trusts. A write of such a kind must not have unknown fields.
     pub fn is_security_policy(self) -> bool {
-        use Kind::{MeshIdentity, MeshPassthrough, MeshTLS, MeshTrafficPermission, MeshTrust, TrafficPermission};
-        self.is_access_control() || matches!(self, MeshTrafficPermission | TrafficPermission | MeshTLS | MeshPassthrough | MeshIdentity | MeshTrust)
+        use Kind::{MeshIdentity, MeshOPA, MeshPassthrough, MeshTLS, MeshTrafficPermission, MeshTrust, OPAPolicy, TrafficPermission};
+        self.is_access_control()
+            || matches!(self, MeshTrafficPermission | TrafficPermission | MeshTLS | MeshPassthrough | MeshIdentity | MeshTrust | MeshOPA | OPAPolicy)
     }
     /// A targetRef policy.
     pub fn is_target_ref_policy(self) -> bool {

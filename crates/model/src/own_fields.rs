@@ -3,7 +3,7 @@
 //! Kuma and older releases of Ikada drop an unknown field and skip an unknown kind. If that would allow more traffic, they are sent something
 //! that allows less.
 
-use crate::{Json, Labels, decode, kind::Kind, request_path};
+use crate::{Json, Labels, decode, kind::Kind, kinds::mesh_opa, request_path};
 use serde_json::{Value, json};
 
 /// The SPIFFE ID that replaces a client whose permission has conditions. No certificate has it.
@@ -182,9 +182,14 @@ impl OwnField {
     }
 }
 
+/// Whether a zone that lacks the kind of this policy gets a [denial](deny_all) in its place. One that only logs needs none.
+pub fn needs_stand_in(kind: Kind, spec: &Value) -> bool {
+    kind.guards_inbounds() && mesh_opa::Conf::of(kind, spec).is_none_or(|conf| conf.enforces())
+}
+
 /// What a zone does with a policy whose kind it lacks.
-pub fn without_kind(kind: Kind) -> &'static str {
-    if kind.guards_inbounds() { "the proxies that it selects there deny all inbound connections" } else { "it has no effect there" }
+pub fn without_kind(kind: Kind, spec: &Value) -> &'static str {
+    if needs_stand_in(kind, spec) { "the proxies that it selects there deny all inbound connections" } else { "it has no effect there" }
 }
 
 /// The spec of the MeshProxyPatch that replaces a policy of a kind that [guards inbounds](Kind::guards_inbounds). It closes the inbounds and
@@ -193,12 +198,21 @@ pub fn deny_all(mesh: &str, labels: &Labels, policy: &Json) -> Value {
     let close = |origin| json!({"networkFilter": {"operation": "AddFirst", "match": {"origin": origin}, "value": DENY_ALL}});
     let patch = |target: Value| json!({"targetRef": target, "default": {"appendModifications": [close("inbound"), close("gateway")]}});
     // A patch selects whole proxies. If it cannot have the policy's target at all, it selects the mesh.
-    let target = policy.parsed()["targetRef"].as_object().cloned().map(|mut target| {
+    let policy = policy.parsed();
+    let target = policy["targetRef"].as_object().cloned().or_else(|| subset_of_selectors(&policy)).map(|mut target| {
         target.remove("sectionName");
         patch(target.into())
     });
     let valid = target.filter(|spec| decode::validate(Kind::MeshProxyPatch, mesh, "deny-all", labels, spec).is_empty());
     valid.unwrap_or_else(|| patch(json!({"kind": "Mesh"})))
+}
+
+/// A reference to the proxies of a legacy policy, by the tags that all its selectors demand.
+fn subset_of_selectors(policy: &Value) -> Option<serde_json::Map<String, Value>> {
+    let selectors = policy["selectors"].as_array()?;
+    let mut tags = selectors.first()?["match"].as_object()?.clone();
+    tags.retain(|name, value| value != "*" && selectors.iter().all(|selector| selector["match"][name] == *value));
+    json!({"kind": "MeshSubset", "tags": tags}).as_object().filter(|_| !tags.is_empty()).cloned()
 }
 
 #[cfg(test)]
@@ -276,5 +290,18 @@ mod tests {
         assert_eq!(target(json!({"kind": "Dataplane", "name": "web", "sectionName": "http"})), json!({"kind": "Dataplane", "name": "web"}));
         assert_eq!(target(json!({"kind": "MeshHTTPRoute", "name": "r"})), json!({"kind": "Mesh"}));
         assert_eq!(target(Value::Null), json!({"kind": "Mesh"}));
+        let selected =
+            |selectors: Value| deny_all("default", &Labels::new(), &Json::from_value(&json!({"selectors": selectors})))["targetRef"].clone();
+        let two = json!([{"match": {"kuma.io/service": "a", "team": "x", "v": "*"}}, {"match": {"kuma.io/service": "b", "team": "x", "v": "*"}}]);
+        assert_eq!(selected(two), json!({"kind": "MeshSubset", "tags": {"team": "x"}}));
+        assert_eq!(selected(json!([{"match": {"kuma.io/service": "*"}}])), json!({"kind": "Mesh"}));
+    }
+
+    #[test]
+    fn only_modules_that_can_deny_close_a_zone_without_their_kind() {
+        let closes = |items: Value| needs_stand_in(Kind::MeshOPA, &json!({"default": {"appendPolicies": items}}));
+        let (plain, shadow) = (json!({"rego": {"secret": "a"}}), json!({"rego": {"secret": "a"}, "shadow": true}));
+        assert!(closes(json!([shadow, plain])) && closes(json!([])) && needs_stand_in(Kind::OPAPolicy, &json!({})));
+        assert!(!closes(json!([shadow, {"rego": {"secret": "b"}, "ignoreDecision": true}])));
     }
 }

@@ -207,11 +207,11 @@ async fn long_lists_are_copied_and_what_cannot_be_is_named() {
     let bodies = [
         ("/", json!({"instanceId": "kuma", "clusterId": "the-id"})),
         ("/config", json!({"mode": "zone", "multizone": {"zone": {"name": "default"}}, "dnsServer": {"domain": "other"}})),
-        ("/_resources", json!({"resources": [{"name": "MeshOPA", "path": "meshopas", "scope": "Mesh"}]})),
+        ("/_resources", json!({"resources": [{"name": "MeshUnknown", "path": "meshunknowns", "scope": "Mesh"}]})),
         ("/meshes", list(&[json!({"type": "Mesh", "name": "m", "mtls": from_file})])),
         ("/global-secrets", list(&[])),
         ("/meshes/m/secrets", list(&secrets)),
-        ("/meshes/m/meshopas", list(&[json!({"name": "a"})])),
+        ("/meshes/m/meshunknowns", list(&[json!({"name": "a"})])),
         ("/meshes/m/meshexternalservices", list(std::slice::from_ref(&service))),
         ("/meshes/m/meshtimeouts", list(&[json!({"type": "MeshTimeout", "mesh": "m", "name": "bad", "spec": {"to": 1}})])),
         ("/meshes/m/dataplanes", list(&[transparent])),
@@ -219,7 +219,9 @@ async fn long_lists_are_copied_and_what_cannot_be_is_named() {
     ];
     let from = replay(bodies.into_iter().map(|(path, body)| (path.to_owned(), body)).collect()).await;
     let report = migrate(&from, &cp, &["--dry-run"]).await;
-    for (part, text) in [("invalid", "MeshOPA"), ("invalid", "files of the control plane"), ("invalid", "bad"), ("differences", "dnsServer.domain")] {
+    for (part, text) in
+        [("invalid", "MeshUnknown"), ("invalid", "files of the control plane"), ("invalid", "bad"), ("differences", "dnsServer.domain")]
+    {
         assert!(report[part].to_string().contains(text), "{text}: {report:#}");
     }
     assert!(refusal(&from, &cp, &["--keep-extra"]).await.contains("--skip-invalid"));

@@ -43,6 +43,14 @@ spec:
       localityAwareness: {localZone: {affinityTags: [{key: version}]}}
       loadBalancer: {type: Maglev, maglev: {tableSize: 17, hashPolicies: [{type: Header, header: {name: "x-{n}"}}, {type: Cookie, cookie: {name: c, ttl: 1s}}]}}
 ---
+type: MeshOPA
+spec:
+  default:
+    agentConfig: {inlineString: "decision_logs: {console: true}"}
+    authConfig: {statusOnError: 503, onAgentFailure: Deny, timeout: 1s, requestBody: {maxSize: 1024, sendRawBody: true}}
+    appendPolicies:
+    - {ignoreDecision: false, shadow: false, rego: {inlineString: "package p{n}\nallow := true"}}
+---
 type: MeshPassthrough
 spec:
   default:
@@ -420,6 +428,10 @@ conf: {backend: file}
 type: TrafficTrace
 selectors: [{match: {kuma.io/service: web}}, {match: {kuma.io/service: "s{n}"}}]
 conf: {backend: zipkin}
+---
+type: OPAPolicy
+selectors: [{match: {kuma.io/service: web}}, {match: {kuma.io/service: "s{n}"}}]
+conf: {policies: [{inlineString: "package envoy.authz\nallow := true # {n}"}], authConfig: {statusOnError: 503, requestBody: {maxSize: 1024}}}
 ---
 type: ProxyTemplate
 selectors: [{match: {kuma.io/service: web}}]

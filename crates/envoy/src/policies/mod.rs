@@ -17,6 +17,7 @@ pub(crate) mod legacy;
 mod load_balancing;
 pub(crate) mod matching;
 mod metric;
+mod opa;
 pub(crate) mod outbound_rules;
 mod passthrough;
 pub(crate) mod proxy_patch;
@@ -34,6 +35,7 @@ mod traffic_permission;
 pub(crate) mod zone_listener;
 
 pub use access_log::SCRIPT as ROUTE_LOG_SCRIPT;
+pub use opa::CLUSTER as OPA_CLUSTER;
 
 use crate::{
     destination::Destination,
@@ -192,6 +194,14 @@ pub const POLICIES: &[Policy] = &[
         zone_listener: OnZoneListeners::AsInbounds(zone_listener::if_terminated),
         predecessor: Some(&legacy::traffic_permission::LEGACY),
         ..policy(Kind::MeshTrafficPermission)
+    },
+    Policy {
+        guards: true,
+        own: Some(opa::own),
+        adds: Some(opa::add),
+        gateway: OnGateways::listener(opa::gateway),
+        predecessor: Some(&opa::LEGACY),
+        ..policy(Kind::MeshOPA)
     },
     Policy {
         outbound: health_check::OUTBOUND,

@@ -210,7 +210,8 @@ impl Sections<'_, '_> {
                 _ => section,
             });
         }
-        let legacy = [Kind::TrafficTrace, Kind::ProxyTemplate].map(|kind| for_proxy(proxy.world.list_in(kind, proxy.mesh_name), proxy.dataplane));
+        let legacy = [Kind::TrafficTrace, Kind::ProxyTemplate, Kind::OPAPolicy]
+            .map(|kind| for_proxy(proxy.world.list_in(kind, proxy.mesh_name), proxy.dataplane));
         all.extend(legacy.into_iter().flatten().map(|policy| Section::legacy(policy, &["conf"])));
         all.retain(|section| !section.layers.is_empty());
         all

@@ -8,7 +8,7 @@ use crate::{
     view::{ProxyView, Refusal},
     wire::{resources::ResourceSet, tls::Membership},
 };
-use ikada_model::{Key, Resource};
+use ikada_model::{Key, Kind, Resource};
 use ikada_policy::{ClientRules, InboundKey, InboundRule, Matched, budget};
 use std::{
     hash::{BuildHasher, Hash, Hasher, RandomState},
@@ -64,7 +64,7 @@ fn key(proxy: &ProxyView<'_>, transparent: bool, matched: &Matched) -> LocalReso
         inbound.extend(rules.inbound.iter().map(|(k, r)| (i, k.clone(), ByPtr(r.clone()))));
         from.extend(rules.from.iter().map(|(k, r)| (i, k.clone(), ByPtr(r.clone()))));
     }
-    let reporting = POLICIES.iter().filter(|p| p.reports()).flat_map(|p| &matched.of(p.kind).policies);
+    let reporting = POLICIES.iter().filter(|p| p.reports() || p.kind == Kind::MeshOPA).flat_map(|p| &matched.of(p.kind).policies);
     LocalResourcesKey {
         dataplane: proxy.context.dataplane.key.clone(),
         content: content(proxy),

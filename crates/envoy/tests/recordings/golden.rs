@@ -35,8 +35,7 @@ fn zone_of(file: &str) -> Filler {
 }
 
 fn generated(zone: &Filler, proxy: &str) -> Value {
-    let metadata =
-        json!({"features": ["feature-embedded-dns", "feature-strict-inbound-ports"], "dataplane.dns.port": "15053", "workdir": "/run/ikada"});
+    let metadata = json!({"features": ["feature-embedded-dns", "feature-strict-inbound-ports", "feature-opa-via-ikada-dp"], "dataplane.dns.port": "15053", "workdir": "/run/ikada"});
     configuration(&zone.world, ZONE, proxy, &ProxyMetadata::from_json(&metadata))
 }
 
@@ -95,6 +94,15 @@ fn each_legacy_policy() {
     for kind in ikada_envoy::legacy_kinds().chain([Kind::ExternalService, Kind::VirtualOutbound]) {
         assert_change(zone_of("legacy/mesh.yaml"), if kind == Kind::VirtualOutbound { "ingress" } else { "shop" }, kind, "legacy");
     }
+}
+
+#[test]
+fn a_proxy_without_an_evaluator_denies_requests_and_gets_no_modules() {
+    let mut zone = zone();
+    yaml(&input("policies/MeshOPA.yaml")).iter().for_each(|policy| zone.put_in_zone(policy, ZONE));
+    let (own, stock) = (generated(&zone, "shop").to_string(), configuration(&zone.world, ZONE, "shop", &ProxyMetadata::default()).to_string());
+    assert!(own.contains("failureModeAllow") && own.contains("package reads"));
+    assert!(stock.contains("ExtAuthz") && !stock.contains("failureModeAllow") && !stock.contains("package reads"));
 }
 
 #[test]

@@ -57,6 +57,14 @@ pub enum Unconvertible {
     RegexRewrite,
     #[error("it selects no MeshGateway, and its successor must name one")]
     NoGateway,
+    #[error("it has several modules, and one is in a Secret, so it is unknown which of them decide")]
+    ModuleInSecret,
+    #[error("its package envoy.authz has a rule deny, which only a MeshOPA enforces by itself. Rename the rule")]
+    RuleDeny,
+    #[error("no module has the package envoy.authz, so it denies every request")]
+    NoDecision,
+    #[error("it may select the same proxies as {0:?}. Only the closest OPAPolicy applies, whereas MeshOPAs add up")]
+    AddsUp(String),
     #[error("the name {0:?} of its successor is in use")]
     NameInUse(String),
     #[error("its successor would inherit {0} from a weaker one")]

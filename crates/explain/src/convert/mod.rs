@@ -6,6 +6,7 @@
 mod draft;
 mod gateway;
 mod merging;
+mod opa;
 mod order;
 mod plan;
 mod routes;

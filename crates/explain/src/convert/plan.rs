@@ -37,9 +37,10 @@ use std::{
 };
 
 /// Each legacy kind with its successor. TrafficRoute is last, because it must stay if a kind that depends on it stays.
-pub const SUCCESSORS: [(Kind, Kind); 12] = [
+pub const SUCCESSORS: [(Kind, Kind); 13] = [
     (Kind::MeshGatewayRoute, Kind::MeshHTTPRoute),
     (Kind::TrafficPermission, Kind::MeshTrafficPermission),
+    (Kind::OPAPolicy, Kind::MeshOPA),
     (Kind::FaultInjection, Kind::MeshFaultInjection),
     (Kind::RateLimit, Kind::MeshRateLimit),
     (Kind::TrafficTrace, Kind::MeshTrace),
@@ -286,6 +287,7 @@ fn drafts_of(input: &Input<'_>, policy: &Resource, kind: Kind, notes: &mut BTree
         Kind::TrafficTrace => {
             Ok(of_proxies(policy, kind, &json!(spec::<TrafficTrace>(policy)?.conf.successor(input.mesh).ok_or(Unconvertible::UnknownBackend)?)))
         }
+        Kind::OPAPolicy => super::opa::drafts(input, policy),
         Kind::ProxyTemplate => template(policy),
         Kind::Timeout => {
             let conf = &spec::<Timeout>(policy)?.conf;
@@ -327,7 +329,7 @@ fn callers(policy: &Resource, conf: &Value) -> Vec<Value> {
     sources(policy).map(|source| json!({"targetRef": proxies(source), "default": conf})).collect()
 }
 
-fn of_proxies(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
+pub(super) fn of_proxies(policy: &Resource, kind: Kind, conf: &Value) -> Vec<Draft> {
     let draft = |selector: &Tags| Draft { kind, rank: rank(selector), spec: json!({"targetRef": proxies(selector), "default": conf}) };
     // A policy without selectors matches every proxy.
     if sources(policy).next().is_none() { vec![draft(&Tags::new())] } else { sources(policy).map(draft).collect() }

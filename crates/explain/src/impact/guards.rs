@@ -121,7 +121,8 @@ pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
     let is_own = |filter: &&Value| {
         let name = filter["typedConfig"]["extensionConfig"]["name"].as_str().or(filter["name"].as_str()).unwrap_or_default();
         let script = filter["typedConfig"]["defaultSourceCode"]["inlineString"].as_str();
-        name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
+        let is_opa = crate::why::opa::is_filter(&filter["typedConfig"]);
+        is_opa || name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
     };
     items(&listener["filterChains"]).flat_map(filters).filter(|filter| !is_own(filter)).collect()
 }

@@ -112,6 +112,10 @@ impl<'a> Permissions<'a> {
         let is_egress = proxy.kind() == Kind::ZoneEgress || proxy.view::<Dataplane>().is_some_and(|it| !it.networking.listeners.is_empty());
         let has_patches = zones.iter().any(|zone| Kind::all().filter(|kind| is_patch(*kind)).any(|kind| zone.world.list(kind).next().is_some()));
         let is_changed_listener = |pair: &&Pair<'_>| pair.type_url == type_urls::LISTENER;
+        let asks_opa = |pair: &Pair<'_>| pair.sides.map(|side| side.and_then(crate::why::opa::fingerprint));
+        if changed.iter().filter(is_changed_listener).map(asks_opa).any(|[old, new]| old != new) {
+            self.unknown.insert("An OPA policy changes. Ikada cannot list what it allows; ask `ikadactl why` about single requests.".to_owned());
+        }
         // An unchanged listener can decide differently only about a client whose certificate changes.
         let are_renamed = !self.keeps_names && (proxy.kind() != Kind::Dataplane || self.clients(proxy.mesh()).are_renamed);
         if are_renamed || changed.iter().filter(is_changed_listener).any(|pair| is_inbound(pair.name)) {

@@ -3,7 +3,10 @@
 //! Filters and matchers are evaluated only if this module knows them. Any other makes the result unknown, so that one which the generators gain
 //! later cannot make an answer false.
 
-use super::site::{Configuration, Name};
+use super::{
+    opa,
+    site::{Configuration, Name},
+};
 use crate::{
     matchers::{Holds, Request, all, header, items, string},
     path::{self, Normalized},
@@ -57,6 +60,11 @@ pub(super) enum Stop {
         location: Option<String>,
         reason: String,
     },
+    /// An OPA policy does not allow it.
+    Refused {
+        status: Option<u16>,
+        reason: String,
+    },
     Closed(String),
     Unknown(String),
 }
@@ -96,6 +104,8 @@ pub(super) struct Passage<'c> {
     /// The chain has an HTTP connection manager, which has received the request.
     pub(super) is_http: bool,
     pub(super) permission: Decision<'c>,
+    /// What an OPA policy that lets the request pass adds to the reason.
+    pub(super) remark: String,
     pub(super) route: Option<CallRoute>,
     /// Envoy's name of the route, that of its virtual host, and its position there.
     pub(super) place: (String, String, usize),
@@ -163,6 +173,7 @@ impl<'c> Passage<'c> {
             chain: &Value::Null,
             is_http: false,
             permission: Decision::OPEN,
+            remark: String::new(),
             route: None,
             place: Default::default(),
             faults: Vec::new(),
@@ -317,7 +328,21 @@ impl<'c> Passage<'c> {
         if let Some(protocol) = request.upgrade().filter(|protocol| !chosen.is_null() && !is_accepted(protocol)) {
             return Err(Stop::answer(403, &format!("The proxy accepts no upgrade to {protocol} (see the Mesh's networking.webSockets)")));
         }
-        items(&manager["httpFilters"]).try_for_each(|filter| self.filter(filter, caller, flight))?;
+        let mut edits = ikada_rego::Decision::default();
+        for filter in items(&manager["httpFilters"]) {
+            if opa::is_filter(&filter["typedConfig"]) {
+                let passed = opa::decide(configuration, &filter["typedConfig"], &request, caller.identities.first(), flight.is_http2)?;
+                (edits, self.remark) = (passed.decision, passed.remark);
+            } else {
+                self.filter(filter, caller, flight)?;
+            }
+        }
+        if !edits.query.is_empty() || !edits.query_to_remove.is_empty() {
+            return Err(Stop::unknown("The OPA policy allows the request, but its change of the query"));
+        }
+        let mut request = request;
+        edits.headers.iter().for_each(|(name, value)| request.set(name, value));
+        request.headers.retain(|(name, _)| !edits.headers_to_remove.iter().any(|removed| removed.eq_ignore_ascii_case(name)));
         let unknown = || Stop::unknown("The rewrite of the route");
         if let Some(status) = chosen["directResponse"]["status"].as_u64().and_then(|status| u16::try_from(status).ok()) {
             let body = chosen["directResponse"]["body"]["inlineString"].as_str().unwrap_or_default().trim();

@@ -105,6 +105,7 @@ impl Hop<'_> {
             Stop::Permission if passage.permission.verdict != Verdict::Denied => return self.permission(flight, passage),
             Stop::Permission => (self.permission(flight, passage), if passage.is_http { Some(403) } else { closed }, None),
             Stop::NoCertificate => (plain(self.proxy, Verdict::Denied, NO_CERTIFICATE.to_owned()), closed, None),
+            Stop::Refused { status, reason } => (plain(self.proxy, Verdict::Denied, reason), status, None),
             Stop::Closed(reason) => (plain(self.proxy, Verdict::Unreachable, reason), closed, None),
             Stop::Answer { status, location, reason } => (plain(self.proxy, Verdict::Unreachable, reason), Some(status), location),
         };
@@ -218,7 +219,8 @@ impl Hop<'_> {
         let (path, host) = (Some(sent.request.path.clone()), sent.request.header("host").map(str::to_owned));
         let end = if sent.is_http { CallEnd { path, host, timeout, ..CallEnd::default() } } else { CallEnd::default() };
         let direct = || plain(self.proxy, Verdict::Allowed, "The client's proxy connects to the endpoint directly.".to_owned());
-        PermissionDecision { end, ..if self.number == 0 { direct() } else { self.permission(received, passage) } }
+        let decision = if self.number == 0 { direct() } else { self.permission(received, passage) };
+        PermissionDecision { end, reason: format!("{}{}", decision.reason, passage.remark), ..decision }
     }
 
     /// Finds the proxy behind an endpoint. That of another zone is its ingress, which only a global knows.

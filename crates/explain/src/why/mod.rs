@@ -5,6 +5,7 @@
 
 mod chain;
 mod journey;
+pub(crate) mod opa;
 mod search;
 mod site;
 mod sources;

@@ -50,6 +50,10 @@ impl Explainer {
 /// The Envoy resources of a proxy. Each is converted to JSON when it is first read.
 pub(super) struct Configuration {
     pub(super) resources: Vec<Generated>,
+    pub(super) zone: Rc<Zone>,
+    pub(super) mesh: String,
+    /// The first name in the proxy's certificate.
+    pub(super) identity: Option<String>,
     json: RefCell<HashMap<Name, Rc<Value>>>,
 }
 
@@ -133,7 +137,8 @@ impl Site {
         if let Some(known) = all.get(&proxy.key) {
             return Ok(Rc::clone(known));
         }
-        let new = Rc::new(Configuration { resources: self.zone.generate(proxy)?, json: RefCell::default() });
+        let (zone, mesh, identity) = (Rc::clone(&self.zone), self.mesh.clone(), self.zone.identities(proxy).into_iter().next());
+        let new = Rc::new(Configuration { resources: self.zone.generate(proxy)?, zone, mesh, identity, json: RefCell::default() });
         if all.len() < MAX_CACHED {
             all.insert(proxy.key.clone(), Rc::clone(&new));
         }

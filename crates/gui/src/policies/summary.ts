@@ -51,6 +51,7 @@ export function traffic({ spec, destinations }: Policy): string[] {
 export const PURPOSES: Record<string, string> = {
   MeshTrafficPermission: "Allows or denies clients. With mTLS, the default is to deny.",
   MeshTLS: "Sets strict or permissive mTLS, TLS versions and ciphers.",
+  MeshOPA: "Lets Rego modules allow or deny HTTP requests.",
   MeshPassthrough: "Sets what a transparent proxy may reach outside the mesh.",
   MeshHTTPRoute: "Routes, splits, rewrites, redirects and mirrors requests.",
   MeshTCPRoute: "Routes and splits connections.",

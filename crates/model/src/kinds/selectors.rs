@@ -1,7 +1,7 @@
 //! Selectors of the legacy policies: lists of tags that connections or proxies must have.
 
 use super::{
-    circuit_breaker::CircuitBreaker, fault_injection::FaultInjection, health_check::HealthCheck, mesh_gateway::Selector,
+    circuit_breaker::CircuitBreaker, fault_injection::FaultInjection, health_check::HealthCheck, mesh_gateway::Selector, opa_policy::OpaPolicy,
     proxy_template::ProxyTemplate, rate_limit::RateLimit, retry::Retry, timeout::Timeout, traffic_log::TrafficLog,
     traffic_permission::TrafficPermission, traffic_route::TrafficRoute, traffic_trace::TrafficTrace, virtual_outbound::VirtualOutbound,
 };
@@ -30,6 +30,7 @@ pub fn ends(policy: &Resource) -> (&[Selector], &[Selector]) {
         Kind::TrafficLog => of::<TrafficLog>(policy, |p| (&p.sources, &p.destinations)),
         Kind::TrafficPermission => of::<TrafficPermission>(policy, |p| (&p.sources, &p.destinations)),
         Kind::TrafficRoute => of::<TrafficRoute>(policy, |p| (&p.sources, &p.destinations)),
+        Kind::OPAPolicy => of::<OpaPolicy>(policy, |p| (&p.selectors, &[])),
         Kind::ProxyTemplate => of::<ProxyTemplate>(policy, |p| (&p.selectors, &[])),
         Kind::TrafficTrace => of::<TrafficTrace>(policy, |p| (&p.selectors, &[])),
         Kind::VirtualOutbound => of::<VirtualOutbound>(policy, |p| (&p.selectors, &[])),

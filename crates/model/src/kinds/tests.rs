@@ -65,6 +65,7 @@ fn through_types(kind: Kind, spec: &Value) -> Value {
         // It has nothing in it.
         Kind::Workload => spec.clone(),
         Kind::MeshTLS => through::<PolicySpec<mesh_tls::Conf>>(spec),
+        Kind::MeshOPA => through::<SingleSpec<mesh_opa::Conf>>(spec),
         Kind::MeshPassthrough => through::<SingleSpec<mesh_passthrough::Conf>>(spec),
         Kind::MeshLoadBalancingStrategy => through::<PolicySpec<mesh_load_balancing_strategy::Conf>>(spec),
         Kind::MeshAccessLog => through::<PolicySpec<mesh_access_log::Conf>>(spec),

@@ -39,7 +39,7 @@ fn socket(address: &str, port: u32) -> String {
 
 impl<'a> OlderPolicies<'a> {
     /// The kinds that [`OlderPolicies::attached`] knows.
-    pub const KINDS: [Kind; 11] = [
+    pub const KINDS: [Kind; 12] = [
         Kind::TrafficPermission,
         Kind::FaultInjection,
         Kind::RateLimit,
@@ -51,6 +51,7 @@ impl<'a> OlderPolicies<'a> {
         Kind::Retry,
         Kind::TrafficTrace,
         Kind::ProxyTemplate,
+        Kind::OPAPolicy,
     ];
 
     /// Of a mesh, with `dnsServer.serviceVipPort`.
@@ -88,7 +89,7 @@ impl<'a> OlderPolicies<'a> {
         if all().next().is_none() {
             return Vec::new();
         }
-        if matches!(kind, Kind::TrafficTrace | Kind::ProxyTemplate) {
+        if matches!(kind, Kind::TrafficTrace | Kind::ProxyTemplate | Kind::OPAPolicy) {
             return Vec::from_iter(for_proxy(all(), dataplane).map(|policy| (Attachment::WHOLE, &**policy)));
         }
         let mut found = Vec::new();

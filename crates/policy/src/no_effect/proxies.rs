@@ -151,7 +151,7 @@ pub(super) fn legacy_policy(check: &Check<'_>) {
     if check.resource.kind() == Kind::TrafficPermission && !check.has_mtls() && check.all(Kind::ExternalService).next().is_none() {
         check.warn("sources", "the mesh has no mtls, so a TrafficPermission is not enforced");
     }
-    let own = if matches!(check.resource.kind(), Kind::TrafficTrace | Kind::ProxyTemplate) { "selectors" } else { "sources" };
+    let own = if matches!(check.resource.kind(), Kind::TrafficTrace | Kind::ProxyTemplate | Kind::OPAPolicy) { "selectors" } else { "sources" };
     let sources = legacy::sources(check.resource).filter(|_| !check.mode.is_federated()).enumerate().map(|(i, tags)| (own, i, tags));
     let destinations = legacy::destinations(check.resource).enumerate().map(|(i, tags)| ("destinations", i, tags));
     let destinations = destinations.filter(|(.., tags)| !tags.values().any(|value| value == legacy::PASS_THROUGH));

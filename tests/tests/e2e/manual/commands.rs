@@ -20,6 +20,7 @@ const MESH: &[&str] = &[
     "mesh/workload",
     "mesh/policies",
     "mesh/explain",
+    "security/opa",
     "mesh/legacy-policies",
     "operate/history",
     "operate/ikadactl",

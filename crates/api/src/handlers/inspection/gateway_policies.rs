@@ -103,7 +103,7 @@ impl<'w> Gateway<'w> {
     /// The policy of a kind that applies to the gateway as a whole.
     fn of_whole(&self, kind: Kind) -> Option<&'w Arc<Resource>> {
         match kind {
-            Kind::TrafficTrace | Kind::ProxyTemplate => for_proxy(self.all(kind), self.dataplane),
+            Kind::TrafficTrace | Kind::ProxyTemplate | Kind::OPAPolicy => for_proxy(self.all(kind), self.dataplane),
             Kind::TrafficLog => self.world.get(&Connections::of(self.all(kind), &tags_of(self.dataplane)).winner(kind, PASS_THROUGH)?.key),
             _ => None,
         }

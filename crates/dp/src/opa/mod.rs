@@ -1,0 +1,203 @@
+//! Answers Envoy's external authorization filter with the proxy's OPA policy.
+//!
+//! A request without a decision gets a gRPC error, for which Envoy applies `onAgentFailure`. The modules come from the dynamic configuration,
+//! which is polled only while it has some.
+
+mod policy;
+mod wire;
+mod workers;
+
+use crate::{
+    dynamic::Source,
+    logging::ThrottledWarning,
+    net::{accept_all, collect},
+};
+use anyhow::Context;
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http_body_util::{BodyExt, Full, combinators::BoxBody};
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_model::kinds::mesh_opa::{Document, MAX_BODY_BYTES, PATH};
+use ikada_rego::{Decision, Input};
+use policy::Policy;
+use prost::Message;
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    net::UnixListener,
+    sync::{Mutex, oneshot, watch},
+};
+use wire::{CheckRequest, CheckResponse};
+
+/// A body, in which Envoy may have replaced bytes, and the headers.
+const MAX_QUESTION: usize = 4 * MAX_BODY_BYTES as usize;
+/// Envoy's default limit of requests to a cluster.
+const MAX_STREAMS: u32 = 1024;
+/// Envoy may start an inbound's listener a moment before the one that serves the modules.
+const RETRY: (Duration, usize) = (Duration::from_millis(20), 50);
+/// The most bytes of the requests that wait for the modules in shadow mode.
+const MAX_OBSERVED_BYTES: usize = 4 << 20;
+const UNAVAILABLE: u16 = 14;
+
+#[derive(Clone, Default)]
+enum State {
+    /// Envoy has no modules, or has not been asked.
+    #[default]
+    Absent,
+    /// The only modules so far do not compile.
+    Broken,
+    /// The last modules that compiled.
+    Loaded(Arc<Policy>),
+}
+
+/// What is known of Envoy's document.
+struct Fetched {
+    etag: Option<HeaderValue>,
+    document: watch::Sender<Option<Arc<Document>>>,
+    /// The document that the state follows from.
+    applied: Option<Arc<Document>>,
+}
+
+pub struct Authorizer {
+    source: Source,
+    state: watch::Sender<State>,
+    fetched: Mutex<Fetched>,
+    observed_bytes: AtomicUsize,
+    warning: ThrottledWarning,
+}
+
+impl std::fmt::Debug for Authorizer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Authorizer")
+    }
+}
+
+impl Authorizer {
+    pub fn new(source: Source) -> Arc<Authorizer> {
+        let fetched = Mutex::new(Fetched { etag: None, document: watch::Sender::default(), applied: None });
+        Arc::new(Authorizer { source, state: watch::Sender::default(), fetched, observed_bytes: AtomicUsize::new(0), warning: Default::default() })
+    }
+
+    /// Fetches and compiles what Envoy has now. This goes on if the caller gives up, so that short timeouts cannot prevent it.
+    async fn update(self: &Arc<Self>) -> anyhow::Result<State> {
+        let this = self.clone();
+        tokio::spawn(async move { this.fetch().await.map(|()| this.state.borrow().clone()) }).await?
+    }
+
+    async fn fetch(&self) -> anyhow::Result<()> {
+        let Fetched { etag, document, applied } = &mut *self.fetched.lock().await;
+        // A document that cannot be read must fail again, and so keep a new proxy from being ready.
+        self.source.refresh(PATH, etag, document).await.inspect_err(|_| *etag = None)?;
+        let newest = document.borrow().clone();
+        if newest.as_ref().map(Arc::as_ptr) == applied.as_ref().map(Arc::as_ptr) {
+            return Ok(());
+        }
+        applied.clone_from(&newest);
+        let Some(newest) = newest else {
+            tracing::info!("the proxy no longer has an OPA policy");
+            self.state.send_replace(State::Absent);
+            return Ok(());
+        };
+        let modules = newest.modules.len();
+        match tokio::task::spawn_blocking(move || ikada_rego::isolated(move || Policy::compile(&newest)).flatten()).await? {
+            Ok(policy) => {
+                tracing::info!(modules, "the OPA policy is in use");
+                self.state.send_replace(State::Loaded(Arc::new(policy)));
+            }
+            Err(why) if matches!(*self.state.borrow(), State::Loaded(_)) => {
+                tracing::error!("the new OPA policy cannot be used, so the previous one stays in use: {why}");
+            }
+            Err(why) => {
+                tracing::error!("the OPA policy cannot be used, so requests get no decision: {why}");
+                self.state.send_replace(State::Broken);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the proxy has no modules, or has compiled them. Envoy must have its listeners.
+    pub async fn is_ready(self: &Arc<Self>) -> bool {
+        matches!(self.update().await, Ok(State::Absent | State::Loaded(_)))
+    }
+
+    /// Follows the changes of the modules, and answers Envoy, until dropped.
+    pub async fn run(self: Arc<Self>, listener: UnixListener) {
+        let follow = async {
+            let mut state = self.state.subscribe();
+            while state.wait_for(|state| !matches!(state, State::Absent)).await.is_ok() {
+                tokio::time::sleep(self.source.interval.max(RETRY.0)).await;
+                if let Err(e) = self.update().await {
+                    self.warning.log(format_args!("cannot update the OPA policy, so the previous one stays in use: {e:#}"));
+                }
+            }
+        };
+        let serve = |stream| {
+            let this = self.clone();
+            let service = service_fn(move |request| this.clone().answer(request));
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            // Envoy resets the stream of each client that gives up, which is no attack.
+            builder.max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
+            futures::TryFutureExt::err_into(builder.serve_connection(TokioIo::new(stream), service))
+        };
+        tokio::join!(follow, accept_all(|| listener.accept(), serve));
+    }
+
+    async fn policy(self: &Arc<Self>) -> anyhow::Result<Arc<Policy>> {
+        for attempt in 0..RETRY.1 {
+            let known = self.state.borrow().clone();
+            match if matches!(known, State::Absent) { self.update().await? } else { known } {
+                State::Loaded(policy) => return Ok(policy),
+                State::Broken => break,
+                State::Absent if attempt + 1 < RETRY.1 => tokio::time::sleep(RETRY.0).await,
+                State::Absent => {}
+            }
+        }
+        anyhow::bail!("the proxy has no OPA policy that compiles")
+    }
+
+    /// It is `None` if the policy has failed, which that has logged.
+    async fn decide(self: Arc<Self>, request: Request<Incoming>) -> anyhow::Result<Option<Decision>> {
+        let frame = collect(request.into_body(), MAX_QUESTION).await?.to_bytes();
+        let (policy, (sender, decision)) = (self.policy().await?, oneshot::channel());
+        let job = move || {
+            let question = frame.get(5..).filter(|_| frame[0] == 0 && !sender.is_closed()).and_then(|bytes| CheckRequest::decode(bytes).ok());
+            let Some(input) = question.map(|question| Input::from(ikada_rego::Request::from(question))) else { return };
+            drop(sender.send(policy.decide(&input)));
+            if policy.has_shadow() {
+                self.observe(policy, input, frame.len());
+            }
+        };
+        anyhow::ensure!(workers::DECIDING.offer(job), "too many requests wait for a decision");
+        decision.await.context("Envoy's question cannot be read, or the evaluator has crashed on it")
+    }
+
+    fn observe(self: &Arc<Self>, policy: Arc<Policy>, input: Input, bytes: usize) {
+        let this = self.clone();
+        let job = move || {
+            this.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            policy.observe(&input);
+        };
+        if self.observed_bytes.fetch_add(bytes, Ordering::Relaxed) > MAX_OBSERVED_BYTES || !workers::OBSERVING.offer(job) {
+            self.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.warning.log(format_args!("the OPA modules in shadow mode are too slow, so they miss some requests"));
+        }
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
+        let decision = self.clone().decide(request).await.inspect_err(|e| self.warning.log(format_args!("a request gets no OPA decision: {e:#}")));
+        let (message, status) = match decision {
+            Ok(Some(decision)) => (ikada_otlp_client::frame(&CheckResponse::from(decision).encode_to_vec(), false), 0),
+            _ => (Bytes::new(), UNAVAILABLE),
+        };
+        let trailers = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(status))]);
+        let body = Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers))));
+        Response::builder().header("content-type", "application/grpc").body(body.boxed())
+    }
+}

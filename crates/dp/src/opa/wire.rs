@@ -1,0 +1,205 @@
+//! The messages of `envoy.service.auth.v3.Authorization`, with the fields that the evaluator uses.
+
+use ikada_rego::{Decision, Request};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+
+const PERMISSION_DENIED: i32 = 7;
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CheckRequest {
+    #[prost(message, optional, tag = "1")]
+    attributes: Option<Attributes>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Attributes {
+    #[prost(message, optional, tag = "1")]
+    source: Option<Peer>,
+    #[prost(message, optional, tag = "2")]
+    destination: Option<Peer>,
+    #[prost(message, optional, tag = "4")]
+    request: Option<Arrival>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Peer {
+    #[prost(message, optional, tag = "1")]
+    address: Option<Address>,
+    #[prost(string, tag = "4")]
+    principal: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Address {
+    #[prost(message, optional, tag = "1")]
+    socket: Option<SocketAddress>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct SocketAddress {
+    #[prost(string, tag = "2")]
+    address: String,
+    #[prost(uint32, tag = "3")]
+    port: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Arrival {
+    #[prost(message, optional, tag = "1")]
+    time: Option<Timestamp>,
+    #[prost(message, optional, tag = "2")]
+    http: Option<Http>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Timestamp {
+    #[prost(int64, tag = "1")]
+    seconds: i64,
+    #[prost(int32, tag = "2")]
+    nanos: i32,
+}
+
+/// What the client controls is read as bytes. Otherwise invalid UTF-8 would be a failure, which a policy may allow.
+#[derive(Clone, PartialEq, Message)]
+struct Http {
+    #[prost(bytes = "vec", tag = "1")]
+    id: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    method: Vec<u8>,
+    #[prost(message, repeated, tag = "3")]
+    headers: Vec<Pair>,
+    #[prost(bytes = "vec", tag = "4")]
+    path: Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    host: Vec<u8>,
+    #[prost(bytes = "vec", tag = "6")]
+    scheme: Vec<u8>,
+    #[prost(int64, tag = "9")]
+    size: i64,
+    #[prost(string, tag = "10")]
+    protocol: String,
+    #[prost(bytes = "vec", tag = "11")]
+    body: Vec<u8>,
+    #[prost(bytes = "vec", tag = "12")]
+    raw_body: Vec<u8>,
+}
+
+/// An entry of a map, a `HeaderValue` or a `QueryParameter`.
+#[derive(Clone, PartialEq, Message)]
+struct Pair {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CheckResponse {
+    #[prost(message, optional, tag = "1")]
+    status: Option<Number>,
+    #[prost(message, optional, tag = "2")]
+    denied: Option<Denied>,
+    #[prost(message, optional, tag = "3")]
+    allowed: Option<Allowed>,
+}
+
+/// A `Status`, an `HttpStatus` or a `BoolValue`.
+#[derive(Clone, PartialEq, Message)]
+struct Number {
+    #[prost(int32, tag = "1")]
+    value: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Denied {
+    #[prost(message, optional, tag = "1")]
+    status: Option<Number>,
+    #[prost(message, repeated, tag = "2")]
+    headers: Vec<HeaderOption>,
+    #[prost(string, tag = "3")]
+    body: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Allowed {
+    #[prost(message, repeated, tag = "2")]
+    headers: Vec<HeaderOption>,
+    #[prost(string, repeated, tag = "5")]
+    headers_to_remove: Vec<String>,
+    #[prost(message, repeated, tag = "6")]
+    response_headers: Vec<HeaderOption>,
+    #[prost(message, repeated, tag = "7")]
+    query: Vec<Pair>,
+    #[prost(string, repeated, tag = "8")]
+    query_to_remove: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct HeaderOption {
+    #[prost(message, optional, tag = "1")]
+    header: Option<Pair>,
+    #[prost(message, optional, tag = "2")]
+    append: Option<Number>,
+}
+
+fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
+}
+
+impl From<CheckRequest> for Request {
+    fn from(check: CheckRequest) -> Request {
+        let Attributes { source, destination, request } = check.attributes.unwrap_or_default();
+        let [source, destination] = [source, destination].map(Option::unwrap_or_default).map(|Peer { address, principal }| ikada_rego::Peer {
+            address: address.and_then(|address| address.socket).map(|socket| (socket.address, socket.port)),
+            principal,
+        });
+        let Arrival { time, http } = request.unwrap_or_default();
+        let (time, http) = (time.unwrap_or_default(), http.unwrap_or_default());
+        let is_raw = !http.raw_body.is_empty();
+        Request {
+            source,
+            destination,
+            time: i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos),
+            id: text(http.id),
+            method: text(http.method),
+            path: text(http.path),
+            host: text(http.host),
+            scheme: text(http.scheme),
+            protocol: http.protocol,
+            headers: http.headers.into_iter().map(|Pair { key, value }| (text(key), text(value))).collect::<BTreeMap<_, _>>(),
+            size: http.size,
+            body: if is_raw { http.raw_body } else { http.body },
+            is_raw,
+        }
+    }
+}
+
+fn pair((key, value): (String, String)) -> Pair {
+    Pair { key: key.into(), value: value.into() }
+}
+
+/// The first value of a name replaces what the client has sent, and further ones are added.
+fn replacing(headers: Vec<(String, String)>) -> Vec<HeaderOption> {
+    let mut seen = BTreeSet::new();
+    let option = |header: (String, String)| {
+        let append = (!seen.insert(header.0.clone())).then_some(Number { value: 1 });
+        HeaderOption { header: Some(pair(header)), append }
+    };
+    headers.into_iter().map(option).collect()
+}
+
+impl From<Decision> for CheckResponse {
+    fn from(decision: Decision) -> CheckResponse {
+        let Decision { allowed, package: _, status, body, headers, headers_to_remove, response_headers, query, query_to_remove } = decision;
+        let headers = replacing(headers);
+        if !allowed {
+            let denied = Denied { status: Some(Number { value: status.into() }), headers, body };
+            return CheckResponse { status: Some(Number { value: PERMISSION_DENIED }), denied: Some(denied), allowed: None };
+        }
+        let added = |header| HeaderOption { header: Some(pair(header)), append: Some(Number { value: 1 }) };
+        let (response_headers, query) = (response_headers.into_iter().map(added).collect(), query.into_iter().map(pair).collect());
+        let allowed = Allowed { headers, headers_to_remove, response_headers, query, query_to_remove };
+        CheckResponse { status: Some(Number::default()), denied: None, allowed: Some(allowed) }
+    }
+}

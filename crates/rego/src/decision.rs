@@ -1,0 +1,102 @@
+//! What modules say about a request.
+
+/// The answer to a request, with the fields of a result of OPA's Envoy plugin.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The request passes.
+    pub allowed: bool,
+    /// The package that denies it.
+    pub package: Option<String>,
+    /// The status of a denial.
+    pub status: u16,
+    /// The body of a denial.
+    pub body: String,
+    /// The headers of a denial, or those that are set on a request that passes.
+    pub headers: Vec<(String, String)>,
+    /// `request_headers_to_remove`.
+    pub headers_to_remove: Vec<String>,
+    /// `response_headers_to_add`.
+    pub response_headers: Vec<(String, String)>,
+    /// `query_parameters_to_set`.
+    pub query: Vec<(String, String)>,
+    /// `query_parameters_to_remove`.
+    pub query_to_remove: Vec<String>,
+}
+
+#[cfg(feature = "evaluator")]
+mod result {
+    use super::Decision;
+    use ikada_model::kinds::mesh_opa::is_known_status;
+    use serde_json::Value;
+
+    impl Decision {
+        pub(crate) fn denial(status: u16) -> Decision {
+            Decision { status, ..Decision::default() }
+        }
+
+        /// Reads the value of a rule `allow`.
+        pub(crate) fn of(result: &Value) -> Result<Decision, String> {
+            if let Value::Bool(allowed) = *result {
+                return Ok(Decision { allowed, ..Decision::denial(403) });
+            }
+            let status = match &result["http_status"] {
+                Value::Null => 403,
+                given => {
+                    given.as_u64().and_then(|n| u16::try_from(n).ok()).filter(|n| is_known_status((*n).into())).ok_or("http_status is unknown")?
+                }
+            };
+            Ok(Decision {
+                allowed: result["allowed"].as_bool().ok_or("allow must be true, false, or an object with the boolean allowed")?,
+                package: None,
+                status,
+                body: texts(result, "body")?.concat(),
+                headers: headers(result, "headers")?,
+                headers_to_remove: texts(result, "request_headers_to_remove")?,
+                response_headers: headers(result, "response_headers_to_add")?,
+                query: pairs(result, "query_parameters_to_set")?,
+                query_to_remove: texts(result, "query_parameters_to_remove")?,
+            })
+        }
+
+        /// Adds the edits of another package that allows the request.
+        pub(crate) fn add(&mut self, other: Decision) {
+            self.headers.extend(other.headers);
+            self.headers_to_remove.extend(other.headers_to_remove);
+            self.response_headers.extend(other.response_headers);
+            self.query.extend(other.query);
+            self.query_to_remove.extend(other.query_to_remove);
+        }
+    }
+
+    fn one_or_many(value: &Value) -> &[Value] {
+        match value {
+            Value::Null => &[],
+            Value::Array(items) => items,
+            one => std::slice::from_ref(one),
+        }
+    }
+
+    fn texts(object: &Value, field: &str) -> Result<Vec<String>, String> {
+        one_or_many(&object[field]).iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(|| format!("{field:.100} must be text"))).collect()
+    }
+
+    fn pairs(result: &Value, field: &str) -> Result<Vec<(String, String)>, String> {
+        let mut all = Vec::new();
+        for object in one_or_many(&result[field]) {
+            for name in object.as_object().ok_or_else(|| format!("{field} must be an object"))?.keys() {
+                all.extend(texts(object, name)?.into_iter().map(|value| (name.clone(), value)));
+            }
+        }
+        Ok(all)
+    }
+
+    /// A value may come from the request, and Envoy does not check it.
+    fn headers(result: &Value, field: &str) -> Result<Vec<(String, String)>, String> {
+        let is_name = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b));
+        let checked = |(name, value): (String, String)| match is_name(&name) && !value.contains(|c: char| c.is_ascii_control() && c != '\t') {
+            true => Ok((name.to_ascii_lowercase(), value)),
+            false => Err(format!("{field} has a name or a value that HTTP does not allow")),
+        };
+        pairs(result, field)?.into_iter().map(checked).collect()
+    }
+}

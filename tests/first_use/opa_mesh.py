@@ -1,0 +1,70 @@
+"""A client and a server with real sidecars, and the OPA policy that demands a JWT."""
+
+import base64
+import hmac
+import json
+import socket
+import time
+from pathlib import Path
+
+import apps
+from bed import DEADLINE, HUB, ControlPlane, Json, Sidecar, dataplane, resource
+
+PORT, OUTBOUND, KEY = 8000, 10000, "not-a-real-key"
+# It is in Rego v0, and does the work of the usual examples: it verifies a token, and reads the time and a claim.
+MODULE = """package envoy.authz
+import input.attributes.request.http
+default allow = false
+claims = payload {
+  [_, encoded] := split(http.headers.authorization, " ")
+  [valid, _, payload] := io.jwt.decode_verify(encoded, {"secret": "KEY"})
+  valid
+}
+allow {
+  time.now_ns() / 1000000000 < claims.exp
+  http.method == "GET"
+  claims.role == "admin"
+}
+""".replace("KEY", KEY)
+
+
+def bearer(lifetime: int, role: str = "admin") -> str:
+    def encoded(data: bytes) -> str:
+        return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+    parts = ({"alg": "HS256", "typ": "JWT"}, {"role": role, "exp": int(time.time()) + lifetime})
+    message = ".".join(encoded(json.dumps(part).encode()) for part in parts)
+    return f"Bearer {message}.{encoded(hmac.digest(KEY.encode(), message.encode(), 'sha256'))}"
+
+
+def policy(*items: Json, name: str = "jwt", **conf: object) -> Json:
+    return resource("MeshOPA", name, {"targetRef": {"kind": "Dataplane", "name": "server"}, "default": {"appendPolicies": list(items)} | conf})
+
+
+def inline(module: str, **fields: object) -> Json:
+    return {"rego": {"inlineString": module}} | fields
+
+
+class Mesh:
+    def __init__(self, folder: Path, handler: apps.Handler, *server_flags: str) -> None:
+        self.cp = ControlPlane(folder)
+        self.cp.start()
+        self.cp.create_mesh("Disabled")
+        self.server = Sidecar(self.cp, dataplane("server", HUB, [apps.served_inbound("server", PORT, handler)]), "--concurrency=1", *server_flags)
+        client = dataplane("client", HUB, [{"port": PORT + 1, "tags": {"kuma.io/service": "client"}}])
+        client["networking"] |= {"admin": {"port": 9911}, "outbound": [{"port": OUTBOUND, "tags": {"kuma.io/service": "server"}}]}
+        self.client = Sidecar(self.cp, client, "--concurrency=1", readiness_port=9912)
+        self.cp.apply(self.server.definition, client)
+        self.server.start()
+        self.client.start()
+
+    def call(self, authorization: str = "", path: str = "/", body: str = "", at: tuple[str, int] = ("127.0.0.1", OUTBOUND)) -> apps.Message:
+        """A request with a body is a POST of JSON."""
+        headers = [f"authorization: {authorization}"] * bool(authorization) + ["content-type: application/json"] * bool(body)
+        lines = [f"{'POST' if body else 'GET'} {path} HTTP/1.1", "host: server", f"content-length: {len(body)}", *headers, "", body]
+        with socket.create_connection(at, DEADLINE) as stream:
+            stream.sendall("\r\n".join(lines).encode())
+            return apps.read(stream.makefile("rb"))
+
+    def status(self, authorization: str = "", path: str = "/", body: str = "", at: tuple[str, int] = ("127.0.0.1", OUTBOUND)) -> int:
+        return int(self.call(authorization, path, body, at).first_line.split()[1])
