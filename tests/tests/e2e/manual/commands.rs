@@ -21,6 +21,7 @@ const MESH: &[&str] = &[
     "mesh/policies",
     "mesh/explain",
     "mesh/rate-limits",
+    "security/opa",
     "mesh/legacy-policies",
     "operate/history",
     "operate/ikadactl",
