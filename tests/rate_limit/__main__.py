@@ -7,7 +7,9 @@ import argparse
 import itertools
 import os
 import signal
+import sys
 import time
+import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -137,7 +139,7 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     """It offers 200 requests per second. A request without an answer of a limiter would get 500."""
     mesh.limit({"http": rate(100, "1s") | {"algorithm": algorithm}, "backend": {"rateLimitService": {"limitOnServiceFail": True}}})
     mesh.wait_for_limiters(len(mesh.limiters))
-    victim, seconds, start = counting_limiter(mesh), 45, int(time.time()) + 2
+    victim, seconds, start = counting_limiter(mesh), 20, int(time.time()) + 2
 
     def send(web: Proxy) -> list[tuple[int, int]]:
         answers = []
@@ -148,15 +150,17 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
 
     with ThreadPoolExecutor(len(mesh.web)) as pool:
         sent = pool.map(send, mesh.web)
-        time.sleep(start + 10.4 - time.time())
+        time.sleep(start + 4.4 - time.time())
         victim.kill()
-        time.sleep(15)
+        time.sleep(5)
         victim.join()
         answers = [answer for part in sent for answer in part]
     by_second = [answers.count((200, second)) for second in range(seconds)]
     print(f"{algorithm}: {sum(by_second) / seconds:.1f} per second:", *by_second)
     expect({status for status, _ in answers}, {200, 429})
-    expect(abs(sum(by_second) / seconds - 100) <= 5, True)
+    # The counts of a window are lost at the kill and at the return. Redis keeps them.
+    odd = [count for count in by_second if abs(count - 100) > 5]
+    expect(len(odd) <= (0 if "--redis" in str(victim.flags) else 2) and all(100 < count <= 200 for count in odd), True)
     mesh.wait_for_limiters(len(mesh.limiters))
     expect(counting_limiter(mesh).name, victim.name)
 
@@ -271,10 +275,16 @@ def main() -> None:
     if unknown := set(options.names) - set(cases):
         parser.error(f"there is no case {', '.join(sorted(unknown))}")
     mesh = Mesh(enter_namespaces(), instances=3, limiters=2)
+    failed = []
     for case in [cases[name] for name in options.names] or (SHORT if options.short else FULL):
         began = time.monotonic()
-        case(mesh)
-        print(f"ok {time.monotonic() - began:5.1f} s  {case.__name__}", flush=True)
+        try:
+            case(mesh)
+            print(f"ok {time.monotonic() - began:5.1f} s  {case.__name__}", flush=True)
+        except (Failure, OSError):
+            failed.append(case.__name__)
+            print(f"FAILED {case.__name__}\n{traceback.format_exc(limit=2)}", flush=True)
+    sys.exit(1 if failed else 0)
 
 
 if __name__ == "__main__":

@@ -87,7 +87,7 @@ class Mesh:
         self.node.start()
         mtls = {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}
         self.node.apply({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"}, "mtls": mtls})
-        allow = {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default/"}}]}
+        allow = {"allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]}
         # Requests without mTLS reach one chosen instance.
         plain = {"targetRef": {"kind": "Dataplane", "labels": {"app": "web"}}, "rules": [{"default": {"mode": "Permissive"}}]}
         self.node.apply(resource("MeshTrafficPermission", "all", {"rules": [{"default": allow}]}), resource("MeshTLS", "web", plain))
@@ -110,7 +110,7 @@ class Mesh:
         chain = {"filters": [{"name": "http", "typedConfig": manager | {"routeConfig": {"virtualHosts": [host]}, "httpFilters": filters}}]}
         listener = {"address": {"socketAddress": {"address": "127.0.0.1", "portValue": APP_PORT}}, "filterChains": [chain]}
         config = json.dumps({"staticResources": {"listeners": [listener]}})
-        Process(self.folder, "app", ENVOY, "--concurrency=1", "--disable-hot-restart", "--config-yaml", config).launch()
+        Process(self.folder, "app", ENVOY, "--concurrency", 1, "--disable-hot-restart", "--config-yaml", config).launch()
 
     def limit(self, conf: Json) -> None:
         """Replaces the policy of all sidecars, and waits until they have it. A busy machine must not make their questions time out."""

@@ -9,8 +9,9 @@ use std::collections::HashMap;
 /// The counters of single clients that one owner may have, and that all owners may have together.
 const CLIENTS_OF_OWNER: usize = 100_000;
 const CLIENTS: usize = 1_000_000;
-/// Beyond that, an owner still gets this many common counters. A full table therefore takes no limit from any service.
-const COMMON_OF_OWNER: usize = 1024;
+/// Beyond that, an owner still gets this many counters of clients, and its common counters. A full table therefore takes no limit from any service.
+const RESERVE: usize = 1000;
+const COMMON_OF_OWNER: usize = 16_384;
 
 #[derive(Clone, Copy)]
 struct Entry {
@@ -55,7 +56,7 @@ impl Table {
     /// second value is true.
     pub fn count(&mut self, question: &mut Question, now: u64) -> (Vec<Verdict>, bool) {
         let (owned, mut has_overflowed) = (self.owners.entry(question.owner).or_default(), false);
-        let is_full = owned.entries.len() - owned.common >= CLIENTS_OF_OWNER || self.len >= CLIENTS;
+        let is_full = owned.entries.len() - owned.common >= if self.len < CLIENTS { CLIENTS_OF_OWNER } else { RESERVE };
         for counter in &mut question.counters {
             if is_full && counter.key != counter.common && !owned.entries.contains_key(&counter.key) {
                 (counter.key, has_overflowed) = (counter.common, true);
@@ -152,7 +153,7 @@ mod tests {
         let passed = (1..CLIENTS_OF_OWNER + 100).filter(|key| ask(&mut table, 0, &client(*key), 0).is_allowed).count();
         assert_eq!((passed, table.len()), (CLIENTS_OF_OWNER + 1, CLIENTS_OF_OWNER + 1));
         assert!(!ask(&mut table, 0, &client(1), 0).is_allowed && (1..4).all(|key| ask(&mut table, 1, &client(key), 0).is_allowed));
-        let invented = (1..5000).filter(|key| ask(&mut table, 2, &[counter("1/1000/fixed", *key, *key)], 0).is_allowed).count();
+        let invented = (1..20_000).filter(|key| ask(&mut table, 2, &[counter("1/1000/fixed", *key, *key)], 0).is_allowed).count();
         assert_eq!(invented, COMMON_OF_OWNER);
         table.sweep(1000);
         assert_eq!(table.len(), 0);

@@ -116,6 +116,11 @@ fn add_cluster(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, transp
     let is_limiter = proxy.context.metadata.has_feature(mesh_global_rate_limit::FEATURE) && i.protocol == Protocol::Grpc;
     let limiter = is_limiter.then(|| pipe(&socket_path(&proxy.context.metadata.workdir, mesh_global_rate_limit::SOCKET)));
     let mut item = static_cluster(&i.cluster, limiter.unwrap_or_else(|| socket(address, i.inbound.workload_port())), part);
+    if is_limiter {
+        // Envoy's default would let a burst of requests pass uncounted.
+        let (limits, most) = (item.thresholds(), crate::wire::proto::u32v(65_536));
+        (limits.max_requests, limits.max_pending_requests) = (most, most);
+    }
     item.cluster.connect_timeout = seconds(CONNECT);
     if i.protocol.is_http() {
         item.http.get_or_insert_default().common_http_protocol_options =

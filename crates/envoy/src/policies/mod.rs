@@ -313,7 +313,9 @@ impl<'a> Outgoing<'a> {
 
 /// Edits what a proxy has beside its outbounds.
 pub(crate) fn edit_own(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched: &Matched) {
-    for policy in POLICIES {
+    // The rate limit service gets the questions of all services. If a policy for the whole mesh denied some, their requests would pass uncounted.
+    let is_limiter = proxy.context.metadata.has_feature(ikada_model::kinds::mesh_global_rate_limit::FEATURE);
+    for policy in POLICIES.iter().filter(|policy| !is_limiter || !matches!(policy.kind, Kind::MeshRateLimit | Kind::MeshFaultInjection)) {
         if let Some(edit) = policy.own {
             budget::for_kind(policy.kind, || edit(proxy, set, matched.of(policy.kind)));
         }

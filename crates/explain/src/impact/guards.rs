@@ -11,15 +11,13 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The filters that Ikada generates, by the last part of their names. None of them but `rbac` decides about permissions.
-const OWN_FILTERS: [&str; 16] = [
+const OWN_FILTERS: [&str; 14] = [
     "http_connection_manager",
     "tcp_proxy",
     "router",
     "fault",
     "local_ratelimit",
     "LocalRateLimit",
-    "ratelimit",
-    "set_metadata",
     "grpc_stats",
     "kafka_broker",
     "set_filter_state",
@@ -124,7 +122,12 @@ pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
         let name = filter["typedConfig"]["extensionConfig"]["name"].as_str().or(filter["name"].as_str()).unwrap_or_default();
         let script = filter["typedConfig"]["defaultSourceCode"]["inlineString"].as_str();
         let is_opa = crate::why::opa::is_filter(&filter["typedConfig"]);
-        is_opa || name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
+        // A global rate limit that denies requests while its service fails is foreign too.
+        let config = &filter["typedConfig"];
+        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"].as_str().unwrap_or_default();
+        let is_limit = cluster.starts_with(ikada_model::kinds::mesh_global_rate_limit::CLUSTER) && config["failureModeDeny"] != true
+            || config["metadata"][0]["metadataNamespace"] == "ikada.global_rate_limit";
+        is_opa || is_limit || name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
     };
     items(&listener["filterChains"]).flat_map(filters).filter(|filter| !is_own(filter)).collect()
 }

@@ -44,7 +44,9 @@ pub(crate) fn add_clusters(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched
         let ports = rules.gateway.by_listener.iter();
         let of_ports = ports.filter_map(|(key, to)| Limited::of_gateway(proxy, &to.for_tags(&Tags::new())?.conf, key.port));
         let all: BTreeMap<String, Limited> = of_inbounds.chain(of_ports).map(|limited| (limited.cluster(), limited)).collect();
-        for (name, limited) in all {
+        // A port of a gateway that does not speak HTTP has no filter.
+        let used: Vec<_> = all.into_iter().filter(|(name, _)| set.listeners_mention(name)).collect();
+        for (name, limited) in used {
             let mut item = match limited.server {
                 Server::Mesh(service) => in_mesh(proxy, set, matched, &name, service),
                 Server::External { host, port, tls } => {

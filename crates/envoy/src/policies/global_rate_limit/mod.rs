@@ -124,7 +124,7 @@ impl Limited {
         }
     }
 
-    /// The filter comes last, so that a request which another filter denies is not counted.
+    /// The filter comes after permissions and local limits, so what they deny is not counted. An OPA policy comes after it.
     fn apply(&self, mesh: &str, item: &mut ListenerItem) {
         for hcm in item.chains.iter_mut().flat_map(|chain| chain.hcms_mut()) {
             let filters = &mut hcm.manager.http_filters;
