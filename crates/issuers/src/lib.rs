@@ -1,1 +1,60 @@
-//! Issues the certificates of proxies, locally or through an external CA.
+//! Asks an external CA for certificates. [`ExternalCa`] is what a client of one implements. The crate knows neither the `World` nor proxies.
+
+use ikada_pki::PemPair;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Why an external CA gave nothing. The text is for people, has the CA's own reason, and never has a credential.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IssueError {
+    /// The CA rejects this request, for instance for a name that its role does not allow. Other requests may succeed.
+    #[error("{0}")]
+    Refused(String),
+    /// No request can succeed now: the CA is out of reach, sealed or overloaded, or it rejects the credential.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// The certificate that a proxy needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeafRequest {
+    /// The URI SANs, SPIFFE IDs first.
+    pub uris: Vec<String>,
+    /// The proxy's tags, for the template `commonName`.
+    pub tags: BTreeMap<String, BTreeSet<String>>,
+    /// The CA may shorten it.
+    pub lifetime: Duration,
+}
+
+/// The certificate of an intermediate CA, whose key stays in the control plane. It must get the path length 0.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IntermediateRequest {
+    /// The signing request in PEM. It has a P-256 key, the common name and the URI.
+    pub csr_pem: String,
+    /// The common name of the subject.
+    pub common_name: String,
+    /// The URI SAN, `spiffe://<trust domain>`.
+    pub uri: String,
+    /// The CA may shorten it.
+    pub lifetime: Duration,
+}
+
+/// A client of an external CA. It logs in when it has to, and never retries a failed call: the caller limits time, concurrency and retries.
+#[async_trait::async_trait]
+pub trait ExternalCa: Send + Sync {
+    /// Returns the certificates of the CA in PEM: the one that signs, then those above it, up to the root.
+    async fn chain(&self) -> Result<String, IssueError>;
+
+    /// Returns a new key and its certificate. The certificates of the CA that signed may follow it, in order.
+    async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError>;
+
+    /// Returns the certificate of an intermediate in PEM. The certificates of the CA that signed may follow it, in order.
+    async fn sign_intermediate(&self, request: &IntermediateRequest) -> Result<String, IssueError>;
+
+    /// Renews the credential if that is due, and fails if the CA no longer accepts it. Returns how long the next call may wait at most.
+    async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {
+        Ok(None)
+    }
+}
