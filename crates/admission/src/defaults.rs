@@ -1,7 +1,7 @@
 //! Resources that have to exist.
 
 use crate::{AdmissionError, Settings, create, mesh::create_mesh, mesh::default_policies};
-use ikada_ca::{ENVOY_ADMIN_CA, generate};
+use ikada_ca::{ENVOY_ADMIN_CA, generate, version_key};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp, access::ADMIN, labels};
 use ikada_pki::token::{KeyScope, SigningKey, UserClaims, generate_signing_key, issue};
 use ikada_world::{Expect, Op, Put, World, secrets};
@@ -64,6 +64,9 @@ pub async fn ensure_defaults(o: &DefaultsOptions, world: &World, now: Timestamp)
         if zone && missing(Kind::GlobalSecret, ENVOY_ADMIN_CA) {
             let pair = generate(move || ikada_pki::envoy_admin_ca(now.system_time())).await?;
             add("Envoy admin CA", vec![global_secret(ENVOY_ADMIN_CA, pair.bundle().as_bytes())]);
+        }
+        if zone && world.get(&version_key::key()).is_none() {
+            add("key for the versions of certificates", vec![version_key::create()?]);
         }
         if zone {
             add("zone", ensure_zone(world, &s.zone));

@@ -15,6 +15,20 @@ pub struct RotationRequest {
     pub name: Option<String>,
     /// The new CA. Without it, the control plane creates one.
     pub provided: Option<ProvidedCa>,
+    /// The new CA, if it is external.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<ExternalBackend>,
+}
+
+/// An external CA, as in `mtls.backends` of a Mesh.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalBackend {
+    /// `vault` or `acmpca`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Its configuration.
+    pub conf: serde_json::Value,
 }
 
 /// The steps of a CA rotation.

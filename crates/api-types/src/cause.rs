@@ -60,6 +60,7 @@ causes! {
         ServerCertificateExpiring = "server-certificate-expiring",
         CaExpiring = "ca-expiring",
         CaUnusable = "ca-unusable",
+        ExternalCaFailing = "external-ca-failing",
         ClientCertificateExpiring = "client-certificate-expiring",
         ClientCertificateUnusable = "client-certificate-unusable",
         ProxyCertificateExpiring = "proxy-certificate-expiring",

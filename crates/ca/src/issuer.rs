@@ -24,7 +24,7 @@ impl Issuer {
     pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
         let backend = enabled_backend(world, mesh)?;
         let pair = mesh_ca::load(world, mesh, backend).ok();
-        let chain = pair.as_ref().and_then(|ca| parse_chain(&ca.cert_pem).ok()).unwrap_or_default();
+        let chain = mesh_ca::public(world, mesh, backend).ok().and_then(|pem| parse_chain(&pem).ok()).unwrap_or_default();
         let flaw = pair.and_then(|ca| verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh).err()).map(|e| e.to_string());
         Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain, flaw })
     }

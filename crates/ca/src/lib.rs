@@ -1,10 +1,12 @@
 //! The certificate authorities that are stored in the `World`: where they are kept, how they are generated, and how a mesh rotates its CA.
 //! `ikada-pki` does the cryptography.
 
+pub mod external;
 pub mod identity_ca;
 mod issuer;
 pub mod mesh_ca;
 pub mod rotation;
+pub mod version_key;
 
 pub use issuer::Issuer;
 

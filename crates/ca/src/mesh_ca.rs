@@ -1,6 +1,6 @@
 //! Where the CA of a mesh is kept, and how a builtin one is generated.
 
-use crate::{CaError, generate};
+use crate::{CaError, external::External, generate};
 use base64::Engine;
 use ikada_model::{
     Kind, Mesh, Timestamp, Violation,
@@ -10,13 +10,31 @@ use ikada_model::{
 use ikada_pki::PemPair;
 use ikada_world::{World, secrets};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// The backend that issues the certificates of a mesh, or `None` if mTLS is off.
 pub fn enabled_backend<'w>(world: &'w World, mesh: &str) -> Option<&'w CaBackend> {
     world.mesh(mesh)?.view::<Mesh>()?.enabled_backend()
 }
 
-/// Certificates and key of a backend. Of the text with the certificates nothing else is kept: every proxy gets it.
+/// The lifetime of the workload certificates of a backend.
+pub fn lifetime(backend: &CaBackend) -> Duration {
+    let text = backend.dp_cert.as_ref().and_then(|d| d.rotation.as_ref()).map(|r| r.expiration.as_str()).unwrap_or("");
+    parse_lifetime(text).filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY)
+}
+
+/// The certificates that proxies trust for a backend of any type. Of an external CA that is its current root.
+///
+/// # Errors
+/// They cannot be read, or are not known yet.
+pub fn public(world: &World, mesh: &str, backend: &CaBackend) -> Result<String, String> {
+    match External::of_mesh(mesh, backend) {
+        Some(external) => external.usable_root(world).ok_or_else(|| format!("the root of the CA of backend {:?} is not known yet", backend.name)),
+        None => load(world, mesh, backend).map(|pair| pair.cert_pem),
+    }
+}
+
+/// Certificates and key of a `builtin` or `provided` backend. Of the text with the certificates nothing else is kept: every proxy gets it.
 ///
 /// # Errors
 /// A text for people, without anything of the key.

@@ -20,7 +20,7 @@ mod zones;
 
 pub use backups::BackupMetrics;
 pub use components::Component;
-pub use credentials::Expiry;
+pub use credentials::{CaState, Expiry};
 pub use http::{HttpMetrics, HttpRequest};
 pub use line::Line;
 pub use plain::Plain;

@@ -30,8 +30,8 @@ pub struct StoreMetrics {
 
 /// When the first certificate of the mesh's CA chain expires, in seconds since 1970.
 fn ca_expiration(world: &World, mesh: &ikada_model::Resource) -> Option<i64> {
-    let ca = mesh_ca::load(world, mesh.name(), mesh.view::<Mesh>()?.enabled_backend()?).ok()?;
-    let first = ikada_pki::parse_chain(&ca.cert_pem).ok()?.iter().map(|certificate| certificate.not_after).min()?;
+    let ca = mesh_ca::public(world, mesh.name(), mesh.view::<Mesh>()?.enabled_backend()?).ok()?;
+    let first = ikada_pki::parse_chain(&ca).ok()?.iter().map(|certificate| certificate.not_after).min()?;
     first.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs().try_into().ok()
 }
 

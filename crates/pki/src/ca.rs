@@ -115,7 +115,7 @@ pub(crate) fn validity(params: &mut CertificateParams, from: SystemTime, skew: D
     Ok(())
 }
 
-fn ascii(text: &str) -> Result<Ia5String> {
+pub(crate) fn ascii(text: &str) -> Result<Ia5String> {
     Ia5String::try_from(text).map_err(|_| Error::Name(text.to_owned()))
 }
 
@@ -203,6 +203,12 @@ pub fn identity_ca(trust_domain: &str, now: SystemTime) -> Result<PemPair> {
     root(trust_domain, Some(format!("spiffe://{trust_domain}")), random_serial(), 0, DEFAULT_CA_EXPIRY, now)
 }
 
+/// The URI SANs of a [workload certificate](Ca::workload_certificate).
+pub fn workload_uris(mesh: &str, services: &BTreeSet<String>, tags: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
+    let of_tags = tags.iter().flat_map(|(tag, values)| values.iter().map(move |value| format!("kuma://{tag}/{value}")));
+    services.iter().map(|service| format!("spiffe://{mesh}/{service}")).chain(of_tags).collect()
+}
+
 impl Ca {
     /// The URI by which the certificate of an admin listener names its proxy.
     pub fn admin_identity(kind: &str, mesh: &str, name: &str) -> String {
@@ -271,9 +277,7 @@ impl Ca {
         expiry: Duration,
         now: SystemTime,
     ) -> Result<WorkloadCertificate> {
-        let mut names: Vec<String> = services.iter().map(|service| format!("spiffe://{mesh}/{service}")).collect();
-        names.extend(tags.iter().flat_map(|(tag, values)| values.iter().map(move |value| format!("kuma://{tag}/{value}"))));
-        self.certificate_of(&names, expiry, now)
+        self.certificate_of(&workload_uris(mesh, services, tags), expiry, now)
     }
 
     /// The certificate of a workload with a MeshIdentity: the same with its SPIFFE id and no other name. The CA's own follow it, unless that is a
@@ -282,12 +286,24 @@ impl Ca {
     /// # Errors
     /// An id that is not ASCII; a clock before 1970.
     pub fn identity_certificate(&self, spiffe_id: &str, expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
-        let mut certificate = self.certificate_of(&[spiffe_id.to_owned()], expiry, now)?;
+        self.chained_certificate(&[spiffe_id.to_owned()], expiry, now)
+    }
+
+    /// A certificate with these URIs, followed by the CA's own up to the root.
+    ///
+    /// # Errors
+    /// A URI is not ASCII, or the clock is before 1970.
+    pub fn chained_certificate(&self, uris: &[String], expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
+        let mut certificate = self.certificate_of(uris, expiry, now)?;
         certificate.chain_pem.push_str(&self.intermediates);
         Ok(certificate)
     }
 
-    fn certificate_of(&self, uris: &[String], expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
+    /// A certificate with these URIs alone.
+    ///
+    /// # Errors
+    /// A URI is not ASCII, or the clock is before 1970.
+    pub fn certificate_of(&self, uris: &[String], expiry: Duration, now: SystemTime) -> Result<WorkloadCertificate> {
         let mut params = empty_params();
         // A life that no certificate can hold must not leave a whole mesh without identities: nothing outlives its CA usefully.
         let end = now.checked_add(expiry).filter(|end| seconds(*end).is_ok()).unwrap_or(self.info.not_after);

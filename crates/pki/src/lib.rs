@@ -10,6 +10,7 @@ mod ca;
 mod cert;
 mod cluster;
 mod error;
+mod external;
 mod key;
 mod listener;
 mod mac;
@@ -23,13 +24,14 @@ mod trial;
 
 pub use ca::{
     ADMIN_CA_COMMON_NAME, Ca, DEFAULT_CA_EXPIRY, DEFAULT_WORKLOAD_EXPIRY, PemPair, WorkloadCertificate, builtin_ca, envoy_admin_ca, identity_ca,
-    self_signed_server,
+    self_signed_server, workload_uris,
 };
 pub use cert::{
     CertInfo, certificate_pem, certificates_der, check_bundle, forbids_handshakes, key_matches, parse_certificate, parse_chain, private_key_der,
 };
 pub use cluster::{CLUSTER_CA_EXPIRY, CertificateRequest, certificate_fingerprint, certificate_request, cluster_ca, generate_key, sha256};
 pub use error::Error;
+pub use external::{ExternalLeaf, LeafFlaw, anchor, path_length, signing_request};
 pub use listener::{BundleFlaw, ServerKey, server_bundle};
 pub use mac::MacKey;
 pub use provided::{CaViolation, validate_provided};

@@ -77,7 +77,8 @@ impl Planner {
         };
         // The CA that is about to issue may reach a zone after the news of it.
         let of_rotation = key.name.contains(".ca-") && wake.after.find(Kind::Secret, &key.mesh, &ca_rotation_secret(&key.mesh)).is_some();
-        if of_rotation || backend.is_some_and(|b| names(b).any(|n| *n == *key.name)) || of_identity() {
+        let has_roots = key.name.contains(".ca-external-");
+        if of_rotation || has_roots || backend.is_some_and(|b| names(b).any(|n| *n == *key.name)) || of_identity() {
             self.mesh(wake, &key.mesh);
             self.across_meshes(wake);
         }

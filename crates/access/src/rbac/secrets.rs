@@ -13,7 +13,7 @@ const SYSTEM: [&str; 6] = ["user-token-", "admin-user-token", "zone-token-", "da
 /// Parts of the names of a mesh's keys. The record of a rotation can contain the key of an inline CA.
 const KEYS: [&str; 5] = ["dataplane-token-signing-key", "dataplane-token-revocations", ".ca-builtin-key-", ".ca-provided-key-", ".ca-rotation"];
 /// Parts of the names of a mesh's CA certificates.
-const CERTIFICATES: [&str; 2] = [".ca-builtin-cert-", ".ca-provided-cert-"];
+const CERTIFICATES: [&str; 3] = [".ca-builtin-cert-", ".ca-provided-cert-", ".ca-external-"];
 /// The fields whose keys users choose, so that `secret` in them is no reference.
 const TAG_MAPS: [&str; 5] = ["tags", "labels", "match", "matchLabels", "dataplaneTags"];
 

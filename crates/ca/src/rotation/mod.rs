@@ -1,7 +1,7 @@
 //! Another CA for a live mesh, in three steps: everybody accepts both, the new one issues, the old one goes. A step is taken when every proxy has
 //! acknowledged the one before. `mtls.backends` keeps its length, as stock zones refuse a second entry.
 
-mod progress;
+pub(crate) mod progress;
 mod record;
 #[cfg(test)]
 mod tests;
@@ -9,7 +9,11 @@ mod tests;
 pub use progress::EGRESS_RECEIPTS;
 pub use record::{Authority, Rotation};
 
-use crate::{CaError, mesh_ca};
+use crate::{
+    CaError,
+    external::{External, Roots},
+    mesh_ca,
+};
 use ikada_api_types::ca::{CaStatus, ProvidedCa, RotationProgress, RotationRequest, RotationSkip as Skip, RotationStep as Step};
 use ikada_model::{
     Json, Key, Kind, Labels, Mesh, Mode, Resource, Timestamp, Violation, ident, kinds::mesh_identity::MeshIdentity, mesh::CaBackend,
@@ -18,6 +22,7 @@ use ikada_model::{
 use ikada_pki::PemPair;
 use ikada_world::{Expect, Op, Put, World, secrets};
 use serde_json::{Value, json};
+use std::pin::Pin;
 
 /// Why a step is not taken.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +42,9 @@ fn invalid(field: &str, why: impl Into<String>) -> Obstacle {
 /// Returns the rules that a stored Mesh would break with another spec.
 pub type MeshCheck = fn(&Resource, &Json) -> Vec<Violation>;
 
+/// Has an external CA issue a certificate that nobody gets. Returns its root, or why it cannot issue.
+pub type Trial = for<'a> fn(&'a World, &'a External) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>>;
+
 /// A mesh with mTLS.
 pub struct SecuredMesh<'w> {
     world: &'w World,
@@ -44,6 +52,7 @@ pub struct SecuredMesh<'w> {
     resource: &'w Resource,
     backends: &'w [CaBackend],
     issuer: &'w CaBackend,
+    trial: Option<Trial>,
 }
 
 /// `ca-1` is followed by `ca-2`, and so is `ca`.
@@ -77,7 +86,13 @@ impl<'w> SecuredMesh<'w> {
     pub fn of(world: &'w World, mode: Mode, resource: &'w Resource) -> Result<Self, Obstacle> {
         let found = resource.view::<Mesh>().and_then(|mesh| Some((&mesh.mtls.as_ref()?.backends, mesh.enabled_backend()?)));
         let (backends, issuer) = found.ok_or_else(|| invalid("mtls.enabledBackend", "the mesh has no CA, as mTLS is off"))?;
-        Ok(SecuredMesh { world, mode, resource, backends, issuer })
+        Ok(SecuredMesh { world, mode, resource, backends, issuer, trial: None })
+    }
+
+    /// Allows the steps towards an external CA.
+    #[must_use]
+    pub fn with_trial(self, trial: Trial) -> Self {
+        SecuredMesh { trial: Some(trial), ..self }
     }
 
     /// Its CAs, and how far a rotation is.
@@ -103,9 +118,12 @@ impl<'w> SecuredMesh<'w> {
             (Step::Finish, false) => Err(invalid("step", format!("{old} still issues the certificates: switch first"))),
             (Step::Abort, true) => Err(invalid("step", format!("{new} issues the certificates: switch back first"))),
             (Step::Switch, true) | (Step::SwitchBack, false) => Ok(Vec::new()),
-            (Step::Switch, false) => self.check_progress(&rotation, request.skip).and_then(|()| self.switch(&rotation, now, check)),
+            (Step::Switch, false) => {
+                self.check_progress(&rotation, request.skip)?;
+                self.switch(&rotation, now, check).await
+            }
             // Nobody has stopped accepting the old one.
-            (Step::SwitchBack, true) => self.switch(&rotation, now, check),
+            (Step::SwitchBack, true) => self.switch(&rotation, now, check).await,
             // Nobody ever had a certificate of the new one.
             (Step::Abort, false) if !rotation.has_issued => Ok(self.end(&rotation)),
             (Step::Finish, true) | (Step::Abort, false) => self.check_progress(&rotation, request.skip).map(|()| self.end(&rotation)),
@@ -138,16 +156,18 @@ impl<'w> SecuredMesh<'w> {
     /// The backend that a request asks for, under this name. A builtin one is made as the one before it was.
     fn backend_for(&self, request: &RotationRequest, name: String) -> CaBackend {
         let source = |part: &str| json!({"secret": format!("{}.ca-provided-{part}-{name}", self.name())});
-        let (kind, conf) = match request.provided {
-            Some(_) => ("provided", Some(json!({"cert": source("cert"), "key": source("key")}))),
-            None => ("builtin", self.issuer.conf.clone().filter(|_| self.issuer.kind == "builtin")),
+        let (kind, conf) = match (&request.external, &request.provided) {
+            (Some(external), _) => (external.kind.as_str(), Some(external.conf.clone())),
+            (None, Some(_)) => ("provided", Some(json!({"cert": source("cert"), "key": source("key")}))),
+            (None, None) => ("builtin", self.issuer.conf.clone().filter(|_| self.issuer.kind == "builtin")),
         };
         CaBackend { name, kind: kind.to_owned(), conf, ..CaBackend::default() }
     }
 
     fn new_backend(&self, request: &RotationRequest) -> Result<CaBackend, Obstacle> {
-        let is_taken =
-            |b: &CaBackend| self.backends.iter().any(|o| o.name == b.name) || self.secret_keys(b).iter().any(|k| self.world.get(k).is_some());
+        // The Secrets of an external CA are the user's.
+        let has_secrets = |b: &CaBackend| request.external.is_none() && self.secret_keys(b).iter().any(|k| self.world.get(k).is_some());
+        let is_taken = |b: &CaBackend| self.backends.iter().any(|o| o.name == b.name) || has_secrets(b);
         let mut backend = self.backend_for(request, request.name.clone().unwrap_or_else(|| name_after(&self.issuer.name)));
         while is_taken(&backend) {
             if request.name.is_some() {
@@ -161,30 +181,51 @@ impl<'w> SecuredMesh<'w> {
         Ok(backend)
     }
 
+    /// The CA of a backend, if it is external, with the settings of certificates that it gets when it issues.
+    fn external(&self, backend: &CaBackend) -> Option<External> {
+        External::of_mesh(self.name(), &CaBackend { dp_cert: self.issuer.dp_cert.clone(), ..backend.clone() })
+    }
+
+    async fn try_out(&self, external: &External) -> Result<String, String> {
+        self.trial.ok_or("external CAs cannot be reached from here")?(self.world, external).await
+    }
+
     async fn start(&self, request: &RotationRequest, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
-        let current = mesh_ca::load(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?;
+        let authority =
+            |b: &CaBackend, pem: &str| Authority { name: b.name.clone(), kind: b.kind.clone(), conf: b.conf.clone(), certificates: certificates(pem) };
+        let old = authority(self.issuer, &mesh_ca::public(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?);
         let backend = self.new_backend(request)?;
+        if request.external.is_some() && (request.provided.is_some() || !backend.is_external()) {
+            return Err(invalid("external", "its type must be vault or acmpca, and it excludes `provided`"));
+        }
+        self.spec_with(&authority(&backend, ""), check)?;
+        let (pem, mut ops) = match self.external(&backend) {
+            Some(external) => {
+                let root = self.try_out(&external).await.map_err(|why| invalid("external.conf", why))?;
+                (root.clone(), vec![external.store_roots(self.world, &Roots::new(root))])
+            }
+            None => self.create(request, &backend, &old, now).await?,
+        };
+        let rotation = Rotation { old, new: authority(&backend, &pem), step: String::new(), has_issued: false };
+        ops.extend([self.unchanged(self.resource.key.clone()), self.record(rotation)]);
+        Ok(ops)
+    }
+
+    /// Returns the certificates of a new `builtin` or `provided` CA, and the writes of its Secrets.
+    async fn create(&self, request: &RotationRequest, backend: &CaBackend, old: &Authority, now: Timestamp) -> Result<(String, Vec<Op>), Obstacle> {
         let pair = match &request.provided {
             Some(given) => checked(given, self.name(), now)?,
-            None => mesh_ca::builtin_pair(self.name(), 0, &backend, now).await?,
+            None => mesh_ca::builtin_pair(self.name(), 0, backend, now).await?,
         };
-        if pair.cert_pem == current.cert_pem {
+        if pair.cert_pem == old.certificates && !self.issuer.is_external() {
             return Err(invalid("provided.cert", "the mesh has this CA already"));
         }
-        let authority = |b: &CaBackend, pair: &PemPair| Authority {
-            name: b.name.clone(),
-            kind: b.kind.clone(),
-            conf: b.conf.clone(),
-            certificates: certificates(&pair.cert_pem),
-        };
-        let rotation = Rotation { old: authority(self.issuer, &current), new: authority(&backend, &pair), step: String::new(), has_issued: false };
-        self.spec_with(&rotation.new, check)?;
         let secret = |(key, pem): (Key, &String)| {
             let put = Put::new(key, Labels::new(), secrets::spec(pem.as_bytes()));
             Op::Put(Put { owner: Some(self.resource.key.clone()), expect: Expect::Absent, ..put })
         };
-        let secrets = self.secret_keys(&backend).into_iter().zip([&pair.cert_pem, &pair.key_pem]).map(secret);
-        Ok(secrets.chain([self.unchanged(self.resource.key.clone()), self.record(rotation)]).collect())
+        let secrets = self.secret_keys(backend).into_iter().zip([&pair.cert_pem, &pair.key_pem]).map(secret).collect();
+        Ok((pair.cert_pem, secrets))
     }
 
     fn check_progress(&self, rotation: &Rotation, skip: Option<Skip>) -> Result<(), Obstacle> {
@@ -213,13 +254,20 @@ impl<'w> SecuredMesh<'w> {
     }
 
     /// The other CA issues.
-    fn switch(&self, rotation: &Rotation, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
+    async fn switch(&self, rotation: &Rotation, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
         let next = rotation.idle(&self.issuer.name);
-        let pair = mesh_ca::load(self.world, self.name(), &next.backend()).map_err(|why| invalid("step", why))?;
-        if pair.cert_pem != next.certificates {
-            return Err(invalid("step", format!("the Secrets of {} hold another CA than the one that proxies were told of", next.name)));
+        if let Some(external) = self.external(&next.backend()) {
+            let root = self.try_out(&external).await.map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
+            if external.usable_root(self.world) != Some(root) {
+                return Err(Obstacle::Early(format!("{} has a new root, which not all proxies trust yet", next.name)));
+            }
+        } else {
+            let pair = mesh_ca::load(self.world, self.name(), &next.backend()).map_err(|why| invalid("step", why))?;
+            if pair.cert_pem != next.certificates {
+                return Err(invalid("step", format!("the Secrets of {} hold another CA than the one that proxies were told of", next.name)));
+            }
+            check_usable(&pair, self.name(), now).map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
         }
-        check_usable(&pair, self.name(), now).map_err(|why| invalid("step", format!("{}: {why}", next.name)))?;
         let mesh = Put::new(self.resource.key.clone(), self.resource.labels.clone(), self.spec_with(next, check)?);
         let mut ops: Vec<Op> = self.secret_keys(&next.backend()).into_iter().map(|key| self.unchanged(key)).collect();
         ops.push(Op::Put(Put { expect: Expect::Version(self.resource.version), ..mesh }));

@@ -27,7 +27,7 @@ fn summary(backend: &CaBackend, issues: bool, pem: Result<String, String>) -> Ca
 /// The CAs of a mesh in which this backend issues.
 pub(super) fn status(world: &World, mode: Mode, mesh: &str, backend: &CaBackend) -> CaStatus {
     let rotation = Rotation::of(world, mesh, &backend.name);
-    let mut authorities = vec![summary(backend, true, mesh_ca::load(world, mesh, backend).map(|pair| pair.cert_pem))];
+    let mut authorities = vec![summary(backend, true, mesh_ca::public(world, mesh, backend))];
     authorities.extend(rotation.iter().map(|r| r.idle(&backend.name)).map(|idle| summary(&idle.backend(), false, Ok(idle.pem()))));
     CaStatus { authorities, rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name)) }
 }
@@ -36,6 +36,7 @@ pub(super) fn status(world: &World, mode: Mode, mesh: &str, backend: &CaBackend)
 struct Holder<'w> {
     proxy: &'w Resource,
     is_online: bool,
+    has_certificate: bool,
     has_acknowledged: bool,
 }
 
@@ -43,7 +44,8 @@ fn holders<'w>(world: &'w World, mesh: &'w str, receipt: &'w str) -> impl Iterat
     let dataplanes = world.list_in(Kind::Dataplane, mesh).map(move |proxy| {
         let insight = world.find(Kind::DataplaneInsight, mesh, proxy.name()).and_then(|r| r.view::<DataplaneInsight>());
         let has_acknowledged = insight.and_then(|i| i.mtls.as_ref()).is_some_and(|m| m.supported_backends.iter().any(|b| **b == *receipt));
-        Holder { proxy, is_online: insight.is_some_and(DataplaneInsight::is_online), has_acknowledged }
+        let has_certificate = insight.is_some_and(DataplaneInsight::has_certificate);
+        Holder { proxy, is_online: insight.is_some_and(DataplaneInsight::is_online), has_certificate, has_acknowledged }
     });
     dataplanes.chain(world.list(Kind::ZoneEgress).map(move |proxy| {
         let insight = world.find(Kind::ZoneEgressInsight, "", proxy.name());
@@ -51,19 +53,29 @@ fn holders<'w>(world: &'w World, mesh: &'w str, receipt: &'w str) -> impl Iterat
         Holder {
             proxy,
             is_online: insight.and_then(|r| r.view()).is_some_and(ZoneProxyInsight::is_online),
+            has_certificate: true,
             has_acknowledged: receipts.any(|r| r == receipt),
         }
     }))
 }
 
+/// The zones that are not connected to this global.
+pub(crate) fn absent_zones(world: &World, mode: Mode) -> Vec<&str> {
+    world.list(Kind::Zone).map(|zone| zone.name()).filter(|zone| mode == Mode::Global && !zone_online(world, zone)).collect()
+}
+
+/// Whether every proxy that has a certificate of the mesh reports this receipt. One that is offline may still serve requests.
+pub(crate) fn is_acknowledged(world: &World, mesh: &str, receipt: &str) -> bool {
+    holders(world, mesh, receipt).all(|holder| holder.has_acknowledged || !holder.has_certificate)
+}
+
 pub(super) fn progress(world: &World, mode: Mode, mesh: &str, rotation: &Rotation, issuer: &str) -> RotationProgress {
     let (old, new, receipt) = (rotation.old.name.clone(), rotation.new.name.clone(), rotation.receipt(issuer));
     let mut progress = RotationProgress { switched: new == issuer, old, new, ..RotationProgress::default() };
-    let zones = world.list(Kind::Zone).map(|zone| zone.name());
-    let away: Vec<&str> = zones.filter(|zone| mode == Mode::Global && !zone_online(world, zone)).collect();
+    let away = absent_zones(world, mode);
     away.iter().for_each(|zone| progress.offline.add(|| format!("zone {zone}")));
     let shown = |r: &Resource| if mode == Mode::Global { format!("{}/{}", r.zone(), r.display_name()) } else { r.name().to_owned() };
-    for Holder { proxy, is_online, has_acknowledged } in holders(world, mesh, &receipt) {
+    for Holder { proxy, is_online, has_acknowledged, .. } in holders(world, mesh, &receipt) {
         if has_acknowledged {
             progress.acknowledged += 1;
         } else if is_online && !away.contains(&proxy.zone()) {

@@ -64,7 +64,10 @@ impl Rotation {
     /// This control plane has the very CAs that are meant: the one that issues, and the one that is about to. A zone may have Secrets of its own under
     /// their names.
     pub fn is_at_hand(&self, world: &World, mesh: &str, issuer: &CaBackend) -> bool {
-        let holds = |backend: &CaBackend, meant: &Authority| mesh_ca::load(world, mesh, backend).is_ok_and(|ca| ca.cert_pem == meant.certificates);
+        // The root of an external CA may change during a rotation.
+        let holds = |backend: &CaBackend, meant: &Authority| {
+            mesh_ca::public(world, mesh, backend).is_ok_and(|pem| backend.is_external() || pem == meant.certificates)
+        };
         if issuer.name == self.new.name { holds(issuer, &self.new) } else { holds(issuer, &self.old) && holds(&self.new.backend(), &self.new) }
     }
     /// What `supportedBackends` has of a proxy that acknowledged the last step. It names the issuer, as a zone gets Secret and Mesh one by one.

@@ -1,0 +1,52 @@
+//! The intermediate CA of a zone. It is a Config, so its key is in no answer of the API, and never leaves the zone.
+
+use super::{External, as_stored};
+use ikada_model::{Json, Key, Labels, Timestamp};
+use ikada_world::{Op, Put, World};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// An intermediate that an external CA has signed.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Intermediate {
+    /// Its certificate and those above it, in PEM.
+    pub chain: String,
+    /// Its private key, in PEM.
+    pub key: String,
+    /// The root that it was verified with.
+    pub root: String,
+    /// The [`External::configuration`] that it was signed with.
+    pub configuration: String,
+    /// When it was signed.
+    pub signed: Timestamp,
+    /// When its chain expires.
+    pub expires: Timestamp,
+}
+
+impl Intermediate {
+    /// It is replaced after half of its life, so the other half is left for an outage of the CA.
+    pub fn renew_at(&self) -> Timestamp {
+        Timestamp(self.signed.0 / 2 + self.expires.0 / 2)
+    }
+}
+
+impl External {
+    /// Where its intermediate is stored.
+    pub fn intermediate_key(&self) -> Key {
+        self.config_key("intermediate")
+    }
+
+    /// The stored intermediate, if the backend has that mode.
+    pub fn intermediate(&self, world: &World) -> Option<Intermediate> {
+        self.backend.intermediate()?;
+        serde_json::from_str(world.get(&self.intermediate_key())?.spec.text()).ok()
+    }
+
+    /// Replaces the intermediate of this very world.
+    pub fn store_intermediate(&self, world: &World, intermediate: &Intermediate) -> Op {
+        let key = self.intermediate_key();
+        let (owner, expect) = (Some(self.owner.clone()), as_stored(world, &key));
+        Op::Put(Put { owner, expect, ..Put::new(key, Labels::new(), Json::from_value(&json!(intermediate))) })
+    }
+}

@@ -1,0 +1,127 @@
+//! The roots of an external CA. They are stored, so that all nodes and zones trust the same ones, also while the CA is out of reach.
+//!
+//! Those of a mesh are a Secret, which reaches the zones. A new root is `next` until the proxies have acknowledged it, and a former one stays until
+//! its last certificate has expired. A MeshIdentity has such steps of its own, so a Config of its zone has only the root that was seen last.
+
+use super::{External, as_stored, is_of_global};
+use crate::{mesh_ca, rotation::progress};
+use ikada_model::{Json, Key, Kind, Mode, Timestamp, pem::certificates};
+use ikada_world::{Op, Put, World, secrets};
+use ikada_zone_state::zones::Peer;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::time::Duration;
+
+/// How long a new root waits for proxies that do not acknowledge it. The CA may be signing under it already, so no certificate is issued meanwhile.
+const TRUST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most former roots that stay trusted.
+const MOST_FORMER: usize = 8;
+
+/// The roots of one external CA, in PEM.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Roots {
+    current: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    /// Each with the time at which it is dropped.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    former: Vec<(String, Timestamp)>,
+}
+
+pub(super) fn is_of_a_mesh(key: &Key) -> bool {
+    key.kind == Kind::Secret && key.name.strip_prefix(&*key.mesh).is_some_and(|rest| rest.starts_with(".ca-external-"))
+}
+
+impl Roots {
+    /// The roots of a CA that has had no other.
+    pub fn new(current: String) -> Roots {
+        Roots { current, ..Roots::default() }
+    }
+
+    /// The root under which certificates are issued.
+    pub fn current(&self) -> String {
+        certificates(&self.current)
+    }
+
+    /// All roots that proxies trust.
+    pub fn trusted(&self) -> impl Iterator<Item = String> {
+        std::iter::once(&self.current).chain(&self.next).chain(self.former.iter().map(|(root, _)| root)).map(|root| certificates(root))
+    }
+
+    /// What `supportedBackends` has of a proxy that has acknowledged the next root, if there is one.
+    pub fn receipt(&self) -> Option<String> {
+        let hash = ikada_pki::sha256(self.next.as_ref()?.as_bytes());
+        Some(format!("root-{}", hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>()))
+    }
+}
+
+impl External {
+    /// Where its roots are stored.
+    pub fn roots_key(&self) -> Key {
+        if self.owner.kind != Kind::Mesh {
+            return self.config_key("roots");
+        }
+        // The name of a backend may be any text.
+        let hash: String = ikada_pki::sha256(self.backend.name.as_bytes()).iter().take(4).map(|byte| format!("{byte:02x}")).collect();
+        Key::new(Kind::Secret, self.mesh(), &format!("{}.ca-external-{hash}", self.mesh()))
+    }
+
+    /// Its roots, once it has answered.
+    pub fn roots(&self, world: &World) -> Option<Roots> {
+        let stored = world.get(&self.roots_key())?;
+        match stored.kind() {
+            Kind::Secret => serde_json::from_slice(&secrets::data(stored)?).ok(),
+            _ => serde_json::from_str(stored.spec.text()).ok(),
+        }
+    }
+
+    /// Whether this control plane writes the roots. A zone gets those of a mesh from the global, unless that is no Ikada.
+    pub fn keeps_roots(&self, world: &World, mode: Mode) -> bool {
+        let has_other_global = || Peer::read(world, None).is_some_and(|global| global.cluster.is_empty());
+        self.owner.kind != Kind::Mesh || !mode.is_federated() || world.get(&self.roots_key()).map_or_else(has_other_global, |r| !is_of_global(r))
+    }
+
+    /// Replaces the roots of this very world.
+    pub fn store_roots(&self, world: &World, roots: &Roots) -> Op {
+        let (key, record) = (self.roots_key(), json!(roots));
+        let spec = if key.kind == Kind::Secret { secrets::spec(record.to_string().as_bytes()) } else { Json::from_value(&record) };
+        let (labels, expect) = (world.get(&key).map(|r| r.labels.clone()).unwrap_or_default(), as_stored(world, &key));
+        Op::Put(Put { owner: Some(self.owner.clone()), expect, ..Put::new(key, labels, spec) })
+    }
+
+    /// The roots after one more step towards `seen`, the root that the CA has now. Proxies were told of the next root `waited` ago.
+    pub fn follow(&self, world: &World, mode: Mode, seen: &str, waited: Duration, now: Timestamp) -> Roots {
+        let Some(mut roots) = self.roots(world).filter(|roots| self.owner.kind == Kind::Mesh && !roots.current().is_empty()) else {
+            return Roots::new(seen.to_owned());
+        };
+        roots.former.retain(|(_, until)| *until > now);
+        if roots.current == seen {
+            roots.next = None;
+        } else if roots.next.as_deref() != Some(seen) {
+            roots.next = Some(seen.to_owned());
+        } else if roots.receipt().is_some_and(|receipt| self.is_trusted(world, mode, &receipt, waited)) {
+            // No certificate outlives the intermediate that signed it.
+            let life = self.backend.intermediate().unwrap_or_default().max(self.lifetime(world)) + TRUST_TIMEOUT;
+            let until = Timestamp(now.0.saturating_add(i64::try_from(life.as_nanos()).unwrap_or(i64::MAX)));
+            roots.former.insert(0, (std::mem::replace(&mut roots.current, seen.to_owned()), until));
+            roots.former.truncate(MOST_FORMER);
+            roots.next = None;
+        }
+        roots
+    }
+
+    /// The lifetime of its certificates. The CA of a rotation gets that of the one that issues.
+    pub fn lifetime(&self, world: &World) -> Duration {
+        let issuer = mesh_ca::enabled_backend(world, self.mesh()).filter(|_| self.owner.kind == Kind::Mesh);
+        mesh_ca::lifetime(issuer.unwrap_or(&self.backend))
+    }
+
+    /// Whether all proxies trust a root, as far as they can be waited for. A zone that is away gets half of the time that a due certificate has left.
+    fn is_trusted(&self, world: &World, mode: Mode, receipt: &str, waited: Duration) -> bool {
+        if !progress::absent_zones(world, mode).is_empty() {
+            return waited >= TRUST_TIMEOUT.max(self.lifetime(world) / 10);
+        }
+        waited >= TRUST_TIMEOUT || progress::is_acknowledged(world, self.mesh(), receipt)
+    }
+}
