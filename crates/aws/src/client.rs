@@ -1,0 +1,138 @@
+//! Sends requests to AWS, with a deadline and a bound on the response.
+
+use crate::{Environment, Request};
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
+use reqwest::StatusCode;
+use serde::{Deserialize, de::DeserializeOwned};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE: usize = 1 << 20;
+const MAX_MESSAGE_CHARS: usize = 400;
+
+/// It trusts `AWS_CA_BUNDLE`, or else the system's CAs, and follows no redirect. Clones share their connections.
+#[derive(Clone)]
+pub struct Client {
+    ca_bundle: Option<String>,
+    /// By scheme, since a machine without CAs must still reach the metadata services.
+    http: Arc<[OnceLock<reqwest::Client>; 2]>,
+}
+
+pub struct Response {
+    pub status: StatusCode,
+    pub body: Bytes,
+}
+
+/// AWS's reason for a rejection. Find it with `anyhow::Error::downcast_ref`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceError {
+    pub status: StatusCode,
+    /// For example `AccessDenied`. It is empty if the response names none.
+    pub code: String,
+    pub message: String,
+}
+
+impl fmt::Display for ServiceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "AWS answered {}", self.status.as_u16())?;
+        [&self.code, &self.message].into_iter().filter(|part| !part.is_empty()).try_for_each(|part| write!(f, ": {part}"))
+    }
+}
+
+impl std::error::Error for ServiceError {}
+
+impl Client {
+    pub fn new(env: &Environment) -> Self {
+        Self { ca_bundle: env.get("AWS_CA_BUNDLE").map(str::to_owned), http: Arc::default() }
+    }
+
+    fn http(&self, tls: bool) -> Result<&reqwest::Client> {
+        let cell = &self.http[usize::from(tls)];
+        if let Some(client) = cell.get() {
+            return Ok(client);
+        }
+        let bundle = match &self.ca_bundle {
+            _ if !tls => None,
+            Some(path) => Some(std::fs::read_to_string(path).with_context(|| format!("cannot read AWS_CA_BUNDLE, {path}"))?),
+            None => {
+                let system = SYSTEM_CA_PATHS.iter().find_map(|path| std::fs::read_to_string(path).ok());
+                Some(system.context("this system has no trusted CAs: install them or set AWS_CA_BUNDLE")?)
+            }
+        };
+        let config = client_config(bundle.as_deref().map_or(Trust::Anything, Trust::Bundle))?;
+        let client = ikada_http_client::builder(config, "ikada", |_| false).timeout(TIMEOUT).build()?;
+        Ok(cell.get_or_init(|| client))
+    }
+
+    /// Sends a request as it is, and returns a response of any status.
+    pub async fn send(&self, request: &Request) -> Result<Response> {
+        let mut builder = self.http(request.url.scheme() != "http")?.request(request.method.clone(), request.url.clone());
+        for (name, value) in &request.headers {
+            builder = builder.header(name, value);
+        }
+        let failed = || format!("the request to {} failed", request.url.origin().ascii_serialization());
+        let mut response = builder.body(request.body.clone()).send().await.map_err(reqwest::Error::without_url).with_context(failed)?;
+        let body = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await.with_context(failed)?;
+        Ok(Response { status: response.status(), body })
+    }
+}
+
+#[derive(Deserialize, Default)]
+struct Reason {
+    #[serde(rename = "Code", alias = "__type", default)]
+    code: String,
+    #[serde(rename = "Message", alias = "message", default)]
+    message: String,
+    #[serde(rename = "Error")]
+    inner: Option<Box<Reason>>,
+}
+
+impl Response {
+    /// The body of a success, or a [`ServiceError`].
+    pub fn text(&self) -> Result<&str> {
+        let text = std::str::from_utf8(&self.body);
+        if self.status.is_success() {
+            return text.context("the response is not UTF-8");
+        }
+        // The count of tags bounds the depth to which the XML parser recurses.
+        let text = text.ok().filter(|text| text.matches('<').count() < 100).unwrap_or_default();
+        let reason: Reason = serde_json::from_str(text).ok().or_else(|| quick_xml::de::from_str(text).ok()).unwrap_or_default();
+        let Reason { code, message, .. } = match reason.inner {
+            Some(inner) => *inner,
+            None => reason,
+        };
+        // A rejected signature is answered with the canonical request, which has the session token, after the first line.
+        let line = |text: &str| text.chars().take_while(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect();
+        Err(ServiceError { status: self.status, code: line(code.rsplit('#').next().unwrap_or_default()), message: line(&message) }.into())
+    }
+
+    /// The parser's message is left out, as it may quote a credential.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
+        serde_json::from_str(self.text()?).ok().context("the response is not the expected JSON")
+    }
+
+    /// `T` stands for the root element.
+    pub fn xml<T: DeserializeOwned>(&self) -> Result<T> {
+        quick_xml::de::from_str(self.text()?).ok().context("the response is not the expected XML")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejection_has_the_first_line_of_its_reason_in_either_protocol() {
+        let reason = |body: &'static str| Response { status: StatusCode::FORBIDDEN, body: body.into() }.text().unwrap_err().to_string();
+        assert_eq!(reason(r#"{"__type": "com.amazon#Denied", "message": "no\nx-amz-security-token:t"}"#), "AWS answered 403: Denied: no");
+        let xml = "<ErrorResponse><Error><Type>Sender</Type><Code>Denied</Code><Message>no</Message></Error></ErrorResponse>";
+        assert_eq!(reason(xml), "AWS answered 403: Denied: no");
+        assert_eq!(reason("<html>"), "AWS answered 403");
+    }
+}
