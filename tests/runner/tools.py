@@ -1,4 +1,4 @@
-"""Fetches programs into .venv that PyPI and npm do not have. It needs no root, and installs no service. A program in PATH is used as it is.
+"""Fetches programs into .venv that only some tests need. It needs no root, and installs no service. A program in PATH is used as it is.
 
 A tier fetches what it needs. Run as a program, this file fetches everything ahead of time.
 """
@@ -6,6 +6,7 @@ A tier fetches what it needs. Run as a program, this file fetches everything ahe
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from prerequisites import ROOT, Need, obstacle, output
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
 DENY = ROOT / ".venv/cargo-deny"
+VAULT_DIR, MOTO_DIR = ROOT / ".venv/vault", ROOT / ".venv/moto"
 PROGRAMS = ("prometheus", "promtool")
 WITH_KUMA_SD = "prometheus-kuma"
 
@@ -42,6 +44,21 @@ def cargo_deny() -> str | None:
     return shutil.which("cargo-deny") or shutil.which(DENY / "bin/cargo-deny")
 
 
+def vault() -> str | None:
+    return shutil.which(os.environ.get("IKADA_VAULT") or "vault") or shutil.which(VAULT_DIR / "bin/vault")
+
+
+def moto() -> str | None:
+    return shutil.which(os.environ.get("IKADA_MOTO") or "moto_server") or shutil.which(MOTO_DIR / "bin/moto_server")
+
+
+def install_moto() -> None:
+    """It gets an environment of its own, since it has many dependencies."""
+    print(f"Installing PyPI's moto into {MOTO_DIR}.", flush=True)
+    subprocess.run([sys.executable, "-m", "venv", MOTO_DIR], check=False)
+    subprocess.run([MOTO_DIR / "bin/python", "-m", "pip", "install", "--quiet", "moto[server]==5.2.7"], check=False)
+
+
 def monitoring_program(name: str) -> Path | None:
     """Finds one of the three programs. Debian's Prometheus lacks Kuma's discovery, and conda-forge's has it."""
     real = "prometheus" if name == WITH_KUMA_SD else name
@@ -67,6 +84,8 @@ def unpack_prometheus() -> None:
 
 
 CARGO_DENY = Need(cargo_deny, "cargo-deny is missing. Install it, or micromamba.", "", lambda: install_conda("cargo-deny", DENY), "micromamba")
+VAULT = Need(vault, "vault is missing. Set IKADA_VAULT, or install micromamba.", "", lambda: install_conda("vault", VAULT_DIR), "micromamba")
+MOTO = Need(moto, "moto_server is missing. Set IKADA_MOTO, or install python3-venv.", "", install_moto, sys.executable)
 PROMETHEUS = Need(
     lambda: all(map(monitoring_program, PROGRAMS)),
     "prometheus or promtool is missing. Put both into PATH.",
@@ -81,5 +100,5 @@ KUMA_SD = Need(
 )
 
 if __name__ == "__main__":
-    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD):
+    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD, VAULT):
         obstacle([need])

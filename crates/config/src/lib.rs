@@ -7,6 +7,7 @@ mod access;
 mod backup;
 mod encryption;
 mod exposure;
+mod external_ca;
 pub mod joining;
 mod load;
 mod mads;
@@ -24,6 +25,7 @@ mod zone_proxies;
 pub use access::AccessControl;
 pub use backup::Backup;
 pub use exposure::OpenPort;
+pub use external_ca::ExternalCa;
 pub use mads::Mads;
 pub use multizone::{KdsServer, Multizone};
 pub use networks::{DebugEndpoints, Network};
@@ -240,6 +242,8 @@ pub struct Config {
     pub history: ikada_world::versions::Retention,
     /// Scheduled backups; `None` = off.
     pub backup: Option<Backup>,
+    /// What an external CA may use of this machine.
+    pub external_ca: ExternalCa,
     /// The control plane's own metrics and traces.
     pub telemetry: Telemetry,
     /// Skip delete checks.
@@ -430,6 +434,7 @@ impl Config {
             mesh_service_grace: v.duration("meshService.deletionGracePeriod")?,
             encryption,
             backup: Backup::read(&v)?,
+            external_ca: ExternalCa::read(&v)?,
             telemetry: Telemetry::read(&v, otel_variables),
             history: ikada_world::versions::Retention {
                 max_age: v.duration("store.history.maxAge")?,

@@ -3,7 +3,7 @@
 //! Kuma and older releases of Ikada drop an unknown field and skip an unknown kind. If that would allow more traffic, they are sent something
 //! that allows less.
 
-use crate::{Json, Labels, decode, kind::Kind, request_path};
+use crate::{Json, Labels, decode, kind::Kind, kinds::mesh::external_ca, request_path};
 use serde_json::{Value, json};
 
 /// The SPIFFE ID that replaces a client whose permission has conditions. No certificate has it.
@@ -11,6 +11,9 @@ const NOBODY: &str = "spiffe://needs-ikada.invalid/path-or-method";
 
 /// A last step of [`OwnField::path`]: the field `path`, but only with a value that matches no request if it is compared literally.
 const PATH_TEMPLATE: &str = "path?template";
+
+/// A last step of [`OwnField::path`]: the string before it, but only if it names an external CA. No [`Fallback`] changes it.
+const EXTERNAL_CA: &str = "?external";
 
 /// The label of a resource that a zone has in place of one that it cannot read. Its value is the kind of that resource.
 pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
@@ -128,6 +131,22 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::Mesh,
+        id: "externalCa",
+        path: "mtls/backends/*/type/?external",
+        name: "the CA backends vault and acmpca",
+        without: "proxies there get no certificates from them",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshIdentity,
+        id: "externalCa",
+        path: "provider/extension/name/?external",
+        name: "the extensions vault and acmpca",
+        without: "proxies there do not get this identity",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::AccessRole,
         id: "tokenLabels",
         path: "rules/*/when/*/dpToken/labels",
@@ -151,6 +170,7 @@ fn is_set(value: &Value, path: &str) -> bool {
         "" => !matches!(value, Value::Null | Value::Bool(false)),
         "*" => value.as_array().is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
         PATH_TEMPLATE => value["path"]["value"].as_str().is_some_and(|path| !request_path::is_literal(path)),
+        EXTERNAL_CA => value.as_str().is_some_and(|name| external_ca::TYPES.contains(&name)),
         names => names.split('|').any(|name| is_set(&value[name], rest)),
     }
 }
@@ -218,7 +238,7 @@ mod tests {
         match path.split_once('/') {
             Some(("*", rest)) => remove(&mut schema["items"], rest),
             Some((names, rest)) => names.split('|').all(|name| remove(&mut schema["properties"][name], rest)),
-            None if path == PATH_TEMPLATE => true,
+            None if path == PATH_TEMPLATE || path == EXTERNAL_CA => true,
             None => path.split('|').all(|name| schema["properties"].as_object_mut().is_some_and(|all| all.remove(name).is_some())),
         }
     }

@@ -43,6 +43,12 @@ pub enum Denial {
     /// The write names a Secret, which would then be sent to proxies.
     #[error("the resource refers to the Secret {0:?}, which needs READ on that Secret")]
     Secret(String),
+    /// The control plane would send a Secret or a stored credential to an address that the user chose.
+    #[error("an external CA is sent credentials, so configuring one needs READ on all Secrets of the mesh, including its keys")]
+    ExternalCa,
+    /// The credentials of the control plane's machines may reach the CAs of other meshes.
+    #[error("only an administrator may configure an external CA that uses a file or the control plane's own identity")]
+    NodeCredentials,
     /// The resource would pass for one that the user may not write.
     #[error("the user's roles do not allow the display name {0:?}, or the other resource that has it")]
     DisplayName(String),
@@ -206,6 +212,7 @@ impl<'w> Rights<'w> {
                 return Err(Denial::Request);
             }
             self.check_secrets(new)?;
+            self.check_external_cas(stored, new)?;
             self.check_display_name(access, new)?;
             self.check_membership(access, new)?;
             if let Some(name) = bound_roles(new).iter().find(|name| self.index.role(name).is_none()) {
@@ -236,6 +243,16 @@ impl<'w> Rights<'w> {
             }
         }
         Ok(())
+    }
+
+    fn check_external_cas(&self, stored: Option<&Resource>, new: &Resource) -> Result<(), Denial> {
+        let changed = secrets::changed_external_cas(stored, new);
+        if changed.iter().filter_map(|backend| backend.external_conf()).any(|conf| conf.uses_node_credentials()) {
+            return Err(Denial::NodeCredentials);
+        }
+        let mesh = Some(if new.kind() == Kind::Mesh { new.name() } else { new.mesh() });
+        let reads_secrets = || self.may_be_any_proxy(mesh) && self.all(Access::Read, Scope { kind: Kind::Secret, mesh, name: None });
+        if changed.is_empty() || reads_secrets() { Ok(()) } else { Err(Denial::ExternalCa) }
     }
 
     /// Zones, host names and references know a resource by its display name. The user needs the right to that name, and to whatever has it.

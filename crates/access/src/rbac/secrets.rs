@@ -1,9 +1,10 @@
 //! The secrets that give more rights than a role for their type is meant to give.
 
 use ikada_model::{
-    Kind, Mesh, Resource,
+    Kind, Mesh, Resource, hidden,
     kinds::{access::Access, mesh_identity::MeshIdentity},
     labels::DISPLAY_NAME,
+    mesh::CaBackend,
 };
 use ikada_world::World;
 use serde_json::Value;
@@ -50,6 +51,18 @@ pub fn used_by(resource: &Resource) -> Vec<String> {
         collect_names(&resource.spec.parsed(), &mut names);
     }
     names
+}
+
+/// The external CAs of a Mesh or a MeshIdentity that a write adds or configures differently. Inline credentials are not compared, since the
+/// writer may have sent their stand-ins.
+pub fn changed_external_cas(stored: Option<&Resource>, new: &Resource) -> Vec<CaBackend> {
+    let external = |resource: &Resource| -> Vec<CaBackend> {
+        let of_mesh = resource.view::<Mesh>().and_then(|mesh| mesh.mtls.as_ref()).into_iter().flat_map(|mtls| &mtls.backends);
+        of_mesh.filter(|backend| backend.is_external()).cloned().chain(resource.view().and_then(MeshIdentity::external)).collect()
+    };
+    let conf = |backend: &CaBackend| backend.conf.as_ref().map(|conf| hidden::masked(&conf.to_string()));
+    let before: Vec<_> = stored.map(external).unwrap_or_default().iter().map(conf).collect();
+    external(new).into_iter().filter(|backend| !before.contains(&conf(backend))).collect()
 }
 
 fn collect_names(value: &Value, names: &mut Vec<String>) {

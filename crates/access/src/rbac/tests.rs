@@ -193,6 +193,28 @@ fn the_ca_of_a_mesh_or_an_identity_is_out_of_reach_under_any_name() {
 }
 
 #[test]
+fn only_who_may_read_a_credential_chooses_where_it_is_sent() {
+    let mesh = |address: &str, auth: &Value| {
+        let conf = json!({"fromCp": {"address": address, "pki": "pki", "role": "dp", "auth": auth}});
+        unchecked(Kind::Mesh, "", "m", json!({"mtls": {"backends": [{"name": "ca", "type": "vault", "conf": conf}]}}))
+    };
+    let writes_meshes = json!({"types": ["Mesh"], "access": WRITE});
+    let reads_keys = json!({"mesh": "m", "access": ["READ", "GENERATE_DATAPLANE_TOKEN"]});
+    let (token, role) = (json!({"token": {"inlineString": "t"}}), json!({"aws": {}}));
+    for (rules, auth, moved) in [
+        (json!([writes_meshes]), &token, Err(Denial::ExternalCa)),
+        (json!([writes_meshes, reads_keys]), &token, Ok(())),
+        (json!([writes_meshes, reads_keys]), &role, Err(Denial::NodeCredentials)),
+    ] {
+        with_rules(rules, |rights| {
+            let stored = mesh("https://vault.test", auth);
+            assert_eq!(rights.check_write(&stored.key, Some(&stored), Some(&stored)), Ok(()));
+            assert_eq!(rights.check_write(&stored.key, Some(&stored), Some(&mesh("https://other.test", auth))), moved);
+        });
+    }
+}
+
+#[test]
 fn referring_to_a_secret_needs_the_right_to_read_it() {
     let kinds = ["MeshExternalService", "MeshGateway", "MeshIdentity"];
     with_rules(json!([{"types": kinds, "access": WRITE}, {"types": ["Secret"], "names": ["own"], "access": ["READ"]}]), |rights| {

@@ -1,6 +1,10 @@
 //! CA backends of a Mesh: the checks that need neither cryptography nor stored secrets.
 
-use super::{builtin_ca_cert_secret, parse_lifetime};
+use super::{
+    builtin_ca_cert_secret,
+    external_ca::{self, ExternalConf},
+    parse_lifetime,
+};
 use crate::{
     checks::{self, EMPTY, list, text},
     go, ident,
@@ -30,7 +34,7 @@ static PROVIDED: Message = Message {
 const MAX_SECRET_NAME: usize = 255;
 
 /// What a canonical data source lacks: (field below the source, message). Loading it is the caller's part.
-fn source_error(source: &Value) -> Option<(&'static str, &'static str)> {
+pub(super) fn source_error(source: &Value) -> Option<(&'static str, &'static str)> {
     let given = ["secret", "file", "inline", "inlineString"].into_iter().find_map(|f| Some((f, source.get(f)?.as_str()?)));
     match given {
         None => Some(("", "data source has to be chosen. Available sources: secret, file, inline")),
@@ -51,6 +55,8 @@ pub fn validate_backends(mesh: &str, spec: &Value, out: &mut Violations) {
             "builtin" => builtin(mesh, text(backend, "name"), &conf_path(i), conf, out),
             "provided" if skip => {}
             "provided" => provided(&conf_path(i), conf, out),
+            // `skipValidation` only leaves out the trial certificate: a credential in a wrong field would not be hidden.
+            kind if external_ca::TYPES.contains(&kind) => drop(ExternalConf::read(kind, conf, &conf_path(i), out)),
             _ => {
                 out.add(at.field("type"), "could not find installed plugin for this type");
                 return;
@@ -126,7 +132,7 @@ mod tests {
             ["mtls.backends[0].conf.mtls.backends.name: Backend name is too long. Max length: 255"]
         );
         assert_eq!(
-            errors("m", &mesh(json!({"name": "b", "type": "vault"}))),
+            errors("m", &mesh(json!({"name": "b", "type": "certmanager"}))),
             ["mtls.backends[0].type: could not find installed plugin for this type"]
         );
         let with = |cert: Value| mesh(json!({"name": "b", "type": "builtin", "conf": {"caCert": cert}}));

@@ -1,6 +1,7 @@
 //! Mesh: what is known of it, and the typed view of its canonical spec.
 
 pub(crate) mod ca;
+pub mod external_ca;
 pub(crate) mod metrics;
 pub(crate) mod rules;
 
@@ -13,7 +14,9 @@ use crate::{
     kind::Kind,
     protobuf::{Proto, Unread},
     resource::View,
+    violation::{Path, Violations},
 };
+use external_ca::ExternalConf;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -90,7 +93,7 @@ pub struct CaBackend {
     /// The name of the CA.
     #[proto(1)]
     pub name: String,
-    /// The type of CA, `builtin` or `provided`.
+    /// The type of CA, `builtin`, `provided`, `vault` or `acmpca`.
     #[serde(rename = "type")]
     #[proto(2)]
     pub kind: String,
@@ -118,7 +121,7 @@ pub struct DpCert {
     pub rotation: Option<Rotation>,
     /// The timeout for issuing a certificate.
     #[proto(2)]
-    pub request_timeout: Unread<Option<GoDuration>>,
+    pub request_timeout: Option<GoDuration>,
 }
 
 /// `mtls.backends[].dpCert.rotation`.
@@ -367,8 +370,27 @@ impl Mesh {
 }
 
 impl CaBackend {
-    /// Names of the Secrets that hold its CA, that of the certificate first; none for what is elsewhere.
+    /// Whether its key is outside the control plane.
+    pub fn is_external(&self) -> bool {
+        external_ca::TYPES.contains(&self.kind.as_str())
+    }
+    /// The `conf` of an external CA.
+    pub fn external_conf(&self) -> Option<ExternalConf> {
+        ExternalConf::decode(&self.kind, self.conf.as_ref().filter(|_| self.is_external())?, &Path::of("conf"), &mut Violations::new())
+    }
+    /// The lifetime of the intermediate, if an external CA signs one.
+    pub fn intermediate(&self) -> Option<Duration> {
+        self.external_conf()?.intermediate()
+    }
+    /// How long an external CA may take for a certificate, if the backend sets that.
+    pub fn request_timeout(&self) -> Option<Duration> {
+        self.dp_cert.as_ref()?.request_timeout?.to_std().filter(|timeout| !timeout.is_zero())
+    }
+    /// Names of the Secrets that hold its CA or the credentials for it, that of the certificate first; none for what is elsewhere.
     pub fn secrets(&self, mesh: &str) -> Vec<String> {
+        if let Some(conf) = self.external_conf() {
+            return conf.sources().into_iter().filter_map(|(_, source)| source.secret.clone()).collect();
+        }
         if self.kind == "builtin" {
             return vec![builtin_ca_cert_secret(mesh, &self.name), builtin_ca_key_secret(mesh, &self.name)];
         }

@@ -7,6 +7,7 @@ mod rules;
 use super::{
     KindSpec,
     label_selector::LabelSelector,
+    mesh::{CaBackend, DpCert, Rotation},
     status::{Condition, Truth},
 };
 use crate::{
@@ -64,7 +65,7 @@ pub enum ProviderType {
     Bundled,
     /// A SPIRE agent beside the proxy.
     Spire,
-    /// Something that only another control plane knows.
+    /// An external CA, or something that only another control plane knows.
     Extension,
 }
 
@@ -82,7 +83,7 @@ pub struct Provider {
     /// A SPIRE agent beside the proxy provides the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spire: Option<Spire>,
-    /// An extension of another control plane issues the certificates.
+    /// The extension `vault` or `acmpca`, or one of another control plane, issues the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub extension: Option<ProviderExtension>,
 }
@@ -335,12 +336,21 @@ impl MeshIdentity {
     }
     /// Secrets of the mesh that hold its CA, certificate first; none where that is elsewhere. `name`: of the identity.
     pub fn ca_secrets(&self, name: &str) -> Vec<String> {
-        let Some(bundled) = self.bundled() else { return Vec::new() };
+        let Some(bundled) = self.bundled() else { return self.external().map(|backend| backend.secrets("")).unwrap_or_default() };
         if bundled.makes_ca() {
             return vec![format!("{name}-root-ca"), format!("{name}-private-key")];
         }
         let sources = bundled.ca.iter().flat_map(|ca| [&ca.certificate, &ca.private_key]).flatten();
         sources.filter(|s| s.kind == SourceType::Secret).filter_map(|s| Some(s.secret_ref.as_ref()?.name.clone())).collect()
+    }
+    /// The extension `vault` or `acmpca` as a backend. Its `config` is the backend's `conf`, with the certificates' lifetime in `expiry`.
+    pub fn external(&self) -> Option<CaBackend> {
+        let ProviderExtension { name, config } = self.provider.as_ref().filter(|p| p.kind == ProviderType::Extension)?.extension.as_ref()?;
+        let mut conf = config.clone();
+        let expiry = conf.as_mut().and_then(|conf| conf.as_object_mut()?.remove("expiry"));
+        let rotation = expiry.map(|expiry| Rotation { expiration: expiry.as_str().unwrap_or_default().to_owned() });
+        let dp_cert = Some(DpCert { rotation, request_timeout: None });
+        Some(CaBackend { name: name.clone(), kind: name.clone(), dp_cert, conf, ..CaBackend::default() }).filter(CaBackend::is_external)
     }
     /// The part of the provider `Bundled`, when it is that.
     pub fn bundled(&self) -> Option<&Bundled> {

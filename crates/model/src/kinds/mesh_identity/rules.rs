@@ -4,6 +4,7 @@ use super::{Bundled, MeshIdentity, Provider, ProviderType, SecureSource, SourceT
 use crate::{
     go_template::Template,
     hostname::FUNCTIONS,
+    kinds::mesh::{external_ca::ExternalConf, parse_lifetime},
     meta::ValidateContext,
     policy::common,
     violation::{Path, Violations},
@@ -29,6 +30,13 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
     if let Some(p) = &spec.provider {
         provider(p, &at.field("provider"), out);
+    }
+    if let Some(backend) = spec.external() {
+        let at = at.field("provider.extension.config");
+        ExternalConf::read(&backend.kind, &backend.conf.unwrap_or_default(), &at, out);
+        if backend.dp_cert.and_then(|cert| cert.rotation).is_some_and(|rotation| parse_lifetime(&rotation.expiration).is_none()) {
+            out.add(at.field("expiry"), "has to be a lifetime such as 24h");
+        }
     }
 }
 
