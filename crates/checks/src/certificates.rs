@@ -13,7 +13,8 @@ use ikada_world::World;
 pub(super) fn findings(world: &World, mode: Mode, now: Timestamp) -> Vec<Finding> {
     let mut all = Vec::from_iter(stored_credentials(world).iter().filter_map(|credential| credential.finding(now)));
     for mesh in world.list(Kind::Mesh) {
-        let Some(backend) = mesh.view::<Mesh>().and_then(Mesh::enabled_backend) else { continue };
+        // Each node reports on the external CAs that it calls.
+        let Some(backend) = mesh.view::<Mesh>().and_then(Mesh::enabled_backend).filter(|backend| !backend.is_external()) else { continue };
         let usable = mesh_ca::load(world, mesh.name(), backend)
             .and_then(|ca| ikada_pki::verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh.name()).map_err(|e| e.to_string()));
         if let Err(why) = usable {

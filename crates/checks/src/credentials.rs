@@ -5,7 +5,7 @@ use ikada_api_types::{cause::Cause, check::Finding};
 use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
 use ikada_model::{
     Key, Kind, Resource, Timestamp,
-    kinds::{mesh_identity::MeshIdentity, mesh_trust::MeshTrust},
+    kinds::{mesh_identity::{MeshIdentity, in_use}, mesh_trust::MeshTrust},
     pem,
 };
 use ikada_world::{World, secrets};
@@ -143,12 +143,13 @@ pub fn stored_credentials(world: &World) -> Vec<Credential> {
         all.extend(validity.map(|validity| Credential { purpose, owner: Some(owner.key.clone()), validity }));
     };
     for mesh in world.list(Kind::Mesh) {
-        let ca = mesh_ca::enabled_backend(world, mesh.name()).and_then(|backend| mesh_ca::load(world, mesh.name(), backend).ok());
-        add(Purpose::MeshCa, mesh, ca.and_then(|ca| of_chain(&ca.cert_pem)));
+        let ca = mesh_ca::enabled_backend(world, mesh.name()).and_then(|backend| mesh_ca::public(world, mesh.name(), backend).ok());
+        add(Purpose::MeshCa, mesh, ca.and_then(|ca| of_chain(&ca)));
     }
     for identity in world.list(Kind::MeshIdentity) {
         let ca = identity.view::<MeshIdentity>().and_then(|spec| identity_ca::load(world, identity, spec, spec.bundled()?).ok());
-        add(Purpose::IdentityCa, identity, ca.and_then(|ca| of_chain(&ca.cert_pem)));
+        let of_extension = || identity.view::<MeshIdentity>()?.external().and(in_use(identity)).map(|terms| terms.ca);
+        add(Purpose::IdentityCa, identity, ca.map(|ca| ca.cert_pem).or_else(of_extension).and_then(|ca| of_chain(&ca)));
     }
     // The MeshTrust that an identity has created holds that identity's CA.
     for trust in world.list(Kind::MeshTrust).filter(|trust| world.find(Kind::MeshIdentity, trust.mesh(), trust.name()).is_none()) {

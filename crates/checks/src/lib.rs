@@ -18,7 +18,7 @@ mod zones;
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
-pub use node::{BackupFacts, NodeFacts, NodeReport, OpenPort, of_rejections};
+pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use validity::Validity;
 
 use ikada_api_types::{

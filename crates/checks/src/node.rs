@@ -8,7 +8,7 @@ use ikada_api_types::{
         Severity::{Critical, Warning},
     },
 };
-use ikada_model::{Timestamp, pem};
+use ikada_model::{Key, Timestamp, pem};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -41,6 +41,7 @@ pub struct NodeFacts {
     pub open_ports: Vec<OpenPort>,
     /// The certificates of its servers, the zone's token for the global, and the tokens of the connected proxies.
     pub credentials: Vec<Credential>,
+    pub failing_cas: Vec<FailingCa>,
     /// What a proxy must trust in order to accept the DP server's certificate, in PEM.
     pub trust_anchor: Option<String>,
     /// The clients that have rejected that certificate in the last minute, once for each attempt.
@@ -57,6 +58,32 @@ pub struct BackupFacts {
     pub error: Option<String>,
     /// The time since the next backup was due.
     pub overdue: Duration,
+}
+
+/// An external CA whose last call from this node has failed.
+pub struct FailingCa {
+    /// The Mesh or the MeshIdentity.
+    pub owner: Key,
+    /// The name of the backend or of the MeshIdentity.
+    pub name: String,
+    pub reason: String,
+    /// When the first certificate that it has to renew expires.
+    pub deadline: Option<Timestamp>,
+}
+
+impl FailingCa {
+    /// It is critical in the last hour.
+    fn finding(&self, now: Timestamp) -> Finding {
+        let left = self.deadline.map(|deadline| deadline.seconds() - now.seconds());
+        let outlook = match left {
+            Some(left) if left > 0 => format!("The first certificate that it has to renew expires in {}", span(left)),
+            Some(_) => "A certificate that it had to renew has expired".to_owned(),
+            None => "This node serves none of its certificates".to_owned(),
+        };
+        let message = format!("its external CA {:?} fails: {}. {outlook}", self.name, self.reason);
+        let fix = "Repair the CA or its credential. The node retries by itself. `ikadactl ca rotate` moves a mesh to a builtin CA.";
+        Cause::ExternalCaFailing.finding(if left.is_some_and(|left| left < 3600) { Critical } else { Warning }, &self.owner, message, fix)
+    }
 }
 
 /// A port that trusts callers without a credential.
@@ -112,6 +139,7 @@ impl NodeFacts {
         }
         self.credentials.sort_by_key(|credential| credential.validity.until);
         findings.extend(self.credentials.iter().filter_map(|credential| credential.finding(now)).take(50 * CheckReport::LISTED));
+        findings.extend(self.failing_cas.iter().take(50 * CheckReport::LISTED).map(|ca| ca.finding(now)));
         findings.extend(of_rejections(&self.rejected_by));
         NodeReport { time: now, has_backups: self.backups.is_some(), issuer: self.trust_anchor.as_deref().and_then(issuer), findings }
     }

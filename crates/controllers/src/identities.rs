@@ -5,7 +5,7 @@
 //! proxies keep what they have. So a live mesh changes who vouches for it, and back, without a refused connection.
 
 use super::mesh_services::Plan;
-use ikada_ca::identity_ca;
+use ikada_ca::{external::External, identity_ca};
 use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Kri, Labels, Mesh, Resource, Timestamp,
     kinds::{
@@ -147,6 +147,7 @@ fn examine(
                 Ok(String::new())
             }
             (ProviderType::Bundled, Some(bundled)) => subject.bundled(bundled, memory, conditions, plan),
+            (ProviderType::Extension, _) if spec.external().is_some() => subject.external(zone, conditions, plan),
             _ => {
                 let error = ("ProviderNotFoundError", "this control plane does not have the provider".to_owned());
                 conditions.push(condition("Provider", Err(&error), ""));
@@ -195,7 +196,7 @@ impl Subject<'_> {
     fn awaits_global(&self, terms: &Terms) -> bool {
         let is_ours = || Peer::read(self.world, None).is_some_and(|global| !global.cluster.is_empty());
         let is_new = in_use(self.identity).is_none_or(|t| t.ca != terms.ca || t.domain_of_ca() != terms.domain_of_ca());
-        let is_published = self.spec.bundled().is_some_and(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled);
+        let is_published = self.spec.external().is_some() || self.spec.bundled().is_some_and(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled);
         is_new && is_published && is_ours() && self.concerns_other_zones() && !self.is_spread(&terms.ca)
     }
 
@@ -255,6 +256,20 @@ impl Subject<'_> {
         }
         self.is_verified(&ca, trusted, memory).inspect_err(|_| look_again(plan, later(self.now.0, TRUST_TIMEOUT)))?;
         Ok(ca.cert_pem)
+    }
+
+    /// The root of an external CA, once the leader has read it, and everybody is, or is about to be, told to accept it.
+    fn external(&self, zone: &str, conditions: &mut Vec<Condition>, plan: &mut Plan) -> Result<String, String> {
+        let root = match External::of_identity(self.identity, zone).and_then(|external| external.roots(self.world)).map(|roots| roots.current()) {
+            Some(root) if parse_chain(&root).is_ok_and(|chain| chain.iter().all(|c| c.is_self_issued)) => Ok(root),
+            Some(_) => Err(("ProviderValidationError", "the chain of the external CA does not end in a root: import the root there".to_owned())),
+            None => Err(("ProviderInitializationError", "the external CA has not answered yet, see `ikadactl check`".to_owned())),
+        };
+        conditions.push(condition("Provider", root.as_ref().map(|_| "ProviderInitialized"), "the root of the external CA is known"));
+        let root = root.map_err(|(_, why)| why)?;
+        let made = self.trust(&root, plan);
+        conditions.push(condition("MeshTrustCreated", made.as_ref().map(|()| "MeshTrustCreated"), "proxies have been sent the trust bundle"));
+        made.map(|()| root).map_err(|(_, why)| why)
     }
 
     /// Whether proxies that trust these certificates accept what the CA issues.

@@ -192,6 +192,11 @@ impl Dirty {
                 Kind::MeshGateway if change.before.iter().chain(&change.after).any(|gateway| is_offered(gateway)) => {
                     world.list(Kind::Mesh).for_each(|mesh| self.all_services(&mesh.key.name));
                 }
+                // The record of an external CA's root belongs to its identity.
+                Kind::Config => {
+                    let owners = change.after.iter().filter_map(|record| record.owner.as_ref());
+                    owners.filter(|owner| owner.kind == Kind::MeshIdentity).for_each(|identity| self.whole(identity.mesh.clone()));
+                }
                 Kind::VirtualOutbound => self.all_services(&key.mesh),
                 k if !mesh_services::is_input(k) => {}
                 Kind::Mesh if change.before.is_some() && change.after.is_some() => self.all_services(&key.name),

@@ -77,10 +77,14 @@ fn right(world: &World, mesh: &str, zone: &str, domain: &str) -> Option<Right> {
         domain == mesh || identities().any(|(r, identity)| spells_out(r, identity) && only_zone(identity).is_none_or(|only| only != zone));
     let mut handed_out = None::<String>;
     for (r, identity) in identities() {
-        let Some(bundled) = identity.bundled().filter(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled) else { continue };
         if only_zone(identity).is_some_and(|only| only != zone) || !gives(r, identity, zone) || (is_reserved && !spells_out(r, identity)) {
             continue;
         }
+        // Each zone reads the root of an external CA itself.
+        if identity.external().is_some() {
+            return Some(Right::Any);
+        }
+        let Some(bundled) = identity.bundled().filter(|b| b.mesh_trust_creation == MeshTrustCreation::Enabled) else { continue };
         match identity_ca::load(world, r, identity, bundled) {
             Ok(ca) if !bundled.makes_ca() => handed_out.get_or_insert_default().push_str(&ca.cert_pem),
             // Each zone makes one, or has Secrets of its own.

@@ -154,6 +154,7 @@ impl Diagnostics {
         }
         if let Some(reporter) = self.reporter.get() {
             self.metrics.credentials.observe(reporter.expiries());
+            self.metrics.credentials.observe_cas(reporter.external_cas());
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
             let world = store.world();

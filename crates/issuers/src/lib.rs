@@ -1,10 +1,20 @@
-//! Asks an external CA for certificates. [`ExternalCa`] is what a client of one implements. The crate knows neither the `World` nor proxies.
+//! Asks an external CA for certificates. [`ExternalCa`] is what a client of one implements.
+//!
+//! A [`Link`] is what a node does with one CA, and has its [`Queue`]. [`trial`] finds out whether a CA can issue before it is stored.
+
+mod calls;
+mod link;
+mod queue;
 
 use ikada_pki::PemPair;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+
+pub use calls::trial;
+pub use link::{Link, Node};
+pub use queue::{Order, Queue, Ticket};
 
 /// Why an external CA gave nothing. The text is for people, has the CA's own reason, and never has a credential.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,10 +57,10 @@ pub trait ExternalCa: Send + Sync {
     /// Returns the certificates of the CA in PEM: the one that signs, then those above it, up to the root.
     async fn chain(&self) -> Result<String, IssueError>;
 
-    /// Returns a new key and its certificate. The certificates of the CA that signed may follow it, in order.
+    /// Returns a new key and its certificate. The certificates of the CA that signed follow it, in order.
     async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError>;
 
-    /// Returns the certificate of an intermediate in PEM. The certificates of the CA that signed may follow it, in order.
+    /// Returns the certificate of an intermediate in PEM. The certificates of the CA that signed follow it, in order.
     async fn sign_intermediate(&self, request: &IntermediateRequest) -> Result<String, IssueError>;
 
     /// Renews the credential if that is due, and fails if the CA no longer accepts it. Returns how long the next call may wait at most.

@@ -18,6 +18,7 @@ mod structs;
 mod tests;
 
 pub use authentication::{Attempt, AuthError, Authenticator, EnrollmentError, RenewalRejection, Required, SigningError, Verified};
+pub use certificates::ExternalCaState;
 pub use connect::{liveness::Liveness, open::ProxySource};
 
 use base64::{Engine, engine::general_purpose::STANDARD};

@@ -46,7 +46,12 @@ impl Roots {
 
     /// All roots that proxies trust.
     pub fn trusted(&self) -> impl Iterator<Item = String> {
-        std::iter::once(&self.current).chain(&self.next).chain(self.former.iter().map(|(root, _)| root)).map(|root| certificates(root))
+        std::iter::once(&self.current).chain(&self.next).map(|root| certificates(root)).chain(self.former())
+    }
+
+    /// The roots that are trusted until their last certificates have expired.
+    pub fn former(&self) -> impl Iterator<Item = String> {
+        self.former.iter().map(|(root, _)| certificates(root))
     }
 
     /// What `supportedBackends` has of a proxy that has acknowledged the next root, if there is one.

@@ -61,6 +61,10 @@ impl Rotation {
     pub fn idle(&self, issuer: &str) -> &Authority {
         if self.old.name == issuer { &self.new } else { &self.old }
     }
+    /// The new CA has yet to issue. After a switch back it does not count, so that its outage cannot hold up the abort.
+    pub fn awaits_switch(&self, issuer: &str) -> bool {
+        self.old.name == issuer && !self.has_issued
+    }
     /// This control plane has the very CAs that are meant: the one that issues, and the one that is about to. A zone may have Secrets of its own under
     /// their names.
     pub fn is_at_hand(&self, world: &World, mesh: &str, issuer: &CaBackend) -> bool {

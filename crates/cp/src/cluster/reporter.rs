@@ -9,13 +9,13 @@ use ikada_api_types::{
     storage::{NodeBackups, NodeStorage},
 };
 use ikada_backup::{Backups, disk_space};
-use ikada_checks::{BackupFacts, ClusterFacts, Credential, MemberReport, NodeFacts, NodeReport, OpenPort, Purpose, Validity};
+use ikada_checks::{BackupFacts, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts, NodeReport, OpenPort, Purpose, Validity};
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::Survey;
-use ikada_metrics::Expiry;
+use ikada_metrics::{CaState, Expiry};
 use ikada_model::{Key, now};
 use ikada_pki::token::unverified_claims;
-use ikada_proxies::Proxies;
+use ikada_proxies::{ExternalCaState, Proxies};
 use ikada_raft::MAX_PROMOTION_LAG;
 use ikada_world::Replicator;
 use ikada_zone_state::zones::{self, Membership};
@@ -79,6 +79,7 @@ impl Reporter {
             BackupFacts { directory, interval: settings.interval, newest: status.newest, error: status.error, overdue }
         });
         let for_proxies = self.servers.lock().iter().find(|(server, _)| *server == Self::DP_SERVER).and_then(|(_, identity)| identity.current());
+        let failing = |ca: ExternalCaState| Some(FailingCa { owner: ca.owner, name: ca.name, reason: ca.failure?, deadline: ca.deadline });
         let facts = NodeFacts {
             data_dir: config.data_dir.clone(),
             disk_space: disk_space(&config.data_dir).ok(),
@@ -87,6 +88,7 @@ impl Reporter {
             backups,
             open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
             credentials: self.own_credentials(),
+            failing_cas: self.proxies.external_cas().into_iter().filter_map(failing).collect(),
             trust_anchor: for_proxies.map(|certificate| certificate.anchor_pem.clone()),
             rejected_by: self.monitor.rejections.recent(),
         };
@@ -129,6 +131,12 @@ impl Reporter {
             }
         };
         all.iter().chain(&stored.1).map(expiry).collect()
+    }
+
+    /// The external CAs, for the metrics.
+    pub fn external_cas(&self) -> Vec<CaState> {
+        let state = |ca: ExternalCaState| CaState { mesh: ca.mesh, name: ca.name, is_failing: ca.failure.is_some(), deadline: ca.deadline.map(|at| at.seconds()) };
+        self.proxies.external_cas().into_iter().map(state).collect()
     }
 
     /// The token with which this node would connect to the global.

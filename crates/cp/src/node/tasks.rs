@@ -43,6 +43,7 @@ impl Node {
         if has_proxies {
             self.tracker.spawn(tasks.named("DNS names in dataplanes", proxies.clone().run_hosts(self.config.dns_cache_ttl, self.stop.clone())));
         }
+        self.tracker.spawn(tasks.named("external CAs", proxies.clone().run_external_cas(self.stop.clone())));
         self.tracker.spawn(tasks.named("token revocations", proxies.clone().run_revocations(self.stop.clone())));
         if self.config.bootstrap.hds_enabled {
             self.tracker.spawn(tasks.named("health discovery", proxies.clone().run_health(self.stop.clone())));

@@ -31,7 +31,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  ikadactl ca status --mesh shop -o json")]
     Status(Output),
     /// Rotate the CA by running start, switch and finish
-    #[command(after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem --key-file key.pem")]
+    #[command(after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml")]
     Rotate {
         #[command(flatten)]
         new: NewCa,
@@ -64,6 +64,9 @@ pub struct NewCa {
     /// File with its private key (PEM)
     #[arg(long, requires = "cert_file", value_name = "FILE")]
     pub key_file: Option<PathBuf>,
+    /// YAML file with the `type` (vault or acmpca), the `conf` and optionally the `name` of an external CA
+    #[arg(long, conflicts_with = "cert_file", value_name = "FILE")]
+    pub backend: Option<PathBuf>,
 }
 
 /// How proxies are waited for.

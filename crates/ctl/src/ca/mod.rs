@@ -13,7 +13,7 @@ use crate::base::{
 use anyhow::{Context, bail};
 use args::{Command, NewCa, Wait};
 use ikada_api_types::{
-    ca::{CaStatus, CaSummary, ProvidedCa, RotationProgress, RotationRequest, RotationSkip, RotationStep},
+    ca::{CaStatus, CaSummary, ExternalBackend, ProvidedCa, RotationProgress, RotationRequest, RotationSkip, RotationStep},
     common::ErrorBody,
 };
 use reqwest::StatusCode;
@@ -66,6 +66,16 @@ fn read(file: &Path) -> anyhow::Result<String> {
     ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
+/// Reads an entry of `mtls.backends`, and returns its name and the rest. No error quotes a value, which may be a credential.
+fn read_backend(file: &Path) -> anyhow::Result<(Option<String>, ExternalBackend)> {
+    let entry = ikada_model::yaml::parse(&read(file)?).with_context(|| format!("cannot read {}", file.display()))?;
+    let has_other = entry.as_object().is_none_or(|fields| fields.keys().any(|field| !["name", "type", "conf"].contains(&field.as_str())));
+    let Some(kind) = entry["type"].as_str().filter(|_| !has_other) else {
+        bail!("{} must have `type` and `conf`, and may have `name`. The other fields of the backend stay as they are in the Mesh", file.display());
+    };
+    Ok((entry["name"].as_str().map(str::to_owned), ExternalBackend { kind: kind.to_owned(), conf: entry["conf"].clone() }))
+}
+
 impl MeshCa {
     async fn show(&self, format: Format) -> anyhow::Result<()> {
         let answer = self.client.get(&self.path).await?.ok()?;
@@ -81,7 +91,8 @@ impl MeshCa {
             (Some(cert), Some(key)) => Some(ProvidedCa { cert: read(cert)?, key: read(key)? }),
             _ => None,
         };
-        let request = RotationRequest { step: RotationStep::Start, skip: None, name: new.name.clone(), provided };
+        let (name, external) = new.backend.as_deref().map(read_backend).transpose()?.unzip();
+        let request = RotationRequest { step: RotationStep::Start, skip: None, name: new.name.clone().or(name.flatten()), provided, external };
         let rotation = self.client.post(&self.path, &request).await?.ok()?.decode::<CaStatus>()?.rotation.unwrap_or_default();
         output::line(&format!("Proxies are told to accept {} beside {}.", shown(&rotation.new), shown(&rotation.old)))
     }
@@ -101,7 +112,7 @@ impl MeshCa {
     /// Takes a step when it can be taken. Gives the name of the CA that issues then.
     async fn take(&self, step: RotationStep, wait: &Wait) -> anyhow::Result<String> {
         let skip = if wait.force { Some(RotationSkip::All) } else { wait.skip_offline.then_some(RotationSkip::Offline) };
-        let request = RotationRequest { step, skip, name: None, provided: None };
+        let request = RotationRequest { step, skip, name: None, provided: None, external: None };
         let (began, mut said) = (Instant::now(), String::new());
         loop {
             let answer = self.client.post(&self.path, &request).await?;

@@ -147,7 +147,7 @@ pub fn world(plan: &Plan, mode: Mode) -> anyhow::Result<World> {
 /// The CAs that Ikada could not use. Proxies of their meshes would get no certificates.
 pub fn unusable_cas(world: &World) -> Vec<String> {
     let of_mesh = |mesh: &Resource| {
-        let why = mesh_ca::load(world, mesh.name(), mesh.view::<Mesh>()?.enabled_backend()?).err()?;
+        let why = mesh_ca::load(world, mesh.name(), mesh.view::<Mesh>()?.enabled_backend().filter(|backend| !backend.is_external())?).err()?;
         Some(format!("{}: {why}", mesh.key))
     };
     world.list(Kind::Mesh).filter_map(|mesh| of_mesh(mesh)).collect()

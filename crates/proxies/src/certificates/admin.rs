@@ -65,7 +65,7 @@ impl Certificates {
             // If the proxy has another version, the stream calls `Holder::forget_missing`.
             Encoded::held(&generated.name, generated.type_url, &version)
         } else {
-            let pair = self.cas.admin(world)?.ca.admin_server_certificate(&names, SystemTime::now()).map_err(CertificateError::IssueAdmin)?;
+            let pair = self.cas.admin(world)?.0.admin_server_certificate(&names, SystemTime::now()).map_err(CertificateError::IssueAdmin)?;
             let body = with_certificate(&generated.body, &pair).ok_or(CertificateError::AdminWithoutTls)?;
             Encoded::marked(&ikada_xds::Resource { body: body.into(), ..generated.clone() }, &version)
         };

@@ -2,7 +2,7 @@
 
 use super::error::CaError;
 use crate::secret_data;
-use ikada_ca::{identity_ca, mesh_ca, rotation::Rotation};
+use ikada_ca::{external::External, identity_ca, mesh_ca, rotation::Rotation, version_key};
 use ikada_model::{
     Key, Kind, Resource,
     kinds::mesh_identity::{Bundled, MeshIdentity},
@@ -12,7 +12,7 @@ use ikada_pki::{Ca, MacKey, PemPair};
 use ikada_policy::identity::add_pem;
 use ikada_world::World;
 use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::SystemTime};
 
 /// A value with the versions of the resources that it is made from.
 type Versioned<T> = (Vec<u64>, Arc<T>);
@@ -56,33 +56,66 @@ impl<T> Cache<T> {
 pub(super) struct CaCache {
     issuers: Cache<MeshCa>,
     bundles: Cache<TrustBundle>,
+    admin: Cache<(Ca, String)>,
+    version_key: Cache<MacKey>,
 }
 
-/// A CA, and its certificate in the form that proxies get.
+/// A CA that issues the certificates of proxies.
 pub(super) struct MeshCa {
-    pub(super) ca: Ca,
+    pub(super) signer: Signer,
+    /// What proxies trust for it. Of an external CA that is the root.
     pub(super) cert_pem: String,
-    /// Signs the xDS versions of its certificates. It is derived from the CA's private key.
-    pub(super) version_key: MacKey,
+    /// Earlier releases signed the xDS versions with this key, which is derived from the CA's. It lets proxies keep their certificates in an upgrade.
+    pub(super) former_version_key: Option<MacKey>,
+}
+
+/// Who signs. `link` is the id of the link to an external CA.
+pub(super) enum Signer {
+    Own(Box<Ca>),
+    /// The zone's intermediate and its end, once the zone has one.
+    Intermediate { link: String, ca: Option<(Box<Ca>, SystemTime)> },
+    Direct { link: String, fingerprint: [u8; 32] },
 }
 
 /// The CAs that the proxies of a mesh trust. There are two during a rotation.
+#[derive(Default)]
 pub(super) struct TrustBundle {
     /// The certificates of the CAs.
     pub(super) pem: String,
-    /// The entries that a rotation adds to `supportedBackends` of a proxy that has this bundle.
-    pub(super) rotation_entries: Vec<String>,
+    /// The entries that a rotation and a new root add to `supportedBackends` of a proxy that has this bundle.
+    pub(super) entries: Vec<String>,
+    /// The entry for the last step of a rotation. The proxy also needs a certificate of the CA that issues.
+    pub(super) receipt: Option<String>,
+    /// The external CA that is about to issue. The receipt also says that this node can use it.
+    pub(super) awaited: Option<External>,
 }
 
 impl MeshCa {
     fn new(pair: PemPair) -> Result<Self, ikada_pki::Error> {
-        let version_key = MacKey::derive(pair.key_pem.as_bytes(), "ikada: versions of identity certificates, 1");
-        Ok(MeshCa { ca: Ca::from_pair(&pair)?, cert_pem: pair.cert_pem, version_key })
+        let former_version_key = Some(MacKey::derive(pair.key_pem.as_bytes(), "ikada: versions of identity certificates, 1"));
+        Ok(MeshCa { signer: Signer::Own(Box::new(Ca::from_pair(&pair)?)), cert_pem: pair.cert_pem, former_version_key })
+    }
+
+    fn external(world: &World, external: &External) -> Result<Self, CaError> {
+        let (link, mut cert_pem) = (external.id(), external.usable_root(world).ok_or(CaError::NoRoot)?);
+        let signer = if external.backend.intermediate().is_none() {
+            Signer::Direct { link, fingerprint: external.fingerprint(world) }
+        } else {
+            // An intermediate under a former root goes on until the zone has another one.
+            let is_trusted = |root: &String| *root == cert_pem || external.roots(world).is_some_and(|roots| roots.former().any(|r| r == *root));
+            let stored = external.intermediate(world).filter(|stored| is_trusted(&stored.root));
+            let ca = stored.as_ref().map(|i| Ca::from_pem(&i.chain, &i.key).map(|ca| (Box::new(ca), i.expires.system_time()))).transpose()?;
+            cert_pem = stored.map_or(cert_pem, |stored| stored.root);
+            Signer::Intermediate { link, ca }
+        };
+        Ok(MeshCa { signer, cert_pem, former_version_key: None })
     }
 }
 
+/// What a CA is loaded from, besides its Mesh or MeshIdentity.
 fn secret_keys(mesh: &str, backend: &CaBackend) -> Vec<Key> {
-    backend.secrets(mesh).iter().map(|name| Key::new(Kind::Secret, mesh, name)).collect()
+    let secrets = backend.secrets(mesh).into_iter().map(|name| Key::new(Kind::Secret, mesh, &name));
+    secrets.chain(External::of_mesh(mesh, backend).iter().flat_map(|external| [external.roots_key(), external.intermediate_key()])).collect()
 }
 
 impl CaCache {
@@ -93,6 +126,9 @@ impl CaCache {
     /// The CA of the enabled backend of a mesh.
     pub(super) fn of_mesh(&self, world: &World, mesh: &str, backend: &CaBackend) -> Result<Arc<MeshCa>, CaError> {
         self.issuers.get(world, Key::new(Kind::Mesh, "", mesh), &secret_keys(mesh, backend), || {
+            if let Some(external) = External::of_mesh(mesh, backend) {
+                return MeshCa::external(world, &external);
+            }
             MeshCa::new(mesh_ca::load(world, mesh, backend).map_err(CaError::Source)?).map_err(|e| CaError::InvalidBackend(backend.name.clone(), e))
         })
     }
@@ -103,11 +139,17 @@ impl CaCache {
         let rotation = Rotation::of(world, mesh, &backend.name);
         secrets.extend(rotation.iter().flat_map(|r| secret_keys(mesh, &r.idle(&backend.name).backend())));
         self.bundles.get(world, Key::new(Kind::Mesh, "", mesh), &secrets, || {
-            let mut bundle = TrustBundle { pem: String::new(), rotation_entries: Vec::new() };
+            let mut bundle = TrustBundle::default();
+            let idle = rotation.as_ref().and_then(|rotation| External::of_mesh(mesh, &rotation.idle(&backend.name).backend()));
             if let Some(rotation) = &rotation {
                 bundle.pem = rotation.old.pem() + &rotation.new.pem();
-                bundle.rotation_entries = vec![rotation.idle(&backend.name).name.clone()];
-                bundle.rotation_entries.extend(rotation.is_at_hand(world, mesh, backend).then(|| rotation.receipt(&backend.name)));
+                bundle.entries = vec![rotation.idle(&backend.name).name.clone()];
+                bundle.receipt = rotation.is_at_hand(world, mesh, backend).then(|| rotation.receipt(&backend.name));
+                bundle.awaited = idle.clone().filter(|_| rotation.awaits_switch(&backend.name));
+            }
+            for roots in External::of_mesh(mesh, backend).iter().chain(&idle).filter_map(|external| external.roots(world)) {
+                roots.trusted().for_each(|root| add_pem(&mut bundle.pem, &root));
+                bundle.entries.extend(roots.receipt());
             }
             add_pem(&mut bundle.pem, &self.of_mesh(world, mesh, backend)?.cert_pem);
             Ok(bundle)
@@ -120,13 +162,23 @@ impl CaCache {
             Ok(MeshCa::new(identity_ca::load(world, resource, identity, bundled).map_err(CaError::Source)?)?)
         })
     }
-    /// The CA of admin listeners.
-    pub(super) fn admin(&self, world: &World) -> Result<Arc<MeshCa>, CaError> {
+    /// The external CA of a MeshIdentity.
+    pub(super) fn of_extension(&self, world: &World, external: &External) -> Result<Arc<MeshCa>, CaError> {
+        let keys = [external.secret_keys(), vec![external.intermediate_key()]].concat();
+        self.issuers.get(world, external.owner.clone(), &keys, || MeshCa::external(world, external))
+    }
+    /// The key for the xDS versions of certificates, once the zone has one.
+    pub(super) fn version_key(&self, world: &World) -> Option<Arc<MacKey>> {
+        self.version_key.get(world, version_key::key(), &[], || version_key::load(world).ok_or_else(|| CaError::Source(String::new()))).ok()
+    }
+    /// The CA of admin listeners, and its certificate.
+    pub(super) fn admin(&self, world: &World) -> Result<Arc<(Ca, String)>, CaError> {
         let key = Key::new(Kind::GlobalSecret, "", "envoy-admin-ca");
         let stored = world.get(&key);
-        self.issuers.get(world, key, &[], || {
+        self.admin.get(world, key, &[], || {
             let bundle = stored.and_then(|r| String::from_utf8(secret_data(r)?).ok()).ok_or(CaError::AdminMissing)?;
-            Ok(MeshCa::new(PemPair::from_bundle(&bundle).map_err(CaError::AdminInvalid)?)?)
+            let pair = PemPair::from_bundle(&bundle).map_err(CaError::AdminInvalid)?;
+            Ok((Ca::from_pair(&pair)?, pair.cert_pem))
         })
     }
 }

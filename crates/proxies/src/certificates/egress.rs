@@ -1,89 +1,126 @@
 //! The certificates of a ZoneEgress. It has one in each mesh that has external services.
 
 use super::{
-    Certificates, Holder, MtlsInsight, RENEWAL_RETRY,
-    error::CaError,
+    CertificateError, Certificates, Holder, MtlsInsight, RENEWAL_RETRY,
     holder::{PendingTrust, Trust},
-    lifetime, renew_at,
+    obtain::{Need, Wait},
+    renew_at,
+    version::{Subject, subject},
 };
+use ikada_ca::mesh_ca::lifetime;
 use ikada_envoy::{EGRESS_SERVICE, ProxySecrets};
+use ikada_issuers::LeafRequest;
 use ikada_model::{Kind, Mesh, labels::TAG_SERVICE, mesh::CaBackend};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 /// The certificates of an egress, by mesh.
 #[derive(Default)]
-pub(super) struct EgressCertificates(BTreeMap<String, Certificate>);
+pub(super) struct EgressCertificates(BTreeMap<String, OfMesh>);
+
+#[derive(Default)]
+struct OfMesh {
+    certificate: Option<Certificate>,
+    /// The trust bundle that was read last.
+    bundle: Option<String>,
+    wait: Option<Box<Wait>>,
+    /// After a failure, this is when it is tried again.
+    retry_at: Option<SystemTime>,
+}
 
 struct Certificate {
-    secrets: ProxySecrets,
-    /// The certificate is replaced when the CA or the lifetime changes.
-    ca_pem: String,
-    lifetime: Duration,
+    identity: (String, String),
+    backend: String,
+    subject: Subject,
     renew_at: SystemTime,
+    not_after: SystemTime,
 }
 
 impl EgressCertificates {
     /// When the first of them has to be replaced.
     pub fn renew_at(&self) -> Option<SystemTime> {
-        self.0.values().map(|certificate| certificate.renew_at).min()
+        self.0.values().filter_map(|of_mesh| of_mesh.retry_at.or(of_mesh.certificate.as_ref().map(|c| c.renew_at))).min()
+    }
+
+    pub fn is_awaiting(&self) -> bool {
+        self.0.values().any(|of_mesh| of_mesh.wait.is_some())
+    }
+
+    /// When its certificate in a mesh expires, if that is from this backend.
+    pub fn expiration(&self, mesh: &str, backend: &str) -> Option<SystemTime> {
+        self.0.get(mesh)?.certificate.as_ref().filter(|c| c.backend == backend).map(|c| c.not_after)
+    }
+
+    /// Whether this is the secret of a mesh in which the egress waits for its first certificate from this node.
+    pub fn lacks(&self, secret: &str) -> bool {
+        let mesh = secret.strip_prefix("identity_cert:secret:").or_else(|| secret.strip_prefix("system_mtls_identity_"));
+        mesh.and_then(|mesh| self.0.get(mesh)).is_some_and(|of_mesh| of_mesh.certificate.is_none())
     }
 }
 
 impl Certificates {
-    pub(super) fn egress_secrets(&self, world: &World, holder: &Arc<Holder>) -> ProxySecrets {
-        let before = std::mem::take(&mut holder.state.lock().egress);
-        let all = self.egress_certificates(world, holder, before);
-        let meshes = all.0.iter().map(|(mesh, certificate)| (mesh.clone(), certificate.secrets.clone())).collect();
-        // The insight of an egress reports which steps of CA rotations it has acknowledged.
-        let bundles = world.list(Kind::Mesh).filter_map(|m| self.cas.trust_bundle(world, m.name(), m.view::<Mesh>()?.enabled_backend()?).ok());
-        let trust = Trust { accepts: bundles.flat_map(|bundle| bundle.rotation_entries.clone()).collect(), ..Trust::default() };
-        let mut state = holder.state.lock();
-        let has_changed = state.insight.get_or_insert_with(MtlsInsight::default).trust != trust;
-        state.pending_trust = has_changed.then_some(PendingTrust { trust, digest: None });
-        all.renew_at().into_iter().for_each(|at| self.renewals.add(at, holder));
-        state.egress = all;
-        ProxySecrets { meshes, ..ProxySecrets::default() }
-    }
-
-    /// In a mesh whose CA fails, the egress keeps its certificate.
-    fn egress_certificates(&self, world: &World, holder: &Holder, mut before: EgressCertificates) -> EgressCertificates {
+    /// In a mesh whose CA fails, the egress keeps its certificate. The other meshes are not held up.
+    pub(super) fn egress_secrets(&self, world: &World, holder: &Arc<Holder>) -> Result<ProxySecrets, CertificateError> {
         let has_external =
             |mesh: &str| [Kind::MeshExternalService, Kind::ExternalService].into_iter().any(|k| world.list_in(k, mesh).next().is_some());
-        let meshes = world.list(Kind::Mesh).filter(|m| has_external(m.name())).filter_map(|m| Some((m.name(), m.view::<Mesh>()?.enabled_backend()?)));
-        let of_mesh = |(mesh, backend): (&str, &CaBackend)| {
-            let current = before.0.remove(mesh);
-            let certificate = match self.egress_certificate(world, mesh, backend, current.as_ref()) {
-                Ok(certificate) => certificate,
-                Err(error) => {
-                    self.metrics.cert_generation_failure(mesh);
-                    tracing::warn!(proxy = %holder.id, mesh, error = error.to_string(), "the egress gets no new certificate in this mesh");
-                    Certificate { renew_at: SystemTime::now() + RENEWAL_RETRY, ..current? }
+        let state = &mut *holder.state.lock();
+        let mut before = std::mem::take(&mut state.egress);
+        let (mut secrets, mut trust, mut is_early) = (ProxySecrets::default(), Trust::default(), false);
+        for (mesh, backend) in world.list(Kind::Mesh).filter_map(|m| Some((m.name(), m.view::<Mesh>()?.enabled_backend()?))) {
+            let (bundle, mut is_current) = (self.cas.trust_bundle(world, mesh, backend).ok(), true);
+            if has_external(mesh) {
+                let mut of_mesh = before.0.remove(mesh).unwrap_or_default();
+                let result = self.egress_certificate(world, holder, mesh, backend, &mut of_mesh);
+                of_mesh.retry_at = result.is_err().then(|| SystemTime::now() + RENEWAL_RETRY);
+                is_current = result.is_ok();
+                match result {
+                    Ok(()) => {}
+                    Err(CertificateError::Awaited(None)) => is_early |= of_mesh.wait.as_ref().is_some_and(|wait| wait.is_new()),
+                    Err(error) => {
+                        self.metrics.cert_generation_failure(mesh);
+                        tracing::warn!(proxy = %holder.id, mesh, error = error.to_string(), "the egress gets no new certificate in this mesh");
+                    }
                 }
-            };
-            Some((mesh.to_owned(), certificate))
-        };
-        EgressCertificates(meshes.filter_map(of_mesh).collect())
+                of_mesh.bundle = bundle.as_ref().map(|bundle| bundle.pem.clone()).or(of_mesh.bundle);
+                // An egress that has reconnected may still have a certificate, which `Certificates::encode` leaves in place.
+                let kept = (holder.resumes && of_mesh.wait.is_some()).then(Default::default);
+                if let Some(identity) = of_mesh.certificate.as_ref().map(|c| c.identity.clone()).or(kept) {
+                    let own = ProxySecrets { identity: Some(identity), mesh_ca: of_mesh.bundle.clone(), ..ProxySecrets::default() };
+                    secrets.meshes.insert(mesh.to_owned(), own);
+                }
+                state.egress.0.insert(mesh.to_owned(), of_mesh);
+            }
+            // The insight of an egress reports which steps of CA rotations it has acknowledged.
+            trust.accepts.extend(bundle.iter().flat_map(|bundle| self.receipts(world, bundle, is_current)));
+        }
+        state.egress.renew_at().into_iter().for_each(|at| self.renewals.add(at, holder));
+        // A new egress must not report that it is ready just before its certificates arrive.
+        if is_early && !holder.resumes && state.insight.is_none() {
+            return Err(CertificateError::Awaited(None));
+        }
+        let has_changed = state.insight.get_or_insert_with(MtlsInsight::default).trust != trust;
+        state.pending_trust = has_changed.then_some(PendingTrust { trust, digest: None });
+        Ok(secrets)
     }
 
-    fn egress_certificate(&self, world: &World, mesh: &str, backend: &CaBackend, current: Option<&Certificate>) -> Result<Certificate, CaError> {
-        let ca = self.cas.of_mesh(world, mesh, backend)?;
-        let mesh_ca = Some(self.cas.trust_bundle(world, mesh, backend)?.pem.clone());
-        let (lifetime, now) = (lifetime(backend), SystemTime::now());
-        let (identity, renew_at) = match current.filter(|c| c.ca_pem == ca.cert_pem && c.lifetime == lifetime && c.renew_at > now) {
-            Some(current) => (current.secrets.identity.clone(), current.renew_at),
-            None => {
-                let services = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
-                let tags = BTreeMap::from([(TAG_SERVICE.to_owned(), services.clone())]);
-                let issued = ca.ca.workload_certificate(mesh, &services, &tags, lifetime, now)?;
-                self.metrics.cert_generation(mesh);
-                (Some((issued.chain_pem, issued.key_pem)), renew_at(now, issued.not_after))
-            }
-        };
-        Ok(Certificate { secrets: ProxySecrets { identity, mesh_ca, ..ProxySecrets::default() }, ca_pem: ca.cert_pem.clone(), lifetime, renew_at })
+    fn egress_certificate(&self, world: &World, holder: &Holder, mesh: &str, backend: &CaBackend, own: &mut OfMesh) -> Result<(), CertificateError> {
+        let (ca, lifetime) = (self.cas.of_mesh(world, mesh, backend)?, lifetime(backend));
+        let services = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
+        let tags = BTreeMap::from([(TAG_SERVICE.to_owned(), services.clone())]);
+        let subject = subject(&format!("{} {lifetime:?}", backend.name), &tags, &services, &ca.cert_pem);
+        if own.certificate.as_ref().is_some_and(|c| c.subject == subject && c.renew_at > SystemTime::now()) {
+            own.wait = None;
+            return Ok(());
+        }
+        let request = LeafRequest { uris: ikada_pki::workload_uris(mesh, &services, &tags), tags, lifetime };
+        let expires = own.certificate.as_ref().map(|c| c.not_after);
+        let issued = self.obtain(&ca, Need { proxy: &holder.id, mesh, subject, request, is_chained: false, expires }, &mut own.wait)?;
+        let (renew_at, not_after) = (renew_at(issued.at, issued.not_after), issued.not_after);
+        own.certificate = Some(Certificate { identity: (issued.chain_pem, issued.key_pem), backend: backend.name.clone(), subject, renew_at, not_after });
+        Ok(())
     }
 }

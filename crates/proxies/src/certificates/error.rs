@@ -8,6 +8,8 @@ pub(crate) enum CaError {
     /// Its certificate or key cannot be read from where the resource says.
     #[error("{0}")]
     Source(String),
+    #[error("the root of the external CA is not known yet, see `ikadactl check`")]
+    NoRoot,
     #[error(transparent)]
     Pki(#[from] ikada_pki::Error),
     #[error("CA of backend {0:?}: {1}")]
@@ -48,6 +50,9 @@ pub(crate) enum CertificateError {
     UnreadableDataplane,
     #[error("cannot issue a certificate: {0}")]
     Issue(ikada_pki::Error),
+    /// An external CA has not issued it yet. There is a reason if that is more than a matter of time.
+    #[error("the external CA has not issued its certificate{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
+    Awaited(Option<String>),
     #[error("cannot issue the admin listener's certificate: {0}")]
     IssueAdmin(ikada_pki::Error),
     #[error("the admin listener has no place for a certificate")]
@@ -57,6 +62,7 @@ pub(crate) enum CertificateError {
 impl CertificateError {
     /// Whether the CA cannot be loaded or cannot sign.
     pub fn is_of_the_ca(&self) -> bool {
-        matches!(self, CertificateError::Ca(_) | CertificateError::Identity(_, IdentityError::Ca(_)) | CertificateError::Issue(_))
+        !matches!(self, CertificateError::Ca(CaError::NoRoot))
+            && matches!(self, CertificateError::Awaited(Some(_)) | CertificateError::Ca(_) | CertificateError::Identity(_, IdentityError::Ca(_)) | CertificateError::Issue(_))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{
     egress::EgressCertificates,
+    obtain::Wait,
     version,
     workload::{Identity, KnownSubject},
 };
@@ -72,6 +73,8 @@ pub(crate) struct Holder {
     pub(super) stream_id: u64,
     /// The proxy's token confirms its label `kuma.io/workload`, or no token is required.
     pub(super) is_bound: bool,
+    /// The proxy still has the resources of an earlier stream.
+    pub(super) resumes: bool,
     pub(super) state: Mutex<State>,
 }
 
@@ -79,6 +82,8 @@ pub(crate) struct Holder {
 pub(super) struct State {
     /// The certificate of a Dataplane.
     pub identity: Option<Identity>,
+    /// It waits for a certificate from an external CA.
+    pub wait: Option<Box<Wait>>,
     /// Most generations ask for the same certificate as the one before.
     pub known_subject: Option<KnownSubject>,
     pub egress: EgressCertificates,
@@ -103,6 +108,9 @@ pub(super) struct State {
 impl State {
     /// When the proxy has to be regenerated for its certificates next.
     pub fn next_deadline(&self) -> Option<SystemTime> {
+        if self.wait.is_some() {
+            return self.retry_at;
+        }
         let Some(identity) = &self.identity else { return self.claim_until.or(self.egress.renew_at()) };
         let renewal = self.retry_at.map_or(identity.renew_at(), |retry_at| retry_at.max(identity.renew_at()));
         Some(identity.rename_at().map_or(renewal, |rename_at| rename_at.min(renewal)))
@@ -113,7 +121,7 @@ impl Holder {
     /// `resumes` says that the proxy still has the resources of an earlier stream.
     pub fn new(id: ProxyId, stream_id: u64, is_bound: bool, resumes: bool) -> Arc<Holder> {
         let state = State { claim_until: resumes.then(|| SystemTime::now() + CLAIM_TIMEOUT), keeps_admin_listener: resumes, ..State::default() };
-        Arc::new(Holder { id, stream_id, is_bound, state: Mutex::new(state) })
+        Arc::new(Holder { id, stream_id, is_bound, resumes, state: Mutex::new(state) })
     }
 
     /// Records the versions of the secrets that the proxy has from an earlier stream. Returns whether it has to be regenerated.
@@ -163,6 +171,19 @@ impl Holder {
     /// When the proxy's certificate expires, if this control plane has issued it.
     pub fn expiration(&self) -> Option<Timestamp> {
         self.state.lock().insight.as_ref()?.expiration
+    }
+
+    /// When its certificate in a mesh expires, if that is from this backend or MeshIdentity.
+    pub(super) fn expiration_from(&self, mesh: &str, issuer: &str) -> Option<Timestamp> {
+        let state = self.state.lock();
+        let own = state.insight.as_ref().filter(|insight| *self.id.mesh == *mesh && insight.trust.issuer == issuer);
+        own.and_then(|insight| insight.expiration).or_else(|| state.egress.expiration(mesh, issuer).map(Into::into))
+    }
+
+    /// Whether it waits for a certificate from an external CA.
+    pub(super) fn is_awaiting(&self) -> bool {
+        let state = self.state.lock();
+        state.wait.is_some() || state.egress.is_awaiting()
     }
 
     /// When the certificate was issued and when it expires, in seconds since 1970.

@@ -8,16 +8,19 @@ mod authorities;
 mod egress;
 mod error;
 mod holder;
+mod links;
+mod obtain;
 mod renewals;
 mod version;
 mod workload;
 
 pub(crate) use error::CertificateError;
 pub(crate) use holder::{Holder, MtlsInsight};
+pub use links::ExternalCaState;
 
 use ikada_envoy::ProxySecrets;
 use ikada_metrics::Metrics;
-use ikada_model::{ProxyId, ProxyKind, Resource, mesh::CaBackend, mesh::parse_lifetime};
+use ikada_model::{ProxyId, ProxyKind, Resource};
 use ikada_world::World;
 use ikada_xds::Encoded;
 use std::{
@@ -29,16 +32,12 @@ use std::{
 const SHORTEST_ROTATION: Duration = Duration::from_secs(1);
 /// The pause after a failed renewal. It is the default of Kuma's `general.certGenerationBaseBackoff`.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+/// A proxy that has a certificate and waits for the next one is regenerated when that arrives, and else after this long.
+const AWAITED_RETRY: Duration = Duration::from_secs(300);
 
 /// A certificate is replaced after four fifths of its life.
 fn renew_at(issued_at: SystemTime, not_after: SystemTime) -> SystemTime {
     issued_at + not_after.duration_since(issued_at).unwrap_or_default().mul_f64(0.8).max(SHORTEST_ROTATION)
-}
-
-/// The lifetime of the workload certificates of a backend.
-fn lifetime(backend: &CaBackend) -> Duration {
-    let text = backend.dp_cert.as_ref().and_then(|d| d.rotation.as_ref()).map(|r| r.expiration.as_str()).unwrap_or("");
-    parse_lifetime(text).filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY)
 }
 
 /// The CAs and the renewal schedule of one node.
@@ -47,21 +46,22 @@ pub(crate) struct Certificates {
     metrics: Arc<Metrics>,
     cas: authorities::CaCache,
     renewals: renewals::Renewals,
+    links: links::Links,
 }
 
 impl Certificates {
     pub fn new(zone: String, metrics: Arc<Metrics>) -> Certificates {
-        Certificates { zone, metrics, cas: authorities::CaCache::default(), renewals: renewals::Renewals::default() }
+        Certificates { zone, metrics, cas: authorities::CaCache::default(), renewals: renewals::Renewals::default(), links: links::Links::default() }
     }
 
     /// Starts to track a stream. It takes over the certificates of `previous`, the proxy's older stream on this node.
     pub fn attach(&self, holder: &Arc<Holder>, previous: Option<&Holder>) {
         let inherited = previous.map(|previous| {
             let mut from = previous.state.lock();
-            (from.identity.take(), from.admin_listener.take(), from.insight.take())
+            (from.identity.take(), from.admin_listener.take(), from.insight.take(), std::mem::take(&mut from.egress))
         });
         let state = &mut *holder.state.lock();
-        (state.identity, state.admin_listener, state.insight) = inherited.unwrap_or_default();
+        (state.identity, state.admin_listener, state.insight, state.egress) = inherited.unwrap_or_default();
         if state.identity.is_some() {
             state.claim_until = None;
         }
@@ -73,6 +73,7 @@ impl Certificates {
     /// Stops tracking a stream that has closed.
     pub fn detach(&self, holder: &Holder) {
         self.renewals.remove(holder);
+        holder.state.lock().wait = None;
     }
 
     /// Returns the secrets that a proxy is generated with, and issues the certificates that are missing or due. `resource` is the proxy's
@@ -84,13 +85,13 @@ impl Certificates {
                     self.metrics.cert_generation_failure(&holder.id.mesh);
                 }
             })?,
-            ProxyKind::Egress => self.egress_secrets(world, holder),
+            ProxyKind::Egress => self.egress_secrets(world, holder)?,
             ProxyKind::Ingress => ProxySecrets::default(),
         };
         if has_admin {
             // `encode` puts the certificate into the listener, unless the proxy has one.
             secrets.admin_server = Some(Default::default());
-            secrets.admin_ca = Some(self.cas.admin(world)?.cert_pem.clone());
+            secrets.admin_ca = Some(self.cas.admin(world)?.1.clone());
         }
         Ok(secrets)
     }
@@ -106,6 +107,9 @@ impl Certificates {
         if holder.id.kind == ProxyKind::Dataplane && workload::is_identity_secret(generated) {
             return Ok(Some(workload::identity_secret(holder, generated)));
         }
+        if holder.id.kind == ProxyKind::Egress && workload::is_identity_secret(generated) && holder.state.lock().egress.lacks(&generated.name) {
+            return Ok(Some(Encoded::undecided(&generated.name, generated.type_url)));
+        }
         admin::is_admin_listener(generated).then(|| self.admin_listener(world, holder, resource, generated)).transpose()
     }
 
@@ -116,7 +120,11 @@ impl Certificates {
         let now = SystemTime::now();
         let mut state = holder.state.lock();
         let is_due = state.identity.as_ref().is_some_and(|identity| identity.renew_at() <= now);
-        state.retry_at = is_due.then(|| now + RENEWAL_RETRY);
+        state.retry_at = match &state.wait {
+            Some(wait) if state.identity.is_some() && !wait.is_new() => Some(now + AWAITED_RETRY),
+            Some(_) => Some(now + obtain::PATIENCE),
+            None => is_due.then(|| now + RENEWAL_RETRY),
+        };
         if let Some(at) = state.retry_at {
             self.renewals.add(at, holder);
         }
@@ -136,6 +144,12 @@ impl Certificates {
             }
         }
         (due, self.renewals.next())
+    }
+
+    /// The entries of `supportedBackends` for a trust bundle. `is_current` says that the proxy's certificate is from the CA that issues.
+    fn receipts(&self, world: &World, bundle: &authorities::TrustBundle, is_current: bool) -> Vec<String> {
+        let receipt = bundle.receipt.as_ref().filter(|_| is_current && bundle.awaited.as_ref().is_none_or(|next| self.can_issue(world, next)));
+        bundle.entries.iter().chain(receipt).cloned().collect()
     }
 
     /// The number of lookups in the cache of issuing CAs, by their result.

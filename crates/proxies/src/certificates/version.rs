@@ -1,11 +1,10 @@
 //! The xDS version of an identity secret, by which a proxy keeps its certificate when it reconnects to any node.
 //!
-//! The version has the times of the certificate and an HMAC whose key all nodes derive from the CA's. The HMAC covers the proxy, the CA, the
+//! The version has the times of the certificate and an HMAC whose key all nodes of the zone read from the store. The HMAC covers the proxy, the CA, the
 //! tags and the mTLS settings, so a version that was issued for anything else, or that nobody issued, is not recognized.
 
-use super::authorities::MeshCa;
 use ikada_model::ProxyId;
-use ikada_pki::sha256;
+use ikada_pki::{MacKey, sha256};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -46,19 +45,19 @@ fn times(issued_at: u64, not_after: u64) -> [u8; 16] {
     (u128::from(issued_at) << 64 | u128::from(not_after)).to_be_bytes()
 }
 
-pub(super) fn sign(ca: &MeshCa, id: &ProxyId, subject: &Subject, issued_at: SystemTime, not_after: SystemTime) -> String {
+pub(super) fn sign(key: &MacKey, id: &ProxyId, subject: &Subject, issued_at: SystemTime, not_after: SystemTime) -> String {
     let (issued_at, not_after) = (millis(issued_at), millis(not_after));
-    let code = ca.version_key.code(&signed_parts(id, subject, &times(issued_at, not_after)));
+    let code = key.code(&signed_parts(id, subject, &times(issued_at, not_after)));
     format!("{PREFIX}{issued_at:x}-{not_after:x}-{code}")
 }
 
-/// Returns when the certificate was issued and when it expires, if this CA signed the version for this proxy and subject.
-pub(super) fn verify(ca: &MeshCa, id: &ProxyId, subject: &Subject, version: &str) -> Option<(SystemTime, SystemTime)> {
+/// Returns when the certificate was issued and when it expires, if this key signed the version for this proxy and subject.
+pub(super) fn verify(key: &MacKey, id: &ProxyId, subject: &Subject, version: &str) -> Option<(SystemTime, SystemTime)> {
     let mut parts = version.strip_prefix(PREFIX)?.split('-');
     let (issued_at, not_after, code) = (parts.next()?, parts.next()?, parts.next()?);
     let number = |text: &str| u64::from_str_radix(text, 16).ok().filter(|n| format!("{n:x}") == text);
     let (issued_at, not_after) = (number(issued_at)?, number(not_after)?);
-    let is_genuine = parts.next().is_none() && ca.version_key.verify(&signed_parts(id, subject, &times(issued_at, not_after)), code);
+    let is_genuine = parts.next().is_none() && key.verify(&signed_parts(id, subject, &times(issued_at, not_after)), code);
     let instant = |ms: u64| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
     is_genuine.then_some((instant(issued_at)?, instant(not_after)?))
 }

@@ -5,16 +5,18 @@ use super::{
     authorities::MeshCa,
     error::IdentityError,
     holder::{PendingTrust, State, Trust},
-    lifetime, renew_at,
+    obtain::{Issued, Need},
+    renew_at,
     version::{self, Subject, subject},
 };
+use ikada_ca::{external::External, mesh_ca::lifetime};
 use ikada_envoy::{GenerateError, ProxySecrets};
+use ikada_issuers::LeafRequest;
 use ikada_model::{
     Dataplane, Kind, Kri, Mesh, MeshService, Resource,
-    kinds::mesh_identity::{Bundled, MeshIdentity, ProviderType},
+    kinds::mesh_identity::{MeshIdentity, ProviderType, Terms},
     mesh::CaBackend,
 };
-use ikada_pki::WorkloadCertificate;
 use ikada_policy::identity::{Selected, has_identities, notices, selected_identity, trusts};
 use ikada_world::World;
 use ikada_xds::{Encoded, type_url};
@@ -92,6 +94,11 @@ impl Identity {
         matches!(&self.secret, Secret::Encoded(encoded) if encoded.is_held())
     }
 
+    /// Whether it can stay in the place of the requested certificate while that is awaited.
+    fn stands_in(&self, request: &CertificateRequest, issuer: &str) -> bool {
+        self.subject == request.subject || self.name.as_ref().map_or(matches!(request.names, Names::Services), |name| name.issuer == issuer)
+    }
+
     fn spiffe_id_from(&self, issuer: &str) -> Option<&String> {
         self.name.as_ref().filter(|name| name.issuer == issuer).map(|name| &name.spiffe_id)
     }
@@ -130,15 +137,14 @@ enum Names {
 }
 
 impl CertificateRequest {
-    fn issue(&self, dataplane: &Resource, now: SystemTime) -> Result<WorkloadCertificate, CertificateError> {
-        let issued = match &self.names {
-            Names::Services => {
-                let spec = spec_of(dataplane)?;
-                self.ca.ca.workload_certificate(dataplane.mesh(), &spec.identities(&dataplane.labels), &spec.tag_set(), self.lifetime, now)
-            }
-            Names::SpiffeId(id) => self.ca.ca.identity_certificate(id, self.lifetime, now),
+    fn leaf(&self, dataplane: &Resource) -> Result<LeafRequest, CertificateError> {
+        let spec = spec_of(dataplane)?;
+        let tags = spec.tag_set();
+        let uris = match &self.names {
+            Names::Services => ikada_pki::workload_uris(dataplane.mesh(), &spec.identities(&dataplane.labels), &tags),
+            Names::SpiffeId(id) => vec![id.clone()],
         };
-        issued.map_err(CertificateError::Issue)
+        Ok(LeafRequest { uris, tags, lifetime: self.lifetime })
     }
 }
 
@@ -194,16 +200,26 @@ impl Certificates {
         let Some((mut trust, action)) = self.decide(world, holder, mesh, dataplane)? else {
             let state = &mut *holder.state.lock();
             state.insight_changed |= state.identity.is_some() || state.insight.is_some();
-            (state.identity, state.insight, state.pending_trust) = (None, None, None);
+            (state.identity, state.insight, state.pending_trust, state.wait) = (None, None, None, None);
             return Ok(secrets);
         };
-        trust.accepts.extend(bundle.iter().flat_map(|bundle| bundle.rotation_entries.iter().cloned()));
         let has_agent = matches!(action, Action::LeaveToAgent);
         let state = &mut *holder.state.lock();
+        let mut is_current = true;
+        if !matches!(action, Action::Issue(_)) {
+            state.wait = None;
+        }
         match action {
             Action::Issue(request) => {
-                self.ensure_certificate(world, holder, state, dataplane, &request)?;
-                if let (Some(identity), Names::SpiffeId(spiffe_id)) = (&mut state.identity, request.names) {
+                match self.ensure_certificate(world, holder, state, dataplane, &request) {
+                    // Other changes go on with the certificate that the proxy has, unless the new configuration names another secret.
+                    Err(CertificateError::Awaited(_)) if state.identity.as_ref().is_some_and(|own| own.stands_in(&request, &trust.issuer)) => {}
+                    result => result?,
+                }
+                is_current = state.identity.as_ref().is_none_or(|identity| identity.subject == request.subject);
+                if let Some(known) = state.insight.as_ref().filter(|_| !is_current) {
+                    (trust.issuer, trust.spiffe_id) = (known.trust.issuer.clone(), known.trust.spiffe_id.clone());
+                } else if let (Some(identity), Names::SpiffeId(spiffe_id)) = (&mut state.identity, request.names) {
                     identity.name = Some(SpiffeName { issuer: trust.issuer.clone(), spiffe_id });
                 }
             }
@@ -217,6 +233,7 @@ impl Certificates {
                 (insight.expiration, insight.last_regeneration) = (None, None);
             }
         }
+        trust.accepts.extend(bundle.iter().flat_map(|bundle| self.receipts(world, bundle, is_current)));
         // A new proxy has no earlier trust, so its insight need not wait for an ACK.
         if let Some(insight) = state.insight.as_mut().filter(|insight| insight.trust.issuer.is_empty()) {
             insight.trust = trust.clone();
@@ -249,17 +266,15 @@ impl Certificates {
         let id = terms.spec.spiffe_id(resource, dataplane, &self.zone).map_err(|error| of_identity(IdentityError::Template(error)))?;
         let (issuer, mesh) = (Kri::of(resource).to_string(), &holder.id.mesh);
         let mut trust = Trust { issuer, accepts: trusted(world, mesh), spiffe_id: Some(id.clone()), notices: notices(world, mesh) };
-        if terms.spec.provider.as_ref().is_some_and(|provider| provider.kind != ProviderType::Bundled) {
+        if terms.spec.provider.as_ref().is_some_and(|provider| provider.kind == ProviderType::Spire) {
             return Ok(Some((trust, Action::LeaveToAgent)));
         }
-        let (ca, bundled) = match self.trusted_ca(world, resource, &terms.ca) {
+        let (ca, lifetime) = match self.trusted_ca(world, resource, &terms) {
             Ok(trusted) => trusted,
             Err(error) => return Ok(Some((trust, Action::Keep(of_identity(error))))),
         };
         let id = self.usable_spiffe_id(world, holder, &trust.issuer, id);
         trust.spiffe_id = Some(id.clone());
-        let given = bundled.certificate_parameters.as_ref().and_then(|p| p.expiry?.to_std());
-        let lifetime = given.filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY);
         let subject = subject(&format!("{} {id} {}", trust.issuer, lifetime.as_nanos()), &BTreeMap::new(), &BTreeSet::new(), &ca.cert_pem);
         Ok(Some((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::SpiffeId(id), lifetime }))))
     }
@@ -292,12 +307,18 @@ impl Certificates {
         Ok((trust, Action::Issue(CertificateRequest { ca, subject, names: Names::Services, lifetime: lifetime(backend) })))
     }
 
-    /// Returns the CA that a MeshIdentity's spec names, if it is `in_use`, the one that its status says all proxies trust.
-    fn trusted_ca<'r>(&self, world: &World, resource: &'r Resource, in_use: &str) -> Result<(Arc<MeshCa>, &'r Bundled), IdentityError> {
-        let (spec, bundled) =
-            resource.view::<MeshIdentity>().and_then(|spec| Some((spec, spec.bundled()?))).ok_or(IdentityError::ProviderChanging)?;
+    /// Returns the CA that a MeshIdentity's spec names and the lifetime of its certificates, if it is that of `in_use`, which all proxies trust.
+    fn trusted_ca(&self, world: &World, resource: &Resource, in_use: &Terms) -> Result<(Arc<MeshCa>, Duration), IdentityError> {
+        let is_extension = in_use.spec.provider.as_ref().is_some_and(|provider| provider.kind == ProviderType::Extension);
+        if let Some(external) = External::of_identity(resource, &self.zone).filter(|_| is_extension) {
+            return Ok((self.cas.of_extension(world, &external)?, lifetime(&external.backend)));
+        }
+        let bundled = resource.view::<MeshIdentity>().and_then(|spec| Some((spec, spec.bundled()?)));
+        let (spec, bundled) = bundled.filter(|_| !is_extension).ok_or(IdentityError::ProviderChanging)?;
         let ca = self.cas.of_identity(world, resource, spec, bundled)?;
-        if in_use.is_empty() || in_use == ca.cert_pem { Ok((ca, bundled)) } else { Err(IdentityError::CaNotTrusted) }
+        let given = bundled.certificate_parameters.as_ref().and_then(|p| p.expiry?.to_std());
+        let lifetime = given.filter(|d| !d.is_zero()).unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY);
+        if in_use.ca.is_empty() || in_use.ca == ca.cert_pem { Ok((ca, lifetime)) } else { Err(IdentityError::CaNotTrusted) }
     }
 
     /// Returns the SPIFFE ID for the proxy's next certificate. That is its current one for as long as clients would reject `new`.
@@ -333,26 +354,38 @@ impl Certificates {
     ) -> Result<(), CertificateError> {
         let (now, id, subject) = (SystemTime::now(), &holder.id, request.subject);
         if state.identity.as_ref().is_some_and(|identity| identity.subject == subject && identity.renew_at() > now) {
+            state.wait = None;
             return Ok(());
         }
-        let claimed = state.claim.take().and_then(|claim| Some((version::verify(&request.ca, id, &subject, &claim)?, claim)));
-        let ((issued_at, not_after), secret) = match claimed.filter(|((at, end), _)| *at <= now && renew_at(*at, *end) > now) {
-            Some((times, version)) => {
-                self.metrics.cert_kept(&id.mesh);
-                (times, Secret::Claimed(version))
-            }
+        let own_key = self.cas.version_key(world);
+        let mut keys = own_key.as_deref().into_iter().chain(&request.ca.former_version_key);
+        let claimed = state.claim.take().and_then(|claim| Some((keys.clone().find_map(|key| version::verify(key, id, &subject, &claim))?, claim)));
+        let ((issued_at, not_after), secret) = match claimed.filter(|((at, end), _)| *at <= now && *end > now) {
+            Some((times, version)) if renew_at(times.0, times.1) > now => (times, Secret::Claimed(version)),
             None if state.claim_until.is_some_and(|until| until > now) => {
                 // The proxy keeps its certificate until its claim arrives.
                 (state.identity, state.waits_for_claim) = (None, true);
                 return Ok(());
             }
-            None => {
-                let WorkloadCertificate { chain_pem, key_pem, not_after, .. } = request.issue(dataplane, now)?;
-                self.metrics.cert_generation(&id.mesh);
-                let version = version::sign(&request.ca, id, &subject, now, not_after);
-                ((now, not_after), Secret::Issued(Box::new(IssuedCertificate { chain_pem, key_pem, version })))
+            due => {
+                let expires = due.as_ref().map(|((_, end), _)| *end).or(state.identity.as_ref().map(|identity| identity.not_after));
+                let is_chained = matches!(request.names, Names::SpiffeId(_));
+                let need = Need { proxy: id, mesh: &id.mesh, subject, request: request.leaf(dataplane)?, is_chained, expires };
+                match (self.obtain(&request.ca, need, &mut state.wait), due) {
+                    (Ok(Issued { chain_pem, key_pem, at, not_after }), _) => {
+                        // Without a key, no node recognizes the version.
+                        let unsigned = || uuid::Uuid::new_v4().to_string();
+                        let version = keys.next().map_or_else(unsigned, |key| version::sign(key, id, &subject, at, not_after));
+                        ((at, not_after), Secret::Issued(Box::new(IssuedCertificate { chain_pem, key_pem, version })))
+                    }
+                    (Err(CertificateError::Awaited(_)), Some((times, version))) => (times, Secret::Claimed(version)),
+                    (Err(error), _) => return Err(error),
+                }
             }
         };
+        if matches!(secret, Secret::Claimed(_)) {
+            self.metrics.cert_kept(&id.mesh);
+        }
         let insight = state.insight.get_or_insert_with(|| MtlsInsight::stored(world, id));
         (insight.expiration, insight.last_regeneration) = (Some(not_after.into()), Some(issued_at.into()));
         insight.regenerations = insight.regenerations.saturating_add(u32::from(matches!(secret, Secret::Issued(_))));

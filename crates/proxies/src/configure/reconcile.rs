@@ -5,6 +5,7 @@
 
 use crate::{
     Proxies, Proxy,
+    certificates::CertificateError,
     configure::{
         GenerationError,
         assemble::wire,
@@ -224,6 +225,8 @@ impl Proxies {
                 self.set_error(proxy, None);
                 Ok(self.publish(inputs, proxy, snapshot))
             }
+            // The proxy is generated again when its certificate has arrived.
+            Err(GenerationError::Certificate(CertificateError::Awaited(None))) => return Some(outcome),
             Err(error) => {
                 self.set_error(proxy, Some(error.to_string()));
                 self.not_generated(proxy);

@@ -18,6 +18,7 @@ use ikada_ca::{
 };
 use ikada_model::{Kind, Resource, Violation, now};
 use ikada_world::World;
+use serde_json::json;
 
 const ROTATE: &str = "Could not rotate the CA";
 /// Bytes of a request: a key and a long chain.
@@ -39,7 +40,7 @@ fn check_mesh(mesh: &Resource, spec: &ikada_model::Json) -> Vec<Violation> {
 
 fn secured<'w>(state: &ApiState, world: &'w World, mesh: &str, title: &str) -> Result<SecuredMesh<'w>, ApiError> {
     let resource = world.mesh(mesh).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, title, format!("there is no mesh {mesh:?}")))?;
-    SecuredMesh::of(world, state.options.mode, resource).map_err(|e| error(title, e))
+    SecuredMesh::of(world, state.options.mode, resource).map(|mesh| mesh.with_trial(ikada_issuers::trial)).map_err(|e| error(title, e))
 }
 
 /// The status shows the mesh and the progress of all its proxies.
@@ -65,8 +66,15 @@ pub async fn status(call: Call) -> Result<Json<CaStatus>, ApiError> {
 pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<Json<CaStatus>, ApiError> {
     let state = &call.state;
     check_writable(state, Kind::Mesh)?;
-    let request = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
+    let request: RotationRequest = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
     let world = state.replicator.linearizable().await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    if let Some((external, stored)) = request.external.as_ref().zip(world.mesh(call.target.mesh())) {
+        // The trial sends credentials to the CA, so the caller needs the rights to write a Mesh with it.
+        let mut spec = stored.spec.parsed();
+        spec["mtls"] = json!({"enabledBackend": "new", "backends": [{"name": "new", "type": external.kind, "conf": external.conf}]});
+        let new = Resource::new(stored.key.clone(), spec.into()).with_labels(stored.labels.clone());
+        call.caller.require(Action::Write { key: &stored.key, stored: Some(stored), new: Some(&new) })?;
+    }
     let ops = secured(state, &world, call.target.mesh(), ROTATE)?.step(&request, now(), check_mesh).await.map_err(|e| error(ROTATE, e))?;
     if !ops.is_empty() {
         call.caller.require_writes(&world, &ops)?;

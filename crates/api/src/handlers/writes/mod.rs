@@ -1,6 +1,7 @@
 //! Writes resources, alone or in batches, and follows their rollout.
 
 pub mod batch;
+mod external_ca;
 pub mod import;
 pub mod rollback;
 pub mod rollout;

@@ -83,7 +83,10 @@ impl Draft<'_> {
     async fn put(&mut self, key: &Key, decoded: &Decoded, plan: &Plan) -> Result<ItemOutcome, ApiError> {
         let world = if key.kind == Kind::Mesh { self.with_secrets(&key.name, plan)? } else { self.world.clone() };
         let admitted = admit(self.admission.context(&world), WriteRequest::decoded(Origin::Batch, key, decoded)).await;
-        let mut ops = admitted.map_err(|e| rejected(put_title(world.get(key).map(|r| &**r)), e))?.into_ops();
+        let title = put_title(world.get(key).map(|r| &**r));
+        let admitted = admitted.map_err(|e| rejected(title, e))?;
+        Box::pin(crate::handlers::writes::external_ca::try_out(&world, &self.admission.settings, &admitted.put)).await.map_err(|e| rejected(title, e))?;
+        let mut ops = admitted.into_ops();
         if key.kind.is_mesh_scoped() && world.mesh(&key.mesh).is_none() {
             // A mesh of the batch that is missing here has mistakes of its own.
             if plan.puts.contains_key(&Key::new(Kind::Mesh, "", &key.mesh)) {

@@ -1,0 +1,47 @@
+//! Rejects a Mesh or a MeshIdentity whose external CA cannot issue. This is no rule of admission, because it calls the CA.
+
+use ikada_admission::{AdmissionError, Settings};
+use ikada_ca::external::External;
+use ikada_model::{Kind, Mesh, Mode, Resource, Violation, kinds::mesh_identity::MeshIdentity, labels};
+use ikada_world::{Put, World};
+
+/// The external CA that issues for a resource, and the field of its configuration.
+fn issuer(world: &World, settings: &Settings, resource: &Resource) -> Option<(External, String)> {
+    if let Some(mesh) = resource.view::<Mesh>() {
+        let backend = mesh.enabled_backend()?;
+        let at = mesh.mtls.as_ref()?.backends.iter().position(|other| other.name == backend.name)?;
+        return Some((External::of_mesh(resource.name(), backend)?, format!("mtls.backends[{at}].conf")));
+    }
+    // A global issues nothing itself, so it tries the trust domain of a zone.
+    let selected = resource.view::<MeshIdentity>()?.selector.as_ref().and_then(|s| s.dataplane.as_ref()?.match_labels.get(labels::ZONE));
+    let zone = selected.map(String::as_str).or_else(|| world.list(Kind::Zone).next().map(|zone| zone.name()));
+    let zone = zone.filter(|_| settings.mode == Mode::Global).unwrap_or(&settings.zone);
+    Some((External::of_identity(resource, zone)?, "spec.provider.extension.config".to_owned()))
+}
+
+/// Has the CA issue a trial certificate, if the write changes it. Other changes therefore work during an outage. The writer must be authorized.
+///
+/// # Errors
+/// The CA cannot issue.
+pub async fn try_out(world: &World, settings: &Settings, put: &Put) -> Result<(), AdmissionError> {
+    if !matches!(put.key.kind, Kind::Mesh | Kind::MeshIdentity) {
+        return Ok(());
+    }
+    let new = Resource::new(put.key.clone(), put.spec.clone()).with_labels(put.labels.clone());
+    let Some((external, field)) = issuer(world, settings, &new) else { return Ok(()) };
+    let mesh = new.view::<Mesh>().or_else(|| world.mesh(external.mesh())?.view());
+    let stored = world.get(&put.key).and_then(|stored| issuer(world, settings, stored));
+    if mesh.and_then(|mesh| mesh.mtls.as_ref()).is_some_and(|mtls| mtls.skip_validation)
+        || stored.is_some_and(|(stored, _)| stored.configuration() == external.configuration())
+    {
+        return Ok(());
+    }
+    let why = match external.secret_keys().into_iter().find(|key| world.get(key).is_none()) {
+        Some(key) => format!("{key} does not exist. Write it first, or write both with `ikadactl apply --atomic`"),
+        None => match ikada_issuers::trial(world, &external).await {
+            Ok(_) => return Ok(()),
+            Err(why) => format!("the CA cannot issue a trial certificate: {why}"),
+        },
+    };
+    Err(AdmissionError::Invalid(vec![Violation::new(field, why)]))
+}

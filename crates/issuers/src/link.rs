@@ -1,0 +1,227 @@
+//! What one node does with one external CA. It keeps the credential alive and runs the queue. As the leader it also follows the CA's root, and
+//! renews the zone's intermediate.
+
+use crate::{
+    ExternalCa, IssueError, Queue,
+    calls::{self, within},
+    queue::backoff,
+};
+use ikada_ca::external::External;
+use ikada_model::{Mode, now};
+use ikada_world::{Command, Op, Replicator, World};
+use parking_lot::Mutex;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{sync::Notify, time::Instant};
+
+/// The CA is polled ten times in the life of a certificate, within these bounds.
+const SHORTEST_POLL: Duration = Duration::from_secs(2);
+const LONGEST_POLL: Duration = Duration::from_secs(30);
+/// How often the leader looks whether the proxies have acknowledged a new root.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// The node that has the links.
+pub struct Node {
+    pub store: Arc<dyn Replicator>,
+    /// The configured mode.
+    pub mode: Mode,
+    pub zone: String,
+    /// A link signals here when [`Link::is_proven`] has changed.
+    pub changed: Notify,
+}
+
+/// The link of a node to an external CA. A change of the CA's configuration or credential makes a new one.
+pub struct Link {
+    pub external: External,
+    /// The [`External::fingerprint`] that it was made with.
+    pub fingerprint: [u8; 32],
+    pub queue: Arc<Queue>,
+    client: Result<Arc<dyn ExternalCa>, String>,
+    /// Why the last poll has failed.
+    failure: Mutex<Option<String>>,
+    is_proven: AtomicBool,
+    wake: Notify,
+}
+
+/// What a link remembers between its rounds.
+#[derive(Default)]
+struct Memory {
+    /// The root that the CA has shown to this leader.
+    seen: Option<String>,
+    /// The receipt of the next root, and since when this leader knows it.
+    told: Option<(String, Instant)>,
+    usable: Option<String>,
+    poll_at: Option<Instant>,
+    failures: u32,
+}
+
+impl Link {
+    /// It calls the CA only in [`Link::run`].
+    pub fn new(world: &World, external: External) -> Link {
+        let client = calls::client(world, &external);
+        Link::with_client(world, external, client)
+    }
+
+    /// A link with another client than the one that the configuration describes.
+    pub fn with_client(world: &World, external: External, client: Result<Arc<dyn ExternalCa>, String>) -> Link {
+        let (fingerprint, failure) = (external.fingerprint(world), Mutex::new(client.as_ref().err().cloned()));
+        Link { external, fingerprint, queue: Arc::default(), client, failure, is_proven: AtomicBool::new(false), wake: Notify::new() }
+    }
+
+    /// Why the CA fails this node now.
+    pub fn failure(&self) -> Option<String> {
+        self.poll_failure().or_else(|| self.queue.failure())
+    }
+
+    /// Why the CA has failed apart from the orders in the queue.
+    pub fn poll_failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    /// Whether this node has got a trial certificate from the new CA of a rotation.
+    pub fn is_proven(&self) -> bool {
+        self.is_proven.load(Ordering::Relaxed)
+    }
+
+    /// Makes it look at the world again.
+    pub fn poke(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Runs until the future is dropped.
+    pub async fn run(&self, node: &Node) {
+        match &self.client {
+            Ok(ca) => drop(tokio::join!(self.queue.run(ca.clone(), calls::timeout(&self.external)), self.keep(node, &**ca))),
+            Err(why) => tracing::warn!(mesh = self.external.mesh(), ca = self.external.name(), error = why, "an external CA cannot be called"),
+        }
+    }
+
+    async fn keep(&self, node: &Node, ca: &dyn ExternalCa) {
+        let (mut memory, mut leadership, mut led) = (Memory::default(), node.store.leadership(), false);
+        loop {
+            let leads = *leadership.borrow_and_update();
+            if std::mem::replace(&mut led, leads) != leads {
+                memory = Memory::default();
+            }
+            let next = self.round(node, ca, leads, &mut memory).await;
+            tokio::select! {
+                () = tokio::time::sleep_until(next) => {}
+                () = self.wake.notified() => {}
+                Ok(()) = leadership.changed() => {}
+            }
+        }
+    }
+
+    /// Does what is due, and returns when to look again.
+    async fn round(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, memory: &mut Memory) -> Instant {
+        let usable = self.external.usable_root(&node.store.world());
+        if memory.usable != usable {
+            (memory.usable, memory.poll_at) = (usable, None);
+            self.queue.resume();
+        }
+        let is_due = memory.poll_at.is_none_or(|at| at <= Instant::now());
+        let mut result = if is_due { self.poll(node, ca, leads, memory).await } else { Ok(()) };
+        let is_following = leads && self.follow_root(node, memory).await;
+        if result.is_ok() && (is_due || memory.failures == 0) {
+            result = self.prepare(node, ca, leads).await;
+        }
+        let (mesh, name) = (self.external.mesh(), self.external.name());
+        match result {
+            Err(error) => {
+                memory.failures = memory.failures.saturating_add(1);
+                memory.poll_at = Some(Instant::now() + backoff(memory.failures));
+                if self.failure.lock().replace(error.to_string()).is_none() {
+                    tracing::warn!(mesh, ca = name, %error, "an external CA fails; proxies keep their certificates");
+                }
+            }
+            Ok(()) if is_due => {
+                memory.failures = 0;
+                if self.failure.lock().take().is_some() {
+                    tracing::info!(mesh, ca = name, "an external CA no longer fails");
+                    self.queue.resume();
+                }
+            }
+            Ok(()) => {}
+        }
+        let poll_at = memory.poll_at.unwrap_or_else(Instant::now);
+        if is_following { poll_at.min(Instant::now() + LOOK_AGAIN) } else { poll_at }
+    }
+
+    /// Renews the credential and reads the root, as far as this node needs them.
+    async fn poll(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, memory: &mut Memory) -> Result<(), IssueError> {
+        let (external, limit, intermediate) = (&self.external, calls::timeout(&self.external), self.external.backend.intermediate());
+        let (lifetime, keeps_roots) = {
+            let world = node.store.world();
+            (external.lifetime(&world), external.keeps_roots(&world, ikada_zone_state::zones::mode(node.mode, &world)))
+        };
+        let mut pause = (lifetime.min(intermediate.unwrap_or(lifetime)) / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
+        if leads || (intermediate.is_none() && node.mode != Mode::Global) {
+            pause = within(limit, ca.keep_alive()).await?.map_or(pause, |most| pause.min(most.max(LOOK_AGAIN)));
+        }
+        memory.seen = if leads && keeps_roots { Some(calls::root(ca, limit).await?) } else { None };
+        memory.poll_at = Some(Instant::now() + pause);
+        Ok(())
+    }
+
+    /// Takes one step towards the root that the CA has. Returns whether more are to come.
+    async fn follow_root(&self, node: &Node, memory: &mut Memory) -> bool {
+        let (external, world) = (&self.external, node.store.world());
+        let mode = ikada_zone_state::zones::mode(node.mode, &world);
+        let Some(seen) = memory.seen.as_ref().filter(|_| external.keeps_roots(&world, mode)) else { return false };
+        let stored = external.roots(&world);
+        let receipt = stored.as_ref().and_then(|roots| roots.receipt());
+        memory.told.take_if(|(told, _)| Some(&*told) != receipt.as_ref());
+        let waited = receipt.map(|receipt| memory.told.get_or_insert((receipt, Instant::now())).1.elapsed()).unwrap_or_default();
+        let roots = external.follow(&world, mode, seen, waited, now());
+        if stored.as_ref() == Some(&roots) {
+            return roots.receipt().is_some();
+        }
+        if stored.is_some_and(|stored| stored.current() != roots.current()) {
+            tracing::info!(mesh = external.mesh(), ca = external.name(), "an external CA has a new root");
+        }
+        let op = external.store_roots(&world, &roots);
+        drop(world);
+        // The next round tries again.
+        drop(write(node, op).await);
+        true
+    }
+
+    /// Makes sure that this zone can issue: it renews the intermediate, or tries out the new CA of a rotation.
+    async fn prepare(&self, node: &Node, ca: &dyn ExternalCa, leads: bool) -> Result<(), IssueError> {
+        let (external, world) = (&self.external, node.store.world());
+        let Some(root) = external.usable_root(&world).filter(|_| node.mode != Mode::Global) else { return Ok(()) };
+        let (stored, is_idle) = (external.intermediate(&world), external.is_idle(&world));
+        drop(world);
+        let is_current = stored.is_some_and(|i| i.root == root && i.configuration == external.configuration() && i.renew_at() > now());
+        match external.backend.intermediate() {
+            Some(lifetime) if leads && !is_current => {
+                let signed = calls::intermediate(ca, external, &node.zone, root, lifetime).await?;
+                // The CA cannot give it more than its own life, and asking again would only use that up.
+                let signed_for = signed.expires.system_time().duration_since(signed.signed.system_time()).unwrap_or_default();
+                if signed_for < SHORTEST_POLL {
+                    return Err(IssueError::Refused("the intermediate that the CA has signed expires at once".to_owned()));
+                }
+                let op = external.store_intermediate(&node.store.world(), &signed);
+                write(node, op).await?;
+                tracing::info!(mesh = external.mesh(), ca = external.name(), expires = %signed.expires, "the zone has a new intermediate CA");
+            }
+            None if is_idle && !self.is_proven() => {
+                calls::trial_leaf(ca, external, &root).await?;
+                self.is_proven.store(true, Ordering::Relaxed);
+                node.changed.notify_one();
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+async fn write(node: &Node, op: Op) -> Result<(), IssueError> {
+    let written = node.store.propose(Command { id: node.store.new_id(), ops: vec![op] }).await;
+    written.map(drop).map_err(|e| IssueError::Unavailable(format!("the answer of the CA cannot be stored: {e}")))
+}

@@ -1,0 +1,210 @@
+//! Orders certificates from one external CA: the most urgent first, a few at a time, and with one pause for all while the CA fails.
+
+use crate::{ExternalCa, IssueError, LeafRequest, calls};
+use ikada_pki::ExternalLeaf;
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tokio::{sync::Notify, task::JoinSet, time::Instant};
+
+/// The most calls to one CA at a time.
+const CONCURRENCY: usize = 8;
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// After this many refusals in a row the CA probably refuses everything, and is asked only once in [`REFUSAL_PAUSE`].
+const MANY_REFUSALS: u32 = 8;
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+
+/// The pause after this many failures in a row. It doubles, and up to a quarter is taken off at random, so that nodes do not call together.
+pub(crate) fn backoff(failures: u32) -> Duration {
+    FIRST_PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE).mul_f64(rand::random_range(0.75..=1.0))
+}
+
+/// A certificate that a proxy waits for.
+pub struct Order {
+    pub request: LeafRequest,
+    /// The root that the certificate must lead to.
+    pub root: String,
+    /// When the proxy's present certificate expires. Earlier orders go first.
+    pub needed_by: SystemTime,
+    /// It is called when the certificate is ready, and when the CA has first refused it.
+    pub notify: Box<dyn Fn() + Send + Sync>,
+}
+
+/// The place of an order. One that the CA has refused comes after all others.
+type Rank = (bool, SystemTime, u64);
+
+struct Entry {
+    order: Arc<Order>,
+    failures: u32,
+    refusal: Option<String>,
+    /// The certificate, and when it arrived.
+    issued: Option<(ExternalLeaf, SystemTime)>,
+    /// Its key in `deferred`.
+    deferred_until: Option<Instant>,
+}
+
+impl Entry {
+    fn rank(&self, id: u64) -> Rank {
+        (self.refusal.is_some(), self.order.needed_by, id)
+    }
+}
+
+#[derive(Default)]
+struct State {
+    last_id: u64,
+    entries: BTreeMap<u64, Entry>,
+    waiting: std::collections::BTreeSet<Rank>,
+    /// The orders that have failed, by the time of their next attempt.
+    deferred: std::collections::BTreeSet<(Instant, u64)>,
+    /// The failures in a row, and the last one. Calls that overlap count once.
+    outage: Option<(u32, String)>,
+    refusals: u32,
+    paused_until: Option<Instant>,
+    /// The last call has succeeded. Until then there is only one at a time.
+    is_working: bool,
+}
+
+impl State {
+    /// Takes the next order, if a call may begin now.
+    fn take(&mut self, running: usize, now: Instant) -> Option<(u64, Arc<Order>)> {
+        while let Some((_, id)) = self.deferred.first().copied().filter(|(at, _)| *at <= now) {
+            self.deferred.pop_first();
+            self.waiting.extend(self.entries.get(&id).map(|entry| entry.rank(id)));
+        }
+        self.paused_until.take_if(|until| *until <= now);
+        if self.paused_until.is_some() || running >= if self.is_working { CONCURRENCY } else { 1 } {
+            return None;
+        }
+        let (_, _, id) = self.waiting.pop_first()?;
+        Some((id, self.entries.get(&id)?.order.clone()))
+    }
+
+    /// Records an answer. Returns the order whose proxy has to be told.
+    fn finish(&mut self, id: u64, answer: Result<ExternalLeaf, IssueError>, now: Instant) -> Option<Arc<Order>> {
+        match &answer {
+            Ok(_) => (self.outage, self.refusals, self.paused_until, self.is_working) = (None, 0, None, true),
+            Err(IssueError::Refused(_)) => {
+                (self.outage, self.refusals) = (None, self.refusals.saturating_add(1));
+                if self.refusals >= MANY_REFUSALS {
+                    (self.paused_until, self.is_working) = (Some(now + REFUSAL_PAUSE), false);
+                }
+            }
+            Err(IssueError::Unavailable(_)) if self.outage.is_some() && self.paused_until.is_some() => {}
+            Err(IssueError::Unavailable(why)) => {
+                let failures = self.outage.as_ref().map_or(1, |(failures, _)| failures.saturating_add(1));
+                (self.outage, self.paused_until, self.is_working) = (Some((failures, why.clone())), Some(now + backoff(failures)), false);
+            }
+        }
+        let entry = self.entries.get_mut(&id)?;
+        let is_news = match answer {
+            Ok(leaf) => {
+                (entry.issued, entry.refusal) = (Some((leaf, SystemTime::now())), None);
+                true
+            }
+            Err(error) => {
+                // Its own pause lets other orders pass one on which the CA always fails.
+                entry.failures = entry.failures.saturating_add(1);
+                self.deferred.insert((*entry.deferred_until.insert(now + backoff(entry.failures)), id));
+                matches!(error, IssueError::Refused(why) if entry.refusal.replace(why.clone()).is_none())
+            }
+        };
+        is_news.then(|| entry.order.clone())
+    }
+}
+
+/// The orders of one node with one CA.
+#[derive(Default)]
+pub struct Queue {
+    state: Mutex<State>,
+    wake: Notify,
+}
+
+/// Stands for an order. Dropping it cancels the order.
+pub struct Ticket {
+    queue: Arc<Queue>,
+    id: u64,
+}
+
+impl Ticket {
+    /// Takes the certificate and the time of its arrival, if it is ready.
+    pub fn take(&self) -> Option<(ExternalLeaf, SystemTime)> {
+        self.queue.state.lock().entries.get_mut(&self.id)?.issued.take()
+    }
+
+    /// Why the certificate is late, unless the order only waits for its turn.
+    pub fn failure(&self) -> Option<String> {
+        let state = self.queue.state.lock();
+        state.entries.get(&self.id)?.refusal.clone().or_else(|| Some(state.outage.as_ref()?.1.clone()))
+    }
+
+    /// Whether it is of this queue.
+    pub fn is_of(&self, queue: &Arc<Queue>) -> bool {
+        Arc::ptr_eq(&self.queue, queue)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut state = self.queue.state.lock();
+        if let Some(entry) = state.entries.remove(&self.id) {
+            state.waiting.remove(&entry.rank(self.id));
+            if let Some(until) = entry.deferred_until {
+                state.deferred.remove(&(until, self.id));
+            }
+        }
+    }
+}
+
+impl Queue {
+    /// Adds an order. It is retried until it succeeds or is cancelled.
+    pub fn order(self: &Arc<Self>, order: Order) -> Ticket {
+        let mut state = self.state.lock();
+        state.last_id += 1;
+        let (id, entry) = (state.last_id, Entry { order: Arc::new(order), failures: 0, refusal: None, issued: None, deferred_until: None });
+        state.waiting.insert(entry.rank(id));
+        state.entries.insert(id, entry);
+        self.wake.notify_one();
+        Ticket { queue: self.clone(), id }
+    }
+
+    /// Why an open order has failed, if one has.
+    pub fn failure(&self) -> Option<String> {
+        let state = self.state.lock();
+        let mut open = state.entries.values().filter(|entry| entry.issued.is_none()).peekable();
+        open.peek()?;
+        state.outage.as_ref().map(|(_, why)| why.clone()).or_else(|| open.find_map(|entry| entry.refusal.clone()))
+    }
+
+    /// Ends the pause, because the cause of the failures may be gone.
+    pub(crate) fn resume(&self) {
+        self.state.lock().paused_until = None;
+        self.wake.notify_one();
+    }
+
+    /// Makes the calls, until the future is dropped.
+    pub async fn run(&self, ca: Arc<dyn ExternalCa>, timeout: Duration) {
+        let mut running = JoinSet::new();
+        loop {
+            let next = {
+                let mut state = self.state.lock();
+                while let Some((id, order)) = state.take(running.len(), Instant::now()) {
+                    let ca = ca.clone();
+                    running.spawn(async move { (id, calls::leaf(&*ca, &order.request, &order.root, timeout).await) });
+                }
+                state.paused_until.or(state.deferred.first().map(|(at, _)| *at))
+            };
+            tokio::select! {
+                () = self.wake.notified() => {}
+                () = tokio::time::sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+                Some(Ok((id, answer))) = running.join_next() => {
+                    let told = self.state.lock().finish(id, answer, Instant::now());
+                    told.inspect(|order| (order.notify)());
+                }
+            }
+        }
+    }
+}
