@@ -5,7 +5,10 @@ use ikada_api_types::{cause::Cause, check::Finding};
 use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
 use ikada_model::{
     Key, Kind, Resource, Timestamp,
-    kinds::{mesh_identity::{MeshIdentity, in_use}, mesh_trust::MeshTrust},
+    kinds::{
+        mesh_identity::{MeshIdentity, in_use},
+        mesh_trust::MeshTrust,
+    },
     pem,
 };
 use ikada_world::{World, secrets};

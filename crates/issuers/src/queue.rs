@@ -208,3 +208,86 @@ impl Queue {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::IntermediateRequest;
+    use ikada_pki::{Ca, PemPair};
+    use tokio::time::sleep;
+
+    const CALL: Duration = Duration::from_millis(100);
+
+    /// It takes a while for each call, and answers by the SPIFFE ID.
+    struct Remote {
+        root: PemPair,
+        error: Mutex<Option<IssueError>>,
+        calls: Mutex<Vec<(String, Instant)>>,
+    }
+
+    #[async_trait::async_trait]
+    impl ExternalCa for Remote {
+        async fn chain(&self) -> Result<String, IssueError> {
+            Ok(self.root.cert_pem.clone())
+        }
+        async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError> {
+            let name = request.uris[0].trim_start_matches("spiffe://m/");
+            self.calls.lock().push((name.to_owned(), Instant::now()));
+            sleep(if name == "hangs" { Duration::from_secs(3600) } else { CALL }).await;
+            self.error.lock().clone().map_or(Ok(()), Err)?;
+            let uris = if name == "renamed" { vec!["spiffe://m/other".to_owned()] } else { request.uris.clone() };
+            let leaf = Ca::from_pair(&self.root).unwrap().certificate_of(&uris, request.lifetime, SystemTime::now()).unwrap();
+            Ok(PemPair { cert_pem: leaf.chain_pem, key_pem: leaf.key_pem })
+        }
+        async fn sign_intermediate(&self, _: &IntermediateRequest) -> Result<String, IssueError> {
+            Err(IssueError::Refused("it signs no intermediates".to_owned()))
+        }
+    }
+
+    /// Orders the names, with the seconds at which they are needed, and starts the queue.
+    fn start(error: Option<IssueError>, orders: impl Iterator<Item = (String, u64)>) -> (Arc<Remote>, Arc<Queue>, Vec<Ticket>) {
+        let root = ikada_pki::identity_ca("m", SystemTime::now()).unwrap();
+        let (remote, queue) = (Arc::new(Remote { root, error: Mutex::new(error), calls: Mutex::default() }), Arc::<Queue>::default());
+        let order = |(name, at): (String, u64)| {
+            let request = LeafRequest { uris: vec![format!("spiffe://m/{name}")], lifetime: Duration::from_secs(3600), ..LeafRequest::default() };
+            let needed_by = SystemTime::UNIX_EPOCH + Duration::from_secs(at);
+            queue.order(Order { request, root: remote.root.cert_pem.clone(), needed_by, notify: Box::new(|| ()) })
+        };
+        let (tickets, ca, running) = (orders.map(order).collect(), remote.clone(), queue.clone());
+        tokio::spawn(async move { running.run(ca, Duration::from_secs(10)).await });
+        (remote, queue, tickets)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_most_urgent_go_first_and_only_a_few_at_a_time() {
+        let (remote, _, mut tickets) = start(None, (0..30).rev().map(|n| (n.to_string(), n)));
+        drop(tickets.remove(0));
+        sleep(Duration::from_secs(1)).await;
+        let calls = remote.calls.lock();
+        assert!(calls.iter().map(|(name, _)| name.parse::<u64>().unwrap()).eq(0..29), "{calls:?}");
+        assert!(calls.windows(CONCURRENCY + 1).all(|w| w[CONCURRENCY].1 >= w[0].1 + CALL) && calls[1].1 == calls[CONCURRENCY].1);
+        assert!(tickets.iter().all(|ticket| ticket.take().is_some()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_cost_few_calls_however_many_proxies_wait() {
+        for (error, most) in [(IssueError::Unavailable("no".to_owned()), 10), (IssueError::Refused("no".to_owned()), 70)] {
+            let (remote, queue, mut tickets) = start(Some(error), (0..10_000).map(|n| (n.to_string(), n)));
+            sleep(Duration::from_secs(60)).await;
+            assert!((5..=most).contains(&remote.calls.lock().len()), "{}", remote.calls.lock().len());
+            assert_eq!([queue.failure(), tickets[0].failure()], [Some("no".to_owned()), Some("no".to_owned())]);
+            tickets.truncate(20);
+            *remote.error.lock() = None;
+            sleep(LONGEST_PAUSE * 2).await;
+            assert!(queue.failure().is_none() && tickets.iter().all(|ticket| ticket.take().is_some()));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_bad_order_holds_up_no_other_and_a_bad_answer_reaches_no_proxy() {
+        let (_, _, tickets) = start(None, ["hangs", "renamed", "good"].into_iter().map(str::to_owned).zip(0..));
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!(tickets.iter().map(|ticket| ticket.take().is_some()).collect::<Vec<_>>(), [false, false, true]);
+        assert!(tickets[1].failure().unwrap().contains("SPIFFE IDs"));
+    }
+}

@@ -191,8 +191,12 @@ impl<'w> SecuredMesh<'w> {
     }
 
     async fn start(&self, request: &RotationRequest, now: Timestamp, check: MeshCheck) -> Result<Vec<Op>, Obstacle> {
-        let authority =
-            |b: &CaBackend, pem: &str| Authority { name: b.name.clone(), kind: b.kind.clone(), conf: b.conf.clone(), certificates: certificates(pem) };
+        let authority = |b: &CaBackend, pem: &str| Authority {
+            name: b.name.clone(),
+            kind: b.kind.clone(),
+            conf: b.conf.clone(),
+            certificates: certificates(pem),
+        };
         let old = authority(self.issuer, &mesh_ca::public(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?);
         let backend = self.new_backend(request)?;
         if request.external.is_some() && (request.provided.is_some() || !backend.is_external()) {

@@ -135,7 +135,12 @@ impl Reporter {
 
     /// The external CAs, for the metrics.
     pub fn external_cas(&self) -> Vec<CaState> {
-        let state = |ca: ExternalCaState| CaState { mesh: ca.mesh, name: ca.name, is_failing: ca.failure.is_some(), deadline: ca.deadline.map(|at| at.seconds()) };
+        let state = |ca: ExternalCaState| CaState {
+            mesh: ca.mesh,
+            name: ca.name,
+            is_failing: ca.failure.is_some(),
+            deadline: ca.deadline.map(|at| at.seconds()),
+        };
         self.proxies.external_cas().into_iter().map(state).collect()
     }
 

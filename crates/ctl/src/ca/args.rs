@@ -31,7 +31,9 @@ pub enum Command {
     #[command(after_help = "Examples:\n  ikadactl ca status --mesh shop -o json")]
     Status(Output),
     /// Rotate the CA by running start, switch and finish
-    #[command(after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml")]
+    #[command(
+        after_help = "Examples:\n  ikadactl ca rotate\n  ikadactl ca rotate --cert-file chain.pem --key-file key.pem\n  ikadactl ca rotate --backend vault.yaml"
+    )]
     Rotate {
         #[command(flatten)]
         new: NewCa,

@@ -73,8 +73,14 @@ pub(super) struct MeshCa {
 pub(super) enum Signer {
     Own(Box<Ca>),
     /// The zone's intermediate and its end, once the zone has one.
-    Intermediate { link: String, ca: Option<(Box<Ca>, SystemTime)> },
-    Direct { link: String, fingerprint: [u8; 32] },
+    Intermediate {
+        link: String,
+        ca: Option<(Box<Ca>, SystemTime)>,
+    },
+    Direct {
+        link: String,
+        fingerprint: [u8; 32],
+    },
 }
 
 /// The CAs that the proxies of a mesh trust. There are two during a rotation.

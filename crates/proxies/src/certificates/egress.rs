@@ -120,7 +120,8 @@ impl Certificates {
         let expires = own.certificate.as_ref().map(|c| c.not_after);
         let issued = self.obtain(&ca, Need { proxy: &holder.id, mesh, subject, request, is_chained: false, expires }, &mut own.wait)?;
         let (renew_at, not_after) = (renew_at(issued.at, issued.not_after), issued.not_after);
-        own.certificate = Some(Certificate { identity: (issued.chain_pem, issued.key_pem), backend: backend.name.clone(), subject, renew_at, not_after });
+        own.certificate =
+            Some(Certificate { identity: (issued.chain_pem, issued.key_pem), backend: backend.name.clone(), subject, renew_at, not_after });
         Ok(())
     }
 }

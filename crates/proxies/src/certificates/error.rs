@@ -63,6 +63,12 @@ impl CertificateError {
     /// Whether the CA cannot be loaded or cannot sign.
     pub fn is_of_the_ca(&self) -> bool {
         !matches!(self, CertificateError::Ca(CaError::NoRoot))
-            && matches!(self, CertificateError::Awaited(Some(_)) | CertificateError::Ca(_) | CertificateError::Identity(_, IdentityError::Ca(_)) | CertificateError::Issue(_))
+            && matches!(
+                self,
+                CertificateError::Awaited(Some(_))
+                    | CertificateError::Ca(_)
+                    | CertificateError::Identity(_, IdentityError::Ca(_))
+                    | CertificateError::Issue(_)
+            )
     }
 }

@@ -85,7 +85,9 @@ impl Draft<'_> {
         let admitted = admit(self.admission.context(&world), WriteRequest::decoded(Origin::Batch, key, decoded)).await;
         let title = put_title(world.get(key).map(|r| &**r));
         let admitted = admitted.map_err(|e| rejected(title, e))?;
-        Box::pin(crate::handlers::writes::external_ca::try_out(&world, &self.admission.settings, &admitted.put)).await.map_err(|e| rejected(title, e))?;
+        Box::pin(crate::handlers::writes::external_ca::try_out(&world, &self.admission.settings, &admitted.put))
+            .await
+            .map_err(|e| rejected(title, e))?;
         let mut ops = admitted.into_ops();
         if key.kind.is_mesh_scoped() && world.mesh(&key.mesh).is_none() {
             // A mesh of the batch that is missing here has mistakes of its own.
