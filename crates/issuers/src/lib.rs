@@ -2,9 +2,12 @@
 //!
 //! A [`Link`] is what a node does with one CA, and has its [`Queue`]. [`trial`] finds out whether a CA can issue before it is stored.
 
+mod acmpca;
+mod backend;
 mod calls;
 mod link;
 mod queue;
+mod vault;
 
 use ikada_pki::PemPair;
 use std::{
@@ -12,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+pub use backend::{Machine, connect};
 pub use calls::trial;
 pub use link::{Link, Node};
 pub use queue::{Order, Queue, Ticket};
