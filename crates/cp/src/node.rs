@@ -92,6 +92,7 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
     if config.core_dumps {
         ikada_profiler::allow_core_dumps(true);
     }
+    ikada_issuers::Machine::install(&config.external_ca.allowed_addresses, config.external_ca.credentials_dir.clone());
     let mut listeners = Listeners::bind(&config)?;
     let hostname = hostname();
     let (connections, certificates) = (listen::connection_budget(), Certificates::new(&config));
