@@ -43,6 +43,14 @@ spec:
       localityAwareness: {localZone: {affinityTags: [{key: version}]}}
       loadBalancer: {type: Maglev, maglev: {tableSize: 17, hashPolicies: [{type: Header, header: {name: "x-{n}"}}, {type: Cookie, cookie: {name: c, ttl: 1s}}]}}
 ---
+type: MeshOPA
+spec:
+  default:
+    agentConfig: {inlineString: "decision_logs: {console: true}"}
+    authConfig: {statusOnError: 503, onAgentFailure: Deny, timeout: 1s, requestBody: {maxSize: 1024, sendRawBody: true}}
+    appendPolicies:
+    - {ignoreDecision: false, shadow: false, rego: {inlineString: "package p{n}\nallow := true"}}
+---
 type: MeshPassthrough
 spec:
   default:
@@ -202,6 +210,28 @@ type: MeshRateLimit
 spec:
   targetRef: {kind: MeshGateway, name: edge}
   to: [{targetRef: {kind: Mesh}, default: {local: {http: {requestRate: {num: 5, interval: 1s}}}}}]
+---
+type: MeshGlobalRateLimit
+spec:
+  targetRef: {kind: Dataplane}
+  rules:
+  - default:
+      mode: Limit
+      backend: {rateLimitService: {url: "mesh://ratelimit", timeout: 1s, limitOnServiceFail: true}}
+      http:
+        requestRate: {num: 5, interval: 10s}
+        algorithm: SlidingWindow
+        key: {kind: Header, name: x-key}
+        rateLimitHeaders: true
+        ratelimitOnRequest: [{kind: OnHeader, name: "h{n}", limits: [{value: "v{n}", requestRate: {num: 1, interval: 1s}}]}]
+        onRateLimit: {status: 429, headers: {set: [{name: "s{n}", value: v}], add: [{name: "a{n}", value: v}]}}
+---
+type: MeshGlobalRateLimit
+spec:
+  targetRef: {kind: MeshGateway, name: edge}
+  to:
+  - targetRef: {kind: Mesh}
+    default: {mode: Shadow, backend: {rateLimitService: {url: "http://127.0.0.1:1"}}, http: {requestRate: {num: 5, interval: 1s}, key: {kind: Address}}}
 ---
 type: MeshTimeout
 spec:
@@ -420,6 +450,10 @@ conf: {backend: file}
 type: TrafficTrace
 selectors: [{match: {kuma.io/service: web}}, {match: {kuma.io/service: "s{n}"}}]
 conf: {backend: zipkin}
+---
+type: OPAPolicy
+selectors: [{match: {kuma.io/service: web}}, {match: {kuma.io/service: "s{n}"}}]
+conf: {policies: [{inlineString: "package envoy.authz\nallow := true # {n}"}], authConfig: {statusOnError: 503, requestBody: {maxSize: 1024}}}
 ---
 type: ProxyTemplate
 selectors: [{match: {kuma.io/service: web}}]

@@ -11,12 +11,14 @@ pub(crate) mod conf;
 pub(crate) mod egress;
 mod fault_injection;
 pub(crate) mod gateway;
+pub(crate) mod global_rate_limit;
 mod health_check;
 pub(crate) mod http_route;
 pub(crate) mod legacy;
 mod load_balancing;
 pub(crate) mod matching;
 mod metric;
+mod opa;
 pub(crate) mod outbound_rules;
 mod passthrough;
 pub(crate) mod proxy_patch;
@@ -34,6 +36,7 @@ mod traffic_permission;
 pub(crate) mod zone_listener;
 
 pub use access_log::SCRIPT as ROUTE_LOG_SCRIPT;
+pub use opa::CLUSTER as OPA_CLUSTER;
 
 use crate::{
     destination::Destination,
@@ -176,6 +179,7 @@ pub const POLICIES: &[Policy] = &[
         predecessor: Some(&legacy::rate_limit::LEGACY),
         ..policy(Kind::MeshRateLimit)
     },
+    Policy { own: Some(global_rate_limit::own), gateway: OnGateways::listener(global_rate_limit::gateway), ..policy(Kind::MeshGlobalRateLimit) },
     Policy {
         own: Some(timeout::own),
         outbound: timeout::OUTBOUND,
@@ -192,6 +196,14 @@ pub const POLICIES: &[Policy] = &[
         zone_listener: OnZoneListeners::AsInbounds(zone_listener::if_terminated),
         predecessor: Some(&legacy::traffic_permission::LEGACY),
         ..policy(Kind::MeshTrafficPermission)
+    },
+    Policy {
+        guards: true,
+        own: Some(opa::own),
+        adds: Some(opa::add),
+        gateway: OnGateways::listener(opa::gateway),
+        predecessor: Some(&opa::LEGACY),
+        ..policy(Kind::MeshOPA)
     },
     Policy {
         outbound: health_check::OUTBOUND,
