@@ -69,12 +69,18 @@ SUITES = {
     ),
     "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
+    "rate-limit": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
+    "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, *NAMESPACES, FAKETIME, program("openssl")),
         full=(script("faults", seconds=900, alone=True),),
         short=(script("faults", "--short", seconds=30),),
     ),
+    "cloud-identity": Suite(
+        (*NAMESPACES, program("openssl")), full=(script("cloud_identity", "jwt", seconds=40),), short=(script("cloud_identity", "jwt", seconds=20),)
+    ),
+    "aws-identity": Suite((*NAMESPACES, tools.MOTO), full=(script("cloud_identity", "aws", seconds=90),)),
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
     "openapi": Suite((), full=(script("openapi", "long", seconds=2400),), short=(script("openapi", "short", seconds=60),)),
 }

@@ -9,6 +9,7 @@ use crate::{
     first_use::{self, Saved},
     handover,
     input::read_file,
+    login::Login,
     net::listen_at,
     plan::Plan,
     proxy::Proxy,
@@ -18,7 +19,7 @@ use crate::{
     workdir::WorkDir,
 };
 use anyhow::ensure;
-use ikada_model::ProxyKind;
+use ikada_model::{ProxyKind, kinds::mesh_opa};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
@@ -74,7 +75,7 @@ pub fn checked_plan(dir: &WorkDir) -> anyhow::Result<Plan> {
 }
 
 /// Whoever connects to the relay acts with the proxy's token, so the socket gets its name only when nobody else can connect.
-fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
+pub fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
     let private = tempfile::Builder::new().prefix("x").permissions(PermissionsExt::from_mode(0o700)).tempdir_in(socket.with_file_name(""))?;
     let listener = listen_at(&private.path().join("s"))?;
     std::fs::set_permissions(private.path().join("s"), PermissionsExt::from_mode(0o600))?;
@@ -83,9 +84,9 @@ fn listen_privately(socket: &Path) -> anyhow::Result<tokio::net::UnixListener> {
 }
 
 /// The next program inherits the socket, so that Envoy's questions wait in it during a reload.
-fn listen_for_held_connections(dir: &WorkDir) -> anyhow::Result<tokio::net::UnixListener> {
-    let open = || listen_privately(&dir.socket(HOLD_SOCKET)).map_err(|e| std::io::Error::other(format!("{e:#}")))?.into_std();
-    Ok(tokio::net::UnixListener::from_std(handover::descriptor(HOLD_SOCKET, open)?)?)
+fn listen_for_questions(dir: &WorkDir, name: &str) -> anyhow::Result<tokio::net::UnixListener> {
+    let open = || listen_privately(&dir.socket(name)).map_err(|e| std::io::Error::other(format!("{e:#}")))?.into_std();
+    Ok(tokio::net::UnixListener::from_std(handover::descriptor(name, open)?)?)
 }
 
 /// Starts the relays, and returns the configuration that leads the Envoy of this epoch to its own. The previous Envoy has one until `replaced`.
@@ -110,7 +111,7 @@ fn start_relays(
         let (own, previous) = services.loader.start(args.state_dir.as_deref().unwrap_or(dir.path()), epoch, saved);
         (session, previous_session) = (Some(own), previous);
         services.tasks.spawn(services.loader.clone().run());
-        services.tasks.spawn(first_use::hold(listen_for_held_connections(dir)?, services.loader.clone()));
+        services.tasks.spawn(first_use::hold(listen_for_questions(dir, HOLD_SOCKET)?, services.loader.clone()));
     }
     let (listener, own) = (listen_privately(&relay_socket(dir, epoch))?, relay.clone());
     services.tasks.spawn(async move { first_use::serve(&listener, own, session).await });
@@ -151,6 +152,11 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
     let (identity, bootstrap, token) = (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
     let (predecessor, replaced) = oneshot::channel();
     let is_renewable = token.as_ref().is_some_and(|token| Lifetime::of_renewable(&token.current()).is_some());
+    let login = Login::of(args)?.zip(token.clone());
+    let is_renewable = is_renewable || login.is_some();
+    if let Some((login, token)) = login {
+        services.tasks.spawn(login.repeat(token));
+    }
     let has_several_nodes = args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
     let needs_relay = is_renewable || args.hot_restart || has_several_nodes || first_use::applies_to(&bootstrap.yaml);
     if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {
@@ -176,6 +182,13 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
         services.start_reporting(args, &proxy, &bootstrap, dir)?;
     }
     let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
+    if args.proxy_type == ProxyKind::Dataplane && ikada_rego::HAS_EVALUATOR {
+        // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a decision.
+        match listen_for_questions(dir, mesh_opa::SOCKET) {
+            Ok(listener) => readiness.wait_for(services.start_authorizer(listener)),
+            Err(e) => tracing::warn!("cannot evaluate OPA policies: {e:#}"),
+        }
+    }
     services.tasks.spawn(readiness::serve(listener, readiness.clone(), services.loader.clone()));
     Ok(Prepared { plan, services, readiness, admin: bootstrap.admin, token, config, predecessor: Some(predecessor) })
 }

@@ -1,6 +1,7 @@
 //! `ikada-dp join` and `leave`. Everything that can be checked is checked before the first file is written.
 
 pub mod args;
+mod cloud;
 mod definition;
 mod exchange;
 mod transparent;
@@ -33,6 +34,8 @@ const FIRST_READINESS_PORT: u16 = 9902;
 const BINARY: &str = "KUMA_DATAPLANE_RUNTIME_BINARY_PATH";
 const READINESS_PORT: &str = "KUMA_READINESS_PORT";
 const LOAD_SERVICES: &str = "IKADA_DP_LOAD_SERVICES";
+const RATE_LIMIT_SERVICE: &str = "IKADA_DP_RATE_LIMIT_SERVICE";
+const REDIS_URL_FILE: &str = "IKADA_DP_REDIS_URL_FILE";
 const REDIRECT: &str = "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG";
 
 /// One proxy of the machine.
@@ -164,9 +167,11 @@ fn proxy_name(args: &Join, instance: &str) -> anyhow::Result<String> {
 }
 
 pub async fn join(args: &Join) -> anyhow::Result<()> {
-    let invitation = match Invitation::from_argument(&args.token)? {
-        Invitation::Proxy(invitation) => invitation,
-        other => bail!(other.wrong_command()),
+    let given_ca = args.ca_cert_file.as_deref().map(|file| read_file(file, "CA certificate")).transpose()?;
+    let invitation = match args.token.as_deref().map(Invitation::from_argument).transpose()? {
+        Some(Invitation::Proxy(invitation)) => invitation,
+        Some(other) => bail!(other.wrong_command()),
+        None => cloud::invitation(args, given_ca.as_deref()).await?,
     };
     let (role, machine) = (&invitation.role, &Machine::open(&args.machine)?);
     let instance = Instance { machine, name: definition::instance(role) };
@@ -206,6 +211,14 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     environment.set("KUMA_DATAPLANE_PROXY_TYPE", definition::kind(role).as_str())?;
     environment.set(BINARY, &binary.to_string_lossy())?;
     environment.set(READINESS_PORT, &readiness_port.to_string())?;
+    let redis_url = args.redis_url_file.as_deref().map(crate::rate_limit::read_redis_url).transpose()?.map(|(url, _)| url);
+    let redis_file = redis_url.as_ref().map(|_| real(&instance.file("redis")));
+    for (name, value) in [(RATE_LIMIT_SERVICE, args.rate_limit_service.then_some("true")), (REDIS_URL_FILE, redis_file.as_deref())] {
+        match value {
+            Some(value) => environment.set(name, value)?,
+            None => environment.remove(name),
+        }
+    }
     // A proxy that has joined before keeps its mode.
     if previous.is_none() && environment.get(LOAD_SERVICES).is_none() {
         environment.set(LOAD_SERVICES, "on-first-use")?;
@@ -213,8 +226,11 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     if args.transparent_proxy {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
     }
-    let given_ca = args.ca_cert_file.as_deref().map(|file| read_file(file, "CA certificate")).transpose()?;
-    let credentials = exchange::exchange(&invitation, &name, given_ca.as_deref(), &instance.stored(), |warning| machine.say(warning)).await?;
+    cloud::configure(&args.auth, &mut environment)?;
+    let credentials = match given_ca {
+        Some(ca_pem) if args.token.is_none() => Credentials { ca_pem, token: None },
+        _ => exchange::exchange(&invitation, &name, given_ca.as_deref(), &instance.stored(), |warning| machine.say(warning)).await?,
+    };
 
     let unit = instance.unit();
     machine.create_users(USERS, "")?;
@@ -225,7 +241,15 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         machine.write(&instance.file("yaml.orig"), &previous, 0o600)?;
     }
     machine.configure(&unit, &instance.file("yaml"), &text, 0o644)?;
+    match &redis_url {
+        Some(url) => machine.configure(&unit, &instance.file("redis"), url, 0o600)?,
+        None => machine.remove(&instance.file("redis"))?,
+    }
     instance.store(&credentials)?;
+    if args.token.is_none() {
+        // An earlier enrollment must not leave its secrets.
+        [instance.file("token"), instance.state_file(token::RENEWED_FILE)].iter().try_for_each(|file| machine.remove(file))?;
+    }
     let start = async {
         if let Some(configuration) = &redirection {
             transparent::set_up(machine, configuration)?;
@@ -262,7 +286,7 @@ pub fn leave(args: &Leave) -> anyhow::Result<()> {
         machine.uninstall_unit(UNIT.0)?;
     }
     // The variables go last, so that an interrupted command can be run again.
-    for extension in ["token", "ca.pem", "yaml.orig", "yaml", "env"] {
+    for extension in ["token", "redis", "ca.pem", "yaml.orig", "yaml", "env"] {
         machine.remove(&instance.file(extension))?;
     }
     machine.finish(&format!("The proxy of {name} has left the mesh."));

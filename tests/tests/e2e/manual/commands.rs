@@ -20,6 +20,8 @@ const MESH: &[&str] = &[
     "mesh/workload",
     "mesh/policies",
     "mesh/explain",
+    "mesh/rate-limits",
+    "security/opa",
     "mesh/legacy-policies",
     "operate/history",
     "operate/ikadactl",
