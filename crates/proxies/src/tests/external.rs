@@ -123,7 +123,7 @@ async fn an_intermediate_is_signed_once_and_serves_all_nodes() {
     eventually("a certificate in the outage", LIMIT, || is_under(&api, &root)).await;
     assert_eq!(remote.signatures.load(Ordering::Relaxed), 1);
 
-    let stored = || b.store.world().iter().filter(|(key, _)| key.name.contains("external")).count();
+    let stored = || b.store.world().iter().filter(|(_, r)| r.name().contains("external")).count();
     assert_eq!(stored(), 2);
     b.apply(vec![Op::Put(Put::new(Key::new(Kind::Mesh, "", "default"), Labels::new(), json!({}).into()))]).await;
     eventually("its key and its root are deleted", LIMIT, || stored() == 0).await;
@@ -170,7 +170,7 @@ async fn an_egress_that_reconnects_in_an_outage_keeps_its_configuration() {
     let egress = put(Kind::ZoneEgress, "", "egress", json!({"networking": {"address": "127.0.0.1", "port": 10002}}));
     b.apply(vec![egress, put(Kind::ExternalService, "default", "db", json!({}))]).await;
     let one = node(&b, &remote);
-    eventually("the root", LIMIT, || b.store.world().iter().any(|(key, _)| key.name.contains("ca-external"))).await;
+    eventually("the root", LIMIT, || b.store.world().iter().any(|(_, r)| r.name().contains("ca-external"))).await;
     remote.is_sealed.store(true, Ordering::Relaxed);
 
     let (world, key) = (b.store.world(), Key::new(Kind::ZoneEgress, "", "egress"));
