@@ -71,7 +71,8 @@ impl Projection {
         let mut spec = item.spec.parsed();
         let used: Vec<_> = self.peer.missing_fields(key.kind).filter(|field| field.is_set(&spec)).collect();
         used.iter().for_each(|field| field.fall_back(&mut spec));
-        let denying = used.iter().find(|field| to_zone && field.fallback != Fallback::Omit);
+        // Nothing can stand in for a field that is still set, such as the type of a CA.
+        let denying = used.iter().find(|field| to_zone && (field.fallback != Fallback::Omit || field.is_set(&spec)));
         Adapted {
             item: (!used.is_empty()).then(|| Item { spec: Json::from_value(&spec), ..item.clone() }),
             note: denying.map(|field| format!("{key}: the zone does not know {}, so {}; upgrade the zone", field.name, field.without)),
