@@ -22,7 +22,7 @@ impl From<LeafFlaw> for IssueError {
     fn from(flaw: LeafFlaw) -> Self {
         match flaw {
             LeafFlaw::OtherRoot => IssueError::Unavailable(flaw.to_string()),
-            LeafFlaw::Unusable(_) => IssueError::Refused(flaw.to_string()),
+            LeafFlaw::Unusable(_) => IssueError::Unusable(flaw.to_string()),
         }
     }
 }
@@ -62,7 +62,7 @@ pub(crate) async fn intermediate(
     root: String,
     lifetime: Duration,
 ) -> Result<Intermediate, IssueError> {
-    let unusable = |e: ikada_pki::Error| IssueError::Refused(format!("the intermediate that the CA has signed cannot be used: {e}"));
+    let unusable = |e: ikada_pki::Error| IssueError::Unusable(format!("the intermediate that the CA has signed cannot be used: {e}"));
     // A common name has at most 64 characters.
     let common_name: String = format!("Ikada {zone} {}", external.domain).chars().take(64).collect();
     let uri = format!("spiffe://{}", external.domain);
@@ -70,15 +70,18 @@ pub(crate) async fn intermediate(
     let answer = within(timeout(external), ca.sign_intermediate(&IntermediateRequest { csr_pem, common_name, uri, lifetime })).await?;
     let (chain, now, uris) = (ikada_model::pem::certificates(&answer), SystemTime::now(), external.trial_names().0);
     if ikada_pki::path_length(&chain) != Some(0) {
-        return Err(IssueError::Refused("the intermediate that the CA has signed lacks the path length 0".to_owned()));
+        return Err(IssueError::Unusable("the intermediate that the CA has signed lacks the path length 0".to_owned()));
     }
     let trial = Ca::from_pem(&chain, &key).and_then(|ca| ca.chained_certificate(&uris, TRIAL_LIFETIME, now)).map_err(unusable)?;
-    ExternalLeaf::verify(PemPair { cert_pem: trial.chain_pem, key_pem: trial.key_pem }, &uris, &root, now)?;
+    let pair = PemPair { cert_pem: trial.chain_pem, key_pem: trial.key_pem };
+    ExternalLeaf::verify(pair, &uris, &root, now).map_err(|flaw| IssueError::Unusable(flaw.to_string()))?;
     let expires = ikada_pki::parse_chain(&chain).map_err(unusable)?.iter().map(|c| c.not_after).min().unwrap_or(now);
     Ok(Intermediate { chain, key, root, configuration: external.configuration(), signed: now.into(), expires: expires.into() })
 }
 
 /// Has a CA issue a certificate that nobody gets, or sign such an intermediate. Returns its root, or why it cannot issue.
+///
+/// It asks for the real lifetime, which a CA may refuse. The key is dropped.
 pub fn trial<'a>(world: &'a World, external: &'a External) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>> {
     Box::pin(async move {
         let ca = client(world, external)?;
@@ -87,6 +90,7 @@ pub fn trial<'a>(world: &'a World, external: &'a External) -> Pin<Box<dyn Future
             Some(lifetime) => intermediate(&*ca, external, "trial", root.clone(), lifetime).await.map(drop),
             None => trial_leaf(&*ca, external, &root).await,
         };
-        issued.map(|()| root).map_err(|e| e.to_string())
+        issued.map_err(|e| e.to_string())?;
+        within(timeout(external), ca.keep_alive()).await.map(|_| root).map_err(|e| format!("its credential cannot be kept alive: {e}"))
     })
 }

@@ -29,6 +29,9 @@ pub enum IssueError {
     /// No request can succeed now: the CA is out of reach, sealed or overloaded, or it rejects the credential.
     #[error("{0}")]
     Unavailable(String),
+    /// The CA has issued something that proxies cannot use. It may bill or store each one, so this is retried rarely.
+    #[error("{0}")]
+    Unusable(String),
 }
 
 /// The certificate that a proxy needs.

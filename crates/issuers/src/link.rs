@@ -4,7 +4,7 @@
 use crate::{
     ExternalCa, IssueError, Queue,
     calls::{self, within},
-    queue::backoff,
+    queue::backoff_after,
 };
 use ikada_ca::external::External;
 use ikada_model::{Mode, now};
@@ -56,8 +56,29 @@ struct Memory {
     /// The receipt of the next root, and since when this leader knows it.
     told: Option<(String, Instant)>,
     usable: Option<String>,
-    poll_at: Option<Instant>,
+    poll: Attempts,
+    prepare: Attempts,
+}
+
+/// The state of a job that is repeated after a failure.
+#[derive(Default)]
+struct Attempts {
+    not_before: Option<Instant>,
     failures: u32,
+    error: Option<String>,
+}
+
+impl Attempts {
+    fn is_due(&self) -> bool {
+        self.not_before.is_none_or(|at| at <= Instant::now())
+    }
+
+    /// A success says how long the job rests.
+    fn record(&mut self, result: Result<Option<Duration>, IssueError>) {
+        self.failures = if result.is_ok() { 0 } else { self.failures.saturating_add(1) };
+        self.error = result.as_ref().err().map(ToString::to_string);
+        self.not_before = result.unwrap_or_else(|error| Some(backoff_after(&error, self.failures))).map(|pause| Instant::now() + pause);
+    }
 }
 
 impl Link {
@@ -121,51 +142,44 @@ impl Link {
     async fn round(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, memory: &mut Memory) -> Instant {
         let usable = self.external.usable_root(&node.store.world());
         if memory.usable != usable {
-            (memory.usable, memory.poll_at) = (usable, None);
+            (memory.usable, memory.prepare.not_before) = (usable, None);
             self.queue.resume();
         }
-        let is_due = memory.poll_at.is_none_or(|at| at <= Instant::now());
-        let mut result = if is_due { self.poll(node, ca, leads, memory).await } else { Ok(()) };
+        if memory.poll.is_due() {
+            let result = self.poll(node, ca, leads, &mut memory.seen).await;
+            memory.poll.record(result.map(Some));
+        }
         let is_following = leads && self.follow_root(node, memory).await;
-        if result.is_ok() && (is_due || memory.failures == 0) {
-            result = self.prepare(node, ca, leads).await;
+        if memory.prepare.is_due() {
+            memory.prepare.record(self.prepare(node, ca, leads).await.map(|()| None));
         }
-        let (mesh, name) = (self.external.mesh(), self.external.name());
-        match result {
-            Err(error) => {
-                memory.failures = memory.failures.saturating_add(1);
-                memory.poll_at = Some(Instant::now() + backoff(memory.failures));
-                if self.failure.lock().replace(error.to_string()).is_none() {
-                    tracing::warn!(mesh, ca = name, %error, "an external CA fails; proxies keep their certificates");
-                }
+        let (mesh, name, error) = (self.external.mesh(), self.external.name(), memory.prepare.error.as_ref().or(memory.poll.error.as_ref()));
+        let before = std::mem::replace(&mut *self.failure.lock(), error.cloned());
+        match (before, error) {
+            (None, Some(error)) => tracing::warn!(mesh, ca = name, error, "an external CA fails; proxies keep their certificates"),
+            (Some(_), None) => {
+                tracing::info!(mesh, ca = name, "an external CA no longer fails");
+                self.queue.resume();
             }
-            Ok(()) if is_due => {
-                memory.failures = 0;
-                if self.failure.lock().take().is_some() {
-                    tracing::info!(mesh, ca = name, "an external CA no longer fails");
-                    self.queue.resume();
-                }
-            }
-            Ok(()) => {}
+            _ => {}
         }
-        let poll_at = memory.poll_at.unwrap_or_else(Instant::now);
-        if is_following { poll_at.min(Instant::now() + LOOK_AGAIN) } else { poll_at }
+        let times = [memory.poll.not_before, memory.prepare.not_before, is_following.then(|| Instant::now() + LOOK_AGAIN)];
+        times.into_iter().flatten().min().unwrap_or_else(|| Instant::now() + LONGEST_POLL)
     }
 
-    /// Renews the credential and reads the root, as far as this node needs them.
-    async fn poll(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, memory: &mut Memory) -> Result<(), IssueError> {
+    /// Renews the credential and reads the root, as far as this node needs them. Returns the time until the next poll.
+    async fn poll(&self, node: &Node, ca: &dyn ExternalCa, leads: bool, seen: &mut Option<String>) -> Result<Duration, IssueError> {
         let (external, limit, intermediate) = (&self.external, calls::timeout(&self.external), self.external.backend.intermediate());
         let (lifetime, keeps_roots) = {
             let world = node.store.world();
             (external.lifetime(&world), external.keeps_roots(&world, ikada_zone_state::zones::mode(node.mode, &world)))
         };
-        let mut pause = (lifetime.min(intermediate.unwrap_or(lifetime)) / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
-        if leads || (intermediate.is_none() && node.mode != Mode::Global) {
-            pause = within(limit, ca.keep_alive()).await?.map_or(pause, |most| pause.min(most.max(LOOK_AGAIN)));
-        }
-        memory.seen = if leads && keeps_roots { Some(calls::root(ca, limit).await?) } else { None };
-        memory.poll_at = Some(Instant::now() + pause);
-        Ok(())
+        let pause = (lifetime.min(intermediate.unwrap_or(lifetime)) / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
+        let needs_credential = leads || (intermediate.is_none() && node.mode != Mode::Global);
+        let alive = if needs_credential { within(limit, ca.keep_alive()).await } else { Ok(None) };
+        // Vault shows its chain also when the credential has failed.
+        *seen = if leads && keeps_roots { Some(calls::root(ca, limit).await?) } else { None };
+        Ok(alive?.map_or(pause, |most| pause.min(most.max(LOOK_AGAIN))))
     }
 
     /// Takes one step towards the root that the CA has. Returns whether more are to come.
@@ -181,8 +195,14 @@ impl Link {
         if stored.as_ref() == Some(&roots) {
             return roots.receipt().is_some();
         }
-        if stored.is_some_and(|stored| stored.current() != roots.current()) {
-            tracing::info!(mesh = external.mesh(), ca = external.name(), "an external CA has a new root");
+        if let Some(stored) = stored.filter(|stored| stored.current() != roots.current()) {
+            let (mesh, name, unaware) = (external.mesh(), external.name(), external.unaware(&world, mode, &stored));
+            if unaware.count == 0 {
+                tracing::info!(mesh, ca = name, "an external CA has a new root");
+            } else {
+                let (count, names) = (unaware.count, unaware.names.join(", "));
+                tracing::warn!(mesh, ca = name, count, names, "the new root of an external CA is used, although these have not acknowledged it");
+            }
         }
         let op = external.store_roots(&world, &roots);
         drop(world);
@@ -195,6 +215,10 @@ impl Link {
     async fn prepare(&self, node: &Node, ca: &dyn ExternalCa, leads: bool) -> Result<(), IssueError> {
         let (external, world) = (&self.external, node.store.world());
         let Some(root) = external.usable_root(&world).filter(|_| node.mode != Mode::Global) else { return Ok(()) };
+        // The CA signs under its next root already.
+        if external.roots(&world).is_some_and(|roots| roots.receipt().is_some()) {
+            return Ok(());
+        }
         let (stored, is_idle) = (external.intermediate(&world), external.is_idle(&world));
         drop(world);
         let is_current = stored.is_some_and(|i| i.root == root && i.configuration == external.configuration() && i.renew_at() > now());
@@ -204,7 +228,7 @@ impl Link {
                 // The CA cannot give it more than its own life, and asking again would only use that up.
                 let signed_for = signed.expires.system_time().duration_since(signed.signed.system_time()).unwrap_or_default();
                 if signed_for < SHORTEST_POLL {
-                    return Err(IssueError::Refused("the intermediate that the CA has signed expires at once".to_owned()));
+                    return Err(IssueError::Unusable("the intermediate that the CA has signed expires at once".to_owned()));
                 }
                 let op = external.store_intermediate(&node.store.world(), &signed);
                 write(node, op).await?;

@@ -14,13 +14,23 @@ use tokio::{sync::Notify, task::JoinSet, time::Instant};
 const CONCURRENCY: usize = 8;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const LONGEST_PAUSE_AFTER_WASTE: Duration = Duration::from_secs(600);
 /// After this many refusals in a row the CA probably refuses everything, and is asked only once in [`REFUSAL_PAUSE`].
 const MANY_REFUSALS: u32 = 8;
 const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The pause after this many failures in a row. It doubles, and up to a quarter is taken off at random, so that nodes do not call together.
 pub(crate) fn backoff(failures: u32) -> Duration {
-    FIRST_PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST_PAUSE).mul_f64(rand::random_range(0.75..=1.0))
+    doubled(failures, LONGEST_PAUSE)
+}
+
+/// The same before one request is repeated, after this error.
+pub(crate) fn backoff_after(error: &IssueError, failures: u32) -> Duration {
+    doubled(failures, if matches!(error, IssueError::Unusable(_)) { LONGEST_PAUSE_AFTER_WASTE } else { LONGEST_PAUSE })
+}
+
+fn doubled(failures: u32, longest: Duration) -> Duration {
+    FIRST_PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(longest).mul_f64(rand::random_range(0.75..=1.0))
 }
 
 /// A certificate that a proxy waits for.
@@ -87,10 +97,11 @@ impl State {
     fn finish(&mut self, id: u64, answer: Result<ExternalLeaf, IssueError>, now: Instant) -> Option<Arc<Order>> {
         match &answer {
             Ok(_) => (self.outage, self.refusals, self.paused_until, self.is_working) = (None, 0, None, true),
-            Err(IssueError::Refused(_)) => {
+            Err(error @ (IssueError::Refused(_) | IssueError::Unusable(_))) => {
                 (self.outage, self.refusals) = (None, self.refusals.saturating_add(1));
                 if self.refusals >= MANY_REFUSALS {
-                    (self.paused_until, self.is_working) = (Some(now + REFUSAL_PAUSE), false);
+                    let pause = if matches!(error, IssueError::Refused(_)) { REFUSAL_PAUSE } else { backoff(self.refusals - MANY_REFUSALS) };
+                    (self.paused_until, self.is_working) = (Some(now + pause), false);
                 }
             }
             Err(IssueError::Unavailable(_)) if self.outage.is_some() && self.paused_until.is_some() => {}
@@ -108,8 +119,8 @@ impl State {
             Err(error) => {
                 // Its own pause lets other orders pass one on which the CA always fails.
                 entry.failures = entry.failures.saturating_add(1);
-                self.deferred.insert((*entry.deferred_until.insert(now + backoff(entry.failures)), id));
-                matches!(error, IssueError::Refused(why) if entry.refusal.replace(why.clone()).is_none())
+                self.deferred.insert((*entry.deferred_until.insert(now + backoff_after(&error, entry.failures)), id));
+                !matches!(error, IssueError::Unavailable(_)) && entry.refusal.replace(error.to_string()).is_none()
             }
         };
         is_news.then(|| entry.order.clone())
@@ -271,7 +282,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failures_cost_few_calls_however_many_proxies_wait() {
-        for (error, most) in [(IssueError::Unavailable("no".to_owned()), 10), (IssueError::Refused("no".to_owned()), 70)] {
+        let no = || "no".to_owned();
+        for (error, most) in [(IssueError::Unavailable(no()), 10), (IssueError::Refused(no()), 70), (IssueError::Unusable(no()), 20)] {
             let (remote, queue, mut tickets) = start(Some(error), (0..10_000).map(|n| (n.to_string(), n)));
             sleep(Duration::from_secs(60)).await;
             assert!((5..=most).contains(&remote.calls.lock().len()), "{}", remote.calls.lock().len());

@@ -82,10 +82,7 @@ impl External {
 
     /// Its name among all external CAs of a control plane.
     pub fn id(&self) -> String {
-        match self.owner.kind {
-            Kind::Mesh => format!("mesh_{}_{}", self.owner.name, self.backend.name),
-            _ => format!("identity_{}_{}", self.owner.mesh, self.owner.name),
-        }
+        format!("{}-{}", self.mesh(), digest(&serde_json::json!([self.owner.kind.name(), self.mesh(), self.name()]).to_string(), 16))
     }
 
     /// The mesh in which it issues.
@@ -110,8 +107,7 @@ impl External {
 
     /// A hash of its configuration, without the data of Secrets.
     pub fn configuration(&self) -> String {
-        let text = serde_json::json!([self.domain, self.backend.kind, self.backend.conf]).to_string();
-        ikada_pki::sha256(text.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect()
+        digest(&serde_json::json!([self.domain, self.backend.kind, self.backend.conf]).to_string(), 32)
     }
 
     /// A hash of all that a client of it is made from.
@@ -140,6 +136,11 @@ impl External {
     fn config_key(&self, part: &str) -> Key {
         Key::new(Kind::Config, "", &format!("{CONFIG_PREFIX}{part}-{}", self.id()))
     }
+}
+
+/// So many bytes of the hash of a text, in hexadecimal.
+fn digest(text: &str, bytes: usize) -> String {
+    ikada_pki::sha256(text.as_bytes()).iter().take(bytes).map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn is_config(key: &Key) -> bool {

@@ -3,8 +3,9 @@
 //! Those of a mesh are a Secret, which reaches the zones. A new root is `next` until the proxies have acknowledged it, and a former one stays until
 //! its last certificate has expired. A MeshIdentity has such steps of its own, so a Config of its zone has only the root that was seen last.
 
-use super::{External, as_stored, is_of_global};
+use super::{External, as_stored, digest, is_of_global};
 use crate::{mesh_ca, rotation::progress};
+use ikada_api_types::ca::Awaited;
 use ikada_model::{Json, Key, Kind, Mode, Timestamp, pem::certificates};
 use ikada_world::{Op, Put, World, secrets};
 use ikada_zone_state::zones::Peer;
@@ -12,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
 
-/// How long a new root waits for proxies that do not acknowledge it. The CA may be signing under it already, so no certificate is issued meanwhile.
-const TRUST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The bounds of the wait for proxies that do not acknowledge a new root, in the direct mode. No certificate is issued meanwhile.
+const SHORTEST_WAIT: Duration = Duration::from_secs(60);
+const LONGEST_DIRECT_WAIT: Duration = Duration::from_secs(300);
 /// The most former roots that stay trusted.
 const MOST_FORMER: usize = 8;
 
@@ -56,8 +58,7 @@ impl Roots {
 
     /// What `supportedBackends` has of a proxy that has acknowledged the next root, if there is one.
     pub fn receipt(&self) -> Option<String> {
-        let hash = ikada_pki::sha256(self.next.as_ref()?.as_bytes());
-        Some(format!("root-{}", hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>()))
+        Some(format!("root-{}", digest(self.next.as_ref()?, 8)))
     }
 }
 
@@ -68,8 +69,7 @@ impl External {
             return self.config_key("roots");
         }
         // The name of a backend may be any text.
-        let hash: String = ikada_pki::sha256(self.backend.name.as_bytes()).iter().take(4).map(|byte| format!("{byte:02x}")).collect();
-        Key::new(Kind::Secret, self.mesh(), &format!("{}.ca-external-{hash}", self.mesh()))
+        Key::new(Kind::Secret, self.mesh(), &format!("{}.ca-external-{}", self.mesh(), digest(&self.backend.name, 8)))
     }
 
     /// Its roots, once it has answered.
@@ -105,9 +105,9 @@ impl External {
             roots.next = None;
         } else if roots.next.as_deref() != Some(seen) {
             roots.next = Some(seen.to_owned());
-        } else if roots.receipt().is_some_and(|receipt| self.is_trusted(world, mode, &receipt, waited)) {
+        } else if waited >= self.patience(world) || self.unaware(world, mode, &roots).count == 0 {
             // No certificate outlives the intermediate that signed it.
-            let life = self.backend.intermediate().unwrap_or_default().max(self.lifetime(world)) + TRUST_TIMEOUT;
+            let life = self.backend.intermediate().unwrap_or_default().max(self.lifetime(world)) + SHORTEST_WAIT;
             let until = Timestamp(now.0.saturating_add(i64::try_from(life.as_nanos()).unwrap_or(i64::MAX)));
             roots.former.insert(0, (std::mem::replace(&mut roots.current, seen.to_owned()), until));
             roots.former.truncate(MOST_FORMER);
@@ -122,11 +122,13 @@ impl External {
         mesh_ca::lifetime(issuer.unwrap_or(&self.backend))
     }
 
-    /// Whether all proxies trust a root, as far as they can be waited for. A zone that is away gets half of the time that a due certificate has left.
-    fn is_trusted(&self, world: &World, mode: Mode, receipt: &str, waited: Duration) -> bool {
-        if !progress::absent_zones(world, mode).is_empty() {
-            return waited >= TRUST_TIMEOUT.max(self.lifetime(world) / 10);
-        }
-        waited >= TRUST_TIMEOUT || progress::is_acknowledged(world, self.mesh(), receipt)
+    /// The proxies and the absent zones that are not known to trust the next root.
+    pub fn unaware(&self, world: &World, mode: Mode, roots: &Roots) -> Awaited {
+        roots.receipt().map(|receipt| progress::unaware(world, mode, self.mesh(), &receipt)).unwrap_or_default()
+    }
+
+    /// How long a new root waits for those. An intermediate goes on issuing, and has at least half of its life left.
+    fn patience(&self, world: &World) -> Duration {
+        self.backend.intermediate().map_or_else(|| (self.lifetime(world) / 10).clamp(SHORTEST_WAIT, LONGEST_DIRECT_WAIT), |life| life / 4)
     }
 }

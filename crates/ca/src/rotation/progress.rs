@@ -2,7 +2,7 @@
 
 use super::record::Rotation;
 use crate::mesh_ca;
-use ikada_api_types::ca::{CaStatus, CaSummary, RotationProgress};
+use ikada_api_types::ca::{Awaited, CaStatus, CaSummary, RotationProgress};
 use ikada_model::{DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight, mesh::CaBackend};
 use ikada_world::World;
 use ikada_zone_state::zone_online;
@@ -60,13 +60,17 @@ fn holders<'w>(world: &'w World, mesh: &'w str, receipt: &'w str) -> impl Iterat
 }
 
 /// The zones that are not connected to this global.
-pub(crate) fn absent_zones(world: &World, mode: Mode) -> Vec<&str> {
+fn absent_zones(world: &World, mode: Mode) -> Vec<&str> {
     world.list(Kind::Zone).map(|zone| zone.name()).filter(|zone| mode == Mode::Global && !zone_online(world, zone)).collect()
 }
 
-/// Whether every proxy that has a certificate of the mesh reports this receipt. One that is offline may still serve requests.
-pub(crate) fn is_acknowledged(world: &World, mesh: &str, receipt: &str) -> bool {
-    holders(world, mesh, receipt).all(|holder| holder.has_acknowledged || !holder.has_certificate)
+/// The absent zones, and the proxies with a certificate of the mesh that do not report this receipt. One that is offline may still serve requests.
+pub(crate) fn unaware(world: &World, mode: Mode, mesh: &str, receipt: &str) -> Awaited {
+    let mut all = Awaited::default();
+    absent_zones(world, mode).iter().for_each(|zone| all.add(|| format!("zone {zone}")));
+    let proxies = holders(world, mesh, receipt).filter(|holder| holder.has_certificate && !holder.has_acknowledged);
+    proxies.for_each(|holder| all.add(|| holder.proxy.display_name().to_owned()));
+    all
 }
 
 pub(super) fn progress(world: &World, mode: Mode, mesh: &str, rotation: &Rotation, issuer: &str) -> RotationProgress {

@@ -102,7 +102,7 @@ impl Item {
         json!(self.content).to_string().contains(&format!("\"secret\":{}", json!(secret.name)))
     }
     fn is_ca_of(&self, mesh: &Item) -> bool {
-        self.name.starts_with(&format!("{}.ca-builtin-", mesh.name)) || mesh.names(self)
+        ["builtin", "external"].iter().any(|kind| self.name.starts_with(&format!("{}.ca-{kind}-", mesh.name))) || mesh.names(self)
     }
 }
 

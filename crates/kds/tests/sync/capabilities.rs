@@ -98,6 +98,17 @@ fn sync_as(protocol: Protocol, global: &mut Site, zone: &mut Site, rewrite: impl
 }
 
 #[test]
+fn a_zone_that_lacks_the_external_ca_of_a_mesh_is_named() {
+    let field = ikada_model::own_fields::ALL.iter().filter(|field| field.id == "externalCa").map(Capability::Field);
+    let (mut global, mut east) = (Site::global(), lacking("east", Capabilities::default().without(field)));
+    let backend = json!({"name": "ca", "type": "acmpca", "conf": {"arn": "arn:aws:acm-pca:eu-west-1:1:certificate-authority/a"}});
+    global.put([json!({"type": "Mesh", "name": "secure", "mtls": {"enabledBackend": "ca", "backends": [backend]}})]);
+    let notes = Stream::open(PROTOCOLS[0], &mut global, &mut east).sender.progress().adapted.1;
+    assert!(notes.concat().contains("get no certificates"), "{notes:?}");
+    assert!(east.world.mesh("secure").unwrap().spec.text().contains("enabledBackend"), "mTLS is never left out");
+}
+
+#[test]
 fn a_zone_that_lacks_a_security_kind_denies_the_selected_proxies_until_it_is_upgraded() {
     for protocol in PROTOCOLS {
         let (mut global, mut east) = (Site::global(), lacking("east", without(&[Kind::MeshTLS, Kind::MeshTimeout])));

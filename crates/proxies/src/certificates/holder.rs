@@ -89,6 +89,8 @@ pub(super) struct State {
     pub egress: EgressCertificates,
     /// The version of the identity secret that the proxy claims to have.
     pub claim: Option<Box<str>>,
+    /// The proxy has reported some certificate of a control plane, which it keeps until it gets another.
+    pub has_claimed: bool,
     /// No certificate is issued before this time, unless the claim arrives.
     pub claim_until: Option<SystemTime>,
     /// A generation left the identity undecided, so the claim must cause another one.
@@ -130,6 +132,7 @@ impl Holder {
         let mut state = self.state.lock();
         if state.identity.is_none() {
             state.claim = version::find(versions).map(Into::into);
+            state.has_claimed = state.claim.is_some();
         }
         state.claim_until = None;
         std::mem::take(&mut state.waits_for_claim)
@@ -139,7 +142,7 @@ impl Holder {
     pub fn forget_missing(&self, type_url: &str) {
         let mut state = self.state.lock();
         if type_url == type_url::SECRET {
-            (state.claim, state.claim_until) = (None, None);
+            (state.claim, state.claim_until, state.has_claimed) = (None, None, false);
             state.identity.take_if(|identity| identity.is_held());
         } else {
             (state.keeps_admin_listener, state.admin_listener) = (false, None);

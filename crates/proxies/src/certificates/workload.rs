@@ -201,6 +201,7 @@ impl Certificates {
             let state = &mut *holder.state.lock();
             state.insight_changed |= state.identity.is_some() || state.insight.is_some();
             (state.identity, state.insight, state.pending_trust, state.wait) = (None, None, None, None);
+            state.has_claimed = false;
             return Ok(secrets);
         };
         let has_agent = matches!(action, Action::LeaveToAgent);
@@ -211,9 +212,14 @@ impl Certificates {
         }
         match action {
             Action::Issue(request) => {
+                let had_same_secret = || match (&request.names, MtlsInsight::stored(world, &holder.id).trust) {
+                    (Names::Services, stored) => stored.spiffe_id.is_none(),
+                    (Names::SpiffeId(_), stored) => stored.issuer == trust.issuer,
+                };
                 match self.ensure_certificate(world, holder, state, dataplane, &request) {
                     // Other changes go on with the certificate that the proxy has, unless the new configuration names another secret.
                     Err(CertificateError::Awaited(_)) if state.identity.as_ref().is_some_and(|own| own.stands_in(&request, &trust.issuer)) => {}
+                    Err(CertificateError::Awaited(_)) if state.identity.is_none() && state.has_claimed && had_same_secret() => {}
                     result => result?,
                 }
                 is_current = state.identity.as_ref().is_none_or(|identity| identity.subject == request.subject);

@@ -93,6 +93,12 @@ async fn in_an_outage_a_proxy_keeps_its_certificate_and_gets_other_changes() {
     moved.on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), version.clone())]));
     eventually("it is kept", LIMIT, || secret(&moved, IDENTITY).is_some_and(|kept| kept.is_held())).await;
 
+    let metadata = json!({"dataplane.type": "dataplane", "dataplane.resource": resource("other").to_string()});
+    let other = b.connect_as(&two, "other", &metadata, true).await;
+    other.on_first(type_url::SECRET, &HashMap::from([(IDENTITY.to_owned(), version.clone())]));
+    let has_configuration = || two.connected(&b.id("other")).unwrap().certificates.is_retrying() && secret(&other, IDENTITY).is_some();
+    eventually("one with an outdated certificate is configured", LIMIT, has_configuration).await;
+
     let new = b.connect_to(&one, "new").await;
     let error = || one.connected(&b.id("new")).unwrap().state.lock().error.clone().unwrap_or_default();
     eventually("the reason", LIMIT, || error().contains("it is sealed")).await;
@@ -107,6 +113,8 @@ async fn in_an_outage_a_proxy_keeps_its_certificate_and_gets_other_changes() {
     b.apply(vec![Op::Put(Put::new(b.id("web").key(), b.dataplane("web").unwrap().labels.clone(), spec.into()))]).await;
     eventually("another change", LIMIT, || digest() != before).await;
     assert_eq!(secret(&web, IDENTITY).unwrap().version_text(), version);
+
+    assert!(secret(&other, IDENTITY).unwrap().is_undecided() && two.connected(&b.id("other")).unwrap().state.lock().error.is_none());
 
     remote.is_sealed.store(false, Ordering::Relaxed);
     eventually("certificates", LIMIT, || is_under(&new, &root) && secret(&web, IDENTITY).unwrap().version_text() != version).await;

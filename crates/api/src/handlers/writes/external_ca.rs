@@ -1,9 +1,9 @@
-//! Rejects a Mesh or a MeshIdentity whose external CA cannot issue. This is no rule of admission, because it calls the CA.
+//! Rejects a Mesh or a MeshIdentity whose external CA cannot issue, and a Secret that would break one. This is no rule of admission, because it calls the CA.
 
 use ikada_admission::{AdmissionError, Settings};
 use ikada_ca::external::External;
-use ikada_model::{Kind, Mesh, Mode, Resource, Violation, kinds::mesh_identity::MeshIdentity, labels};
-use ikada_world::{Put, World};
+use ikada_model::{Key, Kind, Mesh, Mode, Resource, Violation, kinds::mesh_identity::MeshIdentity, labels};
+use ikada_world::{Command, EntryMeta, Op, Put, World};
 
 /// The external CA that issues for a resource, and the field of its configuration.
 fn issuer(world: &World, settings: &Settings, resource: &Resource) -> Option<(External, String)> {
@@ -19,6 +19,31 @@ fn issuer(world: &World, settings: &Settings, resource: &Resource) -> Option<(Ex
     Some((External::of_identity(resource, zone)?, "spec.provider.extension.config".to_owned()))
 }
 
+fn skips_validation(mesh: Option<&Mesh>) -> bool {
+    mesh.and_then(|mesh| mesh.mtls.as_ref()).is_some_and(|mtls| mtls.skip_validation)
+}
+
+/// Rejects a Secret with which a CA that works now would not. A batch is not tried, so it can replace the two halves of a credential.
+///
+/// # Errors
+/// The CA can issue only with the stored data.
+pub async fn try_secret(world: &World, settings: &Settings, put: &Put) -> Result<(), AdmissionError> {
+    let Key { kind, mesh, .. } = &put.key;
+    let is_replaced = *kind == Kind::Secret && world.get(&put.key).is_some_and(|stored| stored.spec != put.spec);
+    let Some(owner) = world.mesh(mesh).filter(|owner| is_replaced && !skips_validation(owner.view())) else { return Ok(()) };
+    let using = |user: &Resource| Some(issuer(world, settings, user)?.0).filter(|external| external.secret_keys().contains(&put.key));
+    let found = using(owner).or_else(|| world.list_in(Kind::MeshIdentity, mesh).find_map(|identity| using(identity)));
+    let Some(external) = found else { return Ok(()) };
+    let command = Command { id: ikada_pki::random(), ops: vec![Op::Put(put.clone())] };
+    let (after, ..) = world.apply(EntryMeta { index: world.index() + 1, time: ikada_model::now() }, &command);
+    let Err(why) = ikada_issuers::trial(&after, &external).await else { return Ok(()) };
+    if ikada_issuers::trial(world, &external).await.is_err() {
+        return Ok(());
+    }
+    let advice = "To replace several Secrets together, use `ikadactl apply --atomic`";
+    Err(AdmissionError::Invalid(vec![Violation::new("data", format!("the CA of {} could not issue with it: {why}. {advice}", external.owner))]))
+}
+
 /// Has the CA issue a trial certificate, if the write changes it. Other changes therefore work during an outage. The writer must be authorized.
 ///
 /// # Errors
@@ -31,9 +56,7 @@ pub async fn try_out(world: &World, settings: &Settings, put: &Put) -> Result<()
     let Some((external, field)) = issuer(world, settings, &new) else { return Ok(()) };
     let mesh = new.view::<Mesh>().or_else(|| world.mesh(external.mesh())?.view());
     let stored = world.get(&put.key).and_then(|stored| issuer(world, settings, stored));
-    if mesh.and_then(|mesh| mesh.mtls.as_ref()).is_some_and(|mtls| mtls.skip_validation)
-        || stored.is_some_and(|(stored, _)| stored.configuration() == external.configuration())
-    {
+    if skips_validation(mesh) || stored.is_some_and(|(stored, _)| stored.configuration() == external.configuration()) {
         return Ok(());
     }
     let why = match external.secret_keys().into_iter().find(|key| world.get(key).is_none()) {

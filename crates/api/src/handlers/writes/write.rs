@@ -242,6 +242,7 @@ async fn store(call: &Call, key: &Key, bytes: &[u8], ids: &Ids, wanted: Precondi
             return Err(precondition_failed(title));
         }
         let mut admitted = candidate.admit().await.map_err(|e| rejected(title, e))?;
+        Box::pin(super::external_ca::try_secret(&world, &admission.settings, &admitted.put)).await.map_err(|e| rejected(title, e))?;
         Box::pin(super::external_ca::try_out(&world, &admission.settings, &admitted.put)).await.map_err(|e| rejected(title, e))?;
         let strict = wanted.expect(current.as_deref());
         admitted.put.expect = strict.unwrap_or(admitted.put.expect);
