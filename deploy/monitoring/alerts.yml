@@ -270,6 +270,15 @@ groups:
           summary: The node {{ $labels.instance }} cannot issue certificates in the mesh {{ $labels.mesh }}.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacertificatesnotissued
 
+      - alert: IkadaExternalCaFailing
+        expr: |-
+          (ikada_external_ca_deadline_timestamp_seconds{job="kuma-control-plane"} - time() or 0 * ikada_external_ca_failing{job="kuma-control-plane"})
+          and ikada_external_ca_failing{job="kuma-control-plane"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The external CA {{ $labels.name }} of the mesh {{ $labels.mesh }} fails the node {{ $labels.instance }}.{{ if gt $value 0.0 }} The first certificate expires in {{ $value | humanizeDuration }}.{{ end }}
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaexternalcafailing
+
       - alert: IkadaNodeCertificateRejected
         expr: increase(ikada_dp_server_certificate_rejections_total{job="kuma-control-plane"}[5m]) > 2
         for: 5m
