@@ -105,8 +105,12 @@ impl Limited {
             Server::Mesh(name) => name.clone(),
             Server::External { host, port, .. } => crate::wire::proto::host_port(host, (*port).into()),
         };
-        let envoy = grpc_service::EnvoyGrpc { cluster_name: self.cluster(), authority, retry_policy: Some(retries), ..Default::default() };
-        let service = GrpcService { target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)), ..Default::default() };
+        let envoy = grpc_service::EnvoyGrpc { cluster_name: self.cluster(), authority, ..Default::default() };
+        let service = GrpcService {
+            target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(envoy)),
+            retry_policy: Some(retries),
+            ..Default::default()
+        };
         let (status, headers) = answer(self.http.on_rate_limit.as_ref());
         let never =
             RuntimeFractionalPercent { default_value: Some(FractionalPercent::default()), runtime_key: "global_rate_limit_shadow".to_owned() };
