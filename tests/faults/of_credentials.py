@@ -3,6 +3,7 @@
 from bed import Json, Pair, resource, secret
 from matrix import Steps, row
 from of_node import OneNode, external_service, gateway, secure_mesh
+from vault import Vault
 
 WARNING, CRITICAL = "IkadaCredentialExpiring", "IkadaCredentialExpiring IkadaCredentialExpiryImminent"
 EXCLUSIVE = {"type": "Mesh", "name": "spiffe", "meshServices": {"mode": "Exclusive"}}
@@ -37,6 +38,16 @@ def identity_ca_expires(bed: Credentials) -> Steps:
     bed.node.apply(EXCLUSIVE, identity(bed.certificate("ca", left=4, is_ca=True)))
     yield
     bed.node.apply(identity(bed.certificate("new-ca", is_ca=True)))
+
+
+@row(Credentials, "external-ca-failing IkadaExternalCaFailing", "Repair the CA")
+def vault_is_sealed(bed: Credentials) -> Steps:
+    (vault := Vault(bed.folder)).set_up()
+    backend = {"name": "ca"} | vault.backend(vault.app_role(), intermediate="7d")
+    bed.node.apply({"type": "Mesh", "name": "external", "mtls": {"enabledBackend": "ca", "backends": [backend]}})
+    vault.seal()
+    yield
+    vault.unseal()
 
 
 @row(Credentials, f"ca-expiring {WARNING}", "Add the CA that succeeds it")

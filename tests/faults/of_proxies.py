@@ -8,6 +8,7 @@ import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Protocol
 
 from bed import ENVOY, PORTS, PROGRAMS, Bed, Failure, Json, Node, Process, http, resource, run, secret, until
 from matrix import Steps, row
@@ -16,8 +17,13 @@ from of_credentials import provided_ca
 APP_PORT, OUTBOUND_PORT = 8000, 8001
 
 
+class Site(Protocol):
+    folder: Path
+    node: Node
+
+
 class Sidecar(Process):
-    def __init__(self, bed: "Mesh", name: str, address: str, service: str, folder_name: str = "") -> None:
+    def __init__(self, bed: Site, name: str, address: str, service: str, folder_name: str = "") -> None:
         super().__init__(bed.folder, folder_name or name, PROGRAMS / "ikada-dp", "run", "--binary-path", ENVOY, "--concurrency=1", "--drain-time=1s")
         self.node, self.readiness_port = bed.node, next(PORTS)
         self.token = self.home / "token"

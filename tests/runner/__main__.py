@@ -37,6 +37,7 @@ QUICK = 5
 TYPED_PYTHON = (
     "tests/runner",
     "tests/deploy",
+    "tests/external_ca",
     "tests/faults",
     "tests/cloud_identity",
     "tests/first_use",

@@ -71,6 +71,7 @@ def table() -> dict[str, Target]:
         "test-tools": Target((*VENV, NODE)),
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
+        "bench-ca": Target((*RUST, tools.VAULT, *NAMESPACES)),
         "packages": Target(packages()),
         "bench-rate-limit": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
         "bench-envoy": Target((*demo, *FIREWALL, program("openssl"))),
