@@ -16,6 +16,10 @@ export IKADA_ENVOY ?= $(CURDIR)/$(VENV)/envoy
 export PYTHONDONTWRITEBYTECODE := 1
 ARCH ?= $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
 
+ifneq ($(filter-out 1,$(FIPS)),)
+$(error FIPS must be 1 or empty)
+endif
+
 # The prerequisites of all goals are checked here, before any rule runs. tests/runner/targets.py has a row for each target.
 GOALS := $(foreach goal,$(filter-out help clean,$(MAKECMDGOALS)),$(if $(findstring /,$(goal)),,$(goal)))
 ifneq ($(strip $(GOALS)),)

@@ -36,6 +36,7 @@ def test(programs: Path, work: Path) -> None:
     start_node(work, PROGRAMS / "ikada-cp", "run")
     expect("Server: Kuma" in ctl("--address", API, "version"), "version does not name the server")
     ctl("--address", "unix:api.sock", "get", "meshes", fails_with="must begin with http:// or https://")
+    ctl("--address", SECURE_API, "get", "meshes", fails_with="this system has no CA bundle")
 
     for _ in range(2):
         ctl("config", "control-planes", "add", "--name=test", "--overwrite", "--address", SECURE_API, r"--ca-cert-file=ikada-data\tls\kuma-cp.crt")

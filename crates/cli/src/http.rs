@@ -26,7 +26,8 @@ pub fn trust_pem(trust: &ServerTrust) -> anyhow::Result<Option<String>> {
     if let Some(pem) = &trust.ca_pem {
         return Ok(Some(pem.clone()));
     }
-    for path in SYSTEM_CA_PATHS.iter().map(Path::new).filter(|p| p.exists()) {
+    // On Windows these paths lead to folders that any user may create.
+    for path in SYSTEM_CA_PATHS.iter().map(Path::new).filter(|p| cfg!(unix) && p.exists()) {
         if let Ok(pem) = std::fs::read_to_string(path) {
             return Ok(Some(pem));
         }
