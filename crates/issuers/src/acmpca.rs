@@ -103,11 +103,11 @@ impl AcmPca {
             "Validity": {"Type": "ABSOLUTE", "Value": expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()},
         });
         let issued = self.call("IssueCertificate", body).await?;
-        // The certificate is paid for, so throttling is waited out too.
+        // The certificate is paid for, so throttling and lost connections are waited out too.
         for pause in POLLS {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             match self.call("GetCertificate", json!({"CertificateArn": issued["CertificateArn"]})).await {
-                Err(failure) if ["RequestInProgressException", "ThrottlingException"].contains(&failure.code.as_str()) => {}
+                Err(failure) if ["RequestInProgressException", "ThrottlingException", ""].contains(&failure.code.as_str()) => {}
                 outcome => return Ok(with_chain(&outcome?)),
             }
         }
@@ -139,5 +139,10 @@ impl ExternalCa for AcmPca {
 
     async fn sign_intermediate(&self, request: &IntermediateRequest) -> Result<String, IssueError> {
         self.sign(&request.csr_pem, "SubordinateCACertificate_PathLen0/V1", request.lifetime).await
+    }
+
+    /// Every node that issues has to learn that the CA's certificate was renewed.
+    async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {
+        self.chain().await.map(|_| None)
     }
 }

@@ -103,9 +103,14 @@ fn connect_on(
     };
     let load = |source: &DataSource| match &source.file {
         Some(path) => machine.file(path),
-        None => resolve(&json!(source)).map(Source::Text),
+        // A blank token would be no token, in place of which an agent sends the node's.
+        None => match resolve(&json!(source))? {
+            text if text.trim().is_empty() => Err("a data source of the CA is blank".to_owned()),
+            text => Ok(Source::Text(text)),
+        },
     };
-    let is_own = conf.uses_node_credentials();
+    // An agent may replace any token by the node's.
+    let is_own = conf.uses_node_credentials() || matches!(&conf, ExternalConf::Vault(vault) if !vault.from_cp.agent_address.is_empty());
     let address = |text: &str| {
         let url: Url = text.parse().map_err(|e| format!("the address is not a URL: {e}"))?;
         if is_own { machine.check_address(&url).map(|()| url) } else { Ok(url) }

@@ -61,6 +61,9 @@ pub fn changed_external_cas(stored: Option<&Resource>, new: &Resource) -> Vec<Ca
         of_mesh.filter(|backend| backend.is_external()).cloned().chain(resource.view().and_then(MeshIdentity::external)).collect()
     };
     let conf = |backend: &CaBackend| backend.conf.as_ref().map(|conf| hidden::masked(&conf.to_string()));
+    // Nothing but the identity limits the names for which an intermediate issues.
+    let names = |resource: &Resource| resource.view::<MeshIdentity>().map(|identity| identity.spiffe_id.clone());
+    let stored = stored.filter(|stored| names(stored) == names(new));
     let before: Vec<_> = stored.map(external).unwrap_or_default().iter().map(conf).collect();
     external(new).into_iter().filter(|backend| !before.contains(&conf(backend))).collect()
 }
