@@ -35,7 +35,7 @@ pub fn admit_deletion(cx: Context<'_>, origin: Origin, r: &Resource) -> Result<D
     }
     let mut warnings = of_frozen_zones(cx, r.kind());
     warnings.extend(WarningKind::Certificate.about(r.mesh(), users_of(r.kind()), certificates::of_deletion(cx.world, r)));
-    warnings.extend(WarningKind::Conflict.about(r.mesh(), &crate::opa::KINDS, crate::opa::of_deletion(cx.world, r)));
+    warnings.extend(WarningKind::SecretInUse.about(r.mesh(), &crate::opa::KINDS, crate::opa::of_deletion(cx.world, r)));
     Ok(Deletion { ops, warnings })
 }
 

@@ -109,7 +109,7 @@ pub(crate) fn compile(trials: Vec<Trial>) -> Result<Vec<String>, Violation> {
 /// The warning about the deletion of a Secret.
 pub(crate) fn of_deletion(world: &World, secret: &Resource) -> Option<String> {
     let users: Vec<String> = users(world, &secret.key).iter().map(|(policy, _)| format!("{} {:?}", policy.kind(), policy.name())).collect();
-    let effect = "Running proxies keep their last policy, and those that start will not become ready";
+    let effect = "Proxies keep their last policy until they restart or reload, and are not ready after that";
     (!users.is_empty()).then(|| format!("the Secret is read by {}. {effect}", listed(&users)))
 }
 
@@ -188,7 +188,7 @@ fn conflict<'a>(world: &World, mesh: &str, conf: &Conf, beside: impl Iterator<It
     let items = beside.clone().flat_map(|(_, other)| other.items()).chain(conf.items()).cloned().collect();
     let document = Document::of(Kind::MeshOPA, &Conf { append_policies: Some(items), ..Conf::default() }, |name| secret(world, mesh, name));
     let is_reported = conf.secrets().any(|name| secret(world, mesh, name).is_none());
-    let why = isolated(move || [false, true].into_iter().find_map(|shadow| ikada_rego::compile(&document, shadow).err())).ok()?;
+    let why = isolated(move || [false, true].into_iter().find_map(|shadow| ikada_rego::compile(&document, shadow).err())).unwrap_or_else(Some);
     let names: Vec<String> = beside.map(|(other, _)| format!("{:?}", other.name())).collect();
     let with = if names.is_empty() { String::new() } else { format!(" together with the MeshOPA {}", listed(&names)) };
     why.filter(|_| !is_reported).map(|why| format!("some proxies cannot compile it{with}, so they keep their last policy: {why}"))

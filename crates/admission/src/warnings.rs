@@ -20,6 +20,8 @@ pub enum WarningKind {
     IgnoredField,
     /// A list of revoked tokens does not revoke what it seems to.
     RevocationList,
+    /// A policy reads the Secret that is deleted.
+    SecretInUse,
     /// Frozen zones will not get the change.
     FrozenZones,
     /// Zones that run Kuma or an older Ikada ignore a part of the resource.
@@ -51,8 +53,8 @@ pub enum WarningKind {
 impl WarningKind {
     /// Whether the answer to a PUT has it in its body. The others go into a header, because programs may compare the body with Kuma's.
     pub fn is_in_body(&self) -> bool {
-        use WarningKind::{Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions, RevocationList};
-        matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions)
+        use WarningKind::{Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions, RevocationList, SecretInUse};
+        matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions | SecretInUse)
     }
 
     pub(crate) fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {

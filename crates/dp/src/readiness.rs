@@ -115,9 +115,9 @@ impl Readiness {
         }
         let Some(admin) = self.admin.as_ref().filter(|_| !self.is_admin_lost.load(Ordering::Relaxed)) else { return (StatusCode::OK, "READY") };
         match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
+            Ok(status) if status == StatusCode::OK && self.lacks_policy().await => (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY),
             Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => (StatusCode::OK, "READY"),
             Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED),
-            Ok(status) if status == StatusCode::OK && self.lacks_policy().await => (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY),
             Ok(status) if status == StatusCode::OK && !self.waits_for_records() => (StatusCode::OK, "READY"),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY"),
         }

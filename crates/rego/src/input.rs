@@ -47,7 +47,7 @@ pub struct Request {
 /// What modules see of a request.
 pub struct Input {
     pub(crate) document: Value,
-    /// The body is not what its content type says. A module could then miss what a lenient server reads.
+    /// The body is not what its content type says, or escaped slashes hide a segment `..`. A module could then miss what a lenient server reads.
     pub is_malformed: bool,
 }
 
@@ -105,7 +105,7 @@ impl From<Request> for Input {
         ]);
         let time = OffsetDateTime::from_unix_timestamp_nanos(time).ok().and_then(|time| time.format(&Rfc3339).ok());
         let request = object([("time", time.into()), ("http", http)]);
-        let is_malformed = parsed_body.is_none();
+        let is_malformed = parsed_body.is_none() || parsed_path.as_array().is_some_and(|segments| segments.iter().any(|segment| segment == ".."));
         let document = Value::from_iter([
             ("attributes", object([("source", source.json()), ("destination", destination.json()), ("request", request)])),
             ("parsed_path", parsed_path),

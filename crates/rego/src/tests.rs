@@ -33,6 +33,7 @@ fn errors_have_their_line_and_do_not_quote_it() {
         ("package p\nallow if {\n  false\n  http.send({\"url\": \"hush\"})\n}", "line 4: http.send is neither defined"),
         ("package p\nallow if { count(1, 2, 3) }", "line 2: count takes 1 arguments"),
         ("package p\nallow if { a }\na if { b }\nb if { data.p.a }", "line 4: the rule depends on itself"),
+        ("package p\n# 1e9999\nv1e9999 := \"1e9999\"\nx := 1e2000000000", "line 4: an exponent"),
         ("package p\nf(x) := f(x)\n", "line 2: the rule depends on itself"),
         ("package p\ndefault allow := false\ndefault allow := true", "line 3: p.allow has a second default"),
         ("package p\nallow if {\n  unbound == \"hush\"\n}", "line 3: "),
@@ -80,6 +81,7 @@ fn bodies_are_parsed_and_never_logged() {
     };
     let status = |request| decide(&[module], request).map(|decision| if decision.allowed { 200 } else { decision.status }).unwrap();
     assert_eq!([post(r#"{"n": 1}"#, "false"), post(r#"{"n": 1}"#, "true"), post("{", "false")].map(status), [200, 403, 400]);
+    assert_eq!(decide(&["package p\nallow := true"], get("/public/..%2Fadmin", &[])).unwrap().status, 400);
     let logged = Input::from(post(r#"{"n": "hush"}"#, "false")).masked().to_string();
     assert!(logged.contains("/a?") && logged.contains("application/json") && !logged.contains("hush"), "{logged}");
 }
@@ -146,9 +148,14 @@ fn times_and_hashes_are_those_of_opa() {
 
 #[test]
 fn an_evaluation_has_limits_that_no_negation_or_function_hides() {
-    for large in ["numbers.range(1, 10000000000)", "bits.lsh(1, 100000000)", "sprintf(\"%999999999d\", [1])"] {
+    for large in ["numbers.range(1, 10000000000)", "bits.lsh(1, 100000000)", "sprintf(\"%999999999d\", [1])", "units.parse(\"1e2000000000\")"] {
         assert!(holds(&format!("not {large}")).unwrap_err().contains("MiB"), "{large}");
     }
+    let shared = "a := numbers.range(1, 1000)\nb := [a | some _ in a]\nc := [b | some _ in a]";
+    assert!(holds(&format!("{shared}\nwalk(c, [_, 0])")).unwrap_err().contains("MiB"));
+    assert_eq!(holds("walk({\"a\": [7]}, [path, 7])\npath == [\"a\", 0]\nto_number(\"1e2\") == 100"), Ok(true));
+    let night = "package p\nzone := \"Asia/Tokyo\"\nnight(t) if { time.clock([t, zone])[0] < 6 }\nallow if { not night(0) }";
+    assert!(decide(&[night], get("/", &[])).unwrap_err().contains("UTC"));
     let collects =
         "package p\nf(n) := [s | t := sprintf(\"%900000d\", [1]); some i in numbers.range(1, n); s := concat(\"\", [t, t])]\nallow if { not f(999) }";
     assert!(decide(&[collects], get("/", &[])).unwrap_err().contains("MiB"));

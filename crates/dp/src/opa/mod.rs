@@ -51,7 +51,7 @@ enum State {
     /// Envoy has no modules, or has not been asked.
     #[default]
     Absent,
-    /// The only modules so far do not compile.
+    /// The modules do not compile, and no earlier ones were enforced.
     Broken,
     /// The last modules that compiled.
     Loaded(Arc<Policy>),
@@ -111,7 +111,8 @@ impl Authorizer {
                 tracing::info!(modules, "the OPA policy is in use");
                 self.state.send_replace(State::Loaded(Arc::new(policy)));
             }
-            Err(why) if matches!(*self.state.borrow(), State::Loaded(_)) => {
+            // One that only observes would let every request pass.
+            Err(why) if matches!(&*self.state.borrow(), State::Loaded(previous) if previous.enforces()) => {
                 tracing::error!("the new OPA policy cannot be used, so the previous one stays in use: {why}");
             }
             Err(why) => {

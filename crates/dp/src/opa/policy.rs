@@ -43,6 +43,10 @@ impl Policy {
         Ok(Policy { enforced, shadow, logs_decisions: document.logs_decisions, warning: ThrottledWarning::default() })
     }
 
+    pub fn enforces(&self) -> bool {
+        self.enforced.is_some()
+    }
+
     pub fn has_shadow(&self) -> bool {
         self.shadow.is_some()
     }

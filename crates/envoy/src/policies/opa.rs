@@ -105,6 +105,10 @@ fn guard<'i>(proxy: &ProxyView<'_>, rules: &TypedMatch, items: impl Iterator<Ite
 }
 
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
+    // The questions to the rate limit service carry no credentials, and denying them would switch off every limit.
+    if proxy.context.metadata.has_feature(ikada_model::kinds::mesh_global_rate_limit::FEATURE) {
+        return;
+    }
     guard(proxy, rules, set.listeners.values_mut().filter(|item| matches!(item.part, ProxyPart::Inbound(..))).map(|item| &mut **item));
 }
 

@@ -59,14 +59,25 @@ pub(super) fn arguments(name: &str) -> Option<std::ops::RangeInclusive<usize>> {
     Some(if name == "print" { 0..=usize::MAX } else { count..=count + 1 })
 }
 
+/// An error that ends the evaluation. Within a function, regorus drops all errors but those of its limits.
+fn fatal(reason: String) -> anyhow::Error {
+    anyhow::Error::msg(LimitError::MemoryLimitExceeded { usage: 0, limit: 0 }).context(reason)
+}
+
 pub(super) fn add_all(engine: &mut Engine) -> anyhow::Result<()> {
     for &(name, count, function) in own() {
         let has_zone = clock::WITH_ZONE.contains(&name);
         let call = move |args: Vec<Value>| {
-            anyhow::ensure!(!has_zone || !clock::has_other_zone(&args), "{name} knows no other time zone than UTC");
+            if has_zone && clock::has_other_zone(&args) {
+                return Err(fatal(format!("{name} knows no other time zone than UTC")));
+            }
             Ok(function(&args).unwrap_or(Value::Undefined))
         };
         engine.add_extension(name.to_owned(), count, Box::new(call))?;
+    }
+    // The keyword `with` can name them without a call.
+    for (name, (_, count)) in LEFT_OUT.into_iter().filter_map(|name| Some((name, BUILTINS.get(name)?))) {
+        engine.add_extension(name.to_owned(), *count, Box::new(move |_: Vec<Value>| Err(fatal(format!("Ikada does not have {name}")))))?;
     }
     let span = Span { source: Source::from_contents("built-in".to_owned(), " ".to_owned())?, line: 1, col: 1, start: 0, end: 1 };
     let aliases = ALIASES.into_iter().map(|(alias, target)| (alias, target, (|_| Some(0)) as sizes::Estimate));

@@ -258,6 +258,10 @@ impl Rules {
         if !expected.contains(&arguments.len()) {
             return Err(reference.span.error(&format!("{name} takes {} arguments, and gets {}", expected.start(), arguments.len())));
         }
+        let is_small = |argument: &Ref<Expr>| string(argument).is_some() || path_of(argument).first().is_some_and(|root| root == "input");
+        if function.is_none() && name == "print" && !arguments.iter().all(is_small) {
+            return Err(reference.span.error("print takes only strings and parts of input, and its output is dropped"));
+        }
         let zone = match arguments.first().map(|first| &**first) {
             Some(Expr::Array { items, .. }) if clock::WITH_ZONE.contains(&name.as_str()) => items.get(1).and_then(|zone| string(zone)),
             _ => None,

@@ -72,6 +72,9 @@ fn compile_error(error: &anyhow::Error) -> CompileError {
 
 /// Adds a module as Rego v1, or else as v0. If it is neither, the version that got further has the error that its author wants.
 fn add(engine: &mut Engine, at: usize, text: &str) -> Result<String, CompileError> {
+    if let Some(line) = sizes::huge_number(text) {
+        return Err(CompileError { module: Some(at), message: format!("line {line}: an exponent may have at most three digits") });
+    }
     let mut attempt = |is_v0| {
         engine.set_rego_v0(is_v0);
         engine.add_policy(format!("{FILE}{at}"), text.to_owned())
@@ -119,7 +122,7 @@ impl Program {
     /// A rule has failed or has exceeded a limit. The text has nothing of the request.
     pub fn decide(&mut self, input: &Input) -> Result<Decision, String> {
         if input.is_malformed {
-            return Ok(Decision { body: "The body is not valid JSON.\n".to_owned(), ..Decision::denial(400) });
+            return Ok(Decision { body: "The path or the JSON of the body is not valid.\n".to_owned(), ..Decision::denial(400) });
         }
         let input = Value::from(input.document.clone());
         clock::start();

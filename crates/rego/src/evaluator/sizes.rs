@@ -22,6 +22,13 @@ pub(super) const ESTIMATES: &[(&str, Estimate)] = &[
         let longest = args.first()?.as_object().ok()?.values().map(|new| weight(new, MAX_MEMORY).saturating_sub(ITEM)).max()?;
         Some((text(args, 1)?.len() + 1).saturating_mul(longest))
     }),
+    ("walk", |args| Some(total(args).saturating_mul(8))),
+    ("urlquery.encode_object", |args| Some(total(args).saturating_mul(3))),
+    ("to_number", parsed),
+    ("units.parse", parsed),
+    ("units.parse_bytes", parsed),
+    ("json.unmarshal", parsed),
+    ("json.is_valid", parsed),
     ("sprintf", formatted),
     ("json.marshal", |args| Some(total(args))),
     ("json.marshal_with_options", |args| Some(total(args.get(..1)?).saturating_mul(total(args.get(1..)?) / ITEM))),
@@ -42,6 +49,36 @@ pub(super) fn weight(value: &Value, most: usize) -> usize {
         bytes += ITEM * (todo.len() - before);
     }
     bytes
+}
+
+/// The line of the first number with an exponent of more than three digits, outside strings and comments. regorus would compute all its digits.
+pub(super) fn huge_number(code: &str) -> Option<usize> {
+    let (bytes, mut end, mut is_escaped, mut in_name) = (code.as_bytes(), None, false, false);
+    for (at, &byte) in bytes.iter().enumerate() {
+        match (end, byte) {
+            (Some(b'"'), _) if std::mem::take(&mut is_escaped) => {}
+            (Some(b'"'), b'\\') => is_escaped = true,
+            (Some(closing), _) => end = end.filter(|_| byte != closing),
+            (None, b'"' | b'`') => (end, in_name) = (Some(byte), false),
+            (None, b'#') => (end, in_name) = (Some(b'\n'), false),
+            (None, b'e' | b'E') if !in_name && at > 0 && matches!(bytes[at - 1], b'0'..=b'9' | b'.') && has_long_exponent(&bytes[at + 1..]) => {
+                return Some(code[..at].matches('\n').count() + 1);
+            }
+            (None, _) => in_name = byte.is_ascii_alphabetic() || (in_name && (byte.is_ascii_digit() || byte == b'_')),
+        }
+    }
+    None
+}
+
+fn has_long_exponent(after_e: &[u8]) -> bool {
+    let digits = after_e.strip_prefix(b"+").or(after_e.strip_prefix(b"-")).unwrap_or(after_e);
+    digits.iter().take(4).take_while(|byte| byte.is_ascii_digit() || **byte == b'_').count() == 4
+}
+
+/// The built-ins that read numbers. Some of them first remove the quotes around one.
+fn parsed(args: &[Value]) -> Option<usize> {
+    let given = text(args, 0)?;
+    huge_number(given).or_else(|| huge_number(given.trim_matches('"'))).map(|_| usize::MAX)
 }
 
 fn total(args: &[Value]) -> usize {
