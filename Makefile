@@ -16,6 +16,10 @@ export IKADA_ENVOY ?= $(CURDIR)/$(VENV)/envoy
 export PYTHONDONTWRITEBYTECODE := 1
 ARCH ?= $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
 
+ifneq ($(filter-out 1,$(FIPS)),)
+$(error FIPS must be 1 or empty)
+endif
+
 # The prerequisites of all goals are checked here, before any rule runs. tests/runner/targets.py has a row for each target.
 GOALS := $(foreach goal,$(filter-out help clean,$(MAKECMDGOALS)),$(if $(findstring /,$(goal)),,$(goal)))
 ifneq ($(strip $(GOALS)),)
@@ -238,10 +242,25 @@ bench-envoy: setup ## Measure a real sidecar in meshes of 20 to 10,000 services,
 	cargo build --release --locked -p ikada-cp -p ikada-dp
 	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/bench.py $(ARGS)
 
+.PHONY: bench-rate-limit
+bench-rate-limit: setup ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.
+	cargo build --release --locked $(PROGRAMS)
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/rate_limit/bench.py $(ARGS)
+
+.PHONY: bench-opa
+bench-opa: setup ## Measure the latency, CPU and memory that an OPA policy adds. Needs root and h2load. Options in ARGS, e.g. ARGS="--rounds 5".
+	cargo build --release --locked -p ikada-cp -p ikada-dp
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/opa_bench.py $(ARGS)
+
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen
 	@$(PYTHON) tests/bench_scale.py --programs $(TARGET)/release --json $(TARGET)/bench/scale.json $(ARGS)
+
+.PHONY: bench-ca
+bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an intermediate from Vault. Options in ARGS, e.g. ARGS="--proxies 1000".
+	cargo build --release --locked -p ikada-cp -p ikada-loadgen
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/external_ca bench $(ARGS)
 
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.

@@ -37,10 +37,12 @@ QUICK = 5
 TYPED_PYTHON = (
     "tests/runner",
     "tests/deploy",
+    "tests/external_ca",
     "tests/faults",
     "tests/cloud_identity",
     "tests/first_use",
     "tests/openapi",
+    "tests/rate_limit",
     "tests/platforms",
     "tests/bench_scale.py",
     "packaging",

@@ -1,6 +1,6 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
-use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, own_fields, revocations, table};
+use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa, own_fields, revocations, table};
 use ikada_model::{Decoded, Json, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
 use ikada_policy::{
     effect::{Idle, idle},
@@ -20,6 +20,8 @@ pub enum WarningKind {
     IgnoredField,
     /// A list of revoked tokens does not revoke what it seems to.
     RevocationList,
+    /// A policy reads the Secret that is deleted.
+    SecretInUse,
     /// Frozen zones will not get the change.
     FrozenZones,
     /// Zones that run Kuma or an older Ikada ignore a part of the resource.
@@ -51,8 +53,8 @@ pub enum WarningKind {
 impl WarningKind {
     /// Whether the answer to a PUT has it in its body. The others go into a header, because programs may compare the body with Kuma's.
     pub fn is_in_body(&self) -> bool {
-        use WarningKind::{Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions, RevocationList};
-        matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions)
+        use WarningKind::{Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions, RevocationList, SecretInUse};
+        matches!(self, Deprecated | IgnoredField | RevocationList | FrozenZones | IgnoredByZones | MixedPermissions | SecretInUse)
     }
 
     pub(crate) fn of(self, messages: impl IntoIterator<Item = String>) -> Vec<Warning> {
@@ -208,6 +210,22 @@ pub(crate) fn mixed_permissions(s: &Subject<'_>) -> Vec<Warning> {
         &[Kind::MeshTrafficPermission],
         is_permission.then(|| permission::with_other_form(s.world(), s.resource)).flatten(),
     )
+}
+
+fn opa_conf(s: &Subject<'_>) -> Option<kinds::mesh_opa::Conf> {
+    opa::KINDS.contains(&s.resource.kind()).then(|| kinds::mesh_opa::Conf::of(s.resource.kind(), s.spec()))?
+}
+
+pub(crate) fn opa_settings(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::UnusedField.of(opa_conf(s).into_iter().flat_map(|conf| opa::unused(s.world(), s.resource, &conf)))
+}
+
+pub(crate) fn opa_modules(s: &Subject<'_>) -> Vec<Warning> {
+    let (Some(conf), mesh) = (opa_conf(s), s.resource.mesh()) else { return Vec::new() };
+    let of_secrets = if conf.secrets().next().is_some() { &[Kind::Secret][..] } else { &[] };
+    let mut all = WarningKind::NoEffect.about(mesh, of_secrets, opa::of_modules(s.world(), s.resource, &conf));
+    all.extend(WarningKind::Conflict.about(mesh, &[Kind::Dataplane, Kind::MeshOPA], opa::of_proxies(s.world(), s.resource, &conf)));
+    all
 }
 
 pub(crate) fn inert_kind(s: &Subject<'_>) -> Vec<Warning> {

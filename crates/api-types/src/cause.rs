@@ -60,6 +60,7 @@ causes! {
         ServerCertificateExpiring = "server-certificate-expiring",
         CaExpiring = "ca-expiring",
         CaUnusable = "ca-unusable",
+        ExternalCaFailing = "external-ca-failing",
         ClientCertificateExpiring = "client-certificate-expiring",
         ClientCertificateUnusable = "client-certificate-unusable",
         ProxyCertificateExpiring = "proxy-certificate-expiring",
@@ -96,6 +97,7 @@ causes! {
         ProxyNotReady = "proxy-not-ready",
         ProxiesUnknown = "proxies-unknown",
         ServiceDown = "service-down",
+        RateLimitUnreachable = "rate-limit-unreachable",
     }
     Policies {
         VipsExhausted = "vips-exhausted",

@@ -3,6 +3,7 @@
 mod authenticator;
 mod batches;
 mod budget;
+mod external;
 mod first_report;
 mod grants;
 mod identities;

@@ -82,7 +82,7 @@ impl Section {
             (Kind::MeshRetry, Protocol::Grpc) => &["http", "tcp"],
             (Kind::MeshRetry, Protocol::Tcp) => &["http", "grpc"],
             (Kind::MeshRetry, _) => &["http", "grpc", "tcp"],
-            (Kind::MeshTimeout | Kind::MeshFaultInjection, _) if !protocol.is_http() => &["http"],
+            (Kind::MeshTimeout | Kind::MeshFaultInjection | Kind::MeshGlobalRateLimit, _) if !protocol.is_http() => &["http"],
             _ => &[],
         };
         for layer in self.layers.iter_mut().filter(|layer| unused.iter().any(|field| layer.conf.get(field).is_some())) {
@@ -210,7 +210,8 @@ impl Sections<'_, '_> {
                 _ => section,
             });
         }
-        let legacy = [Kind::TrafficTrace, Kind::ProxyTemplate].map(|kind| for_proxy(proxy.world.list_in(kind, proxy.mesh_name), proxy.dataplane));
+        let legacy = [Kind::TrafficTrace, Kind::ProxyTemplate, Kind::OPAPolicy]
+            .map(|kind| for_proxy(proxy.world.list_in(kind, proxy.mesh_name), proxy.dataplane));
         all.extend(legacy.into_iter().flatten().map(|policy| Section::legacy(policy, &["conf"])));
         all.retain(|section| !section.layers.is_empty());
         all

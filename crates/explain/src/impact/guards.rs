@@ -121,7 +121,13 @@ pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
     let is_own = |filter: &&Value| {
         let name = filter["typedConfig"]["extensionConfig"]["name"].as_str().or(filter["name"].as_str()).unwrap_or_default();
         let script = filter["typedConfig"]["defaultSourceCode"]["inlineString"].as_str();
-        name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
+        let is_opa = crate::why::opa::is_filter(&filter["typedConfig"]);
+        // A global rate limit that denies requests while its service fails is foreign too.
+        let config = &filter["typedConfig"];
+        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"].as_str().unwrap_or_default();
+        let is_limit = cluster.starts_with(ikada_model::kinds::mesh_global_rate_limit::CLUSTER) && config["failureModeDeny"] != true
+            || config["metadata"][0]["metadataNamespace"] == "ikada.global_rate_limit";
+        is_opa || is_limit || name.rsplit('.').next().is_some_and(|name| OWN_FILTERS.contains(&name)) || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
     };
     items(&listener["filterChains"]).flat_map(filters).filter(|filter| !is_own(filter)).collect()
 }

@@ -51,6 +51,7 @@ export function traffic({ spec, destinations }: Policy): string[] {
 export const PURPOSES: Record<string, string> = {
   MeshTrafficPermission: "Allows or denies clients. With mTLS, the default is to deny.",
   MeshTLS: "Sets strict or permissive mTLS, TLS versions and ciphers.",
+  MeshOPA: "Lets Rego modules allow or deny HTTP requests.",
   MeshPassthrough: "Sets what a transparent proxy may reach outside the mesh.",
   MeshHTTPRoute: "Routes, splits, rewrites, redirects and mirrors requests.",
   MeshTCPRoute: "Routes and splits connections.",
@@ -60,6 +61,7 @@ export const PURPOSES: Record<string, string> = {
   MeshCircuitBreaker: "Limits connections, and ejects failing endpoints.",
   MeshHealthCheck: "Probes endpoints, and ejects those that fail.",
   MeshRateLimit: "Limits requests and connections per proxy.",
+  MeshGlobalRateLimit: "Limits the requests of all instances of a service together.",
   MeshFaultInjection: "Delays, aborts or throttles requests.",
   MeshAccessLog: "Logs to a file, over TCP or to OpenTelemetry.",
   MeshTrace: "Sends spans to Zipkin, Datadog or OpenTelemetry.",

@@ -2,6 +2,7 @@
 
 use super::{
     egress::EgressCertificates,
+    obtain::Wait,
     version,
     workload::{Identity, KnownSubject},
 };
@@ -72,6 +73,8 @@ pub(crate) struct Holder {
     pub(super) stream_id: u64,
     /// The proxy's token confirms its label `kuma.io/workload`, or no token is required.
     pub(super) is_bound: bool,
+    /// The proxy still has the resources of an earlier stream.
+    pub(super) resumes: bool,
     pub(super) state: Mutex<State>,
 }
 
@@ -79,11 +82,15 @@ pub(crate) struct Holder {
 pub(super) struct State {
     /// The certificate of a Dataplane.
     pub identity: Option<Identity>,
+    /// It waits for a certificate from an external CA.
+    pub wait: Option<Box<Wait>>,
     /// Most generations ask for the same certificate as the one before.
     pub known_subject: Option<KnownSubject>,
     pub egress: EgressCertificates,
     /// The version of the identity secret that the proxy claims to have.
     pub claim: Option<Box<str>>,
+    /// The proxy has reported some certificate of a control plane, which it keeps until it gets another.
+    pub has_claimed: bool,
     /// No certificate is issued before this time, unless the claim arrives.
     pub claim_until: Option<SystemTime>,
     /// A generation left the identity undecided, so the claim must cause another one.
@@ -103,6 +110,9 @@ pub(super) struct State {
 impl State {
     /// When the proxy has to be regenerated for its certificates next.
     pub fn next_deadline(&self) -> Option<SystemTime> {
+        if self.wait.is_some() {
+            return self.retry_at;
+        }
         let Some(identity) = &self.identity else { return self.claim_until.or(self.egress.renew_at()) };
         let renewal = self.retry_at.map_or(identity.renew_at(), |retry_at| retry_at.max(identity.renew_at()));
         Some(identity.rename_at().map_or(renewal, |rename_at| rename_at.min(renewal)))
@@ -113,7 +123,7 @@ impl Holder {
     /// `resumes` says that the proxy still has the resources of an earlier stream.
     pub fn new(id: ProxyId, stream_id: u64, is_bound: bool, resumes: bool) -> Arc<Holder> {
         let state = State { claim_until: resumes.then(|| SystemTime::now() + CLAIM_TIMEOUT), keeps_admin_listener: resumes, ..State::default() };
-        Arc::new(Holder { id, stream_id, is_bound, state: Mutex::new(state) })
+        Arc::new(Holder { id, stream_id, is_bound, resumes, state: Mutex::new(state) })
     }
 
     /// Records the versions of the secrets that the proxy has from an earlier stream. Returns whether it has to be regenerated.
@@ -122,6 +132,7 @@ impl Holder {
         let mut state = self.state.lock();
         if state.identity.is_none() {
             state.claim = version::find(versions).map(Into::into);
+            state.has_claimed = state.claim.is_some();
         }
         state.claim_until = None;
         std::mem::take(&mut state.waits_for_claim)
@@ -131,7 +142,7 @@ impl Holder {
     pub fn forget_missing(&self, type_url: &str) {
         let mut state = self.state.lock();
         if type_url == type_url::SECRET {
-            (state.claim, state.claim_until) = (None, None);
+            (state.claim, state.claim_until, state.has_claimed) = (None, None, false);
             state.identity.take_if(|identity| identity.is_held());
         } else {
             (state.keeps_admin_listener, state.admin_listener) = (false, None);
@@ -163,6 +174,19 @@ impl Holder {
     /// When the proxy's certificate expires, if this control plane has issued it.
     pub fn expiration(&self) -> Option<Timestamp> {
         self.state.lock().insight.as_ref()?.expiration
+    }
+
+    /// When its certificate in a mesh expires, if that is from this backend or MeshIdentity.
+    pub(super) fn expiration_from(&self, mesh: &str, issuer: &str) -> Option<Timestamp> {
+        let state = self.state.lock();
+        let own = state.insight.as_ref().filter(|insight| *self.id.mesh == *mesh && insight.trust.issuer == issuer);
+        own.and_then(|insight| insight.expiration).or_else(|| state.egress.expiration(mesh, issuer).map(Into::into))
+    }
+
+    /// Whether it waits for a certificate from an external CA.
+    pub(super) fn is_awaiting(&self) -> bool {
+        let state = self.state.lock();
+        state.wait.is_some() || state.egress.is_awaiting()
     }
 
     /// When the certificate was issued and when it expires, in seconds since 1970.
