@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import tools
-from bed import PORTS, Json, Process, http, resource, run, until
+from bed import PORTS, PROGRAMS, Json, Process, http, resource, run, until
 from machines import ControlPlane, Proxy, Server, join, send
 
 OWN, PARTNER, NAMESAKE, STRANGER = "123456789012", "222222222222", "333333333333", "444444444444"
@@ -168,15 +168,20 @@ def steps(folder: Path) -> Iterator[str]:
     moto.child.send_signal(signal.SIGSTOP)
     status, text = cp.log_in({"aws": moto.proof(web, here)})
     assert status == 503 and "STS cannot be asked" in text, text
+    run(PROGRAMS / "ikada-dp", "reload", "--work-dir", folder / "db-1/run/ikada-dp-db")
     route53 = {"ENABLED": "true", "HOSTED_ZONE_ID": zone, "REFRESH_INTERVAL": "1s"}
     cp.env |= {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
     cp.restart()
     until("both proxies are back", lambda: len(re.findall(r"^.* Online ", cp.ctl("inspect", "dataplanes"), re.MULTILINE)) != 2)
     moto.child.send_signal(signal.SIGCONT)
-    yield "proxies return to a restarted control plane while AWS is down"
+    yield "proxies reload, and return to a restarted control plane while AWS is down"
 
     def records() -> dict[str, str]:
-        sets = re.findall("<ResourceRecordSet>.*?</ResourceRecordSet>", moto.call("route53", f"/2013-04-01{zone}/rrset", None), re.DOTALL)
+        pages = [moto.call("route53", f"/2013-04-01{zone}/rrset", None)]
+        while field(pages[-1], "IsTruncated") == "true":
+            start = urlencode({"name": field(pages[-1], "NextRecordName"), "type": field(pages[-1], "NextRecordType")})
+            pages.append(moto.call("route53", f"/2013-04-01{zone}/rrset?{start}", None))
+        sets = re.findall("<ResourceRecordSet>.*?</ResourceRecordSet>", "".join(pages), re.DOTALL)
         return {field(one, "Name"): field(one, "Value") for one in sets if field(one, "Type") in ("A", "TXT")}
 
     def write(name: str) -> None:
@@ -198,7 +203,7 @@ def steps(folder: Path) -> Iterator[str]:
     cp.delete(*services[:2], services[-1], resource("MeshService", "s99", {}))
     until("the names are deleted", lambda: [name for name in records() if "s159." in name or "s99." in name])
     assert [records()[f"{name}.mesh.test."] for name in ("taken", "edited")] == ["192.0.2.1"] * 2
-    assert "leaves these names alone: taken.mesh.test" in cp.home.with_suffix(".log").read_text()
+    assert ": taken.mesh.test" in cp.home.with_suffix(".log").read_text()
     secrets = [keys[name] for keys in (own, web, client) for name in ("SecretAccessKey", "Token")]
     assert not [log.name for log in (*folder.glob("*.log"), cp.audit) if any(secret in log.read_text() for secret in secrets)]
     yield "Route 53 gets and loses the names of services, the records of others stay, and no log has a credential"

@@ -64,12 +64,12 @@ impl Verifier {
     /// Returns the name of the proof's owner, and the claims of its token. `audience` names this cluster and this node's certificate.
     pub async fn verify(&self, config: &Config, proof: &Proof, audience: &str, from: Option<IpAddr>) -> Result<(String, Value), Failure> {
         let cloud = &config.cloud;
+        let permit = self.throttle.admit(from, Instant::now()).ok_or(Failure::Busy)?;
         let principal = match proof {
-            Proof::Jwt(token) => verify_jwt(cloud, token).await?,
+            Proof::Jwt(token) => verify_jwt(cloud, token).await.inspect(|_| permit.refund())?,
             Proof::Aws(proof) => {
                 require_aws(cloud)?;
                 let request = caller::request(&self.aws, proof, audience)?;
-                let permit = self.throttle.admit(from, Instant::now()).ok_or(Failure::Busy)?;
                 let caller = caller::ask(&self.aws, &request).await?;
                 let Some(reader) = cloud.aws_accounts.get(&caller.account) else {
                     return Err(Failure::Refused(format!("{} is in an account that awsIAM.authorizedAccountIds does not list", caller.role_arn())));

@@ -34,7 +34,11 @@ impl Logins {
         let (parts, body) = request.into_parts();
         let peer = parts.extensions.get::<Peer>().map(|peer| peer.address);
         let outcome = match parts.method {
-            Method::GET => self.verifier.challenge(&self.agreement.current().cloud, self.agreement.cluster_id()).map(|challenge| json!(challenge)),
+            // It has no proof, so its failure is not worth a record.
+            Method::GET => match self.verifier.challenge(&self.agreement.current().cloud, self.agreement.cluster_id()) {
+                Ok(challenge) => Ok(json!(challenge)),
+                Err(e) => return reply(StatusCode::FORBIDDEN, TEXT, format!("{e}\n")),
+            },
             Method::POST => {
                 let proof = match read_body(&self.proxies.load(), &parts.headers, body, MAX_BODY, BODY_TIMEOUT).await {
                     Ok(received) => serde_json::from_slice(&received.bytes),

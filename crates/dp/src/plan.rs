@@ -48,7 +48,8 @@ impl Plan {
             created.with_context(|| format!("cannot create the state directory {}", state.display()))?;
         }
         if let Some(login) = Login::of(args)? {
-            dir.write_secret(token::COPY, login.token_within(args.retry_max_duration).await?.as_bytes())?;
+            let held = serving.and_then(|_| Token::load(args, dir).ok()?).map(|token| token.current());
+            dir.write_secret(token::COPY, login.token_or(held, args.retry_max_duration).await?.as_bytes())?;
         }
         let (token, serving) = (Token::load(args, dir)?, serving.map(|plan| &plan.identity));
         let version = envoy::version(binary).await?;

@@ -13,7 +13,7 @@ use ikada_world::{Replicator, World};
 use ikada_zone_state::CLUSTER_ID;
 use plan::Names;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -25,16 +25,18 @@ const BATCH: usize = 50;
 /// The longest wait after failures.
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
-/// The names of all meshes. Where two have the same name, the older mesh keeps it.
-fn names(world: &World, legacy_domain: &str) -> Names {
-    let (mut all, mut meshes) = (Names::new(), world.list(Kind::Mesh).collect::<Vec<_>>());
-    meshes.sort_by_key(|mesh| mesh.creation_time);
+/// The names of all meshes, and those that are left out because they have several addresses. A proxy of one mesh may have bound another
+/// service to the address of the other mesh.
+fn names(world: &World, legacy_domain: &str) -> (Names, BTreeSet<String>) {
+    let (mut all, mut ambiguous) = (Names::new(), BTreeSet::new());
     let mut add = |name: &str, address: &str| {
-        if let Ok(address) = address.parse() {
-            all.entry(name.to_ascii_lowercase()).or_insert(address);
+        if let Ok(address) = address.parse()
+            && *all.entry(name.to_ascii_lowercase()).or_insert(address) != address
+        {
+            ambiguous.insert(name.to_ascii_lowercase());
         }
     };
-    for mesh in meshes {
+    for mesh in world.list(Kind::Mesh) {
         let kinds = [Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService];
         for status in kinds.into_iter().flat_map(|kind| world.list_in(kind, mesh.name())).map(|service| world.status_of(service)) {
             let hosts = status["addresses"].as_array().into_iter().flatten().filter_map(|address| address["hostname"].as_str());
@@ -45,7 +47,8 @@ fn names(world: &World, legacy_domain: &str) -> Names {
             addresses::names(&key, legacy_domain).iter().for_each(|name| add(name, &entry.address));
         }
     }
-    all
+    all.retain(|name, _| !ambiguous.contains(name));
+    (all, ambiguous)
 }
 
 #[derive(Default)]
@@ -53,17 +56,26 @@ struct Writer {
     aws: Aws,
     /// The names of the last complete update, and its time.
     written: Option<(Names, Instant)>,
-    /// The names that were last reported as somebody else's.
-    taken: BTreeSet<String>,
+    /// The names that were last reported, by the reason for leaving them out.
+    reported: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl Writer {
+    fn report(&mut self, why: &'static str, names: BTreeSet<String>) {
+        if !names.is_empty() && self.reported.get(why) != Some(&names) {
+            let first = names.iter().take(10).cloned().collect::<Vec<_>>().join(", ");
+            tracing::warn!(count = names.len(), "Route 53 does not get names that {why}: {first}");
+        }
+        self.reported.insert(why, names);
+    }
+
     async fn update(&mut self, store: &dyn Replicator, config: &Config, settings: &Route53) -> Result<()> {
         // A leader that was deposed must not write what it last knew.
         let (world, domain) = (store.linearizable().await?, config.dns_domain.clone());
         let cluster = world.find(Kind::Config, "", CLUSTER_ID).and_then(|id| id.spec.value()["config"].as_str());
         let owner = settings.owner.clone().or(cluster.map(|id| format!("{id}/{}", config.zone))).context("the cluster has no id yet")?;
-        let wanted = tokio::task::spawn_blocking(move || names(&world, &domain)).await?;
+        let (wanted, ambiguous) = tokio::task::spawn_blocking(move || names(&world, &domain)).await?;
+        self.report("have different addresses in different meshes", ambiguous);
         if self.written.as_ref().is_some_and(|(written, at)| *written == wanted && at.elapsed() / REREAD < settings.refresh_interval) {
             return Ok(());
         }
@@ -71,14 +83,8 @@ impl Writer {
         let zone = HostedZone { aws: &self.aws, id: &settings.hosted_zone_id };
         let domain = zone.domain().await?;
         let plan = plan::plan(&wanted, &zone.records().await?, &domain, &owner);
-        if plan.taken != self.taken && !plan.taken.is_empty() {
-            let (count, first) = (plan.taken.len(), plan.taken.iter().take(10).cloned().collect::<Vec<_>>().join(", "));
-            tracing::warn!(owner, count, "Route 53 has records that this zone did not write, so it leaves these names alone: {first}");
-        }
-        self.taken = plan.taken;
-        if !wanted.is_empty() && !wanted.keys().any(|name| plan::fits(name, &domain)) {
-            tracing::warn!("no service has a name below {domain}, so Route 53 gets none: add a HostnameGenerator, or set dnsServer.domain");
-        }
+        self.report("have records of another owner", plan.taken);
+        self.report("are not below the hosted zone's domain", wanted.keys().filter(|name| !plan::fits(name, &domain)).cloned().collect());
         let mut outcome = Ok(());
         for batch in plan.changes.chunks(BATCH) {
             if !*store.leadership().borrow() {

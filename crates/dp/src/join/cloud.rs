@@ -5,7 +5,7 @@ use crate::{
     control_plane::addresses,
     login::{Auth, AuthType, Login},
 };
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use ikada_cli::ServerTrust;
 use ikada_enroll::{Environment, ProxyInvitation, ProxyRole, Workload, fingerprint};
 use ikada_model::labels::{TAG_PROTOCOL, TAG_SERVICE, WORKLOAD};
@@ -34,6 +34,7 @@ fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
 
 /// Logs in, and returns what `ikadactl enroll` would have given this machine.
 pub async fn invitation(args: &Join, ca_pem: Option<&str>) -> anyhow::Result<ProxyInvitation> {
+    ensure!(args.auth.auth_type != Some(AuthType::Github), "a service cannot use the credentials of a job: use `ikada-dp run --auth-type github`");
     let (urls, ca_pem) = args.cp_address.as_deref().zip(ca_pem).context("--auth-type needs --cp-address and --ca-cert-file")?;
     let trust = ServerTrust { ca_pem: Some(ca_pem.to_owned()), skip_verify: false };
     let token = Login::new(&args.auth, urls, trust)?.token_within(PATIENCE).await?;

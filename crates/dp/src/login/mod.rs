@@ -130,6 +130,16 @@ impl Login {
         }
     }
 
+    /// The same, but a token that is `held` and still valid bridges an outage.
+    pub async fn token_or(&self, held: Option<String>, limit: Duration) -> anyhow::Result<String> {
+        let Some(held) = held.filter(|held| time_left(held) > TIMEOUT) else { return self.token_within(limit).await };
+        match tokio::time::timeout(limit, self.token()).await {
+            Ok(Err(e)) if e.is::<Refused>() => Err(e),
+            Ok(Ok(token)) => Ok(token),
+            _ => Ok(held),
+        }
+    }
+
     /// Logs in again after a quarter of the token's remaining life, until dropped.
     pub async fn repeat(self, token: Token) {
         let (warning, mut longest) = (ThrottledWarning::default(), Duration::MAX);
