@@ -12,6 +12,7 @@ import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPConnection
 from pathlib import Path
 
 from mesh import GATEWAY_PORT, Headers, Mesh, Proxy, enter_namespaces, get
@@ -139,13 +140,16 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     """It offers 200 requests per second. A request without an answer of a limiter would get 500."""
     mesh.limit({"http": rate(100, "1s") | {"algorithm": algorithm}, "backend": {"rateLimitService": {"limitOnServiceFail": True}}})
     mesh.wait_for_limiters(len(mesh.limiters))
-    victim, seconds, start = counting_limiter(mesh), 20, int(time.time()) + 2
+    victim, seconds, start = counting_limiter(mesh), 45, int(time.time()) + 2
 
     def send(web: Proxy) -> list[tuple[int, int]]:
-        answers = []
+        answers, connection = [], HTTPConnection(web.address, 80, timeout=60)
         for due in (start + n * len(mesh.web) / 200 for n in range(seconds * 200 // len(mesh.web))):
             time.sleep(max(0, due - time.time()))
-            answers.append((get(web.address, 80).status, int(time.time()) - start))
+            connection.request("GET", "/")
+            response = connection.getresponse()
+            response.read()
+            answers.append((response.status, int(time.time()) - start))
         return answers
 
     with ThreadPoolExecutor(len(mesh.web)) as pool:
@@ -159,7 +163,9 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     print(f"{algorithm}: {sum(by_second) / seconds:.1f} per second:", *by_second)
     expect({status for status, _ in answers}, {200, 429})
     # The counts of a window are lost at the kill and at the return. Redis keeps them.
-    odd = [count for count in by_second if abs(count - 100) > 5]
+    # A busy machine can send too few requests in a second, and then denies none.
+    odd = [count for second, count in enumerate(by_second) if count > 105 or (count < 95 and answers.count((429, second)) > 5)]
+    expect(abs(sum(by_second) / seconds - 100) <= 5, True)
     expect(len(odd) <= (0 if "--redis" in str(victim.flags) else 2) and all(100 < count <= 200 for count in odd), True)
     mesh.wait_for_limiters(len(mesh.limiters))
     expect(counting_limiter(mesh).name, victim.name)

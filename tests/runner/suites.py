@@ -75,7 +75,8 @@ SUITES = {
     ),
     "aws-ca": Suite((tools.VAULT, tools.MOTO, *NAMESPACES, program("openssl")), full=(script("external_ca", "aws", seconds=60),)),
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
-    "rate-limit": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
+    "rate-limit": Suite(NAMESPACES, full=(script("rate_limit", "--short", seconds=15),), short=(script("rate_limit", "--short", seconds=15),)),
+    "rate-limit-faults": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
