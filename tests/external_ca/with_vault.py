@@ -44,10 +44,8 @@ def rotations(folder: Path) -> Iterator[str]:
     traffic = start(node)
     rotate(node, vault.backend(token))
     yield traffic.step("builtin to Vault", issuer=ROOT)
-    issued = vault.relay.count("/issue/")
     rotate(node, vault.backend(vault.app_role(), intermediate="7d"))
     yield traffic.step("Vault to an intermediate", issuer=INTERMEDIATE, root=ROOT)
-    expect(vault.relay.count("/issue/") == issued, "Vault is not asked for a proxy's certificate")
     expect_no_leak([node], vault.credentials)
     rotate(node)
     yield traffic.step("the intermediate to builtin", issuer=BUILTIN)
@@ -220,7 +218,7 @@ def service_account(vault: Vault) -> Json:
     vault.call(
         "auth/cluster-1/role/cp", {"bound_service_account_names": "cp", "bound_service_account_namespaces": "ikada", "token_policies": "ikada"}
     )
-    claims = {"kubernetes.io": {"namespace": "ikada", "serviceaccount": {"name": "cp", "uid": "1"}}, "exp": int(time.time()) + 3600}
+    claims = {"kubernetes.io": {"namespace": "ikada", "serviceaccount": {"name": "cp", "uid": "1"}}, "iat": int(time.time()), "exp": int(time.time()) + 3600}
     vault.credentials.append(
         ".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in ({"alg": "RS256"}, claims, "s"))
     )

@@ -85,12 +85,21 @@ impl Client {
 
 #[derive(Deserialize, Default)]
 struct Reason {
-    #[serde(rename = "Code", alias = "__type", default)]
+    #[serde(rename = "Code", default)]
     code: String,
-    #[serde(rename = "Message", alias = "message", default)]
+    #[serde(rename = "Message", default)]
     message: String,
     #[serde(rename = "Error")]
     inner: Option<Box<Reason>>,
+}
+
+impl Reason {
+    /// Services differ in the names of the fields, and some send several.
+    fn from_json(text: &str) -> Option<Self> {
+        let body: serde_json::Value = serde_json::from_str(text).ok()?;
+        let first = |names: [&str; 2]| names.into_iter().find_map(|name| body[name].as_str()).unwrap_or_default().to_owned();
+        Some(Self { code: first(["__type", "Code"]), message: first(["message", "Message"]), inner: None })
+    }
 }
 
 impl Response {
@@ -102,7 +111,7 @@ impl Response {
         }
         // The count of tags bounds the depth to which the XML parser recurses.
         let text = text.ok().filter(|text| text.matches('<').count() < 100).unwrap_or_default();
-        let reason: Reason = serde_json::from_str(text).ok().or_else(|| quick_xml::de::from_str(text).ok()).unwrap_or_default();
+        let reason: Reason = Reason::from_json(text).or_else(|| quick_xml::de::from_str(text).ok()).unwrap_or_default();
         let Reason { code, message, .. } = match reason.inner {
             Some(inner) => *inner,
             None => reason,
