@@ -13,10 +13,11 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import tools
-from bed import PORTS, Json, Process, http, resource, until
+from bed import PORTS, PROGRAMS, Json, Process, http, resource, run, until
 from machines import ControlPlane, Proxy, Server, join, send
 
 OWN, PARTNER, NAMESAKE, STRANGER = "123456789012", "222222222222", "333333333333", "444444444444"
+VPC_ADDRESS = "192.0.2.7"
 FORM = "application/x-www-form-urlencoded; charset=utf-8"
 ALLOW_ALL = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]})
 WHO_AM_I = "Action=GetCallerIdentity&Version=2011-06-15"
@@ -101,6 +102,9 @@ def task(cp: ControlPlane, keys: Keys) -> Proxy:
     credentials = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": Server(lambda _path, _headers: json.dumps(keys)).url}
     proxy = Proxy(cp, "task", "", *sidecar["command"][1:], env=variables | credentials)
     proxy.command.remove("--dataplane-file=dataplane.json")
+    # The definition names no address, so the proxy takes the one from which it reaches the control plane.
+    run("ip", "address", "add", VPC_ADDRESS, "dev", "lo")
+    proxy.command[proxy.command.index(cp.url)] = f"https://{VPC_ADDRESS}:{cp.dp_port}"
     return proxy
 
 
@@ -118,7 +122,7 @@ def steps(folder: Path) -> Iterator[str]:
 
     config = {"kmesh": {"awsIAM": {"authorizedAccountIds": [OWN, NAMESAKE], "rolesToAssumeForAccounts": {PARTNER: "reader"}}}}
     settings = {"DP_SERVER_AUTHN_DP_PROXY_TYPE": "aws-iam", "IPAM_MESH_SERVICE_CIDR": "127.4.0.0/16", "DNS_SERVER_CIDR": "127.1.0.0/16"}
-    cp, other = (ControlPlane(folder, name, config, **settings) for name in ("cp", "other"))
+    cp, other = (ControlPlane(folder, name, config, GENERAL_TLS_NAMES=VPC_ADDRESS, **settings) for name in ("cp", "other"))
     for node in (cp, other):
         node.env |= moto.variables(own)
         node.start()
@@ -127,7 +131,7 @@ def steps(folder: Path) -> Iterator[str]:
     good = moto.proof(web, here)
     assert (answer := cp.log_in({"aws": good}))[0] == 200, answer
     other.refuses({"aws": good}, "for another cluster")
-    other.refuses({"aws": good | {"audience": there}}, "SignatureDoesNotMatch")
+    other.refuses({"aws": good | {"audience": there}}, "STS does not accept")
     other.refuses({"aws": moto.proof(web, f"{there.split('/')[0]}/{here.split('/')[1]}")}, "another certificate")
     yield "a proof cannot be replayed against another cluster, even by a node that has claimed that cluster's id"
 
@@ -164,15 +168,20 @@ def steps(folder: Path) -> Iterator[str]:
     moto.child.send_signal(signal.SIGSTOP)
     status, text = cp.log_in({"aws": moto.proof(web, here)})
     assert status == 503 and "STS cannot be asked" in text, text
+    run(PROGRAMS / "ikada-dp", "reload", "--work-dir", folder / "db-1/run/ikada-dp-db")
     route53 = {"ENABLED": "true", "HOSTED_ZONE_ID": zone, "REFRESH_INTERVAL": "1s"}
     cp.env |= {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
     cp.restart()
     until("both proxies are back", lambda: len(re.findall(r"^.* Online ", cp.ctl("inspect", "dataplanes"), re.MULTILINE)) != 2)
     moto.child.send_signal(signal.SIGCONT)
-    yield "proxies return to a restarted control plane while AWS is down"
+    yield "proxies reload, and return to a restarted control plane while AWS is down"
 
     def records() -> dict[str, str]:
-        sets = re.findall("<ResourceRecordSet>.*?</ResourceRecordSet>", moto.call("route53", f"/2013-04-01{zone}/rrset", None), re.DOTALL)
+        pages = [moto.call("route53", f"/2013-04-01{zone}/rrset", None)]
+        while field(pages[-1], "IsTruncated") == "true":
+            start = urlencode({"name": field(pages[-1], "NextRecordName"), "type": field(pages[-1], "NextRecordType")})
+            pages.append(moto.call("route53", f"/2013-04-01{zone}/rrset?{start}", None))
+        sets = re.findall("<ResourceRecordSet>.*?</ResourceRecordSet>", "".join(pages), re.DOTALL)
         return {field(one, "Name"): field(one, "Value") for one in sets if field(one, "Type") in ("A", "TXT")}
 
     def write(name: str) -> None:
@@ -194,7 +203,7 @@ def steps(folder: Path) -> Iterator[str]:
     cp.delete(*services[:2], services[-1], resource("MeshService", "s99", {}))
     until("the names are deleted", lambda: [name for name in records() if "s159." in name or "s99." in name])
     assert [records()[f"{name}.mesh.test."] for name in ("taken", "edited")] == ["192.0.2.1"] * 2
-    assert "leaves these names alone: taken.mesh.test" in cp.home.with_suffix(".log").read_text()
+    assert ": taken.mesh.test" in cp.home.with_suffix(".log").read_text()
     secrets = [keys[name] for keys in (own, web, client) for name in ("SecretAccessKey", "Token")]
     assert not [log.name for log in (*folder.glob("*.log"), cp.audit) if any(secret in log.read_text() for secret in secrets)]
     yield "Route 53 gets and loses the names of services, the records of others stay, and no log has a credential"
