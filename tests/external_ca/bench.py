@@ -27,18 +27,16 @@ def connect(folder: Path, name: str, backend: Json, proxies: int) -> float:
     with subprocess.Popen([PROGRAMS / "ikada-loadgen", "run", file, *flags], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as generator:
         assert generator.stdin and generator.stdout
         try:
-            until("the CA is ready", lambda: [ca for ca in node.get("/meshes/default/_ca")["authorities"] if ca["type"] != backend["type"]])
+            until("the CA is ready", lambda: [ca["type"] for ca in node.get("/meshes/default/_ca")["authorities"]] != [backend["type"]])
             time.sleep(1)
-            began = time.monotonic()
             print(json.dumps({"grow": {"instances": instances, "timeout": "5m"}}), file=generator.stdin, flush=True)
             report = json.loads(generator.stdout.readline())
-            seconds = time.monotonic() - began
         finally:
             generator.kill()
     expect("failed" not in report, f"all proxies connect: {report}")
     node.kill()
     run("umount", node.disk)
-    return seconds
+    return float(report["seconds"])
 
 
 def compare(folder: Path, proxies: int) -> None:

@@ -153,7 +153,7 @@ def identity(folder: Path) -> Iterator[str]:
     node.ctl("delete", "meshretry", "mesh-retry-all-default")
     traffic = Traffic(node, node, {"backendRef": {"kind": "MeshService", "name": "web", "port": 80}})
     for backend, issuer in [(vault.backend(IN_SECRET), ROOT), (vault.backend(vault.app_role(), intermediate="1d"), INTERMEDIATE)]:
-        provider = {"type": "Extension", "extension": {"name": "vault", "config": backend["conf"] | {"expiry": "1h"}}}
+        provider = {"type": "Extension", "extension": {"name": "vault", "config": backend["conf"] | {"expiry": "30s"}}}
         names = {"trustDomain": "apps.example.org", "path": '/app/{{ label "app" }}'}
         node.apply(resource("MeshIdentity", "apps", {"selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": names, "provider": provider}))
         yield traffic.step(f"a MeshIdentity's certificates come from {issuer}", issuer=issuer, root=ROOT)
@@ -218,7 +218,11 @@ def service_account(vault: Vault) -> Json:
     vault.call(
         "auth/cluster-1/role/cp", {"bound_service_account_names": "cp", "bound_service_account_namespaces": "ikada", "token_policies": "ikada"}
     )
-    claims = {"kubernetes.io": {"namespace": "ikada", "serviceaccount": {"name": "cp", "uid": "1"}}, "iat": int(time.time()), "exp": int(time.time()) + 3600}
+    claims = {
+        "kubernetes.io": {"namespace": "ikada", "serviceaccount": {"name": "cp", "uid": "1"}},
+        "iat": int(time.time()),
+        "exp": int(time.time()) + 3600,
+    }
     vault.credentials.append(
         ".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in ({"alg": "RS256"}, claims, "s"))
     )
