@@ -13,6 +13,7 @@ const NOTICE_DAYS: u64 = 30;
 pub struct Issuer {
     mesh: String,
     backend: String,
+    is_external: bool,
     /// Empty when it is not there, or not made yet.
     chain: Vec<CertInfo>,
     /// Why nothing can be issued with its certificate and key.
@@ -26,11 +27,15 @@ impl Issuer {
         let pair = mesh_ca::load(world, mesh, backend).ok();
         let chain = mesh_ca::public(world, mesh, backend).ok().and_then(|pem| parse_chain(&pem).ok()).unwrap_or_default();
         let flaw = pair.and_then(|ca| verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh).err()).map(|e| e.to_string());
-        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), chain, flaw })
+        Some(Issuer { mesh: mesh.to_owned(), backend: backend.name.clone(), is_external: backend.is_external(), chain, flaw })
     }
 
     /// A certificate that is renewed with its key is no other CA, nor is another intermediate one under the same root.
     fn replaces(&self, before: &Issuer) -> bool {
+        // The new root of an external CA is trusted before it is used.
+        if self.is_external && before.is_external {
+            return false;
+        }
         let is_same = |(a, b): (&CertInfo, &CertInfo)| a.subject == b.subject && a.public_key == b.public_key;
         let ends = [self.chain.first().zip(before.chain.first()), self.chain.last().zip(before.chain.last())];
         self.backend == before.backend && !before.chain.is_empty() && !ends.into_iter().flatten().any(is_same)
