@@ -72,6 +72,9 @@ class Answer(BaseHTTPRequestHandler):
         self.send_header("Content-Length", "0")
         self.end_headers()
 
+    def log_message(self, *_: object) -> None:
+        """A proxy that takes it for a rate limit service speaks HTTP/2."""
+
 
 class Mesh(Bed):
     def __init__(self, folder: Path) -> None:

@@ -142,9 +142,13 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     mesh.wait_for_limiters(len(mesh.limiters))
     victim, seconds, start = counting_limiter(mesh), 45, int(time.time()) + 2
 
-    def send(web: Proxy) -> list[tuple[int, int]]:
+    # With this many connections, slow answers do not lower the offered rate.
+    senders = 24
+
+    def send(first: int) -> list[tuple[int, int]]:
+        web = mesh.web[first % len(mesh.web)]
         answers, connection = [], HTTPConnection(web.address, 80, timeout=60)
-        for due in (start + n * len(mesh.web) / 200 for n in range(seconds * 200 // len(mesh.web))):
+        for due in (start + n / 200 for n in range(first, seconds * 200, senders)):
             time.sleep(max(0, due - time.time()))
             connection.request("GET", "/")
             response = connection.getresponse()
@@ -152,8 +156,8 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
             answers.append((response.status, int(time.time()) - start))
         return answers
 
-    with ThreadPoolExecutor(len(mesh.web)) as pool:
-        sent = pool.map(send, mesh.web)
+    with ThreadPoolExecutor(senders) as pool:
+        sent = pool.map(send, range(senders))
         time.sleep(start + 4.4 - time.time())
         victim.kill()
         time.sleep(5)
