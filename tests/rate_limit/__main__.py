@@ -168,7 +168,9 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     expect({status for status, _ in answers}, {200, 429})
     # The counts of a window are lost at the kill and at the return. Redis keeps them.
     # A busy machine can send too few requests in a second, and then denies none.
-    odd = [count for second, count in enumerate(by_second) if count > 105 or (count < 95 and answers.count((429, second)) > 5)]
+    # A sliding window allows requests up to the end of a second, so a late answer counts in the next one.
+    slack = 5 if algorithm == "FixedWindow" else 20
+    odd = [count for second, count in enumerate(by_second) if count > 100 + slack or (count < 100 - slack and answers.count((429, second)) > 5)]
     expect(abs(sum(by_second) / seconds - 100) <= 5, True)
     expect(len(odd) <= (0 if "--redis" in str(victim.flags) else 2) and all(100 < count <= 200 for count in odd), True)
     mesh.wait_for_limiters(len(mesh.limiters))
