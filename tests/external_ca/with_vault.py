@@ -270,6 +270,10 @@ def logins(folder: Path) -> Iterator[str]:
     until("check is content", lambda: failing(node))
     yield "a token renews itself, and its file is read again"
 
+    use(vault.backend({"token": {"inlineString": vault.token(ttl="20s", renewable=False)}}))
+    until("check announces the token's end", lambda: not any("cannot be extended" in message for message in failing(node)))
+    yield "a given token that cannot be extended is reported before it expires"
+
     before = vault.relay.count("approle/login")
     use(vault.backend(vault.app_role(token_ttl="8s", token_max_ttl="12s"), intermediate="10s"))
     until("the node has logged in again twice", lambda: vault.relay.count("approle/login") < before + 4)

@@ -4,14 +4,11 @@ use super::{
     login::Login,
     transport::{Failure, Transport},
 };
-use crate::IssueError;
+use crate::{IssueError, backend::Source};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::Mutex;
@@ -25,7 +22,6 @@ pub struct Session {
     login: Login,
     /// The outcome of the last login. The lock is held during a login, so that there is one at a time.
     last: Mutex<Option<(Instant, Result<String, IssueError>)>>,
-    has_warned: AtomicBool,
 }
 
 fn is_denied<T>(outcome: &Result<T, Failure>) -> bool {
@@ -34,7 +30,7 @@ fn is_denied<T>(outcome: &Result<T, Failure>) -> bool {
 
 impl Session {
     pub fn new(transport: Transport, login: Login) -> Self {
-        Self { transport: Arc::new(transport), login, last: Mutex::default(), has_warned: AtomicBool::new(false) }
+        Self { transport: Arc::new(transport), login, last: Mutex::default() }
     }
 
     /// The current token. If that is the `spent` one, it logs in again. A failure of that login leaves the spent one, which may have time left.
@@ -96,8 +92,9 @@ impl Session {
         let is_ending = left <= full / 2;
         match self.login {
             Login::Method(_) if is_ending => drop(self.token(Some(&token)).await?),
-            Login::Token(_) if self.has_warned.swap(is_ending, Ordering::Relaxed) != is_ending && is_ending => {
-                tracing::warn!(seconds_left = left, "the Vault token cannot be extended; replace it before it expires");
+            // An agent replaces a file shortly before its token expires.
+            Login::Token(Source::Text(_)) if is_ending => {
+                return Err(IssueError::Unavailable(format!("the Vault token cannot be extended, and expires in {left} s")));
             }
             _ => {}
         }
