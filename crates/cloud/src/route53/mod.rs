@@ -53,7 +53,7 @@ fn names(world: &World, legacy_domain: &str) -> (Names, BTreeSet<String>) {
 
 #[derive(Default)]
 struct Writer {
-    aws: Aws,
+    aws: Arc<Aws>,
     /// The names of the last complete update, and its time.
     written: Option<(Names, Instant)>,
     /// The names that were last reported, by the reason for leaving them out.
@@ -80,7 +80,8 @@ impl Writer {
             return Ok(());
         }
         self.written = None;
-        let zone = HostedZone { aws: &self.aws, id: &settings.hosted_zone_id };
+        let aws = self.aws.clone();
+        let zone = HostedZone { aws: &aws, id: &settings.hosted_zone_id };
         let domain = zone.domain().await?;
         let plan = plan::plan(&wanted, &zone.records().await?, &domain, &owner);
         self.report("have records of another owner", plan.taken);
