@@ -56,12 +56,16 @@ pub fn build(role: &ProxyRole, args: &Join, name: &str, address: IpAddr, admin_p
         ProxyRole::Sidecar { workload, port, protocol } => {
             let mut inbound = json!({"port": port, "servicePort": args.service_port.unwrap_or(*port), "tags": tags(workload)});
             inbound["tags"]["kuma.io/protocol"] = json!(protocol);
+            // Envoy reaches the rate limit service on a Unix socket, so this port is never used. It only has to differ from the inbound's.
+            if args.rate_limit_service {
+                inbound["servicePort"] = json!(if *port == 1 { 2 } else { 1 });
+            }
             if let Some(probe) = &args.service_probe {
                 inbound["serviceProbe"] = probe.clone();
             }
             // Without redirection Envoy listens on the machine's address itself, and would forward to its own port.
             if let Some(to) = args.service_address.or((!args.transparent_proxy).then_some(Ipv4Addr::LOCALHOST.into())) {
-                let is_loop = !args.transparent_proxy && !args.rate_limit_service && to == address && inbound["servicePort"] == *port;
+                let is_loop = !args.transparent_proxy && to == address && inbound["servicePort"] == *port;
                 ensure!(!is_loop, "the proxy and the application cannot both listen on {to}:{port}: set --service-port");
                 inbound["serviceAddress"] = json!(to);
             }
