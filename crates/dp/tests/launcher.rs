@@ -235,7 +235,8 @@ fn waits_starts_and_stops() {
             "feature-strict-inbound-ports",
             "feature-reuse-port",
             "feature-otel-via-ikada-dp",
-            "feature-embedded-dns"
+            "feature-embedded-dns",
+            "feature-opa-via-ikada-dp"
         ])
     );
     assert_eq!(request["version"]["envoy"], json!({"version": "1.40.0", "build": "abc/1.40.0/Clean/RELEASE/BoringSSL", "kumaDpCompatible": true}));
