@@ -22,7 +22,9 @@ const SPECS: Record<string, object> = {
   MeshHTTPRoute: route({ matches: [{ path: { type: "PathPrefix", value: "/" } }] }),
   MeshLoadBalancingStrategy: outgoing({ loadBalancer: { type: "LeastRequest" } }),
   MeshMetric: whole({ backends: [{ type: "Prometheus", prometheus: { port: 5670, path: "/metrics" } }] }),
-  MeshOPA: whole({ appendPolicies: [{ shadow: true, rego: { inlineString: 'package reads\nallow if input.attributes.request.http.method == "GET"\n' } }] }),
+  MeshOPA: whole({
+    appendPolicies: [{ shadow: true, rego: { inlineString: 'package reads\nallow if input.attributes.request.http.method == "GET"\n' } }],
+  }),
   MeshPassthrough: whole({ passthroughMode: "Matched", appendMatch: [{ type: "Domain", value: "api.example.com", port: 443, protocol: "tls" }] }),
   MeshProxyPatch: whole({ appendModifications: [{ cluster: { operation: "Patch", match: { origin: "outbound" }, value: "connectTimeout: 3s" } }] }),
   MeshGlobalRateLimit: incoming({ http: { requestRate: { num: 100, interval: "1s" } } }),
