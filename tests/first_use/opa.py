@@ -126,7 +126,7 @@ def failures(mesh: Mesh) -> None:
     module = inline("package p\nallow if { count(numbers.range(1, 99999999)) > 0 }")
     mesh.cp.apply(policy(module, authConfig={"statusOnError": 502}))
     becomes(502, mesh.status)
-    mesh.cp.apply(policy(module, authConfig={"onAgentFailure": "Allow"}))
+    mesh.cp.apply(policy(module, authConfig={"onAgentFailure": "allow"}))
     becomes(200, mesh.status)
     logs(mesh.server, "needs more than")
 

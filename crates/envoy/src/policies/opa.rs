@@ -25,7 +25,7 @@ use envoy_types::pb::envoy::{
 use ikada_model::{
     Kind, Resource, hidden,
     kinds::{
-        mesh_opa::{Conf, Document, FEATURE, Item, MAX_BODY_BYTES, OnFailure, PATH, SOCKET, is_known_status},
+        mesh_opa::{Conf, Document, FEATURE, Item, MAX_BODY_BYTES, PATH, SOCKET, is_known_status},
         opa_policy::OpaPolicy,
     },
 };
@@ -68,7 +68,7 @@ fn applied<'a>(proxy: &ProxyView<'a>, rules: &TypedMatch) -> Option<Applied<'a>>
 /// Without an evaluator nobody answers. The proxy then denies every request, whatever `onAgentFailure` says.
 fn filter(proxy: &ProxyView<'_>, conf: &Conf) -> Option<ExtAuthz> {
     let (has_evaluator, auth) = (proxy.context.metadata.has_feature(FEATURE), conf.auth_config.clone().unwrap_or_default());
-    let body = auth.request_body.unwrap_or_default();
+    let body = auth.request_body.clone().unwrap_or_default();
     let target = EnvoyGrpc { cluster_name: CLUSTER.to_owned(), ..Default::default() };
     let timeout = duration(auth.timeout.filter(|timeout| timeout.nanos() > 0)).or(seconds(TIMEOUT_SECONDS));
     (has_evaluator || conf.enforces()).then(|| ExtAuthz {
@@ -78,7 +78,7 @@ fn filter(proxy: &ProxyView<'_>, conf: &Conf) -> Option<ExtAuthz> {
             ..Default::default()
         })),
         transport_api_version: ApiVersion::V3 as i32,
-        failure_mode_allow: has_evaluator && (auth.on_agent_failure == Some(OnFailure::Allow) || !conf.enforces()),
+        failure_mode_allow: has_evaluator && (auth.fails_open() || !conf.enforces()),
         status_on_error: auth.status_on_error.filter(|status| is_known_status(*status)).map(|status| HttpStatus { code: status as i32 }),
         with_request_body: body.max_size.filter(|size| *size > 0).map(|size| BufferSettings {
             max_request_bytes: size.min(MAX_BODY_BYTES),

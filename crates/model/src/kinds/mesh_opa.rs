@@ -121,21 +121,14 @@ pub struct AuthConfig {
     pub status_on_error: Option<u32>,
     /// Whether a request that gets no decision passes. The default is `Deny`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub on_agent_failure: Option<OnFailure>,
+    #[schema(one_of(&["Allow", "Deny", "allow", "deny"]))]
+    pub on_agent_failure: Option<String>,
     /// What the modules get of a request's body. The default is nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_body: Option<RequestBody>,
     /// How long Envoy waits for a decision. The default is 2s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<GoDuration>,
-}
-
-/// What happens to a request that gets no decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
-#[allow(missing_docs)]
-pub enum OnFailure {
-    Allow,
-    Deny,
 }
 
 /// `requestBody`
@@ -229,6 +222,11 @@ impl Source {
 }
 
 impl AuthConfig {
+    /// Whether a request that gets no decision passes. Kong Mesh's manual has both spellings.
+    pub fn fails_open(&self) -> bool {
+        matches!(self.on_agent_failure.as_deref(), Some("Allow" | "allow"))
+    }
+
     pub(super) fn validate(&self, at: &Path, out: &mut Violations) {
         if self.status_on_error.is_some_and(|status| !is_known_status(status)) {
             out.add(at.field("statusOnError"), "must be an HTTP status from 200 to 511 that Envoy knows");

@@ -3,7 +3,7 @@
 use super::{
     DataSource, KindSpec,
     mesh_gateway::Selector,
-    mesh_opa::{self as successor, Item, OnFailure, Source},
+    mesh_opa::{self as successor, Item, Source},
     selectors::{self, Needs},
 };
 use crate::{
@@ -95,7 +95,7 @@ impl Conf {
         };
         let auth_config = self.auth_config.as_ref().map(|auth| successor::AuthConfig {
             status_on_error: auth.status_on_error,
-            on_agent_failure: (auth.on_agent_failure == "allow").then_some(OnFailure::Allow),
+            on_agent_failure: (auth.on_agent_failure == "allow").then(|| "Allow".to_owned()),
             request_body: auth
                 .request_body
                 .as_ref()
