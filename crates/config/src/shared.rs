@@ -218,6 +218,7 @@ mod tests {
     /// A configuration file that has this value under this key.
     fn with(mode: &str, key: &str, value: Value) -> Config {
         let mut file = serde_json::json!({"mode": mode, "multizone": {"zone": {"globalAddress": "grpcs://global:5685"}}});
+        insert(&mut file, "awsIAM.authorizedAccountIds", ["111111111111"].into());
         insert(&mut file, key, value);
         load(&file.to_string())
     }

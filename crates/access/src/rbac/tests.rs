@@ -199,7 +199,7 @@ fn only_who_may_read_a_credential_chooses_where_it_is_sent() {
         unchecked(Kind::Mesh, "", "m", json!({"mtls": {"backends": [{"name": "ca", "type": "vault", "conf": conf}]}}))
     };
     let writes_meshes = json!({"types": ["Mesh"], "access": WRITE});
-    let reads_keys = json!({"mesh": "m", "access": ["READ", "GENERATE_DATAPLANE_TOKEN"]});
+    let reads_keys = json!({"mesh": "m", "types": ["Secret"], "access": ["READ", "GENERATE_DATAPLANE_TOKEN"]});
     let (token, role) = (json!({"token": {"inlineString": "t"}}), json!({"aws": {}}));
     for (rules, auth, moved) in [
         (json!([writes_meshes]), &token, Err(Denial::ExternalCa)),

@@ -228,6 +228,13 @@ spec:
 ---
 type: MeshGlobalRateLimit
 spec:
+  targetRef: {kind: Mesh}
+  from:
+  - targetRef: {kind: Mesh}
+    default: {backend: {rateLimitService: {url: "mesh://ratelimit"}}, http: {requestRate: {num: 5, interval: 1m}}}
+---
+type: MeshGlobalRateLimit
+spec:
   targetRef: {kind: MeshGateway, name: edge}
   to:
   - targetRef: {kind: Mesh}
