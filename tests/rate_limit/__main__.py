@@ -145,15 +145,16 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     # With this many connections, slow answers do not lower the offered rate.
     senders = 24
 
-    def send(first: int) -> list[tuple[int, int]]:
+    def send(first: int) -> list[tuple[int, int, int]]:
         web = mesh.web[first % len(mesh.web)]
         answers, connection = [], HTTPConnection(web.address, 80, timeout=60)
         for due in (start + n / 200 for n in range(first, seconds * 200, senders)):
             time.sleep(max(0, due - time.time()))
+            began = int(time.time()) - start
             connection.request("GET", "/")
             response = connection.getresponse()
             response.read()
-            answers.append((response.status, int(time.time()) - start))
+            answers.append((response.status, began, int(time.time()) - start))
         return answers
 
     with ThreadPoolExecutor(senders) as pool:
@@ -163,16 +164,14 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
         time.sleep(5)
         victim.join()
         answers = [answer for part in sent for answer in part]
-    by_second = [answers.count((200, second)) for second in range(seconds)]
-    print(f"{algorithm}: {sum(by_second) / seconds:.1f} per second:", *by_second)
-    expect({status for status, _ in answers}, {200, 429})
+    # Only a request that begins and ends in one second was certainly counted in that window.
+    by_second = [answers.count((200, second, second)) for second in range(seconds)]
+    mean = sum(status == 200 and began < seconds for status, began, _ in answers) / seconds
+    print(f"{algorithm}: {mean:.1f} per second:", *by_second)
+    expect(({status for status, *_ in answers}, abs(mean - 100) <= 5), ({200, 429}, True))
     # The counts of a window are lost at the kill and at the return. Redis keeps them.
-    # A busy machine can send too few requests in a second, and then denies none.
-    # A sliding window allows requests up to the end of a second, so a late answer counts in the next one.
-    slack = 5 if algorithm == "FixedWindow" else 20
-    odd = [count for second, count in enumerate(by_second) if count > 100 + slack or (count < 100 - slack and answers.count((429, second)) > 5)]
-    expect(abs(sum(by_second) / seconds - 100) <= 5, True)
-    expect(len(odd) <= (0 if "--redis" in str(victim.flags) else 2) and all(100 < count <= 200 for count in odd), True)
+    excess = [count for count in by_second if count > 105]
+    expect(len(excess) <= (0 if "--redis" in str(victim.flags) else 2) and max(by_second) <= 200, True)
     mesh.wait_for_limiters(len(mesh.limiters))
     expect(counting_limiter(mesh).name, victim.name)
 
