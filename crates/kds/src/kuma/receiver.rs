@@ -14,7 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use ikada_model::{Key, Kind};
-use ikada_world::World;
+use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::{CLUSTER_ID, holds::Authority, zones::Peer};
 use prost::Message;
 use serde_json::{Value, json};
@@ -68,6 +68,12 @@ impl DeltaReceiver {
             request["errorDetail"] = json!({"message": format!("{blame}{}", refusals.join("\n"))});
         }
         request
+    }
+
+    /// Kuma never answers for a kind that it lacks, such as those of Kong Mesh.
+    fn awaits_answers(&self) -> bool {
+        let kuma = Capabilities::of_format(2);
+        self.unanswered.iter().any(|kind| kuma.has(Capability::Kind(*kind)))
     }
 
     /// Lets the intake begin once enough is known of the sender.
@@ -131,7 +137,7 @@ impl Receiver for DeltaReceiver {
         if let Some(ops) = self.intake.plan(world)? {
             return Ok(Step::Propose(ops));
         }
-        if self.intake.hold.knows_sender() && !self.intake.is_complete() && (self.unanswered.is_empty() || !self.is_patient) {
+        if self.intake.hold.knows_sender() && !self.intake.is_complete() && (!self.is_patient || !self.awaits_answers()) {
             self.intake.reach(Position::default());
             return self.step(world);
         }

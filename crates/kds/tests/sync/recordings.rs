@@ -13,7 +13,7 @@ use ikada_kds::{
     proto::kuma::{Any, KumaResource, Named, Response},
 };
 use ikada_model::{Json, Key, Kind, protobuf};
-use ikada_world::{Expect, Op, Put};
+use ikada_world::{Capabilities, Capability, Expect, Op, Put};
 use prost::Message;
 use serde_json::{Value, json};
 use std::{
@@ -105,7 +105,9 @@ impl Link {
         if let Some(receiver) = &mut self.receiver {
             // Nor does it mind a global with another id, which the recorded one has after its restart.
             let requests = site.serve(&mut **receiver).or_else(|error| if site.confirm(zone) { site.serve(&mut **receiver) } else { Err(error) });
-            self.requests.extend(requests.unwrap().iter().map(|request| comparable(codec::decode_request(request).unwrap())));
+            // Like Kong Mesh, Ikada also asks for the kinds that Kuma lacks.
+            let in_kuma = |request: &Value| Capabilities::of_format(2).has(Capability::Kind(Kind::by_name(text(&request["typeUrl"])).unwrap()));
+            self.requests.extend(requests.unwrap().iter().map(|request| codec::decode_request(request).unwrap()).filter(in_kuma).map(comparable));
         }
         let Some(sender) = &mut self.sender else { return };
         while let Some(response) = sender.poll(site.snapshot()).map(|bytes| Response::decode(bytes).unwrap()) {

@@ -14,7 +14,7 @@ use ikada_api_types::{
     system::{KindInfo, KindList, KindScope, PolicyForm, PolicyKind, PolicyKindList, ServerInfo, WhoAmI},
 };
 use ikada_model::{Kind, Mode, access, kind::Descriptor, kind::Scope, kind::kds};
-use ikada_world::World;
+use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Map, Value};
 
@@ -102,7 +102,7 @@ pub async fn resources(call: Call) -> Result<Json<KindList>, ApiError> {
     Ok(Json(KindList { resources: named(&call.state).into_iter().map(info).collect() }))
 }
 
-/// `GET /policies`
+/// `GET /policies`. Kuma's tools do not know the policies of Kong Mesh, so those are listed only while they are in use.
 pub async fn policies(call: Call) -> Result<Json<PolicyKindList>, ApiError> {
     let o = &call.state.options;
     let info = |d: &Descriptor| {
@@ -118,5 +118,7 @@ pub async fn policies(call: Call) -> Result<Json<PolicyKindList>, ApiError> {
             singular_display_name: d.display.to_owned(),
         })
     };
-    Ok(Json(PolicyKindList { policies: named(&call.state).into_iter().filter_map(info).collect() }))
+    let (kuma, world) = (Capabilities::of_format(2), call.world());
+    let is_listed = |d: &&Descriptor| kuma.has(Capability::Kind(d.kind)) || world.list(d.kind).next().is_some();
+    Ok(Json(PolicyKindList { policies: named(&call.state).into_iter().filter(is_listed).filter_map(info).collect() }))
 }
