@@ -63,7 +63,9 @@ fn the_examples_have_every_list_of_every_policy_kind() {
         assert!(!own.is_empty(), "examples.yaml has no {of}");
         let Shape::Spec(schema) = kinds::spec_of(of).shape else { continue };
         let present: BTreeSet<String> = own.iter().flat_map(collections).map(|pointer| pattern(&pointer)).collect();
-        for path in schema().collections().iter().filter(|path| !path.contains("/targetRef/") && !path.ends_with("/proxyTypes")) {
+        let is_rejected = |path: &str| of.name() == "MeshGlobalRateLimit" && path.starts_with("/rules/*/matches");
+        for path in schema().collections().iter().filter(|path| !path.contains("/targetRef/") && !path.ends_with("/proxyTypes") && !is_rejected(path))
+        {
             assert!(present.contains(&pattern(&format!("/spec{path}"))), "no {of} in examples.yaml has {path}");
         }
     }
