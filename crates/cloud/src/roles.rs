@@ -84,7 +84,7 @@ async fn get_role(aws: &Aws, caller: &Caller, reader: Option<&str>) -> Result<Ro
 async fn read(aws: &Aws, caller: &Caller, reader: Option<&str>) -> Result<Principal, Failure> {
     let name = caller.role_arn();
     match get_role(aws, caller, reader).await {
-        // IAM looks a name up in the account of whoever asks, so the role may be a namesake of the caller's.
+        // IAM looks a name up in the account of whoever asks, so it may find another role with the same name.
         Ok(role) if role.role_id == caller.role_id => {
             Ok(Principal { name, tags: role.tags.member.into_iter().map(|tag| (tag.key, tag.value)).collect() })
         }
