@@ -105,7 +105,7 @@ impl External {
             roots.next = None;
         } else if roots.next.as_deref() != Some(seen) {
             roots.next = Some(seen.to_owned());
-        } else if waited >= self.patience(world) || self.unaware(world, mode, &roots).count == 0 {
+        } else if waited >= self.max_wait(world) || self.unaware(world, mode, &roots).count == 0 {
             // No certificate outlives the intermediate that signed it.
             let life = self.backend.intermediate().unwrap_or_default().max(self.lifetime(world)) + SHORTEST_WAIT;
             let until = Timestamp(now.0.saturating_add(i64::try_from(life.as_nanos()).unwrap_or(i64::MAX)));
@@ -128,7 +128,7 @@ impl External {
     }
 
     /// How long a new root waits for those. An intermediate goes on issuing, and has at least half of its life left.
-    fn patience(&self, world: &World) -> Duration {
+    fn max_wait(&self, world: &World) -> Duration {
         self.backend.intermediate().map_or_else(|| (self.lifetime(world) / 10).clamp(SHORTEST_WAIT, LONGEST_DIRECT_WAIT), |life| life / 4)
     }
 }

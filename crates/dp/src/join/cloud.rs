@@ -13,7 +13,7 @@ use ikada_pki::token::{DataplaneClaims, unverified_claims};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A machine's role and network may appear some time after it boots.
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAX_WAIT: Duration = Duration::from_secs(20);
 const METADATA_ENDPOINT: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 
 fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
@@ -37,7 +37,7 @@ pub async fn invitation(args: &Join, ca_pem: Option<&str>) -> anyhow::Result<Pro
     ensure!(args.auth.auth_type != Some(AuthType::Github), "a service cannot use the credentials of a job: use `ikada-dp run --auth-type github`");
     let (urls, ca_pem) = args.cp_address.as_deref().zip(ca_pem).context("--auth-type needs --cp-address and --ca-cert-file")?;
     let trust = ServerTrust { ca_pem: Some(ca_pem.to_owned()), skip_verify: false };
-    let token = Login::new(&args.auth, urls, trust)?.token_within(PATIENCE).await?;
+    let token = Login::new(&args.auth, urls, trust)?.token_within(MAX_WAIT).await?;
     Ok(ProxyInvitation { addresses: addresses(urls), follows_nodes: false, ca_hash: fingerprint(ca_pem), role: role(&token, args)?, token })
 }
 

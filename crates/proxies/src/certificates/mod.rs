@@ -122,7 +122,7 @@ impl Certificates {
         let is_due = state.identity.as_ref().is_some_and(|identity| identity.renew_at() <= now);
         state.retry_at = match &state.wait {
             Some(wait) if state.identity.is_some() && !wait.is_new() => Some(now + AWAITED_RETRY),
-            Some(_) => Some(now + obtain::PATIENCE),
+            Some(_) => Some(now + obtain::MAX_WAIT),
             None => is_due.then(|| now + RENEWAL_RETRY),
         };
         if let Some(at) = state.retry_at {

@@ -11,7 +11,7 @@ use ikada_pki::WorkloadCertificate;
 use std::time::{Duration, SystemTime};
 
 /// After this long, a proxy that waits for its zone to prepare a CA reports that as an error.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// A proxy waits for a certificate.
 pub(super) struct Wait {
@@ -22,7 +22,7 @@ pub(super) struct Wait {
 
 impl Wait {
     pub fn is_new(&self) -> bool {
-        self.since.elapsed().is_ok_and(|waited| waited < PATIENCE)
+        self.since.elapsed().is_ok_and(|waited| waited < MAX_WAIT)
     }
 }
 
