@@ -1,0 +1,1 @@
+//! Injects the sidecar into a Pod.

@@ -1,0 +1,1 @@
+//! Translates between custom resources of Kubernetes and Ikada's resources.

@@ -1,0 +1,1 @@
+//! Derives Dataplanes, zone proxies, MeshServices and Workloads from Pods and Services.
