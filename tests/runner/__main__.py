@@ -41,6 +41,7 @@ TYPED_PYTHON = (
     "tests/faults",
     "tests/cloud_identity",
     "tests/first_use",
+    "tests/kubernetes",
     "tests/openapi",
     "tests/rate_limit",
     "tests/platforms",

@@ -23,6 +23,9 @@ from prerequisites import (
 )
 
 GUI = ROOT / "crates/gui"
+# What tests/kubernetes/cluster.py needs without a kubelet, and with one.
+API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
+KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.KUBELET, tools.CONTAINERS)
 
 
 @dataclass(frozen=True)
