@@ -114,6 +114,8 @@ pub static SETTINGS: &[Setting] = &[
         "Join token. It is needed only while the data directory is empty."),
     local("raft.join.tokenFile", "RAFT_JOIN_TOKEN_FILE", Text, "",
         "File that contains the join token."),
+    local("raft.join.statefulSet", "RAFT_JOIN_STATEFUL_SET", Text, "",
+        "StatefulSet of this node, as `NAMESPACE/NAME`. Its Pods form their cluster through the Secret `NAME-join`. The Helm chart sets it."),
     local("raft.newCluster", "RAFT_NEW_CLUSTER", Bool, "false",
         "With an empty data directory, creates a cluster at once, without first listening for members of an existing one. Use it only for tests and single nodes."),
     local("raft.learner", "RAFT_LEARNER", Bool, "false",
