@@ -9,7 +9,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use std::time::Duration;
 
-const PROXIES: usize = 6;
+/// However two nodes divide this many, one has two more than its third, and releases some.
+const PROXIES: usize = 9;
 
 async fn shares(nodes: &[ControlPlane]) -> Vec<usize> {
     let mut shares = Vec::new();
@@ -78,7 +79,7 @@ async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
         assert_eq!(shares(&c.nodes).await[2], 0, "the node that was restarted last starts without proxies");
         let is_even = || async {
             let shares = shares(&c.nodes).await;
-            shares.iter().sum::<usize>() == PROXIES && shares.iter().all(|share| *share < 4)
+            shares.iter().sum::<usize>() == PROXIES && shares.iter().all(|share| *share < 5)
         };
         eventually("no node has more than its share", Duration::from_secs(120), is_even).await.unwrap();
     };
