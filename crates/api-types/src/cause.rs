@@ -98,6 +98,8 @@ causes! {
         ProxiesUnknown = "proxies-unknown",
         ServiceDown = "service-down",
         RateLimitUnreachable = "rate-limit-unreachable",
+        RateLimitFailing = "rate-limit-failing",
+        CloudFailing = "cloud-failing",
     }
     Policies {
         VipsExhausted = "vips-exhausted",

@@ -20,7 +20,7 @@ pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
-pub use rate_limits::{limited_proxies, of_rate_limit_stats, of_unread_rate_limits};
+pub use rate_limits::{RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits};
 pub use validity::Validity;
 
 use ikada_api_types::{

@@ -62,6 +62,7 @@ pub struct DpServer {
 
 impl DpServer {
     /// A server for these proxies; `xds` are the settings of ADS.
+    #[expect(clippy::too_many_arguments)]
     pub fn new(
         store: Arc<dyn Replicator>,
         proxies: Arc<Proxies>,
@@ -70,10 +71,11 @@ impl DpServer {
         xds: ikada_xds::Options,
         identity: Identity,
         agreement: Arc<Agreement>,
+        logins: Logins,
     ) -> Self {
         let hds = params.hds_enabled.then(|| health::service(proxies.clone()));
         DpServer {
-            logins: Logins::new(proxies.clone(), agreement.clone(), identity.clone()),
+            logins,
             store,
             proxies: proxies.clone(),
             agreement,

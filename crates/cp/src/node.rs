@@ -148,6 +148,7 @@ async fn with_store(
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
         load: Load::default(),
+        cloud_failures: Arc::default(),
         audit,
         telemetry,
     };
@@ -176,6 +177,7 @@ struct Node {
     lost: CancellationToken,
     /// The memory budget that the requests of REST, xDS, HDS and KDS share.
     load: Load,
+    cloud_failures: Arc<ikada_cloud::Failures>,
     audit: Option<Arc<ikada_access::audit::Audit>>,
     telemetry: Arc<Telemetry>,
 }

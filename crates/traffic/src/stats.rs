@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub const FILTER: &str = concat!(
     r"^server\.(uptime|hot_restart_epoch|concurrency)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
     r"upstream_cx_(total|active|connect_fail|none_healthy|http[123]_total|[rt]x_bytes_total))$|",
-    r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$"
+    r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
 );
 
 /// Longer names of clusters are ignored. Kuma's names have at most 253 bytes in each part.

@@ -40,12 +40,13 @@ pub struct Reporter {
     proxies: Arc<Proxies>,
     monitor: Arc<Monitor>,
     backups: Option<Arc<Backups>>,
+    cloud_failures: Arc<ikada_cloud::Failures>,
     /// The certificates that this node's servers present, by the name of the server.
     servers: Mutex<Vec<(&'static str, Identity)>>,
     /// The credentials in the replicated state, and the revision from which they were read.
     stored: Mutex<(u64, Vec<Credential>)>,
-    /// One check runs at a time, because it reads every policy and every insight.
-    running: tokio::sync::Mutex<()>,
+    /// One check runs at a time, because it reads every policy and every insight. It leaves its readings of rate limits to the next.
+    running: tokio::sync::Mutex<rate_limits::Readings>,
     /// The way to the proxies' statistics. The API sets it before it serves.
     pub envoys: OnceLock<Arc<dyn Envoys>>,
 }
@@ -61,9 +62,11 @@ impl Reporter {
         proxies: Arc<Proxies>,
         monitor: Arc<Monitor>,
         backups: Option<Arc<Backups>>,
+        cloud_failures: Arc<ikada_cloud::Failures>,
     ) -> Arc<Reporter> {
         let (servers, stored, running) = Default::default();
-        let reporter = Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers, stored, running, envoys: OnceLock::new() });
+        let reporter =
+            Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, cloud_failures, servers, stored, running, envoys: OnceLock::new() });
         reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
     }
@@ -95,6 +98,7 @@ impl Reporter {
             open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
             credentials: self.own_credentials(),
             failing_cas: self.proxies.external_cas().into_iter().filter_map(failing).collect(),
+            failing_cloud_tasks: self.cloud_failures.current(),
             trust_anchor: for_proxies.map(|certificate| certificate.anchor_pem.clone()),
             rejected_by: self.monitor.rejections.recent(),
         };
@@ -211,7 +215,7 @@ impl Relay for Reporter {
 #[async_trait]
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
-        let _running = self.running.lock().await;
+        let mut readings = self.running.lock().await;
         let (status, answers, survey) = tokio::join!(self.cluster.status(), self.cluster.ask_each(CHECK, self.answer_timeout()), self.survey());
         let mut findings = match status {
             Ok(status) => {
@@ -227,7 +231,7 @@ impl ikada_api::Checker for Reporter {
         if let Some((envoys, survey)) = self.envoys.get().zip(survey.clone()) {
             let world = world.clone();
             let limited = tokio::task::spawn_blocking(move || ikada_checks::limited_proxies(&world, &survey)).await;
-            findings.extend(rate_limits::findings(envoys, limited.unwrap_or_default()).await);
+            findings.extend(rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await);
         }
         let of_state = move || survey.map(|survey| ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, &survey, now()));
         let failed = || {
