@@ -460,6 +460,8 @@ pub static SETTINGS: &[Setting] = &[
         "URL at which browsers reach the GUI through a reverse proxy."),
     local("apiServer.gui.basePath", "API_SERVER_GUI_BASE_PATH", Text, "/gui",
         "Path of the GUI."),
+    local("apiServer.gui.serviceLinks", "API_SERVER_GUI_SERVICE_LINKS", List, "",
+        "Links on the page of each service, as `TITLE=URL`. A URL may contain `{service}`, `{mesh}`, `{zone}` and `{namespace}`. Reading them needs no login."),
     local("apiServer.readHeaderTimeout", "API_SERVER_READ_HEADER_TIMEOUT", Duration, "1s",
         "Time that an API client may take to send its request headers."),
     local("apiServer.connectionsPerAddress", "API_SERVER_CONNECTIONS_PER_ADDRESS", Int, "",

@@ -147,6 +147,17 @@ fn flags_win_over_environment_and_file() {
 }
 
 #[test]
+fn a_service_link_needs_a_title_and_a_web_url() {
+    let load = |value: &str| Config::load(None, [("IKADA_API_SERVER_GUI_SERVICE_LINKS".to_owned(), value.to_owned())], &Flags::default());
+    let links = ["Traces=https://t.example/search?service={service}", "Logs=http://{zone}.example"];
+    assert_eq!(load(&links.join(",")).unwrap().0.api.gui.service_links, links);
+    for wrong in ["https://t.example", "=https://t.example", "A=javascript:alert(1)", "A=https://", "A=https://me:hunter2@t.example"] {
+        let error = load(wrong).unwrap_err().to_string();
+        assert!(error.contains("item 1 must be a title") && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn health_discovery_and_nack_backoff_are_read_and_checked() {
     let load = |key: &str, value: &str| Config::load(None, [(key.to_owned(), value.to_owned())], &Flags::default()).map(|(c, _)| c);
     let c = load("KUMA_DP_SERVER_HDS_CHECK_TIMEOUT", "300ms").unwrap();
