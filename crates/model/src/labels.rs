@@ -25,6 +25,10 @@ pub const ENV: &str = "kuma.io/env";
 pub const DISPLAY_NAME: &str = "kuma.io/display-name";
 /// `k8s.kuma.io/namespace`
 pub const NAMESPACE: &str = "k8s.kuma.io/namespace";
+/// `k8s.kuma.io/service-account`
+pub const SERVICE_ACCOUNT: &str = "k8s.kuma.io/service-account";
+/// The uid of the Kubernetes object that a resource comes from. Only Kubernetes writes a resource that has it, and it stays in its zone.
+pub const KUBERNETES_UID: &str = "ikada.io/kubernetes-uid";
 /// `kuma.io/proxy-type`
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 /// `kuma.io/listener-zoneingress`

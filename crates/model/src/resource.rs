@@ -262,6 +262,10 @@ impl Resource {
     pub fn namespace(&self) -> &str {
         self.label(labels::NAMESPACE).unwrap_or("")
     }
+    /// The uid of the object that it comes from, if Kubernetes owns it.
+    pub fn kubernetes_uid(&self) -> Option<&str> {
+        self.label(labels::KUBERNETES_UID)
+    }
     /// The spec read as `V`, parsed once per stored version. `None` when the kind is another one or the spec does not parse
     /// (only possible for data that bypassed validation).
     pub fn view<V: View>(&self) -> Option<&V> {
