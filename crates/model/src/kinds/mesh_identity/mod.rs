@@ -52,7 +52,7 @@ pub struct SpiffeId {
     /// A Go template for the trust domain. The default is `{{ .Mesh }}.{{ .Zone }}.mesh.local`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_domain: Option<String>,
-    /// A Go template for the path. The default is `/workload/{{ .Workload }}`.
+    /// A Go template for the path. The default is `/workload/{{ .Workload }}`, and for a Pod `/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
