@@ -17,6 +17,8 @@ pub struct Values {
     set: BTreeMap<&'static str, (Value, String)>,
     /// Warnings for people, one line each.
     pub warnings: Vec<String>,
+    /// The keys in the file that Kuma has for Kubernetes and Ikada lacks, each with its line.
+    pub unknown_kubernetes: Vec<String>,
 }
 
 /// What replaces each Postgres setting. The first whose name begins the setting's counts, in any case of
@@ -213,8 +215,8 @@ impl Values {
                 }
                 continue;
             }
-            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal. So is Kong Mesh's license.
-            if ["store.kubernetes", "runtime.kubernetes", "license"].contains(&key.as_str()) {
+            // Kong Mesh's license means nothing here.
+            if key == "license" {
                 continue;
             }
             if let Some(setting) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(&key)) {
@@ -238,6 +240,8 @@ impl Values {
                     Value::Object(m) => self.take_file(&key, m, lines, file)?,
                     _ => bail!("{key} in {origin}: must be a mapping"),
                 }
+            } else if key.starts_with("store.kubernetes.") || key.starts_with("runtime.kubernetes.") {
+                self.unknown_kubernetes.push(format!("{} in {origin}", shown_key(&key)));
             } else {
                 bail!("unknown setting {:?} in {origin}; did you mean {:?}?", shown_key(&key), nearest(&shown_key(&key)));
             }

@@ -225,6 +225,7 @@ pub(super) fn auth(v: &Values, key: &str, token: &str) -> Result<ProxyAuth> {
     match v.text(key).as_str() {
         "" | super::cloud::AWS_IAM => Ok(ProxyAuth::Token),
         t if t == token => Ok(ProxyAuth::Token),
+        "serviceAccountToken" if v.text("environment") == "kubernetes" => Ok(ProxyAuth::Token),
         "none" => Ok(ProxyAuth::None),
         other => bail!("{key}{}: {other:?} is not supported, use {token:?}, \"aws-iam\" or \"none\"", v.origin(key)),
     }
