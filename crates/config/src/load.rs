@@ -311,7 +311,8 @@ impl Values {
                 ValueKind::Int => text.parse::<u64>().map_or(Value::Null, Value::from),
                 ValueKind::Duration => GoDuration::parse(&text).map_or(text, |d| d.to_string()).into(),
                 ValueKind::Text => text.into(),
-                ValueKind::List => self.list(setting.key).unwrap_or_default().into(),
+                ValueKind::List => self.list(setting.key).unwrap_or_else(|| split(setting.default).map(str::to_owned).collect()).into(),
+                ValueKind::Map => self.set.get(setting.key).map_or_else(|| pairs(setting.default).unwrap_or_default().into(), |(map, _)| map.clone()),
             };
             insert(&mut all, setting.key, value);
         }
@@ -363,6 +364,10 @@ fn as_meant(setting: &Setting, value: &Value) -> Value {
         Value::Array(all) if setting.key == "multizone.zone.globalAddress" && all.iter().all(Value::is_string) => {
             return all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into();
         }
+        Value::Object(all) if setting.kind == ValueKind::Map => {
+            let scalar = |value: &Value| if value.is_number() || value.is_boolean() { value.to_string().into() } else { value.clone() };
+            return pairs(setting.default).into_iter().flatten().chain(all.iter().map(|(key, value)| (key.clone(), scalar(value)))).collect();
+        }
         Value::Object(all) if setting.key == "awsIAM.rolesToAssumeForAccounts" => {
             return all.iter().map(|(account, role)| format!("{account}={}", role.as_str().unwrap_or_default())).collect();
         }
@@ -385,6 +390,7 @@ fn check(setting: &Setting, value: &Value) -> Result<()> {
         (ValueKind::Duration, Value::String(s)) => return parse_duration(s).map(|_| ()),
         (ValueKind::Text, Value::String(_) | Value::Number(_)) => true,
         (ValueKind::List, Value::Array(_)) => true,
+        (ValueKind::Map, Value::Object(all)) => all.values().all(Value::is_string),
         _ => false,
     };
     if ok {
@@ -396,6 +402,7 @@ fn check(setting: &Setting, value: &Value) -> Result<()> {
         ValueKind::Duration => "a duration such as \"10s\"",
         ValueKind::Text => "text",
         ValueKind::List => "a list",
+        ValueKind::Map => "a mapping of strings",
     };
     // A list, a mapping or a text of several words may have swallowed the next line, and a token with it.
     match value {
@@ -420,10 +427,19 @@ fn from_env(setting: &Setting, text: &str) -> Result<Option<Value>> {
         },
         ValueKind::Int => Value::from(text.trim().parse::<u64>().map_err(|_| anyhow::anyhow!("must be a whole number, not {text:?}"))?),
         ValueKind::Duration | ValueKind::Text => Value::String(text.to_owned()),
-        ValueKind::List => Value::Array(text.split(',').map(str::trim).filter(|t| !t.is_empty()).map(Value::from).collect()),
+        ValueKind::List => split(text).collect(),
+        ValueKind::Map => pairs(text).context("must be KEY:VALUE pairs, separated by commas")?.into(),
     };
     check(setting, &value)?;
     Ok(Some(value))
+}
+
+fn split(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn pairs(list: &str) -> Option<Map<String, Value>> {
+    split(list).map(|pair| pair.split_once(':').map(|(key, value)| (key.to_owned(), value.into()))).collect()
 }
 
 /// A Go duration that is not negative. `0` is accepted without a unit.
@@ -601,6 +617,7 @@ mod tests {
                 ValueKind::Int => assert!(v.optional_number::<u64>(s.key).is_ok(), "{}", s.key),
                 ValueKind::Duration => assert!(v.optional_duration(s.key).is_ok(), "{}", s.key),
                 ValueKind::Bool => assert!(["true", "false"].contains(&s.default), "{}", s.key),
+                ValueKind::Map => assert!(pairs(s.default).is_some(), "{}", s.key),
                 ValueKind::Text | ValueKind::List => {}
             }
             assert_eq!(SETTINGS.iter().filter(|o| o.key == s.key).count(), 1, "{} twice", s.key);

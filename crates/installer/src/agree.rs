@@ -100,6 +100,7 @@ mod tests {
                 ValueKind::Duration => json!("1m17s"),
                 ValueKind::Text => json!("10.1.0.0/16"),
                 ValueKind::List => json!(["10.2.0.0/16"]),
+                ValueKind::Map => json!({"example.org/key": "value"}),
             };
             let mut file = file::ConfigFile::parse(None).unwrap();
             file.set("mode", json!(if setting.key.starts_with("multizone.global.") { "global" } else { "zone" })).unwrap();
