@@ -19,6 +19,8 @@ const PATH_TEMPLATE: &str = "path?template";
 
 /// A last step of [`OwnField::path`]: the string before it, but only if it names an external CA. No [`Fallback`] changes it.
 const EXTERNAL_CA: &str = "?external";
+/// The same for the type `certmanager`, which came later.
+const CERT_MANAGER: &str = "?certmanager";
 
 /// The label of a resource that a zone has in place of one that it cannot read. Its value is the kind of that resource.
 pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
@@ -152,6 +154,22 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::Mesh,
+        id: "certManager",
+        path: "mtls/backends/*/type/?certmanager",
+        name: "the CA backend certmanager",
+        without: "proxies there get no certificates from it",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshIdentity,
+        id: "certManager",
+        path: "provider/extension/name/?certmanager",
+        name: "the extension certmanager",
+        without: "proxies there do not get this identity",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::AccessRole,
         id: "tokenLabels",
         path: "rules/*/when/*/dpToken/labels",
@@ -175,7 +193,8 @@ fn is_set(value: &Value, path: &str) -> bool {
         "" => !matches!(value, Value::Null | Value::Bool(false)),
         "*" => value.as_array().is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
         PATH_TEMPLATE => value["path"]["value"].as_str().is_some_and(|path| !request_path::is_literal(path)),
-        EXTERNAL_CA => value.as_str().is_some_and(|name| external_ca::TYPES.contains(&name)),
+        EXTERNAL_CA => value.as_str().is_some_and(|name| external_ca::TYPES.contains(&name) && name != external_ca::CERT_MANAGER),
+        CERT_MANAGER => value == external_ca::CERT_MANAGER,
         names => names.split('|').any(|name| is_set(&value[name], rest)),
     }
 }
@@ -257,7 +276,7 @@ mod tests {
         match path.split_once('/') {
             Some(("*", rest)) => remove(&mut schema["items"], rest),
             Some((names, rest)) => names.split('|').all(|name| remove(&mut schema["properties"][name], rest)),
-            None if path == PATH_TEMPLATE || path == EXTERNAL_CA => true,
+            None if [PATH_TEMPLATE, EXTERNAL_CA, CERT_MANAGER].contains(&path) => true,
             None => path.split('|').all(|name| schema["properties"].as_object_mut().is_some_and(|all| all.remove(name).is_some())),
         }
     }
