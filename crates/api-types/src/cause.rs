@@ -109,6 +109,14 @@ causes! {
         PoliciesUnknown = "policies-unknown",
         StateUnknown = "state-unknown",
     }
+    Kubernetes {
+        KubernetesUnreachable = "kubernetes-unreachable",
+        KubernetesHeld = "kubernetes-held",
+        KubernetesUnknown = "kubernetes-unknown",
+        ObjectRejected = "object-rejected",
+        SidecarMissing = "sidecar-missing",
+        SidecarOutdated = "sidecar-outdated",
+    }
 }
 
 impl Cause {

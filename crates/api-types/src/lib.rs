@@ -20,6 +20,7 @@ pub mod import;
 pub mod incarnation;
 pub mod insights;
 pub mod inspection;
+pub mod kubernetes;
 pub mod loaded;
 pub mod observed_permissions;
 pub mod overview;

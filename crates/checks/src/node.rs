@@ -1,6 +1,6 @@
 //! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups, and the tokens of its proxies.
 
-use crate::{credentials::Credential, validity::span};
+use crate::{credentials::Credential, kubernetes::KubernetesReport, validity::span};
 use ikada_api_types::{
     cause::Cause,
     check::{
@@ -106,6 +106,9 @@ pub struct NodeReport {
     #[serde(default)]
     pub issuer: Option<String>,
     pub findings: Vec<Finding>,
+    /// `None` unless the node serves a Kubernetes cluster.
+    #[serde(default)]
+    pub kubernetes: Option<KubernetesReport>,
 }
 
 pub(super) fn disk(path: &Path, (free, total): (u64, u64)) -> Option<Finding> {
@@ -147,7 +150,13 @@ impl NodeFacts {
             findings.push(Cause::CloudFailing.finding(Warning, "", format!("it cannot {task}: {reason}"), fix));
         }
         findings.extend(of_rejections(&self.rejected_by));
-        NodeReport { time: now, has_backups: self.backups.is_some(), issuer: self.trust_anchor.as_deref().and_then(issuer), findings }
+        NodeReport {
+            time: now,
+            has_backups: self.backups.is_some(),
+            issuer: self.trust_anchor.as_deref().and_then(issuer),
+            findings,
+            kubernetes: None,
+        }
     }
 }
 
