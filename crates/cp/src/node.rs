@@ -268,6 +268,10 @@ impl Node {
             self.follow_cluster_settings(diagnostics, &proxies);
         }
         self.run_certificate_issuer(outside, &diagnostics.debug.tasks)?;
+        if self.config.raft.stateful_set.is_some() {
+            let lead = cluster::formation::lead(self.config.clone(), self.cluster.clone(), outside.certificates.for_clients(&self.config)?);
+            self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(lead));
+        }
         if let Some(path) = &args.load
             && self.starting(self.load_bundle(path, diagnostics), signals).await?.is_none()
         {

@@ -62,6 +62,8 @@ pub enum Command {
     Rollback(crate::history::Rollback),
     /// Print a token with which a proxy, a node or a zone joins in one command
     Enroll(crate::enroll::Enroll),
+    /// Print the manifests that install Ikada on Kubernetes
+    Install(crate::install::Install),
     /// Generate tokens and keys
     Generate(crate::generate::Generate),
     /// Show the CA of a mesh, or rotate it without downtime

@@ -22,6 +22,7 @@ mod generate;
 mod get;
 mod history;
 mod inspect;
+mod install;
 mod migrate;
 mod support_bundle;
 mod tune;
@@ -77,6 +78,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Validate(args) => validate::run(&args).await,
         Command::Delete(args) => delete::run(root, &args).await,
         Command::Enroll(args) => enroll::run(root, &args).await,
+        Command::Install(args) => install::run(&args),
         Command::Generate(args) => generate::run(root, &args).await,
         Command::Inspect(args) => return inspect::run(root, &args).await,
         Command::Login(args) => auth::login::login(root, &args).await,

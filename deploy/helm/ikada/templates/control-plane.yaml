@@ -12,6 +12,12 @@ metadata:
 data:
   cp.yaml: {{ toJson $cp.config | toJson }}
 ---
+# The leader keeps the CA that proxies or zones must trust here, as ca.crt.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{ include "ikada.metadata" (list $ "ikada-control-plane-ca") }}
+---
 # The leader keeps a join token here.
 apiVersion: v1
 kind: Secret

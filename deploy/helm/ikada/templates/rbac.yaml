@@ -10,12 +10,13 @@ kind: Role
 metadata:
   {{ $metadata }}
 rules:
-# The nodes form their Raft cluster with these two.
+# The nodes form their Raft cluster and publish its CA.
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: [ikada-control-plane], verbs: [get]}
 - {apiGroups: [""], resources: [secrets], resourceNames: [ikada-control-plane-join], verbs: [get, patch]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [ikada-control-plane-ca], verbs: [patch]}
 {{- if $isZone }}
 - {apiGroups: [""], resources: [secrets], verbs: [get, list, watch, create, update, patch, delete]}
-- {apiGroups: [""], resources: [configmaps], verbs: [get, create, update, patch]}
+- {apiGroups: [""], resources: [configmaps], verbs: [get]}
 - {apiGroups: [cert-manager.io], resources: [certificaterequests], verbs: [get, list, create, delete]}
 {{- end }}
 ---

@@ -63,8 +63,8 @@ spec:
         - {name: ca, mountPath: /etc/ikada, readOnly: true}
         - {name: tmp, mountPath: /tmp}
       volumes:
-      # The control plane writes this ConfigMap.
-      - {name: ca, configMap: {name: ikada-control-plane-ca} }
+      # The Pod starts when the control plane has written this key.
+      - {name: ca, configMap: {name: ikada-control-plane-ca, items: [{key: ca.crt, path: ca.crt}]} }
       - {name: tmp, emptyDir: {} }
 {{- end }}
 {{- end }}
