@@ -143,7 +143,7 @@ class Run:
     def linters(self) -> list[Job]:
         scripts = sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh"))
         # Several suites import the beds of the fault matrix.
-        mypy = ("env", "MYPYPATH=tests/faults:tests/runner", TOOLS / "mypy", "--strict", "--no-error-summary")
+        mypy = ("env", "MYPYPATH=tests/faults:tests/runner:packaging", TOOLS / "mypy", "--strict", "--no-error-summary")
         # Jobs run without the caller's proxy settings, so the downloads come first.
         subprocess.run(["cargo", "fetch", "--quiet", "--locked"], cwd=ROOT, check=True)
         prerequisites.obstacle([tools.CARGO_DENY])

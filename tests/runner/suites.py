@@ -81,6 +81,8 @@ SUITES = {
     "rate-limit": Suite(NAMESPACES, full=(script("rate_limit", "--short", seconds=15),), short=(script("rate_limit", "--short", seconds=15),)),
     "rate-limit-faults": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
+    "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
+    "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),

@@ -67,6 +67,7 @@ def table() -> dict[str, Target]:
         **dict.fromkeys(("lint", "check"), linters),
         "setup": Target(VENV),
         "gui-if-possible": Target(()),
+        "demo-kubernetes": Target((*demo, *((program("kubectl"), program("helm")) if os.environ.get("CLUSTER") == "current" else suites.KUBELET))),
         "demo-gui": Target((*demo, NODE)),
         "test-tools": Target((*VENV, NODE)),
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
