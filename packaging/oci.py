@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import subprocess
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,7 +77,9 @@ def firewall_tools(release: Release) -> Files:
         files |= {f"{LIBRARIES}/{library}": Path(file) for library, file in re.findall(r"(\S+) => (/\S+)", output("ldd", found))}
     if shutil.which("dpkg-query"):
         patterns = [f"*{'bin' if path.startswith('usr/bin') else ''}/{Path(path).name}" for path in files if path.startswith("usr/")]
-        owners = set(re.findall(r"^([a-z0-9.+-]+):", output("dpkg-query", "--search", *patterns), re.MULTILINE))
+        # It fails if a file is from no package, and still lists the others.
+        listed = subprocess.run(["dpkg-query", "--search", *patterns], capture_output=True, text=True, check=False).stdout
+        owners = set(re.findall(r"^([a-z0-9.+-]+):", listed, re.MULTILINE))
         files |= {f"usr/share/doc/{name}/copyright": file for name in owners if (file := Path("/usr/share/doc", name, "copyright")).is_file()}
     return files
 
