@@ -208,6 +208,9 @@ class Run:
         corpus = [sys.executable, "tests/conformance.py"]
         tests.append(Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True))
         tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
+        evaluate = shlex.join([str(Path(os.environ["IKADA_BIN_DIR"]) / "conformance-eval"), "{case}"])
+        cases = [sys.executable, str(prerequisites.shared("kubernetes-cases") / "run.py"), "--eval-cmd", evaluate]
+        tests.append(Job("Kubernetes cases", cases, ROOT, estimate=(15, 15), show_output=True))
         tests.append(Job("recorded differences", [sys.executable, "tests/conformance_differences.py"], ROOT, estimate=(10, 5)))
         tests.append(Job("recorded legacy policies and gateways", [sys.executable, "tests/conformance_recordings.py"], ROOT, estimate=(70, 70)))
         mads = [sys.executable, "tests/conformance_mads.py"]

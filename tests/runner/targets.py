@@ -78,7 +78,7 @@ def table() -> dict[str, Target]:
         "bench-opa": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
         "test": Target(tests, NAMESPACES),
         "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
-        "conformance": Target((*tests, *map(shared_folder, ("conformance", "live", "recorded"))), FIREWALL, installs=True),
+        "conformance": Target((*tests, *map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded"))), FIREWALL, installs=True),
         "soak": Target(tests, (*reproducible, *every_suite, shared_folder("recorded")), installs=True),
         "test-deploy": Target((*tests, *SYSTEMD_MACHINES), installs=True),
         "reproducible": Target(reproducible, installs=True),

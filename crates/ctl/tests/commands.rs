@@ -1,6 +1,7 @@
 //! `ikadactl` as a process against the real API over a store in memory: the corpus' `kumactl-get` and `kumactl-apply` cases, and a tour
 //! through the other commands.
 
+mod kubernetes;
 mod support;
 
 use ikada_api::ApiOptions;

@@ -40,7 +40,7 @@ const SERVICE_TYPE: Param =
     Param::text("type", "Lists only the services of these types, separated by commas: internal, external, gateway_builtin, gateway_delegated.");
 const FORMAT: &[Param] = &[
     Param::new("format", Values::OneOf(&["universal", "k8s", "kubernetes"]), "`k8s` or `kubernetes` gives the resource as a Kubernetes object."),
-    Param::text("namespace", "The namespace of the Kubernetes object. The default is `kuma-system`."),
+    Param::text("namespace", "The namespace of the Kubernetes object. The default is the system namespace."),
 ];
 const REVISION: Param = Param::number("revision", "Gives the policies of this revision. The status is 410 if the history no longer covers it.");
 const WRITE_HEADERS: &[Param] = &[

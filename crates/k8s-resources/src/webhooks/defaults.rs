@@ -36,7 +36,9 @@ fn add_defaults(target: &mut Value, before: &Value, after: &Value) {
 pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
     let request = Request(request);
     let (given, mut object) = (request.object(), request.object().clone());
-    let Some(kind) = kind_of(given).filter(|_| !request.is("DELETE")) else { return Ok(object) };
+    // The control plane writes the status of objects that it has refused, and they stay as they are.
+    let is_left_alone = request.is("DELETE") || request.is_finalizing() || (request.is_privileged(zone) && request.keeps_content());
+    let Some(kind) = kind_of(given).filter(|_| !is_left_alone) else { return Ok(object) };
     // The origin is checked before it is filled in.
     request.check_operation(zone, kind)?;
     // A spec that cannot be read is refused by the validating webhook.
@@ -46,7 +48,7 @@ pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
     }
     let place = Place { namespace: text(&given["metadata"], "namespace"), ..Place::of(kind, given) };
     let mut all = labels::given(given);
-    // The control plane must be able to write the status of an object that has no role.
+    // Only a privileged user gets here with a policy that has no role. It is refused when it is taken in.
     if labels::complete(zone, place, &canonical, &mut all).is_ok()
         && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
     {

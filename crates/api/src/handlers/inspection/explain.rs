@@ -53,7 +53,7 @@ pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result
         let before = call.fresh_world().await?;
         let Json(PreviewRequest { batch, rollback, proxy, skip_impact }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
         let checked = match (batch, rollback) {
-            (Some(request), None) => batch::check(&call, &before, &request).await?,
+            (Some(request), None) => batch::check(&call, &before, &request, true).await?,
             (None, Some(request)) => rollback::check(&call, &before, &request).await?,
             _ => return Err(ApiError::bad_request("bad request: a preview needs exactly one of batch and rollback")),
         };

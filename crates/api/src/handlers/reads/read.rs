@@ -59,7 +59,9 @@ pub fn formatted(call: &Call, kind: Kind, resource: Ordered) -> Result<Response,
     if !wants_kubernetes(&call.query)? {
         return Ok(body::json(StatusCode::OK, &resource));
     }
-    Ok(body::json(StatusCode::OK, &kubernetes::object(kind, resource.0, call.query.get("namespace").unwrap_or(""))))
+    let system = ikada_k8s_resources::Zone::of_config(&call.state.options.config).system_namespace;
+    let namespace = call.query.get("namespace").filter(|namespace| !namespace.is_empty()).unwrap_or(&system);
+    Ok(body::json(StatusCode::OK, &kubernetes::object(kind, resource.0, namespace)))
 }
 
 fn find<'w>(call: &Call, world: &'w World, (kind, mesh, name): (Kind, &str, &str)) -> Result<&'w Resource, ApiError> {

@@ -29,12 +29,12 @@ pub const MAX_BODY: usize = 4 << 20;
 /// The limit of a message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
-/// Checks access and validity of a request against a world. Nothing is proposed.
+/// Checks access and validity of a request against a world. Nothing is proposed, and the result of a preview must never be.
 ///
 /// # Errors
 /// The caller may not write one of the resources, or some of them are not valid.
-pub async fn check(call: &Call, world: &World, request: &BatchRequest) -> Result<Checked, ApiError> {
-    let checked = check_plan(call, world, Plan::of(call, world, request)?).await?;
+pub async fn check(call: &Call, world: &World, request: &BatchRequest, is_preview: bool) -> Result<Checked, ApiError> {
+    let checked = check_plan(call, world, Plan { is_preview, ..Plan::of(call, world, request)? }).await?;
     check_preconditions(world, request, &checked.result)?;
     Ok(checked)
 }
@@ -100,7 +100,7 @@ pub async fn post(call: Call, body: Unparsed<Json<BatchRequest>>) -> Result<Json
     let work = Box::pin(async move {
         let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
         let (call, request) = (&call, &request);
-        commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request).await }).await
+        commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request, false).await }).await
     });
     state.load.work(&bytes, work).await.map_err(ApiError::busy)?.map(Json)
 }

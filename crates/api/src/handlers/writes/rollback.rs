@@ -85,7 +85,9 @@ pub async fn check(call: &Call, world: &World, request: &RollbackRequest) -> Res
         }
         if !target.iter().chain(&current).all(|r| is_local(&call.state, r)) {
             if request.resource.is_some() {
-                return Err(refused(format!("{id} belongs to another control plane: roll it back there")));
+                let is_of_kubernetes = target.iter().chain(&current).any(|r| r.kubernetes_uid().is_some());
+                let owner = if is_of_kubernetes { "Kubernetes" } else { "another control plane" };
+                return Err(refused(format!("{id} belongs to {owner}: roll it back there")));
             }
             skipped.extend(call.caller.reads(&key).then(|| BatchItem { id, outcome: ItemOutcome::Skipped, warnings: Vec::new() }));
             continue;
