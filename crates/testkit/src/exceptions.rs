@@ -48,8 +48,14 @@ fn accept(exceptions: &[&Value], path: &str, kuma: &mut Value, ikada: &Value) {
     if kuma == ikada {
         return;
     }
+    let is_here = |e: &Value| patterns(e, "paths").any(|pattern| matches(&format!("*/{pattern}"), path));
+    if let (Value::Array(theirs), Value::Array(ours)) = (&mut *kuma, ikada) {
+        let is_extra = |item: &Value| exceptions.iter().any(|e| e.get("extra").is_some_and(|name| *name == item["name"]) && is_here(e));
+        ours.iter().enumerate().filter(|(_, item)| is_extra(item)).for_each(|(at, item)| theirs.insert(at.min(theirs.len()), item.clone()));
+    }
     let allows = |e: &&Value| {
-        patterns(e, "paths").any(|pattern| matches(&format!("*/{pattern}"), path))
+        e.get("extra").is_none()
+            && is_here(e)
             && e.get("kuma").is_none_or(|value| value == &*kuma)
             && e.get("ikada").is_none_or(|value| value == ikada)
     };
@@ -109,6 +115,13 @@ mod tests {
         assert!(!passes(json!({"host": {"routes": [{"cluster": "a", "timeout": "1s"}]}})));
         assert!(!passes(json!({"host": {"routes": [{"cluster": "b", "timeout": "0s"}]}})));
         assert!(!passes(json!({"host": {"routes": [{"cluster": "a"}], "timeout": "0s"}})));
+    }
+
+    #[test]
+    fn the_items_beside_an_extra_one_are_compared() {
+        let exception = json!({"paths": ["hosts"], "extra": "own"});
+        let passes = |ikada: Value| with_exceptions(&[&exception], &json!({"hosts": [{"name": "a"}]}), &ikada) == ikada;
+        assert!(passes(json!({"hosts": [{"name": "a"}, {"name": "own"}]})) && !passes(json!({"hosts": [{"name": "b"}, {"name": "own"}]})));
     }
 
     #[test]
