@@ -208,7 +208,7 @@ class Run:
         corpus = [sys.executable, "tests/conformance.py"]
         tests.append(Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True))
         tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
-        evaluate = shlex.join([str(Path(os.environ["IKADA_BIN_DIR"]) / "conformance-eval"), "{case}"])
+        evaluate = "'{target}/debug/conformance-eval' {case}"
         cases = [sys.executable, str(prerequisites.shared("kubernetes-cases") / "run.py"), "--eval-cmd", evaluate]
         tests.append(Job("Kubernetes cases", cases, ROOT, estimate=(15, 15), show_output=True))
         tests.append(Job("recorded differences", [sys.executable, "tests/conformance_differences.py"], ROOT, estimate=(10, 5)))

@@ -60,7 +60,7 @@ pub fn evaluate(case: &corpus::Case) -> Result<Value, EvalError> {
         "default" => webhooks::default,
         "validate" | "validate-secret" => webhooks::validate,
         "validate-pod" => webhooks::validate_pod,
-        other => return Err(EvalError::Unsupported(format!("function {other:?} is not built"))),
+        other => return Err(anyhow::anyhow!("there is no function {other:?}").into()),
     };
     Ok(function(&case)?)
 }

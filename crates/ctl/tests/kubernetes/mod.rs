@@ -48,7 +48,9 @@ async fn objects_are_read_outside_kubernetes() {
     check("apply -f f.yaml --prune team=a", "{apiVersion: v1, kind: Service}", false, &["no resource of a mesh"]).await;
 
     let everything = "{match: {kuma.io/service: '*'}}";
-    let legacy = format!("{{apiVersion: kuma.io/v1alpha1, kind: TrafficPermission, mesh: default, metadata: {{name: all}}, spec: {{sources: [{everything}], destinations: [{everything}]}}}}");
+    let legacy = format!(
+        "{{apiVersion: kuma.io/v1alpha1, kind: TrafficPermission, mesh: default, metadata: {{name: all}}, spec: {{sources: [{everything}], destinations: [{everything}]}}}}"
+    );
     check("convert -f f.yaml", &legacy, true, &["kind: MeshTrafficPermission", "namespace: kuma-system", "Nothing was compared"]).await;
 }
 
