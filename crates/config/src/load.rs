@@ -65,31 +65,11 @@ fn camel(env: &str) -> String {
     out
 }
 
-/// Edit distance, for suggestions only.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut previous = i;
-        let mut left = i + 1;
-        if let Some(first) = row.first_mut() {
-            *first = left;
-        }
-        for (cb, cell) in b.iter().zip(row.iter_mut().skip(1)) {
-            let best = (*cell + 1).min(left + 1).min(previous + usize::from(ca != *cb));
-            previous = *cell;
-            *cell = best;
-            left = best;
-        }
-    }
-    row.last().copied().unwrap_or(0)
-}
-
 /// The known key, or section of keys, that an unknown one most likely stands for.
 fn nearest(key: &str) -> &'static str {
     let sections = SETTINGS.iter().flat_map(|s| s.key.match_indices('.').filter_map(|(at, _)| s.key.get(..at)));
     let all = SETTINGS.iter().map(|s| s.key).chain(sections);
-    all.min_by_key(|k| distance(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
+    all.min_by_key(|k| strsim::levenshtein(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
 }
 
 /// An unknown key for a message. A missing blank or colon makes a value part of the key, and the value may be a token.

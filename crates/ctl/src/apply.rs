@@ -117,10 +117,9 @@ fn invalid(e: &str) -> String {
 }
 
 fn unknown_type(fields: &Map<String, Value>, name: &str) -> String {
-    let letters = |text: &str| text.trim().to_ascii_lowercase();
     let hint = if name.is_empty() && fields.contains_key("apiVersion") {
         "; this is the Kubernetes format: use type, mesh and name instead of apiVersion, kind and metadata".to_owned()
-    } else if let Some(kind) = Kind::all().find(|k| letters(k.name()) == letters(name)) {
+    } else if let Some(kind) = ikada_model::spelling::closest(name.trim(), Kind::all().map(Kind::name)) {
         format!("; did you mean {kind}?")
     } else {
         String::new()
@@ -148,8 +147,10 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     }
     let warnings = match decode::decode(kind, &body) {
         Ok(decoded) => {
+            // A misspelt field is often why another one seems to be missing.
+            let misspelt = || decoded.unheeded.iter().filter(|warning| warning.ends_with(" is known")).cloned();
             let admitted = admit_blocking(Context::offline(), WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded));
-            let admitted = admitted.map_err(|e| e.into_violations().iter().map(ToString::to_string).collect::<Vec<_>>())?;
+            let admitted = admitted.map_err(|e| e.into_violations().iter().map(ToString::to_string).chain(misspelt()).collect::<Vec<_>>())?;
             admitted.warnings.into_iter().map(|warning| warning.message).collect()
         }
         Err(DecodeError::Malformed(reason)) => return Err(one(format!("{UNPARSED}{}", blame::with_field(kind, &body, &reason)))),

@@ -13,6 +13,7 @@ mod cluster;
 mod config_command;
 mod convert;
 mod delete;
+mod describe;
 mod diff;
 mod edit;
 mod enroll;
@@ -24,6 +25,7 @@ mod history;
 mod inspect;
 mod migrate;
 mod support_bundle;
+mod token;
 mod tune;
 mod validate;
 mod version;
@@ -71,6 +73,8 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Rollback(args) => history::rollback(root, &args).await,
         Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,
+        Command::Describe(args) => describe::run(root, &args).await,
+        Command::Token(args) => token::run(root, &args).await,
         Command::Edit(args) => edit::run(root, &args).await,
         Command::Explain(args) => explain::run(&args),
         Command::Export(args) => export::run(root, &args).await,

@@ -100,6 +100,20 @@ pub enum WhyError {
     Generation(#[from] GenerateError),
 }
 
+impl WhyError {
+    /// The end of the message, which names a client or a service with a similar name. It may be empty.
+    pub fn suggestion(&self, world: &World) -> String {
+        let (mesh, name, kinds) = match self {
+            WhyError::NoClient { mesh, name } => (mesh, name, &[Kind::Dataplane][..]),
+            WhyError::NoService { mesh, name, .. } => (mesh, name, &DESTINATION_KINDS[..]),
+            WhyError::Generation(_) => return String::new(),
+        };
+        let named = kinds.iter().flat_map(|kind| world.list_in(*kind, mesh)).map(|r| r.display_name().to_owned());
+        let services = world.list_in(Kind::Dataplane, mesh).filter_map(|r| Some(r.view::<Dataplane>()?.identities(&r.labels))).flatten();
+        ikada_model::spelling::suggestion(name, services.chain(named))
+    }
+}
+
 /// What an outbound of the client leads to.
 struct Outbound {
     /// The destination, unless it is known only by its `kuma.io/service` tag.

@@ -113,9 +113,10 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
     let (world, question) = (call.world(), question(&call)?);
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
     let vantage = Some(health::survey(&call).await?.vantage.clone());
-    compute(call, move |_, explainer| Explainer { vantage, ..explainer.clone() }.why(&world, &question)).await?.map(Json).map_err(|e| {
+    let why = move |explainer: &Explainer| Explainer { vantage, ..explainer.clone() }.why(&world, &question).map_err(|e| (e.suggestion(&world), e));
+    compute(call, move |_, explainer| why(explainer)).await?.map(Json).map_err(|(suggestion, e)| {
         let status = if matches!(e, WhyError::Generation(_)) { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
-        ApiError::new(status, "Could not explain the call", e.to_string())
+        ApiError::new(status, "Could not explain the call", format!("{e}{suggestion}"))
     })
 }
 
