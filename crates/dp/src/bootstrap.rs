@@ -107,8 +107,8 @@ impl Request {
             ca_cert: ca_pem.unwrap_or_default().to_owned(),
             dynamic_metadata: args.host_ip.iter().map(|ip| ("HOST_IP", ip.clone())).chain(cpus).collect(),
             readiness_port: args.readiness_port,
-            // Historic name: true would say that the probe proxy is there.
-            app_probe_proxy_disabled: false,
+            // Historic name: true says that the probe proxy is there.
+            app_probe_proxy_disabled: args.probe_port().is_some(),
             operating_system: std::env::consts::OS,
             features: features(args, proxy),
             resources: Resources { max_heap_size_bytes: memory },

@@ -24,6 +24,8 @@ pub struct Proxy {
     /// `None`: Envoy speaks to collectors itself.
     pub otel: Option<Arc<Environment>>,
     pub system_ca: Option<PathBuf>,
+    /// It is the sidecar of a Pod, whose traffic an init container or a CNI plugin has redirected.
+    pub is_injected: bool,
 }
 
 impl Proxy {
@@ -49,6 +51,7 @@ impl Proxy {
         Ok(Proxy {
             identity: identity.map_or_else(|| resource::identity(args), Ok)?,
             redirect,
+            is_injected: is_sidecar && args.pod_proxy().is_some(),
             dns_port,
             otel: (is_sidecar && args.otel_pipe).then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),
             system_ca: args.system_ca_path.clone().or_else(host::system_ca_path),
@@ -58,7 +61,7 @@ impl Proxy {
     /// A hint where the firewall's rules are probably for another user; an error where they are said to be.
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
         let (named, own) = (self.redirect.as_ref().map_or("", |config| &config.user), nix::unistd::geteuid().as_raw());
-        let Some(user) = redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && *user != own) else { return Ok(None) };
+        let Some(user) = redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own) else { return Ok(None) };
         let hint = format!("ikada-dp runs as user {own}: if the rules exempt only user {user}, the proxy's own connections are redirected and fail");
         ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
         Ok(Some(hint))
@@ -67,7 +70,7 @@ impl Proxy {
     /// Whether its traffic is known to be redirected.
     pub fn is_transparent(&self) -> bool {
         let port = self.identity.resource.as_ref().and_then(|r| r.pointer("/networking/transparentProxying/redirectPortOutbound"));
-        self.redirect.is_some() || port.is_some_and(|port| port != 0)
+        self.redirect.is_some() || self.is_injected || port.is_some_and(|port| port != 0)
     }
 }
 
