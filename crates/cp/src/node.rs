@@ -148,6 +148,7 @@ async fn with_store(
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
         load: Load::default(),
+        cloud_failures: Arc::default(),
         audit,
         telemetry,
     };
@@ -176,6 +177,7 @@ struct Node {
     lost: CancellationToken,
     /// The memory budget that the requests of REST, xDS, HDS and KDS share.
     load: Load,
+    cloud_failures: Arc<ikada_cloud::Failures>,
     audit: Option<Arc<ikada_access::audit::Audit>>,
     telemetry: Arc<Telemetry>,
 }
@@ -266,6 +268,10 @@ impl Node {
             self.follow_cluster_settings(diagnostics, &proxies);
         }
         self.run_certificate_issuer(outside, &diagnostics.debug.tasks)?;
+        if self.config.raft.stateful_set.is_some() {
+            let lead = cluster::formation::lead(self.config.clone(), self.cluster.clone(), outside.certificates.for_clients(&self.config)?);
+            self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(lead));
+        }
         if let Some(path) = &args.load
             && self.starting(self.load_bundle(path, diagnostics), signals).await?.is_none()
         {
