@@ -9,6 +9,12 @@ mod identity;
 mod mads;
 mod outside;
 mod tasks;
+/// The address at which Pods call the API server. The kubelet gives it to every Pod in these variables.
+fn api_server_of_pods() -> Option<std::net::SocketAddr> {
+    let variable = |name: &str| std::env::var(name).ok();
+    Some(std::net::SocketAddr::new(variable("KUBERNETES_SERVICE_HOST")?.parse().ok()?, variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?))
+}
+
 #[cfg(test)]
 mod tests;
 mod zones;
@@ -424,6 +430,7 @@ impl Node {
             virtual_ip_pools: [&c.legacy_cidr, &c.mesh_service_cidr, &c.mesh_external_service_cidr, &c.mesh_multi_zone_service_cidr]
                 .map(String::clone)
                 .into(),
+            api_server: c.kubernetes.as_ref().and_then(|_| api_server_of_pods()),
             budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
         };

@@ -118,7 +118,7 @@ impl Api {
     }
 
     async fn call(&self, method: &str, path: String, body: Option<(&str, &Value)>) -> Result<Value, ApiError> {
-        let request = http::Request::builder().method(method).uri(path).header("accept", JSON).header("user-agent", "ikada-cp");
+        let request = http::Request::builder().method(method).uri(path).header("accept", "application/json, */*").header("user-agent", "ikada-cp");
         let request = match body {
             Some((content_type, body)) => request.header("content-type", content_type).body(body.to_string().into_bytes()),
             None => request.body(Vec::new()),
@@ -135,6 +135,11 @@ impl Api {
             Err(e) if e.is(404) => Ok(None),
             other => other.map(Some),
         }
+    }
+
+    /// Reads a document that is not an object, such as the cluster's public keys.
+    pub async fn get_path(&self, path: &'static str) -> Result<Value, ApiError> {
+        self.call("GET", path.to_owned(), None).await
     }
 
     pub async fn list(&self, c: Collection, namespace: &str, label_selector: &str) -> Result<Vec<Value>, ApiError> {

@@ -1,6 +1,7 @@
 //! Connects a zone to a Kubernetes cluster, which is a source and a mirror of the replicated store.
 
 pub mod api;
+pub mod authentication;
 pub mod formation;
 pub mod watch;
 

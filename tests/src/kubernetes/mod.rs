@@ -1,6 +1,7 @@
 //! The cases for a zone on Kubernetes: objects in, objects out.
 
 mod webhooks;
+mod workloads;
 
 use crate::{corpus, functions::EvalError};
 use anyhow::Context;
@@ -57,6 +58,11 @@ impl Case {
 pub fn evaluate(case: &corpus::Case) -> Result<Value, EvalError> {
     let case = Case::load(case)?;
     let function: fn(&Case) -> anyhow::Result<Value> = match case.function.as_str() {
+        "bypass" => workloads::bypass,
+        "dataplane" | "zone-ingress" | "zone-egress" => workloads::proxy,
+        "meshservice" | "meshzoneaddress" => workloads::of_service,
+        "owner-name" => workloads::owner_name,
+        "workload" => workloads::workload,
         "default" => webhooks::default,
         "validate" | "validate-secret" => webhooks::validate,
         "validate-pod" => webhooks::validate_pod,
