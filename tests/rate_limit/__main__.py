@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 
-from mesh import GATEWAY_PORT, Headers, Mesh, Proxy, enter_namespaces, get
+from mesh import GATEWAY_PORT, Headers, Mesh, Proxy, get
 
 # isort: split
-from bed import Failure, Json, Process, http, resource, run, until
+from bed import Failure, Json, Process, enter_namespaces, http, resource, run, until
 
 REDIS = os.environ.get("IKADA_REDIS") or "redis-server"
 PASSWORD = "never-in-a-log"

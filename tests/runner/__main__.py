@@ -39,6 +39,7 @@ TYPED_PYTHON = (
     "tests/deploy",
     "tests/external_ca",
     "tests/faults",
+    "tests/gateway",
     "tests/cloud_identity",
     "tests/first_use",
     "tests/kubernetes",

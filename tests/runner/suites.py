@@ -80,6 +80,9 @@ SUITES = {
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
     "rate-limit": Suite(NAMESPACES, full=(script("rate_limit", "--short", seconds=15),), short=(script("rate_limit", "--short", seconds=15),)),
     "rate-limit-faults": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
+    "gateway": Suite(
+        (*NAMESPACES, CHROMIUM, program("openssl")), full=(script("gateway", seconds=40),), short=(script("gateway", "--short", seconds=15),)
+    ),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(

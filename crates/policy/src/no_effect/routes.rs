@@ -12,7 +12,7 @@ use crate::{
     select::labels_match,
 };
 use ikada_model::{
-    BackendRef, Kind, Resource, TargetRef, TargetRefKind,
+    BackendRef, Kind, Resource, TargetRef, TargetRefKind, ident,
     kinds::{
         mesh_external_service::MeshExternalService,
         mesh_http_route::{FilterType, MeshHTTPRoute, Rule},
@@ -133,6 +133,11 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
                 let is_service = tags.len() == 1 && check.all(kind).any(|service| service.display_name() == target.name);
                 let hint = if is_service { ". To refer to the MeshService of this name, add `port`" } else { "" };
                 return Err(format!("no proxy has the tags {}{hint}", pairs(&tags)));
+            }
+            // Only a MeshService tells a client the identities of the instances, and none is generated for such a name.
+            let has_only_identities = || !check.mesh.mtls_enabled() && check.all(Kind::MeshIdentity).next().is_some();
+            if !ident::dns1035_errors(&target.name).is_empty() && has_only_identities() && check.find(kind, &target.name).is_none() {
+                return Err(format!("under a MeshIdentity, {:?} can be called only through a MeshService: name one, with `port`", target.name));
             }
             protocols.into_iter().collect()
         }
