@@ -13,6 +13,7 @@ mod cluster;
 mod config_command;
 mod convert;
 mod delete;
+mod describe;
 mod diff;
 mod edit;
 mod enroll;
@@ -22,8 +23,10 @@ mod generate;
 mod get;
 mod history;
 mod inspect;
+mod install;
 mod migrate;
 mod support_bundle;
+mod token;
 mod tune;
 mod validate;
 mod version;
@@ -71,12 +74,15 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Rollback(args) => history::rollback(root, &args).await,
         Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,
+        Command::Describe(args) => describe::run(root, &args).await,
+        Command::Token(args) => token::run(root, &args).await,
         Command::Edit(args) => edit::run(root, &args).await,
         Command::Explain(args) => explain::run(&args),
         Command::Export(args) => export::run(root, &args).await,
         Command::Validate(args) => validate::run(&args).await,
         Command::Delete(args) => delete::run(root, &args).await,
         Command::Enroll(args) => enroll::run(root, &args).await,
+        Command::Install(args) => install::run(&args),
         Command::Generate(args) => generate::run(root, &args).await,
         Command::Inspect(args) => return inspect::run(root, &args).await,
         Command::Login(args) => auth::login::login(root, &args).await,
