@@ -100,7 +100,7 @@ impl Kubernetes {
         let of_service = ["", ".svc", ".svc.cluster.local"].map(|suffix| format!("{service}.{namespace}{suffix}"));
         let urls = self.admission_url.iter().chain([&self.control_plane_url]);
         let hosts = urls.filter_map(|url| Some(RequestUri::parse(url)?.host.to_owned()));
-        of_service.into_iter().chain([format!("{service}-webhooks.{namespace}.svc")]).chain(hosts).collect()
+        of_service.into_iter().chain(hosts).collect()
     }
 }
 

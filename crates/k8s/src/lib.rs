@@ -2,7 +2,19 @@
 
 pub mod api;
 pub mod authentication;
+mod defaults;
+mod events;
 pub mod formation;
-pub mod watch;
+mod guard;
+mod leader;
+mod mirror;
+mod object;
+mod runtime;
+mod sidecars;
+mod source;
+mod watch;
+mod webhooks;
 
 pub use api::{Api, ApiError, Collection};
+pub use runtime::{Anchor, Options, Runtime};
+pub use webhooks::Webhook;

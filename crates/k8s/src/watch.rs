@@ -2,14 +2,20 @@
 
 use crate::api::{Api, ApiError, Collection, NAMESPACES};
 use futures::StreamExt;
+use ikada_model::Json;
 use kube::{
     api::{ApiResource, DynamicObject},
     runtime::watcher::{self, Event},
 };
 use serde_json::Value;
 use std::time::Duration;
-use tokio::{sync::mpsc::Sender, time::Instant};
+use tokio::{
+    sync::mpsc::{Receiver, Sender, channel},
+    time::Instant,
+};
 
+/// The updates that may wait for their receiver. Further ones wait in the API server.
+const QUEUE: usize = 256;
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
@@ -21,14 +27,12 @@ pub struct Watch {
     pub namespace: String,
     /// A field selector.
     pub fields: String,
-    /// Removes what the receiver does not need, before a list is held in memory.
-    pub prune: fn(&mut Value),
 }
 
 impl Watch {
-    /// All objects of a collection, whole.
+    /// All objects of a collection.
     pub fn all(collection: Collection) -> Watch {
-        Watch { collection, namespace: String::new(), fields: String::new(), prune: |_| {} }
+        Watch { collection, namespace: String::new(), fields: String::new() }
     }
 
     fn object(&self, mut object: DynamicObject) -> Value {
@@ -41,18 +45,17 @@ impl Watch {
         fields.insert("apiVersion".to_owned(), self.collection.api_version.into());
         fields.insert("kind".to_owned(), self.collection.kind.into());
         fields.insert("metadata".to_owned(), serde_json::to_value(object.metadata).unwrap_or_default());
-        let mut value = Value::Object(fields);
-        (self.prune)(&mut value);
-        value
+        Value::Object(fields)
     }
 }
 
 /// What a watch reports. After `Missing` or `Failed`, the next change is a `Listed`.
 #[derive(Debug)]
 pub enum Update {
-    /// These are all objects. `cluster` is the uid of the namespace `kube-system` of the cluster that has them.
+    /// These are all objects, as text, which takes a fraction of a tree's memory.
+    /// `cluster` is the uid of the namespace `kube-system` of the cluster that has them.
     Listed {
-        objects: Vec<Value>,
+        objects: Vec<Json>,
         cluster: String,
     },
     Applied(Value),
@@ -64,8 +67,17 @@ pub enum Update {
 
 type Updates = Sender<(Collection, Update)>;
 
+/// Starts watches that end when the receiver is dropped.
+pub(crate) fn start(api: &Api, watches: impl IntoIterator<Item = Watch>) -> Receiver<(Collection, Update)> {
+    let (sender, receiver) = channel(QUEUE);
+    for watch in watches {
+        tokio::spawn(run(api.clone(), watch, sender.clone()));
+    }
+    receiver
+}
+
 /// Lists and watches until the receiver is dropped. After an error it lists again, because another cluster may answer by then.
-pub async fn run(api: Api, watch: Watch, updates: Updates) {
+async fn run(api: Api, watch: Watch, updates: Updates) {
     let retried = async {
         let mut backoff = FIRST_BACKOFF;
         loop {
@@ -107,7 +119,7 @@ async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
                 continue;
             }
             Some(Ok(Event::InitApply(object))) => {
-                listed.push(watch.object(object));
+                listed.push(Json::from_value(&watch.object(object)));
                 continue;
             }
             Some(Ok(Event::InitDone)) => match cluster_uid(api).await {
