@@ -40,10 +40,10 @@ pub struct Pod {
 }
 
 impl crate::cli::Run {
-    /// The name of the Pod's Dataplane, `POD.NAMESPACE`. A proxy with a definition of its own is that of a machine, wherever it runs.
+    /// The name of the Pod's Dataplane, `POD.NAMESPACE`. A proxy with a name or a definition of its own is that of a machine, wherever it runs.
     pub fn pod_proxy(&self) -> Option<String> {
         let (name, namespace) = self.pod.pod_name.as_ref().zip(self.pod.pod_namespace.as_ref())?;
-        (self.dataplane_file.is_none() && self.dataplane.is_none()).then(|| format!("{name}.{namespace}"))
+        (self.name.is_none() && self.dataplane_file.is_none() && self.dataplane.is_none()).then(|| format!("{name}.{namespace}"))
     }
 
     /// The port of the probe proxy.
@@ -66,7 +66,9 @@ fn drain_socket() -> PathBuf {
 /// Turns each call of [`drain`] into the SIGUSR2 that `kuma-dp` gets from `killall`.
 pub fn listen_for_drain() -> anyhow::Result<impl Future<Output = ()>> {
     let listener = listen_privately(&drain_socket())?;
-    Ok(async move { accept_all(|| listener.accept(), |_stream| std::future::ready(kill(nix::unistd::getpid(), Signal::SIGUSR2).map_err(Into::into))).await })
+    Ok(async move {
+        accept_all(|| listener.accept(), |_stream| std::future::ready(kill(nix::unistd::getpid(), Signal::SIGUSR2).map_err(Into::into))).await
+    })
 }
 
 /// `ikada-dp drain`. It returns when the proxy has taken the order.

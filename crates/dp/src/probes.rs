@@ -116,7 +116,8 @@ impl Prober {
             Probe::Tcp => self.connect(port).await.map(drop),
             Probe::Grpc => self.check_health(port, option(&request.headers, "grpc-service").unwrap_or_default()).await,
             Probe::Http { path } => {
-                let scheme = if option(&request.headers, "scheme").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) { "https" } else { "http" };
+                let scheme =
+                    if option(&request.headers, "scheme").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) { "https" } else { "http" };
                 let mut url = Url::parse(&format!("{scheme}://{}/", SocketAddr::new(self.address, port)))?;
                 url.set_path(path);
                 url.set_query(request.uri.query());
@@ -134,7 +135,9 @@ impl Prober {
 
     /// As the kubelet does, it verifies no certificate, follows the redirects that stay on the Pod, and takes the others for a success.
     async fn get(&self, mut url: Url, given: &HeaderMap) -> anyhow::Result<()> {
-        let is_own = |name: &header::HeaderName| !name.as_str().starts_with(PREFIX) && ![header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING].contains(name);
+        let is_own = |name: &header::HeaderName| {
+            !name.as_str().starts_with(PREFIX) && ![header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING].contains(name)
+        };
         let mut host = option(given, "host");
         for _ in 0..=MAX_REDIRECTS {
             let target = url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path()));

@@ -61,7 +61,11 @@ impl Proxy {
     /// A hint where the firewall's rules are probably for another user; an error where they are said to be.
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
         let (named, own) = (self.redirect.as_ref().map_or("", |config| &config.user), nix::unistd::geteuid().as_raw());
-        let Some(user) = redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own) else { return Ok(None) };
+        let Some(user) =
+            redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own)
+        else {
+            return Ok(None);
+        };
         let hint = format!("ikada-dp runs as user {own}: if the rules exempt only user {user}, the proxy's own connections are redirected and fail");
         ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
         Ok(Some(hint))

@@ -2,6 +2,7 @@
 
 pub mod api;
 pub mod authentication;
+mod cert_manager;
 mod defaults;
 mod events;
 pub mod formation;

@@ -60,6 +60,7 @@ impl Runtime {
             let pem = std::fs::read_to_string(path).map_err(|e| format!("runtime.kubernetes.injector.caCertFile: cannot read {path}: {e}"))?;
             proxy_ca = Box::new(move || Some(pem.clone()));
         }
+        crate::cert_manager::install(api.clone(), &settings.system_namespace);
         Ok(Arc::new(Runtime {
             injection: ikada_k8s_inject::Settings::read(&effective)?,
             creates_default_mesh: !config.skip_mesh_creation && !config.skip_tenant_resources,

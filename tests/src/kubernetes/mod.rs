@@ -1,5 +1,6 @@
 //! The cases for a zone on Kubernetes: objects in, objects out.
 
+mod inject;
 mod webhooks;
 mod workloads;
 
@@ -61,6 +62,7 @@ pub fn evaluate(case: &corpus::Case) -> Result<Value, EvalError> {
         "bypass" => workloads::bypass,
         "dataplane" | "zone-ingress" | "zone-egress" => workloads::proxy,
         "meshservice" | "meshzoneaddress" => workloads::of_service,
+        "inject" => inject::inject,
         "owner-name" => workloads::owner_name,
         "workload" => workloads::workload,
         "default" => webhooks::default,

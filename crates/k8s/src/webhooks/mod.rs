@@ -6,7 +6,7 @@ pub mod registration;
 
 use crate::{
     ApiError, Collection, Runtime,
-    api::{CONFIG_MAPS, NAMESPACES, SECRETS},
+    api::{CONFIG_MAPS, NAMESPACES, SERVICES, SECRETS},
     object::{CONTAINER_PATCHES, MESHES},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -130,6 +130,10 @@ impl Runtime {
         let mut context = ikada_k8s_inject::Context { namespace: self.namespace(request).await?, ..Default::default() };
         let mesh = ikada_k8s_inject::mesh_of(pod, &context.namespace);
         context.mesh_exists = self.store.world().mesh(&mesh).is_some() || self.fetch(MESHES, "", &mesh).await?.is_some();
+        if !context.mesh_exists {
+            let services = self.api.list(SERVICES, request["namespace"].as_str().unwrap_or_default(), "k8s.kuma.io/zone-proxy-type").await?;
+            context.mesh_exists = ikada_k8s_inject::may_precede_mesh(pod, &context.namespace, &services);
+        }
         let patches = injector.patch_names(pod);
         if patches.len() > MAX_FETCHED {
             return Ok(denied(400, &format!("a Pod can have at most {MAX_FETCHED} ContainerPatches")));
