@@ -61,7 +61,8 @@ pub struct ObservedCall {
     pub count: u64,
     /// What becomes of it.
     pub status: CallStatus,
-    /// Whether the shadow step allows it. If a call would be denied and this is false, it needs a permission that you write yourself.
+    /// Whether the shadow step writes a permission for it. It does so only where a permission allows every client now. If a call would be
+    /// denied and this is false, it needs a permission that you write yourself.
     pub proposed: bool,
 }
 

@@ -66,7 +66,7 @@ pub struct CallCounts {
 pub enum CallVerdict {
     /// Clearly more of them fail.
     Worse,
-    /// There were fewer than 20 of them.
+    /// There were fewer than 20 of them, or too few to tell whether a rise is chance.
     TooLittleTraffic,
     /// The preview of the write said that they would be denied.
     DeniedAsPredicted,
