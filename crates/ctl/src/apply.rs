@@ -1,6 +1,7 @@
 //! `apply`.
 
 mod sources;
+mod watch;
 
 use crate::base::{
     args::Root,
@@ -20,17 +21,19 @@ use ikada_model::{
 };
 use reqwest::{Method, StatusCode};
 use serde_json::{Map, Value};
-use std::cell::LazyCell;
+use std::{cell::LazyCell, process::ExitCode, time::Duration};
 
 /// `apply`.
 #[derive(Debug, Args)]
 #[command(after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. Subdirectories are not read.
 A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
 With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.
+With --watch, the exit code is 2 if the change did harm, and 3 if that is unknown, for example with too little traffic.
 
 Examples:
   ikadactl apply -f mesh.yaml
   ikadactl apply -f policies/ --atomic --wait
+  ikadactl apply -f policies/ --watch 2m --rollback-on-error
   ikadactl apply -f policies/ --prune repo=platform --dry-run
   ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
   cat mesh.yaml | ikadactl apply -f -")]
@@ -44,7 +47,7 @@ pub struct Apply {
     /// Print the resources instead of sending them. With --atomic, the control plane checks them and says what would change
     #[arg(long)]
     pub dry_run: bool,
-    /// Validate all resources together, and write all of them or none. --prune, --wait and --message imply it
+    /// Validate all resources together, and write all of them or none. --prune, --wait, --watch and --message imply it
     #[arg(long)]
     pub atomic: bool,
     /// Set this label on the resources, and delete those in any mesh that have it and are not among them
@@ -55,6 +58,12 @@ pub struct Apply {
     pub take_over: bool,
     #[command(flatten)]
     pub write: WriteFlags,
+    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h)
+    #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with = "dry_run")]
+    pub watch: Option<Duration>,
+    /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
+    #[arg(long, requires = "watch")]
+    pub rollback_on_error: bool,
     /// Mesh for resources that do not specify one
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
@@ -218,14 +227,21 @@ pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Res
 ///
 /// # Errors
 /// Nothing is sent when any document is wrong, as far as this program can tell; the first refusal of the control plane ends the rest.
-pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
+pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
     let ready = gather(&args.file, &args.vars, &args.mesh).await?;
-    if args.atomic || args.prune.is_some() || args.write.wait || args.write.message.is_some() {
+    if args.atomic || args.prune.is_some() || args.write.wait || args.watch.is_some() || args.write.message.is_some() {
         let prune = pruning(args.prune.as_ref(), args.take_over, &args.file)?;
         let request = batch_request(ready.into_iter().map(|resource| resource.body).collect(), prune)?;
         let request = BatchRequest { dry_run: args.dry_run, message: args.write.message.clone().unwrap_or_default(), ..request };
-        return batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await;
+        return match args.watch {
+            Some(duration) => watch::run(&Client::new(root)?, request, duration, args).await,
+            None => batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await.map(|()| ExitCode::SUCCESS),
+        };
     }
+    one_by_one(root, args, ready).await.map(|()| ExitCode::SUCCESS)
+}
+
+async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Result<()> {
     if args.dry_run {
         // Otherwise the control plane says so.
         ready.iter().flat_map(|r| &r.warnings).for_each(|text| warn(text));

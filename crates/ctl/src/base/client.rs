@@ -184,8 +184,20 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call), and every status that is no success.
     pub async fn stream(&self, path: &str) -> anyhow::Result<reqwest::Response> {
-        let sent = self.request(Method::GET, path).timeout(LONGEST).send();
-        let response = tokio::time::timeout(self.timeout, sent).await;
+        self.open(self.request(Method::GET, path), Duration::ZERO).await
+    }
+
+    /// The same for any method, and for an answer whose head may take `longer` than others.
+    ///
+    /// # Errors
+    /// As [`stream`](Self::stream).
+    pub async fn slow_call(&self, method: Method, path: &str, body: Option<&Value>, longer: Duration) -> anyhow::Result<reqwest::Response> {
+        let request = self.request(method, path);
+        self.open(if let Some(body) = body { request.json(body) } else { request }, longer).await
+    }
+
+    async fn open(&self, request: reqwest::RequestBuilder, longer: Duration) -> anyhow::Result<reqwest::Response> {
+        let response = tokio::time::timeout(self.timeout.saturating_add(longer), request.timeout(LONGEST).send()).await;
         let response = response.map_err(|_| anyhow!("cannot reach the control plane at {}: no answer in time (--api-timeout)", self.api.url))?;
         let response = response.map_err(|e| self.unreachable(e))?;
         if response.status().is_success() {
@@ -208,7 +220,11 @@ impl Client {
         request
     }
 
-    async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
+    /// Reads a whole response.
+    ///
+    /// # Errors
+    /// It breaks off, or is too long.
+    pub async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
         let status = response.status();
         let lasting_warnings = response.headers().get("ikada-lasting-warnings").and_then(|v| v.to_str().ok()?.parse().ok());
         let warning = response.headers().get("ikada-warning").and_then(|v| v.to_str().ok()).map(str::to_owned);

@@ -46,6 +46,12 @@ pub(crate) async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&
     QUEUE.run(call.caller.queue_name(), move |_| answer(&call, &explainer(&call.state))).await
 }
 
+/// The same for a handler that still needs its call afterwards.
+pub(crate) async fn queued<T: Send + 'static>(call: &Call, work: impl FnOnce(&Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
+    let explainer = explainer(&call.state);
+    QUEUE.run(call.caller.queue_name(), move |_| work(&explainer)).await
+}
+
 /// `POST /_preview`
 pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result<Json<Preview>, ApiError> {
     let (state, bytes) = (call.state.clone(), body.0.clone());

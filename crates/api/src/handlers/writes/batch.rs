@@ -60,14 +60,20 @@ fn check_preconditions(world: &World, request: &BatchRequest, result: &BatchResu
     Ok(())
 }
 
+/// Checks the length of a reason for the history.
+pub fn check_message(message: &str) -> Result<(), ApiError> {
+    if message.len() > MAX_MESSAGE {
+        return Err(ApiError::bad_request(format!("bad request: the message has {} bytes, the limit is {MAX_MESSAGE}", message.len())));
+    }
+    Ok(())
+}
+
 /// Commits what `checked` makes of the newest world, and starts over if another write came first.
 pub async fn commit<F>(call: &Call, dry_run: bool, message: &str, checked: impl Fn(World) -> F) -> Result<BatchResult, ApiError>
 where
     F: Future<Output = Result<Checked, ApiError>>,
 {
-    if message.len() > MAX_MESSAGE {
-        return Err(ApiError::bad_request(format!("bad request: the message has {} bytes, the limit is {MAX_MESSAGE}", message.len())));
-    }
+    check_message(message)?;
     let mut attempt = 0;
     loop {
         let world = World::clone(&*call.fresh_world().await?);

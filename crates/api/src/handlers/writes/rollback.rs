@@ -56,7 +56,8 @@ fn of_mesh(call: &Call, world: &World, mesh: &str, revision: u64, keep_mesh: boo
     Ok(targets)
 }
 
-fn as_request(version: &Resource) -> Decoded {
+/// A stored resource as the request that writes it.
+pub(super) fn as_request(version: &Resource) -> Decoded {
     Decoded {
         type_name: version.kind().name().to_owned(),
         name: version.name().to_owned(),
