@@ -17,6 +17,8 @@ pub struct Values {
     set: BTreeMap<&'static str, (Value, String)>,
     /// Warnings for people, one line each.
     pub warnings: Vec<String>,
+    /// The keys in the file that Kuma has for Kubernetes and Ikada lacks, each with its line.
+    pub unknown_kubernetes: Vec<String>,
 }
 
 /// What replaces each Postgres setting. The first whose name begins the setting's counts, in any case of
@@ -63,31 +65,11 @@ fn camel(env: &str) -> String {
     out
 }
 
-/// Edit distance, for suggestions only.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut previous = i;
-        let mut left = i + 1;
-        if let Some(first) = row.first_mut() {
-            *first = left;
-        }
-        for (cb, cell) in b.iter().zip(row.iter_mut().skip(1)) {
-            let best = (*cell + 1).min(left + 1).min(previous + usize::from(ca != *cb));
-            previous = *cell;
-            *cell = best;
-            left = best;
-        }
-    }
-    row.last().copied().unwrap_or(0)
-}
-
 /// The known key, or section of keys, that an unknown one most likely stands for.
 fn nearest(key: &str) -> &'static str {
     let sections = SETTINGS.iter().flat_map(|s| s.key.match_indices('.').filter_map(|(at, _)| s.key.get(..at)));
     let all = SETTINGS.iter().map(|s| s.key).chain(sections);
-    all.min_by_key(|k| distance(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
+    all.min_by_key(|k| strsim::levenshtein(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
 }
 
 /// An unknown key for a message. A missing blank or colon makes a value part of the key, and the value may be a token.
@@ -213,8 +195,8 @@ impl Values {
                 }
                 continue;
             }
-            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal. So is Kong Mesh's license.
-            if ["store.kubernetes", "runtime.kubernetes", "license"].contains(&key.as_str()) {
+            // Kong Mesh's license means nothing here.
+            if key == "license" {
                 continue;
             }
             if let Some(setting) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(&key)) {
@@ -238,6 +220,8 @@ impl Values {
                     Value::Object(m) => self.take_file(&key, m, lines, file)?,
                     _ => bail!("{key} in {origin}: must be a mapping"),
                 }
+            } else if key.starts_with("store.kubernetes.") || key.starts_with("runtime.kubernetes.") {
+                self.unknown_kubernetes.push(format!("{} in {origin}", shown_key(&key)));
             } else {
                 bail!("unknown setting {:?} in {origin}; did you mean {:?}?", shown_key(&key), nearest(&shown_key(&key)));
             }
