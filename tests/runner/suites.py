@@ -81,6 +81,9 @@ SUITES = {
     "rate-limit": Suite(NAMESPACES, full=(script("rate_limit", "--short", seconds=15),), short=(script("rate_limit", "--short", seconds=15),)),
     "rate-limit-faults": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
+    "observed": Suite(
+        NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)
+    ),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),

@@ -90,7 +90,7 @@ pub enum Refusal {
     #[error("Enforcing may deny legitimate calls. Resolve the risks, or accept them.")]
     Risks,
     /// A permission is a copy.
-    #[error("{0} belongs to another control plane. Change it there, or keep it.")]
+    #[error("{0} belongs to Kubernetes or to another control plane. Keep it in this step, and then change it there.")]
     NotLocal(ResourceId),
     /// There is nothing to roll back.
     #[error("The history has no write that removed a permission for every client. Apply such a permission again.")]

@@ -247,7 +247,7 @@ impl Watch {
         }
         let (call, request, undo) = (&self.call, &request, &Mutex::new(Undo::default()));
         let check = |world: World| async move {
-            let checked = batch::check(call, &world, request).await?;
+            let checked = batch::check(call, &world, request, false).await?;
             *undo.lock() = Undo::of(&world, &checked);
             Ok(checked)
         };
@@ -287,7 +287,7 @@ pub async fn post(call: Call, body: Unparsed<Json<WatchRequest>>) -> Result<Prep
     let check = Box::pin(async move {
         let Json(request) = Json::<WatchRequest>::read(body.0, title::PROCESS)?;
         let before = call.fresh_world().await?;
-        let checked = batch::check(&call, &before, &request.batch).await?;
+        let checked = batch::check(&call, &before, &request.batch, false).await?;
         check_limits(&request)?;
         if request.rollback_on_error {
             Undo::of(&before, &checked).check(&call, &checked.after).await?;
