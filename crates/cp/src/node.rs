@@ -6,6 +6,8 @@ mod defaults;
 mod dp;
 mod gui;
 mod identity;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod mads;
 mod outside;
 mod tasks;
@@ -88,6 +90,11 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
     let (mut config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
     for warning in warnings {
         tracing::warn!("{warning}");
+    }
+    if config.kubernetes.is_some() && !cfg!(feature = "kubernetes") {
+        return Err(anyhow!(
+            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the packages, or the default features"
+        ));
     }
     if args.api_only {
         config.multizone.server = None;
@@ -200,6 +207,8 @@ struct Services<'a> {
     reporter: Arc<Reporter>,
     /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up would give them an older state.
     is_open: Arc<AtomicBool>,
+    /// It is cancelled when the node opens.
+    prepared: CancellationToken,
 }
 
 impl Services<'_> {
@@ -297,8 +306,11 @@ impl Node {
             monitor,
             proxies,
             is_open: Arc::default(),
+            prepared,
         };
         let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
+        #[cfg(feature = "kubernetes")]
+        self.serve_kubernetes(listeners.webhooks, &services).await?;
         self.serve_api(listeners.api, &services)?;
         self.serve_proxies(listeners.dp, &services)?;
         self.serve_mads(listeners.mads, &services)?;
@@ -306,7 +318,7 @@ impl Node {
             return Ok(());
         }
         services.is_open.store(true, Ordering::Relaxed);
-        prepared.cancel();
+        services.prepared.cancel();
 
         self.run_background_tasks(listeners.kds, &services)?;
         // This task ends after the streams, to record how they ended.

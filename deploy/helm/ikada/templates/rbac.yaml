@@ -16,7 +16,7 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [ikada-control-plane-ca], verbs: [patch]}
 {{- if $isZone }}
 - {apiGroups: [""], resources: [secrets], verbs: [get, list, watch, create, update, patch, delete]}
-- {apiGroups: [""], resources: [configmaps], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], verbs: [get, list, watch]}
 - {apiGroups: [cert-manager.io], resources: [certificaterequests], verbs: [get, list, create, delete]}
 {{- end }}
 ---
