@@ -1,4 +1,4 @@
-"""Causes each finding of `ikadactl check` about Kubernetes, sees it on the leader and on a follower, and follows its fix."""
+"""Causes the findings of `ikadactl check` about Kubernetes, sees each on the leader and on a follower, and follows its fix."""
 
 import json
 import re

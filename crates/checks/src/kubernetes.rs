@@ -27,7 +27,7 @@ pub struct KubernetesReport {
 /// The findings of one node. One without a subject is about the node itself.
 pub fn of_kubernetes(facts: KubernetesFacts) -> KubernetesReport {
     let mut findings = Vec::from_iter(facts.unreachable.map(|error| {
-        let message = format!("it cannot reach the API server, so new Pods cannot start. Running proxies are still served: {error}");
+        let message = format!("{error}. Running proxies are still served, but new Pods cannot start");
         Cause::KubernetesUnreachable.finding(Critical, "", message, "Start the API server, or check this node's route to it and its credential.")
     }));
     findings.extend(facts.source.iter().flat_map(of_source));

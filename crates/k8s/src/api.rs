@@ -7,6 +7,8 @@ use std::{error::Error, fmt::Display, path::Path, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The start of the text of [`ApiError::Unreachable`].
+pub(crate) const UNREACHABLE: &str = "cannot reach the Kubernetes API server";
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
@@ -64,7 +66,7 @@ pub enum ApiError {
     #[error("the Kubernetes API server answered {code}: {message}")]
     Status { code: u16, message: String },
     /// There was no usable answer.
-    #[error("cannot reach the Kubernetes API server: {0}")]
+    #[error("{UNREACHABLE}: {0}")]
     Unreachable(String),
 }
 

@@ -98,7 +98,9 @@ impl Runtime {
         const REMEMBERED: Duration = Duration::from_secs(60);
         let unreachable = self.unreachable.lock().clone().filter(|(_, at)| at.elapsed() < REMEMBERED).map(|(error, _)| error);
         let leader = self.leader.lock().upgrade();
-        KubernetesFacts { unreachable, source: leader.map(|leader| leader.facts()) }
+        let source = leader.map(|leader| leader.facts());
+        let of_watch = source.iter().flat_map(|source| &source.incomplete).find_map(|why| why.get(why.find(crate::api::UNREACHABLE)?..));
+        KubernetesFacts { unreachable: of_watch.map(str::to_owned).or(unreachable), source }
     }
 
     /// Runs the leader's tasks whenever this node leads.
