@@ -135,6 +135,39 @@ fn the_names_of_a_headless_service_are_kumas_and_stay_dns_labels() {
     assert!(first != second && first.len() <= 63);
 }
 
+#[test]
+#[ignore = "needs shared"]
+fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
+    let folder = ikada_testkit::shared("recorded").join("kubernetes");
+    let read = |file: std::path::PathBuf| ikada_model::yaml::parse_documents(&std::fs::read_to_string(folder.join(file)).unwrap()).unwrap();
+    let pods = std::fs::read_dir(folder.join("cluster/pods")).unwrap().map(|entry| entry.unwrap().path());
+    let others = ["cluster/Service", "cluster/EndpointSlice", "cluster/ReplicaSet", "cluster/Node", "inputs/01-namespaces"];
+    let (mut settings, world) = (Settings::read(Zone::default(), &Value::Null), world(&[("default", "Exclusive"), ("old", "Disabled")]));
+    settings.zone.admission.zone = "east".into();
+    let mut cache = Cache::new(settings);
+    for mut object in pods.chain(others.map(|name| format!("{name}.yaml").into())).flat_map(read) {
+        prune(&mut object);
+        cache.apply(object["kind"].as_str().unwrap(), &object);
+    }
+    assert_eq!(cache.take_changes(&world).events, []);
+    let mut recorded = Vec::new();
+    for kind in [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress, Kind::MeshService, Kind::Workload] {
+        for body in read(format!("zone-api/{}.yaml", kind.descriptor().path).into()) {
+            let kuma = ikada_model::rest::from_value_verbatim(&body).unwrap();
+            let Target::Present(ours) = cache.get(&kuma.key, &world) else { panic!("{} is missing", kuma.key) };
+            let (mut wanted, mut spec) = (ours.wanted.unwrap(), kuma.spec.parsed());
+            wanted.labels.retain(|key, _| !key.contains("ikada.io/"));
+            assert_eq!(wanted.labels, *kuma.labels, "{}", kuma.key);
+            assert_eq!(ours.status.map(|status| status.parsed()["vips"].clone()).unwrap_or_default(), kuma.status.parsed()["vips"]);
+            spec.as_object_mut().unwrap().retain(|field, _| !["identities", "availableServices"].contains(&field.as_str()));
+            spec.get_mut("state").into_iter().for_each(|state| *state = "Unavailable".into());
+            assert_eq!(wanted.spec.parsed(), spec, "{}", kuma.key);
+            recorded.push(kuma.key);
+        }
+    }
+    assert_eq!(Vec::from_iter(cache.keys().filter(|key| !recorded.contains(key))), Vec::<&Key>::new());
+}
+
 /// An object whose every choice is among few, so that objects often refer to each other.
 fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
     let (name, other) = (["a", "b", "c"][a % 3], ["a", "b", "c"][b % 3]);
