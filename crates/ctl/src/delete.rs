@@ -88,7 +88,7 @@ impl Delete {
 /// The type or a resource does not exist, or the deletion is refused.
 pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let Some(kind) = &args.kind else {
-        let all = gather(&args.file, &args.vars, &args.mesh).await?;
+        let all = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
         let all = all.iter().map(|r| (Key::new(r.kind, &r.mesh, &r.name), item(r.kind, &r.mesh, &r.name))).collect();
         return args.together(&Client::new(root)?, all).await;
     };
