@@ -6,9 +6,17 @@ mod defaults;
 mod dp;
 mod gui;
 mod identity;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod mads;
 mod outside;
 mod tasks;
+/// The address at which Pods call the API server. The kubelet gives it to every Pod in these variables.
+fn api_server_of_pods() -> Option<std::net::SocketAddr> {
+    let variable = |name: &str| std::env::var(name).ok();
+    Some(std::net::SocketAddr::new(variable("KUBERNETES_SERVICE_HOST")?.parse().ok()?, variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?))
+}
+
 #[cfg(test)]
 mod tests;
 mod zones;
@@ -82,6 +90,11 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
     let (mut config, warnings) = Config::load(args.config_file.as_deref(), env, &args.flags())?;
     for warning in warnings {
         tracing::warn!("{warning}");
+    }
+    if config.kubernetes.is_some() && !cfg!(feature = "kubernetes") {
+        return Err(anyhow!(
+            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the packages, or the default features"
+        ));
     }
     if args.api_only {
         config.multizone.server = None;
@@ -194,6 +207,8 @@ struct Services<'a> {
     reporter: Arc<Reporter>,
     /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up would give them an older state.
     is_open: Arc<AtomicBool>,
+    /// It is cancelled when the node opens.
+    prepared: CancellationToken,
 }
 
 impl Services<'_> {
@@ -291,8 +306,11 @@ impl Node {
             monitor,
             proxies,
             is_open: Arc::default(),
+            prepared,
         };
         let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
+        #[cfg(feature = "kubernetes")]
+        self.serve_kubernetes(listeners.webhooks, &services).await?;
         self.serve_api(listeners.api, &services)?;
         self.serve_proxies(listeners.dp, &services)?;
         self.serve_mads(listeners.mads, &services)?;
@@ -300,7 +318,7 @@ impl Node {
             return Ok(());
         }
         services.is_open.store(true, Ordering::Relaxed);
-        prepared.cancel();
+        services.prepared.cancel();
 
         self.run_background_tasks(listeners.kds, &services)?;
         // This task ends after the streams, to record how they ended.
@@ -424,6 +442,7 @@ impl Node {
             virtual_ip_pools: [&c.legacy_cidr, &c.mesh_service_cidr, &c.mesh_external_service_cidr, &c.mesh_multi_zone_service_cidr]
                 .map(String::clone)
                 .into(),
+            api_server: c.kubernetes.as_ref().and_then(|_| api_server_of_pods()),
             budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
         };
