@@ -160,6 +160,8 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
             assert_eq!(wanted.labels, *kuma.labels, "{}", kuma.key);
             assert_eq!(ours.status.map(|status| status.parsed()["vips"].clone()).unwrap_or_default(), kuma.status.parsed()["vips"]);
             spec.as_object_mut().unwrap().retain(|field, _| !["identities", "availableServices"].contains(&field.as_str()));
+            // Kuma's API shows the outbounds that its generator has added to a cached copy.
+            spec.get_mut("networking").and_then(Value::as_object_mut).and_then(|networking| networking.remove("outbound"));
             spec.get_mut("state").into_iter().for_each(|state| *state = "Unavailable".into());
             assert_eq!(wanted.spec.parsed(), spec, "{}", kuma.key);
             recorded.push(kuma.key);
