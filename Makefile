@@ -262,6 +262,11 @@ bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies
 	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen
 	@$(PYTHON) tests/bench_scale.py --programs $(TARGET)/release --json $(TARGET)/bench/scale.json $(ARGS)
 
+.PHONY: bench-kubernetes
+bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods on a local API server. Needs root. Options in ARGS, e.g. ARGS="--pods 500".
+	cargo build --release --locked -p ikada-cp -p ikadactl
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/kubernetes/bench.py $(ARGS)
+
 .PHONY: bench-ca
 bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an intermediate from Vault. Options in ARGS, e.g. ARGS="--proxies 1000".
 	cargo build --release --locked -p ikada-cp -p ikada-loadgen

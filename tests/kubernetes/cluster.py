@@ -196,14 +196,17 @@ class Cluster:
         Path("tokens.csv").touch(0o600)
         Path("tokens.csv").write_text(f"{secrets.token_hex(16)},admin,1,system:masters\n")
         self.write_kubeconfig(self.kubeconfig, self.token())
+        self.start_control_plane()
+        if kubelet:
+            self.hide_machine()
+            self.start_node()
+
+    def start_control_plane(self) -> None:
         self.spawn("etcd", "etcd", "--data-dir=etcd", "--listen-client-urls=http://127.0.0.1:2379", "--advertise-client-urls=http://127.0.0.1:2379")
         self.start_api_server()
         flags = "--kubeconfig=admin.conf --leader-elect=false --secure-port=0 --service-account-private-key-file=accounts.key --root-ca-file=tls.crt"
         self.spawn("controllers", "kube-controller-manager", *flags.split())
         until("the controllers run", lambda: self.get("serviceaccount", "default"), pause=1)
-        if kubelet:
-            self.hide_machine()
-            self.start_node()
 
     def hide_machine(self) -> None:
         """Gives the node its own kernel settings, cgroups and state folders."""

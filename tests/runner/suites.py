@@ -84,6 +84,9 @@ SUITES = {
         (*NAMESPACES, CHROMIUM, program("openssl")), full=(script("gateway", seconds=40),), short=(script("gateway", "--short", seconds=15),)
     ),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
+    "kubernetes": Suite(
+        API_SERVER, full=(script("kubernetes/api_server.py", seconds=120),), short=(script("kubernetes/api_server.py", "--short", seconds=35),)
+    ),
     "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
     "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),

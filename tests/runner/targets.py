@@ -72,6 +72,7 @@ def table() -> dict[str, Target]:
         "test-tools": Target((*VENV, NODE)),
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
+        "bench-kubernetes": Target((*RUST, *suites.API_SERVER)),
         "bench-ca": Target((*RUST, tools.VAULT, *NAMESPACES)),
         "packages": Target(packages()),
         "bench-rate-limit": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
