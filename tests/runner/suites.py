@@ -86,6 +86,8 @@ SUITES = {
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "kubernetes": Suite(
         API_SERVER, full=(script("kubernetes/api_server.py", seconds=120),), short=(script("kubernetes/api_server.py", "--short", seconds=35),)
+    "observed": Suite(
+        NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)
     ),
     "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
     "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
