@@ -11,6 +11,7 @@ import { useParam, usePathParam } from "../url";
 import { ChangeDialog } from "./change/ChangeDialog";
 import { ResourceDiff } from "./change/Diff";
 import { Rollout } from "./change/Rollout";
+import { WatchReport } from "./change/WatchReport";
 import { authorOf, ChangeBadge, type Entry } from "./HistoryTable";
 import { historyLink } from "./links";
 import { displayName, type Labelled, useAccess } from "./ownership";
@@ -128,6 +129,7 @@ function Revision({ revision }: { revision: number }) {
       <Loaded query={history}>
         {() => (
           <>
+            <WatchReport revision={revision} mesh={only || undefined} />
             <Rollout revision={revision} mesh={only || undefined} />
             {entries.slice(0, limit).map((entry) => (
               <Change key={`${entry.type} ${entry.mesh} ${entry.name}`} entry={entry} isLatest={newest === undefined || newest === revision} />

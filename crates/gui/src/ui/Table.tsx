@@ -1,8 +1,8 @@
 import type { UseQueryResult } from "@tanstack/react-query";
-import { ChevronLeft, ChevronRight, SearchX } from "lucide-react";
+import { ArrowDown, ArrowUp, ChevronLeft, ChevronRight, ChevronsUpDown, SearchX } from "lucide-react";
 import type { MouseEvent, ReactNode } from "react";
 import { count } from "../format";
-import { type ListParams, useSetParams } from "../url";
+import { type ListParams, useParam, useSetParams } from "../url";
 import { Button } from "./Button";
 import { Card } from "./Card";
 import { SearchBox } from "./Filters";
@@ -14,6 +14,8 @@ export interface Column<T> {
   /** A number: it is aligned to the right. */
   numeric?: boolean;
   hidden?: boolean;
+  /** The API's name of the order by this column. Only a PagedTable offers it. */
+  sort?: string;
 }
 
 interface TableProps<T> {
@@ -29,7 +31,23 @@ interface TableProps<T> {
   empty?: ReactNode;
 }
 
-export function Table<T>({ label, columns, rows, rowKey, onSelect, selected, empty }: TableProps<T> & { rows: readonly T[] }) {
+function SortableHeader({ header, sort }: { header: string; sort: string }) {
+  const [current] = useParam("sort");
+  const setParams = useSetParams();
+  const order = current === sort ? "ascending" : current === `-${sort}` ? "descending" : undefined;
+  const Icon = order === "ascending" ? ArrowUp : order ? ArrowDown : ChevronsUpDown;
+  return (
+    <th scope="col" aria-sort={order}>
+      <button type="button" onClick={() => setParams({ sort: order === "ascending" ? `-${sort}` : sort, page: "" }, { replace: true })}>
+        {header}
+        <Icon />
+      </button>
+    </th>
+  );
+}
+
+export function Table<T>(props: TableProps<T> & { rows: readonly T[]; isSortable?: boolean }) {
+  const { label, columns, rows, rowKey, onSelect, selected, empty, isSortable } = props;
   if (!rows.length && empty) return empty;
   const shown = columns.filter((column) => !column.hidden);
   const isPlainClick = ({ target }: MouseEvent) => !(target as Element).closest("a, button, input") && !window.getSelection()?.toString();
@@ -39,11 +57,15 @@ export function Table<T>({ label, columns, rows, rowKey, onSelect, selected, emp
       <table className="table" aria-label={label}>
         <thead>
           <tr>
-            {shown.map(({ header, numeric }) => (
-              <th key={header} scope="col" className={numeric ? "numeric" : undefined}>
-                {header || <span className="sr-only">Actions</span>}
-              </th>
-            ))}
+            {shown.map(({ header, numeric, sort }) =>
+              isSortable && sort ? (
+                <SortableHeader key={header} header={header} sort={sort} />
+              ) : (
+                <th key={header} scope="col" className={numeric ? "numeric" : undefined}>
+                  {header || <span className="sr-only">Actions</span>}
+                </th>
+              ),
+            )}
           </tr>
         </thead>
         <tbody>
@@ -119,7 +141,12 @@ export function PagedTable<T>({ list, query, filters, searchLabel, empty, ...tab
       <Loaded query={query}>
         {({ items, total }) => (
           <>
-            <Table {...table} rows={items} empty={list.search || total ? noMatch : (empty ?? <Empty title="There is nothing here yet" />)} />
+            <Table
+              {...table}
+              isSortable
+              rows={items}
+              empty={list.search || total ? noMatch : (empty ?? <Empty title="There is nothing here yet" />)}
+            />
             <Pager list={list} total={total} />
           </>
         )}

@@ -6,11 +6,12 @@ import { kindByName, listPath } from "../../api/kinds";
 import { config } from "../../config";
 import { resourceLink } from "../../links";
 import { useGet, useJson } from "../../live/hooks";
+import { searchHint } from "../../search";
 import { useCan } from "../../session/permissions";
 import { type Column, Drawer, Empty, Facts, LinkButton, PagedTable, SelectFilter } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
 import { useListParams, useParam } from "../../url";
-import { displayName, labelsFact, type Named, None, ZONE, zoneOf } from "./names";
+import { displayName, labelsFact, type Named, None, namespaceColumn, namespaceOf, ZONE, zoneOf } from "./names";
 import { OfflineZones } from "./OfflineZones";
 
 interface Props<T> {
@@ -35,7 +36,6 @@ interface Props<T> {
   summary?: (row: T) => ReactNode;
   /** Warnings at the top of the drawer. */
   notices?: (row: T) => ReactNode;
-  searchLabel?: string;
 }
 
 function ZoneFilter() {
@@ -47,7 +47,7 @@ function ZoneFilter() {
 
 /** One page of a kind. The server filters and pages it, and a row needs no further request until its drawer is open. */
 export function ResourceList<T extends Named>({ type, mesh, overview, watch = [], byZone, ...props }: Props<T>) {
-  const list = useListParams();
+  const list = useListParams(50, type);
   const [zone] = useParam("zone");
   const [shown, show] = useParam("show");
   const query = useJson<List<T>>(
@@ -59,7 +59,8 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
   const reference = (row: T) => ({ type, mesh: row.mesh, name: row.name });
   const link = props.link ?? ((row: T) => resourceLink(reference(row)));
   const details: Column<T>[] = [
-    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf) },
+    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf), sort: "zone" },
+    namespaceColumn(query.data?.items),
     ...props.columns,
   ];
   const selected = query.data?.items.find((row) => key(row) === shown);
@@ -75,11 +76,11 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
         label={kindByName(type)?.pluralDisplayName ?? type}
         list={list}
         query={query}
-        columns={[{ header: "Name", cell: (row) => <Link to={link(row)}>{displayName(row)}</Link> }, ...details]}
+        columns={[{ header: "Name", cell: (row) => <Link to={link(row)}>{displayName(row)}</Link>, sort: "name" }, ...details]}
         rowKey={key}
         selected={shown}
         onSelect={(row) => show(key(row))}
-        searchLabel={props.searchLabel}
+        searchLabel={searchHint(type)}
         filters={
           <>
             {props.filters}
@@ -93,7 +94,9 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
           {props.notices?.(selected)}
           <Facts
             items={[
-              ...details.slice(zoneOf(selected) ? 0 : 1).map(({ header, cell }) => [header, cell(selected)] as const),
+              ["Zone", zoneOf(selected)],
+              ["Namespace", namespaceOf(selected)],
+              ...props.columns.map(({ header, cell }) => [header, cell(selected)] as const),
               ["All labels", labelsFact(selected.labels)],
             ]}
           />
