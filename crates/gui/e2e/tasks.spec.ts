@@ -41,7 +41,9 @@ function keepCalling(shop: Shop) {
 /** Gives the proxy of frontend an outbound to each of some services, and returns a function that calls one. */
 async function addOutbounds(shop: Shop, services: string[]) {
   const path = `${shop.zones.east}${M}/dataplanes`;
-  const [frontend, checkout] = await Promise.all(["frontend-1", "checkout-1"].map((name) => shop.api<Schemas["Dataplane"]>("GET", `${path}/${name}`)));
+  const [frontend, checkout] = await Promise.all(
+    ["frontend-1", "checkout-1"].map((name) => shop.api<Schemas["Dataplane"]>("GET", `${path}/${name}`)),
+  );
   const [ports, outbound] = [new Map<string, number>(), [...(frontend?.networking?.outbound ?? [])]];
   for (const service of services) {
     const { backendRef } = checkout?.networking?.outbound?.find((one) => one.backendRef?.labels?.["kuma.io/display-name"] === service) ?? {};
@@ -114,7 +116,10 @@ test("a denied line of the map is allowed with two clicks", async ({ page, gui, 
   await gui.open(`${M}/map`);
   await page.getByRole("button", { name: /^recommendations to catalog, denied/ }).click();
   await page.getByRole("button", { name: "Allow this call" }).click();
-  await expect(page.getByRole("table", { name: "Calls whose permission changes" }).getByRole("row")).toHaveText([/Client/, /recommendations.*catalog.*Denied.*Allowed/]);
+  await expect(page.getByRole("table", { name: "Calls whose permission changes" }).getByRole("row")).toHaveText([
+    /Client/,
+    /recommendations.*catalog.*Denied.*Allowed/,
+  ]);
   await gui.check("map-allow");
   await confirm(page, "Allow");
   await expect(rolloutOf(page)).toContainText("Rolled out");
@@ -144,8 +149,18 @@ test("each form writes a policy that has its effect", async ({ page, gui, shop }
       7,
     ],
     ["Set a timeout", { Service: "card-network (external)", "Request timeout": "1ms" }, () => shop.call("payments", "card-network"), 504],
-    ["Split traffic", { Client: "frontend (east)", Service: "checkout (east)", "Send a share to": "catalog (east)", "Share in percent": "50" }, answer, "catalog\n"],
-    ["Limit the rate", { Service: "catalog (east)", "Requests to each instance": "1", "In each": "Hour" }, () => shop.call("frontend", "catalog"), 429],
+    [
+      "Split traffic",
+      { Client: "frontend (east)", Service: "checkout (east)", "Send a share to": "catalog (east)", "Share in percent": "50" },
+      answer,
+      "catalog\n",
+    ],
+    [
+      "Limit the rate",
+      { Service: "catalog (east)", "Requests to each instance": "1", "In each": "Hour" },
+      () => shop.call("frontend", "catalog"),
+      429,
+    ],
   ];
   await gui.open(`${M}/policies`);
   for (const [task, fields, observe, expected] of forms) {
@@ -160,7 +175,9 @@ test("each form writes a policy that has its effect", async ({ page, gui, shop }
 
   await gui.open(`${M}/services/mesh-services?q=catalog`);
   await page.getByRole("link", { name: "catalog", exact: true }).click();
-  await expect(page.getByRole("table", { name: "MeshTrafficPermission" })).toContainText(/default\/frontend.*default\/recommendations|default\/recommendations.*default\/frontend/);
+  await expect(page.getByRole("table", { name: "MeshTrafficPermission" })).toContainText(
+    /default\/frontend.*default\/recommendations|default\/recommendations.*default\/frontend/,
+  );
   await gui.check("service-callers");
   await page.getByRole("navigation", { name: "Parts of catalog" }).getByRole("link", { name: "Policies" }).click();
   await expect(page.getByRole("table", { name: "Policies of its proxies" })).toContainText("catalog-rate-limit");

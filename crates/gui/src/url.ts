@@ -43,9 +43,9 @@ export interface ListParams {
 }
 
 /** The page, the order and the search text of a list, from `?page=`, `?sort=` and `?q=`. Pager, Table and SearchBox change them. */
-export function useListParams(size = 50, type = ""): ListParams {
+export function useListParams(size = 50): ListParams {
   const [params] = useSearchParams();
   const page = Math.min(1e6, Math.max(1, Math.floor(Number(params.get("page"))) || 1));
   const search = params.get("q") ?? "";
-  return { page, size, search, query: { size, offset: (page - 1) * size, sort: params.get("sort") ?? undefined, ...parseSearch(search, type) } };
+  return { page, size, search, query: { size, offset: (page - 1) * size, sort: params.get("sort") ?? undefined, ...parseSearch(search) } };
 }

@@ -84,9 +84,9 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
         namespaceColumn(query.data?.items),
         { header: "Applies to", cell: (policy) => <Lines lines={appliesTo(policy)} /> },
         { header: "Traffic", cell: (policy) => <Lines lines={traffic(policy)} otherwise="All" /> },
-        { header: "Written in", cell: origin, hidden: config.mode !== "global", sort: "zone" },
+        { header: "Written in", cell: origin, hidden: config.mode !== "global", sort: "labels.kuma.io/zone" },
         { header: "Effect", cell: effect, hidden: !effects.enabled },
-        { header: "Changed", sort: "modificationTime", cell: (policy) => <Time value={policy.modificationTime} /> },
+        { header: "Changed", sort: "modified", cell: (policy) => <Time value={policy.modificationTime} /> },
       ]}
       empty={
         <Empty title={`This mesh has no ${kind.name}`} command="ikadactl apply -f policy.yaml">

@@ -5,7 +5,7 @@ import { useEffect, useRef, useState } from "react";
 import { useNavigation } from "react-router";
 import { useParam, useSetParams } from "../url";
 
-export function SearchBox({ label = "Name, label=value", param = "q" }: { label?: string; param?: string }) {
+export function SearchBox({ label = "Filter by name or label=value", param = "q" }: { label?: string; param?: string }) {
   const [value] = useParam(param);
   const setParams = useSetParams();
   const [text, setText] = useState(value);

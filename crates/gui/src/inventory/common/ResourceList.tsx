@@ -6,7 +6,6 @@ import { kindByName, listPath } from "../../api/kinds";
 import { config } from "../../config";
 import { resourceLink } from "../../links";
 import { useGet, useJson } from "../../live/hooks";
-import { searchHint } from "../../search";
 import { useCan } from "../../session/permissions";
 import { type Column, Drawer, Empty, Facts, LinkButton, PagedTable, SelectFilter } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
@@ -38,6 +37,8 @@ interface Props<T> {
   notices?: (row: T) => ReactNode;
 }
 
+const HAS_ADDRESS = ["Dataplane", "ExternalService", "ZoneIngress", "ZoneEgress"];
+
 function ZoneFilter() {
   const enabled = useCan().type("read", "Zone");
   const { data } = useGet("/zones", { query: { size: 1000 } }, { watch: ["Zone"], enabled });
@@ -47,7 +48,7 @@ function ZoneFilter() {
 
 /** One page of a kind. The server filters and pages it, and a row needs no further request until its drawer is open. */
 export function ResourceList<T extends Named>({ type, mesh, overview, watch = [], byZone, ...props }: Props<T>) {
-  const list = useListParams(50, type);
+  const list = useListParams();
   const [zone] = useParam("zone");
   const [shown, show] = useParam("show");
   const query = useJson<List<T>>(
@@ -59,7 +60,7 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
   const reference = (row: T) => ({ type, mesh: row.mesh, name: row.name });
   const link = props.link ?? ((row: T) => resourceLink(reference(row)));
   const details: Column<T>[] = [
-    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf), sort: "zone" },
+    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf), sort: "labels.kuma.io/zone" },
     namespaceColumn(query.data?.items),
     ...props.columns,
   ];
@@ -80,7 +81,7 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
         rowKey={key}
         selected={shown}
         onSelect={(row) => show(key(row))}
-        searchLabel={searchHint(type)}
+        searchLabel={HAS_ADDRESS.includes(type) ? "Filter by name, label, tag or address" : undefined}
         filters={
           <>
             {props.filters}

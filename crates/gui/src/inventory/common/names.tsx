@@ -28,7 +28,12 @@ export const namespaceOf = ({ labels }: Named) => labels?.[NAMESPACE] ?? "";
 /** It is shown if a row has a namespace. Each links to the list of that namespace. */
 export function namespaceColumn<T extends Named>(rows: readonly T[] = []): Column<T> {
   const link = (namespace: string) => <Link to={{ search: queryString({ q: `namespace:${namespace}` }) }}>{namespace}</Link>;
-  return { header: "Namespace", cell: (row) => (namespaceOf(row) ? link(namespaceOf(row)) : <None />), hidden: !rows.some(namespaceOf) };
+  return {
+    header: "Namespace",
+    cell: (row) => (namespaceOf(row) ? link(namespaceOf(row)) : <None />),
+    hidden: !rows.some(namespaceOf),
+    sort: `labels.${NAMESPACE}`,
+  };
 }
 
 export const None = () => <span className="muted">–</span>;

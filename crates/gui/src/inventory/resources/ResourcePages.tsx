@@ -51,7 +51,7 @@ export function ResourcesPage() {
   const columns: Column<Named>[] = [
     ...(kind.scope === "Mesh" && !mesh ? [{ header: "Mesh", sort: "mesh", cell: (row: Named) => row.mesh }] : []),
     ...(columnsOf(type) ?? [labels]),
-    { header: "Changed", sort: "modificationTime", cell: ({ modificationTime }) => <Time value={modificationTime} /> },
+    { header: "Changed", sort: "modified", cell: ({ modificationTime }) => <Time value={modificationTime} /> },
   ];
   const empty = (
     <Empty title={`There is no ${type}`} command={kind.readOnly ? undefined : "ikadactl apply -f FILE"}>

@@ -34,7 +34,7 @@ function entryOf(resource: Resource): Entry {
   return {
     name: isRenamed || labels["k8s.kuma.io/namespace"] ? (labels["kuma.io/display-name"] ?? name) : name,
     labels,
-    tags: ports.flatMap((port) => (at(port, "tags") as Pairs | undefined) ?? []),
+    tags: ports.map((port) => (at(port, "tags") ?? {}) as Pairs),
     identities: identities.filter((value) => value.startsWith("spiffe://")),
   };
 }
