@@ -53,7 +53,7 @@ fn denied(code: u16, message: &str) -> Value {
 fn about_mirror(request: &Value) -> Option<Value> {
     let (new, old) = (&request["object"], &request["oldObject"]);
     let is_mirror = |object: &Value| object["metadata"]["labels"].get(MIRROR).is_some();
-    if !is_mirror(new) && !(new.is_null() && is_mirror(old)) {
+    if !is_mirror(if new.is_null() { old } else { new }) {
         return None;
     }
     Some(match new.is_null() || (is_mirror(old) && ["spec", "mesh", "data"].iter().all(|field| new[field] == old[field])) {
