@@ -51,8 +51,8 @@ fn gzip(text: &Bytes) -> Option<Vec<u8>> {
 /// Compresses a complete answer. A stream stays as it is, and so does a single resource, whose ETag stands for its exact bytes.
 pub async fn response(response: Response) -> Response {
     let is_large = response.body().size_hint().exact().is_some_and(|bytes| bytes >= MIN_BYTES);
-    let has = |name: header::HeaderName| response.headers().contains_key(name);
-    if response.status() != StatusCode::OK || !is_large || has(header::ETAG) || has(header::CONTENT_ENCODING) {
+    let is_fixed = [header::ETAG, header::CONTENT_ENCODING].iter().any(|name| response.headers().contains_key(name));
+    if response.status() != StatusCode::OK || !is_large || is_fixed {
         return response;
     }
     let (mut head, body) = response.into_parts();

@@ -15,7 +15,6 @@ use ikada_traffic::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    rc::Rc,
     time::Instant,
 };
 
@@ -105,7 +104,7 @@ impl Calls {
                 calls.without_proxies.insert(target.node);
             }
             called.extend(&target.inbounds);
-            let mut groups: BTreeMap<(usize, Rc<[String]>), (usize, u64)> = BTreeMap::new();
+            let mut groups: BTreeMap<_, (usize, u64)> = BTreeMap::new();
             for (client, count) in clients {
                 let proxy = &directory.proxies[*client];
                 let (_, total) = groups.entry((proxy.node, now.identities(&proxy.resource))).or_insert((*client, 0));
