@@ -8,7 +8,11 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_admission::{Context, Origin, WriteRequest, admit, admit_deletion};
 use ikada_model::{Json, Key, Labels, Resource, labels, yaml};
 use ikada_world::{Op, World};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{
+    Rng, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, IteratorRandom},
+};
 use serde_json::{Value, json};
 
 fn object(kind: &str, namespace: &str, spec: &str) -> Value {
@@ -154,16 +158,15 @@ fn what_kubernetes_does_not_own_keeps_its_name_in_the_system_namespace() {
 
 /// Replaces one part of a value by one of another type.
 fn damage(value: &mut Value, random: &mut StdRng) {
-    let mut parts: Vec<&mut Value> = Vec::new();
-    let replacement = [json!(null), json!(7), json!("x.y"), json!(""), json!([{}]), json!({"a": 1})].choose(random).unwrap().clone();
     let is_replaced = random.random_bool(0.15);
-    match value {
-        Value::Object(fields) if !is_replaced => parts.extend(fields.values_mut()),
-        Value::Array(items) if !is_replaced => parts.extend(items),
-        _ => *value = replacement,
-    }
-    if !parts.is_empty() {
-        damage(parts.swap_remove(random.random_range(0..parts.len())), random);
+    let part = match value {
+        Value::Object(fields) if !is_replaced => fields.values_mut().choose(random),
+        Value::Array(items) if !is_replaced => items.iter_mut().choose(random),
+        _ => None,
+    };
+    match part {
+        Some(part) => damage(part, random),
+        None => *value = [json!(null), json!(7), json!("x.y"), json!(""), json!([{}]), json!({"a": 1})].into_iter().choose(random).unwrap(),
     }
 }
 
