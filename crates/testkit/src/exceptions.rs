@@ -138,7 +138,7 @@ mod tests {
     fn every_exception_is_complete() {
         let mut names = BTreeSet::new();
         for exception in &*EXCEPTIONS {
-            let is_known = |field: &String| ["name", "reason", "cases", "paths", "kuma", "ikada"].contains(&field.as_str());
+            let is_known = |field: &String| ["name", "reason", "cases", "paths", "kuma", "ikada", "extra"].contains(&field.as_str());
             assert!(exception.as_object().unwrap().keys().all(is_known) && exception["reason"].is_string(), "{exception}");
             assert!(["cases", "paths"].iter().all(|field| patterns(exception, field).next().is_some()), "{exception}");
             assert!(names.insert(exception["name"].as_str().unwrap()), "{exception}");
