@@ -27,7 +27,9 @@ fn lacks(kuma: &Value, ours: &Value, path: &str, found: &mut Vec<String>) {
     let is_other_type = kuma.get("type").is_some() && kuma["type"] != ours["type"] && ours["x-kubernetes-int-or-string"] != true;
     let requires_more = ours["required"].as_array().into_iter().flatten().any(|name| !has(kuma, "required", name));
     let allows_less = ours.get("enum").is_some() && kuma["enum"].as_array().is_none_or(|all| all.iter().any(|value| !has(ours, "enum", value)));
-    if ours.is_null() || is_other_type || requires_more || allows_less || kuma["default"] != ours["default"] {
+    // Where ours has no default, the control plane applies it.
+    let has_other_default = ours.get("default").is_some_and(|default| *default != kuma["default"]);
+    if ours.is_null() || is_other_type || requires_more || allows_less || has_other_default {
         return found.push(path.to_owned());
     }
     for (name, field) in kuma["properties"].as_object().into_iter().flatten() {
