@@ -113,7 +113,9 @@ async fn of_files(args: &Convert) -> Result<Conversion> {
 async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
     let meshes = read(client, Kind::Mesh, "").await?;
     let mesh = meshes.iter().find(|mesh| mesh.name() == args.mesh).and_then(|mesh| mesh.view::<Mesh>());
-    let mesh = mesh.with_context(|| format!("there is no mesh {:?}", args.mesh))?;
+    let mesh = mesh.with_context(|| {
+        format!("there is no mesh {:?}{}", args.mesh, ikada_model::spelling::suggestion(&args.mesh, meshes.iter().map(|mesh| mesh.name())))
+    })?;
     let mut all = Vec::new();
     for kind in convert::kinds() {
         all.extend(read(client, kind, &args.mesh).await?);

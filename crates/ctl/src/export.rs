@@ -63,8 +63,8 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
     let client = Client::new(root)?;
     let mut meshes = inventory::meshes(&client).await?;
     if let Some(mesh) = &args.mesh {
+        ensure!(meshes.contains(mesh), "there is no mesh {mesh:?}{}", ikada_model::spelling::suggestion(mesh, &meshes));
         meshes.retain(|name| name == mesh);
-        ensure!(!meshes.is_empty(), "there is no mesh {mesh:?}");
     }
     let is_global = client.get("/config").await?.ok()?.json()?["mode"] == "global";
     let synced = if is_global { "zone" } else { "global" };

@@ -11,7 +11,7 @@ pub use args::Get;
 use crate::base::{
     args::{Format, Root},
     client::{Client, collection},
-    names::{fetch, require_mesh, subject},
+    names::{fetch, in_mesh, require_mesh, subject},
     output,
     pages::{Page, all_items, page, print_list},
     typed::decode_items,
@@ -36,15 +36,12 @@ async fn zone_connections(client: &Client) -> BTreeMap<String, Value> {
 
 async fn list(client: &Client, kind: Kind, args: &Get) -> anyhow::Result<Page> {
     let path = if args.all_meshes { format!("/{}", kind.descriptor().path) } else { collection(kind, &args.mesh) };
-    let mut list = if args.size.is_some() || args.offset.is_some() {
-        page(client, &path, args.size, args.offset.as_deref()).await?
+    let list = if args.size.is_some() || args.offset.is_some() {
+        page(client, &path, args.size, args.offset.as_deref()).await
     } else {
-        let (total, items) = all_items(client, &path).await?;
-        Page { total, items, next: None }
+        all_items(client, &path).await.map(|(total, items)| Page { total, items, next: None })
     };
-    if list.items.is_empty() && kind.is_mesh_scoped() && !args.all_meshes {
-        require_mesh(client, &args.mesh).await?;
-    }
+    let mut list = if kind.is_mesh_scoped() && !args.all_meshes { in_mesh(client, &args.mesh, list).await? } else { list? };
     if let Some(selector) = &args.selector {
         let parsed = |item: &RawValue| serde_json::from_str::<Value>(item.get()).unwrap_or_default();
         let had_items = !list.items.is_empty();

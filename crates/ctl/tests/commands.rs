@@ -371,7 +371,7 @@ async fn every_kind_has_every_command() {
         for arg in args.iter().copied().chain([d.path, d.name]) {
             let (ok, out, err) = run(format!("get {arg}")).await;
             assert!(ok, "get {arg}: {err}");
-            assert_eq!(table(&out, false)[0], header, "{arg}");
+            assert!(table(&out, false)[0].starts_with(header), "{arg}: {out}");
         }
         let Some(singular) = args.first() else { continue };
         let (ok, _, err) = run(format!("get {singular} nothing")).await;

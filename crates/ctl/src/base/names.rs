@@ -98,12 +98,20 @@ async fn similar(client: &Client, list: &str, name: &str) -> String {
     suggestion(name, all.iter().map(display_name))
 }
 
-/// Fails if the mesh does not exist. The API answers such a list as if the mesh were empty.
+/// Fails if the mesh does not exist, and suggests another.
 pub async fn require_mesh(client: &Client, mesh: &str) -> Result<()> {
     if client.get(&item(Kind::Mesh, "", mesh)).await?.is_absent() {
         bail!("there is no mesh {mesh:?}{}", similar(client, "/meshes", mesh).await);
     }
     Ok(())
+}
+
+/// Replaces the error of a call with that of [`require_mesh`], if the mesh was not found.
+pub async fn in_mesh<T>(client: &Client, mesh: &str, result: Result<T>) -> Result<T> {
+    if result.as_ref().is_err_and(|e| e.to_string().starts_with("Failed to retrieve Mesh")) {
+        require_mesh(client, mesh).await?;
+    }
+    result
 }
 
 /// The end of the message for a name that was not found. It names what was probably meant, and may be empty.

@@ -125,7 +125,7 @@ pub async fn run(root: &Root, args: &Tune) -> Result<ExitCode> {
 async fn report(client: Client, args: &Tune) -> Result<()> {
     let all_meshes = inventory::meshes(&client).await?;
     let meshes = match &args.mesh {
-        Some(mesh) if !all_meshes.contains(mesh) => bail!("there is no mesh {mesh:?}"),
+        Some(mesh) if !all_meshes.contains(mesh) => bail!("there is no mesh {mesh:?}{}", ikada_model::spelling::suggestion(mesh, &all_meshes)),
         Some(mesh) => vec![mesh.clone()],
         None => all_meshes,
     };
