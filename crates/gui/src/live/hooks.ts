@@ -35,7 +35,7 @@ export function useLive<T>(key: readonly unknown[], read: (signal: AbortSignal) 
   return useQuery<T>({
     queryKey: key,
     queryFn: ({ signal }) => read(signal),
-    meta: { watch: live.watch, mesh: live.mesh },
+    meta: { watch: live.watch, mesh: live.mesh, poll: live.poll },
     refetchInterval: live.poll,
     // Several components of a page may ask for the same.
     staleTime: live.poll ?? 1000,

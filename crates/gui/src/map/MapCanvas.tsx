@@ -190,16 +190,24 @@ function Legend() {
 }
 
 /** Says which calls are not drawn, and how to see them. */
-function Omissions({ scene: { cards, lines, hiddenCalls, hiddenServices, problems }, drawn }: { scene: Scene; drawn: readonly Line[] }) {
+function Omissions({
+  scene: { cards, lines, hiddenCalls, groupedCalls, hiddenServices, problems },
+  drawn,
+}: {
+  scene: Scene;
+  drawn: readonly Line[];
+}) {
   const link = useSelectionLink();
   const undrawn = lines.filter((line) => !drawn.includes(line)).reduce((sum, { calls }) => sum + calls.length, 0);
-  if (!undrawn && !hiddenCalls && !hiddenServices && !(problems && cards.some((card) => card.isGroup))) return null;
-  const hidden = [plural(undrawn + hiddenCalls, "call"), hiddenServices > 0 && plural(hiddenServices, "service")].filter(Boolean).join(" and ");
+  const calls = undrawn + hiddenCalls + groupedCalls;
+  if (!calls && !hiddenServices && !(problems && cards.some((card) => card.isGroup))) return null;
+  const hidden = [plural(calls, "call"), hiddenServices > 0 && plural(hiddenServices, "service")].filter(Boolean).join(" and ");
   return (
     <p>
       {(undrawn > 0 || hiddenServices > 0) && "The map draws the failing calls first, and then the heaviest. "}
-      {undrawn + hiddenCalls + hiddenServices > 0 && `It hides ${hidden}. `}
+      {calls + hiddenServices > 0 && `It hides ${hidden}. `}
       {undrawn > 0 ? "Point at a card to see all its lines. " : hiddenCalls > 0 && "Focus on a service to see all its calls. "}
+      {groupedCalls > 0 && "Open a group to see the calls within it. "}
       {problems > 0 && <Link to={link({ show: "problems", view: "calls" })}>List the {plural(problems, "call")} with problems</Link>}
     </p>
   );

@@ -35,6 +35,8 @@ export interface Scene {
   lines: Line[];
   /** The calls to and from services that are too many to have cards. */
   hiddenCalls: number;
+  /** The calls within a group. */
+  groupedCalls: number;
   /** The services that have neither a card nor a group. */
   hiddenServices: number;
   /** The calls with problems, including the hidden ones and those within a group. */
@@ -136,11 +138,13 @@ export function sceneOf({ services }: Index, scope: Scope, whole = scope): Scene
     hasLabel: calls.length > 0,
   }));
   const hiddenCalls = whole.calls.length - scope.calls.filter(({ from, to }) => cardOf.has(from) && cardOf.has(to)).length;
+  const groupedCalls = scope.calls.filter(({ from, to }) => cardOf.get(from)?.isGroup && cardOf.get(from) === cardOf.get(to)).length;
   const hiddenServices = whole.services.length - scope.services.length;
   return {
     cards,
     lines: lines.sort((a, b) => byText(a.id, b.id)),
     hiddenCalls,
+    groupedCalls,
     hiddenServices,
     problems: whole.calls.map(callHealth).filter(isProblem).length,
   };

@@ -31,6 +31,9 @@ interface TableProps<T> {
   empty?: ReactNode;
 }
 
+/** A name may have 253 characters and no place to break. Only such a cell breaks anywhere, or narrow tables would split every word. */
+const UNBROKEN = /[^\s-]{32}/;
+
 function SortableHeader({ header, sort }: { header: string; sort: string }) {
   const [current] = useParam("sort");
   const setParams = useSetParams();
@@ -78,7 +81,11 @@ export function Table<T>(props: TableProps<T> & { rows: readonly T[]; isSortable
               onKeyDown={onSelect && ((event) => event.key === "Enter" && event.target === event.currentTarget && onSelect(row))}
             >
               {shown.map(({ header, cell, numeric }) => (
-                <td key={header} className={numeric ? "numeric" : undefined}>
+                <td
+                  key={header}
+                  ref={(td) => void td?.toggleAttribute("data-long", UNBROKEN.test(td.textContent))}
+                  className={numeric ? "numeric" : undefined}
+                >
                   {cell(row)}
                 </td>
               ))}

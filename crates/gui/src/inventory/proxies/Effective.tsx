@@ -83,7 +83,8 @@ function SettingRows({ setting: { path, value, source, overrides = [] } }: { set
 }
 
 export function SettingsTable({ kind, sections }: { kind: string; sections: readonly Section[] }) {
-  const hasConditions = sections.some(({ when }) => condition(when)) || (kind === "MeshTrafficPermission" && sections.length > 1);
+  const hasConditions =
+    sections.some(({ when }) => condition(when)) || (kind === "MeshTrafficPermission" && sections.some(({ settings }) => settings.length));
   return (
     <table className="table inv-settings" aria-label={kind}>
       <thead className="sr-only">
@@ -104,7 +105,7 @@ export function SettingsTable({ kind, sections }: { kind: string; sections: read
                       (kind !== "MeshTrafficPermission"
                         ? "All traffic"
                         : settings.some(({ path }) => path === "/action")
-                          ? "All other clients"
+                          ? `All ${sections.length > 1 ? "other " : ""}clients`
                           : "Clients by identity")}
                   </strong>
                 )}

@@ -44,12 +44,17 @@ function usePolicy(mesh: string, task: Task, services: readonly Service[], value
   const protocol = declared ?? (service?.ports.length ? "tcp" : (ofService.data?.protocol ?? "http"));
   const name = nameFor([client && `${client.name}-to`, service?.name, port && String(port.port), task]);
   const targetRef = configured ? found.data?.targetRef : { kind: "Mesh" };
-  const isComplete = task !== "allow" && service && targetRef && ofService.data && (port || !hasPorts) && (other || task !== "split");
+  const isSplitToItself = task === "split" && other === service && !!service?.ports.length;
+  const isComplete =
+    !isSplitToItself && task !== "allow" && service && targetRef && ofService.data && (port || !hasPorts) && (other || task !== "split");
   const policy = isComplete
     ? { mesh, name: values.name || name, ...policyFor(task, { targetRef, service, port, protocol, other, values }) }
     : undefined;
-  const obstacle =
-    found.data && !targetRef ? `No label selects exactly the proxies of ${configured?.title}. Write the policy in the editor.` : undefined;
+  const obstacle = isSplitToItself
+    ? "Choose another service for the share."
+    : found.data && !targetRef
+      ? `No label selects exactly the proxies of ${configured?.title}. Write the policy in the editor.`
+      : undefined;
   return { policy, obstacle, error: ofClient.error ?? ofService.error, shown: { service, other, protocol, name } };
 }
 
