@@ -85,7 +85,9 @@ SUITES = {
     ),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "kubernetes": Suite(
-        API_SERVER, full=(script("kubernetes/api_server.py", seconds=120),), short=(script("kubernetes/api_server.py", "--short", seconds=35),)
+        API_SERVER,
+        full=(script("kubernetes/api_server.py", seconds=120), script("kubernetes/tokens.py", seconds=60)),
+        short=(script("kubernetes/api_server.py", "--short", seconds=35),),
     ),
     "observed": Suite(
         NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)

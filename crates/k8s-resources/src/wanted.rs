@@ -83,6 +83,17 @@ pub fn read(zone: &Zone, object: &Value) -> Result<Wanted, Refusal> {
     wanted(zone, Place::of(kind, object), text(metadata, "uid"), labels::of_user(object), spec_of(kind, object), decode::decode)
 }
 
+impl Derived<'_> {
+    /// Its labels as [`derive()`] gives them, whether or not its spec is valid.
+    ///
+    /// # Errors
+    /// It is a policy that can have no role.
+    pub fn computed_labels(&self, zone: &Zone) -> Result<Labels, Refusal> {
+        let place = Place { kind: self.kind, mesh: self.mesh, name: self.name, namespace: self.namespace };
+        Ok(owned(labels::computed(zone, place, &self.spec, self.labels.clone())?, self.uid))
+    }
+}
+
 /// Completes a resource that the control plane has derived.
 ///
 /// # Errors

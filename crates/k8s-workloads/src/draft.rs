@@ -77,6 +77,17 @@ fn remove_absent(value: &mut Value) {
     }
 }
 
+/// Kuma never removes a label from a Pod's proxy. Here, only a proxy that another control plane wrote keeps its labels and its zone.
+fn with_earlier(mut all: Labels, stored: Option<&Resource>) -> Labels {
+    let taken_over = stored.filter(|stored| is_proxy(stored.kind()) && stored.kubernetes_uid().is_none());
+    for (key, value) in taken_over.into_iter().flat_map(|stored| &stored.labels) {
+        if key == labels::ZONE || !all.contains_key(key) {
+            all.insert(key.clone(), value.clone());
+        }
+    }
+    all
+}
+
 impl Draft {
     pub(crate) fn new(kind: Kind, mesh: &str, (namespace, name): (&str, &str), labels: Labels, mut spec: Value) -> Draft {
         remove_absent(&mut spec);
@@ -103,8 +114,8 @@ impl Draft {
         meshes.all(|other| other == mesh).then(|| Draft::new(Kind::Workload, mesh, (namespace, name), Draft::managed(), json!({})))
     }
 
-    /// What should replace the `stored` resource.
-    pub fn over(&self, zone: &Zone, stored: Option<&Resource>) -> Present {
+    /// With the fields that the controllers have written into the stored spec.
+    fn derived(&self, stored: Option<&Resource>) -> Derived<'_> {
         let (kind, mut spec) = (self.key.kind, self.spec.parsed());
         let of_controllers: &[&str] = match kind {
             Kind::MeshService => &["state", "identities"],
@@ -115,14 +126,20 @@ impl Draft {
             of_controllers.iter().filter_map(|field| Some((*field, before.get(*field)?))).for_each(|(field, value)| spec[field] = value.clone());
         }
         let uid = self.owner.as_ref().map_or("none", |owner| owner.uid.as_str());
-        let derived = Derived { kind, mesh: &self.key.mesh, name: &self.name, namespace: &self.namespace, uid, labels: self.labels.clone(), spec };
-        let mut wanted = derive(zone, derived);
-        // Kuma never removes a label from a Pod's proxy. Here, only the proxy that another control plane wrote keeps its labels and its zone.
-        if let (Ok(wanted), Some(stored)) = (&mut wanted, stored.filter(|stored| is_proxy(kind) && stored.kubernetes_uid().is_none())) {
-            let kept: Vec<_> = stored.labels.iter().filter(|(key, _)| *key == labels::ZONE || !wanted.labels.contains_key(*key)).collect();
-            wanted.labels.extend(kept.into_iter().map(|(key, value)| (key.clone(), value.clone())));
-        }
+        Derived { kind, mesh: &self.key.mesh, name: &self.name, namespace: &self.namespace, uid, labels: self.labels.clone(), spec }
+    }
+
+    /// What should replace the `stored` resource.
+    pub fn over(&self, zone: &Zone, stored: Option<&Resource>) -> Present {
+        let wanted = derive(zone, self.derived(stored)).map(|wanted| Wanted { labels: with_earlier(wanted.labels, stored), ..wanted });
         Present { wanted, status: self.status(stored), owner: self.owner.clone() }
+    }
+
+    /// The resource of [`Draft::over`] before its validation and its defaults.
+    pub fn unvalidated(&self, zone: &Zone, stored: Option<&Resource>) -> Result<Resource, Refusal> {
+        let derived = self.derived(stored);
+        let all = with_earlier(derived.computed_labels(zone)?, stored);
+        Ok(Resource::new(self.key.clone(), Json::from_value(&derived.spec)).with_labels(all))
     }
 
     fn status(&self, stored: Option<&Resource>) -> Option<Json> {

@@ -20,10 +20,8 @@ fn cache<'a>(case: &Case, objects: impl IntoIterator<Item = &'a Value>) -> Cache
     cache
 }
 
-/// The custom resource, without Ikada's own labels.
 fn object(case: &Case, present: Present) -> anyhow::Result<Value> {
-    let mut wanted = present.wanted.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
-    wanted.labels.retain(|key, _| !key.starts_with(labels::CLUSTER_IP_PREFIX));
+    let wanted = present.wanted.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
     let mut object = write(&case.zone().system_namespace, &wanted.resource(), &Value::Null);
     object["status"] = present.status.map(|status| status.parsed()).unwrap_or_default();
     object["metadata"]["ownerReferences"] = present.owner.iter().map(|owner| json!({"kind": owner.kind, "name": owner.name})).collect();
@@ -46,7 +44,13 @@ pub fn proxy(case: &Case) -> anyhow::Result<Value> {
     });
     let services = case.input["services"].as_array().cloned().unwrap_or_default();
     match cache(case, case.objects()).convert_pod(kind, &case.input["pod"], &services) {
-        Ok(draft) => object(case, draft.over(&case.zone(), previous.as_ref())),
+        // The cases show the result of the conversion, also where validation rejects it afterwards.
+        Ok(draft) => {
+            let resource = draft.unvalidated(&case.zone(), previous.as_ref()).map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
+            let mut of_kuma = Labels::clone(&resource.labels);
+            of_kuma.retain(|key, _| !key.starts_with(labels::CLUSTER_IP_PREFIX));
+            Ok(write(&case.zone().system_namespace, &resource.with_labels(of_kuma), &Value::Null))
+        }
         Err(error) => Ok(json!({"error": error})),
     }
 }
