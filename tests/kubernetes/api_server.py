@@ -124,7 +124,7 @@ class Zone:
         kube("POST", f"{KUMA}/meshes", custom("Mesh", "new", {"mtls": {"enabledBackend": "ca", "backends": [backend]}}))
         kube("POST", f"{KUMA}/namespaces/old/meshtimeouts", custom("MeshTimeout", "early", timeout("1s"), labels={"kuma.io/mesh": "new"}))
         until("the policy is stored", lambda: "early.old" in self.node.names("/meshes/new/meshtimeouts"))
-        assert "in use" in kube.refusal("DELETE", f"{SECRETS}/new-key")
+        kube.expect_refusal("in use", "DELETE", f"{SECRETS}/new-key")
         kube("DELETE", f"{KUMA}/meshes/new")
         until("the mesh is deleted", lambda: "new" not in self.node.names("/meshes"))
         kube("DELETE", f"{KUMA}/namespaces/old/meshtimeouts/early")
@@ -132,8 +132,8 @@ class Zone:
     def a_refusal_is_an_event_and_a_status_and_the_last_good_version_stays(self) -> None:
         kube, path = self.kube, f"{TIMEOUTS}/slow"
         kube.add_namespace("shop", {"kuma.io/sidecar-injection": "enabled"})
-        assert "must not be negative" in kube.refusal("POST", TIMEOUTS, custom("MeshTimeout", "slow", timeout("-1s")))
-        assert "not found" in kube.refusal("POST", TIMEOUTS, custom("MeshTimeout", "slow", timeout("1s"), labels={"kuma.io/mesh": "none"}))
+        kube.expect_refusal("greater than zero", "POST", TIMEOUTS, custom("MeshTimeout", "slow", timeout("-1s")))
+        kube.expect_refusal("not found", "POST", TIMEOUTS, custom("MeshTimeout", "slow", timeout("1s"), labels={"kuma.io/mesh": "none"}))
         kube("POST", TIMEOUTS, custom("MeshTimeout", "slow", timeout("3s")))
         until("the policy is stored", lambda: self.stored_timeout() == "3s")
         try:
@@ -143,7 +143,7 @@ class Zone:
             assert "kubectl" in error.read().decode()
 
         for patch, reason in (
-            ({"spec": timeout("-1s")}, "negative"),
+            ({"spec": timeout("-1s")}, "greater than zero"),
             ({"metadata": {"labels": {"kuma.io/mesh": "none"}}, "spec": timeout("4s")}, "none"),
         ):
             self.unchecked("PATCH", path, patch)
@@ -156,8 +156,8 @@ class Zone:
 
     def pods_are_injected_and_become_dataplanes(self) -> None:
         kube, node = self.kube, self.node
-        assert "many" in kube.refusal("POST", f"{SHOP}/pods", pod("bad", "web", {"kuma.io/sidecar-proxy-concurrency": "many"}))
-        assert "../secrets" in kube.refusal("POST", f"{SHOP}/pods", pod("bad", "web", {"kuma.io/container-patches": "../secrets"}))
+        kube.expect_refusal("many", "POST", f"{SHOP}/pods", pod("bad", "web", {"kuma.io/sidecar-proxy-concurrency": "many"}))
+        kube.expect_refusal("../secrets", "POST", f"{SHOP}/pods", pod("bad", "web", {"kuma.io/container-patches": "../secrets"}))
         patch = {"sidecarPatch": [{"op": "add", "path": "/workingDir", "value": '"/patched"'}]}
         kube("POST", f"{KUMA}/namespaces/{SYSTEM}/containerpatches", custom("ContainerPatch", "dir", patch))
         address = kube.add_service("shop", "web")["spec"]["clusterIP"]
@@ -176,7 +176,7 @@ class Zone:
         until("the MeshService is mirrored", lambda: address in str(kube("GET", f"{copies}/meshservices/web").get("status")))
         until("the Dataplane is mirrored", lambda: kube("GET", f"{copies}/dataplanes/web-1")["metadata"]["ownerReferences"][0]["kind"] == "Pod")
         until("the Service is annotated", lambda: "service-upstream" in str(kube("GET", f"{SHOP}/services/web")["metadata"]))
-        assert "is a copy" in kube.refusal("PATCH", f"{copies}/dataplanes/web-1", {"spec": {"networking": {"address": "10.90.9.9"}}})
+        kube.expect_refusal("is a copy", "PATCH", f"{copies}/dataplanes/web-1", {"spec": {"networking": {"address": "10.90.9.9"}}})
         uid = kube("DELETE", f"{copies}/dataplanes/web-1")["details"]["uid"]
         until("a deleted copy comes back", lambda: kube("GET", f"{copies}/dataplanes/web-1")["metadata"]["uid"] != uid)
 
@@ -205,7 +205,7 @@ class Zone:
 
         before = versions()
         node.kill()
-        assert "failed calling webhook" in kube.refusal("POST", f"{SHOP}/pods", pod("late", "web"))
+        kube.expect_refusal("failed calling webhook", "POST", f"{SHOP}/pods", pod("late", "web"))
         kube("DELETE", f"{CORE}/namespaces/old/pods/web-1")
         self.unchecked("DELETE", f"{KUMA}/namespaces/old/meshtimeouts/kept")
         node.start()
@@ -225,7 +225,7 @@ class Zone:
             other.kill()
         until("the quorum is lost", lambda: not node.is_ready())
         assert len(kube("POST", f"{SHOP}/pods", pod("web-2", "web"))["spec"]["initContainers"]) == 2
-        assert "must not be negative" in kube.refusal("PATCH", f"{TIMEOUTS}/slow", {"spec": timeout("-1s")})
+        kube.expect_refusal("greater than zero", "PATCH", f"{TIMEOUTS}/slow", {"spec": timeout("-1s")})
         node.kill()
         for other in others:
             other.launch()

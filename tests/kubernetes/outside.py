@@ -49,6 +49,9 @@ class Kube:
             return str(error)
         raise Failure(f"{method} {path} is accepted: {body}")
 
+    def expect_refusal(self, text: str, method: str, path: str, body: object = None) -> None:
+        assert text in (refusal := self.refusal(method, path, body)), refusal
+
     def calls(self) -> int:
         """Returns how many calls other than watches the API server has had from the control plane."""
         lines = self.open("GET", "/metrics").read().decode().splitlines()

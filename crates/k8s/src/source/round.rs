@@ -2,7 +2,7 @@
 
 use super::{Follower, Present, Target};
 use crate::{events::shortened, leader::Refused, object::Reference};
-use ikada_admission::{Context, Origin, admit_deletion};
+use ikada_admission::{Context, Origin, admit_deletion, default_policies};
 use ikada_k8s_resources::Refusal;
 use ikada_model::{Key, Kind};
 use ikada_world::{Command, Op, ProposeError, World};
@@ -166,8 +166,9 @@ impl Follower {
 
     fn written(&mut self, write: &Write) {
         self.accept(&write.key);
-        // Nobody wrote what is derived from a Pod, so nobody could act on a warning.
-        if let Some(object) = write.object.as_ref().filter(|_| self.source.has_policies()) {
+        // No user has written the default policies, or what is derived from a Pod.
+        let is_default = |object: &Reference| default_policies(&write.key.mesh, true).iter().any(|(_, name, _)| *name == object.id.name);
+        if let Some(object) = write.object.as_ref().filter(|object| self.source.has_policies() && !write.warnings.is_empty() && !is_default(object)) {
             write.warnings.iter().for_each(|warning| self.leader.events.warn(object, "AcceptedWithWarning", warning));
         }
     }

@@ -6,7 +6,7 @@ pub mod registration;
 
 use crate::{
     ApiError, Collection, Runtime,
-    api::{CONFIG_MAPS, NAMESPACES, SERVICES, SECRETS},
+    api::{CONFIG_MAPS, NAMESPACES, SECRETS, SERVICES},
     object::{CONTAINER_PATCHES, MESHES},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
