@@ -35,7 +35,9 @@ def call(port: int) -> str:
     try:
         with socket.create_connection((HUB if port == EDGE else "127.0.0.1", port), DEADLINE) as stream:
             if port in (WEB_TO_DB, JOB_TO_DB):
-                return "ok" if stream.recv(100) == apps.GREETING else "closed"
+                # Envoy checks the permission of a TCP connection when the client first sends.
+                stream.sendall(b"ping")
+                return "ok" if stream.makefile("rb").read(len(apps.GREETING) + 4) == apps.GREETING + b"ping" else "closed"
             return apps.call(stream).removeprefix("200 ")
     except ConnectionResetError:
         return "closed"

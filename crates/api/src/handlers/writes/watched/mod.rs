@@ -64,8 +64,8 @@ impl Describe for States {
 
 /// Why a write is harmful.
 enum Harm {
-    Rejected(PendingProxy),
-    Worse(WatchedCall),
+    Rejected(Box<PendingProxy>),
+    Worse(Box<WatchedCall>),
 }
 
 fn percent(failures: u64, counts: CallCounts) -> String {
@@ -78,7 +78,8 @@ impl std::fmt::Display for Harm {
         match self {
             Harm::Rejected(proxy) if proxy.state == ProxyState::Rejected => write!(f, "the proxy {} rejected it", proxy.name),
             Harm::Rejected(proxy) => write!(f, "the configuration of the proxy {} cannot be generated", proxy.name),
-            Harm::Worse(WatchedCall { client, service, before, after, .. }) => {
+            Harm::Worse(call) => {
+                let WatchedCall { client, service, before, after, .. } = &**call;
                 let [before, after] = [before, after].map(|counts| percent(counts.errors.saturating_add(counts.denials), *counts));
                 write!(f, "the failed calls from {client} to {service} rose from {before} to {after}")
             }
@@ -171,7 +172,7 @@ impl Watch {
             let rejecting = rejecting.map(|at| rollout.proxies[at].clone());
             self.state.send_if_modified(|all| all.rollout.replace(rollout).is_none());
             match rejecting {
-                Some(proxy) => return Err(Harm::Rejected(proxy)),
+                Some(proxy) => return Err(Harm::Rejected(proxy.into())),
                 None if is_complete || Instant::now() >= end => return Ok(is_complete),
                 None => sleep(ROLLOUT_PAUSE).await,
             }
@@ -180,7 +181,7 @@ impl Watch {
 
     async fn compare(&mut self) -> Result<(), Harm> {
         self.calls.read().await;
-        self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call)))
+        self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call.into())))
     }
 
     /// Watches a stored write to the end. Returns whether the proxies have acknowledged it.
