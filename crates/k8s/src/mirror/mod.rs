@@ -75,6 +75,15 @@ fn seen_copy(object: &Value) -> Seen {
     Seen::Copy { version: meta(object, "resourceVersion").to_owned(), digest, is_ours: object["metadata"]["labels"][MIRROR] == "true" }
 }
 
+/// A VM may have a name that Kubernetes does not allow, and a namespace may be going away before its Pods.
+fn is_final(error: &ApiError) -> bool {
+    match error {
+        ApiError::Status { code: 403, message } => message.contains("being terminated"),
+        ApiError::Status { code, .. } => matches!(code, 400 | 404 | 413 | 422),
+        ApiError::Unreachable(_) => false,
+    }
+}
+
 impl State {
     fn set_seen(&mut self, id: &ObjectId, seen: Option<Seen>) {
         if let Some(Seen::Source { key, .. }) = self.seen.remove(id) {
@@ -195,8 +204,7 @@ impl Mirror {
             Call::Delete => api.delete(*collection, namespace, name).await,
         };
         match result {
-            // A VM may have a name or a label that Kubernetes does not allow, and a namespace may be gone.
-            Err(error @ ApiError::Status { code: 400 | 404 | 413 | 422, .. }) => {
+            Err(error) if is_final(&error) => {
                 tracing::info!(kind = collection.kind, namespace, name, %error, "an object is not mirrored");
                 Ok(())
             }
