@@ -18,7 +18,7 @@ use ikada_api_types::batch::{BatchRequest, Prune};
 use ikada_cli::{MustacheError, Pairs, render_checked, text_field, variables};
 use ikada_k8s_resources::{is_object, kind_of};
 use ikada_model::{
-    DecodeError, Key, Kind, blame, decode, go,
+    DecodeError, Key, Kind, Violation, blame, decode, go,
     yaml::{AliasBudget, Document},
 };
 use objects::{Converted, Destination};
@@ -138,6 +138,13 @@ fn unknown_type(name: &str) -> String {
     format!("{UNPARSED}invalid resource type {}{hint}", go::quote(name))
 }
 
+/// A line for each violation, and for each misspelt field, which is often why another one seems to be missing.
+fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> {
+    let is_misspelt = |field: &Violation| field.message.ends_with(" is known") && !violations.contains(field);
+    let misspelt = Vec::from_iter(ikada_model::kinds::spec_of(kind).unknown(body).violations().into_iter().filter(is_misspelt));
+    violations.iter().chain(&misspelt).map(ToString::to_string).collect()
+}
+
 /// Checks a resource as kumactl does before it sends one. Each mistake is one line.
 fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let one = |line: String| vec![line];
@@ -158,14 +165,12 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     }
     let warnings = match decode::decode(kind, &body) {
         Ok(decoded) => {
-            // A misspelt field is often why another one seems to be missing.
-            let misspelt = || decoded.unheeded.iter().filter(|warning| warning.ends_with(" is known")).cloned();
             let admitted = admit_blocking(Context::offline(), WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded));
-            let admitted = admitted.map_err(|e| e.into_violations().iter().map(ToString::to_string).chain(misspelt()).collect::<Vec<_>>())?;
+            let admitted = admitted.map_err(|e| described(kind, &body, &e.into_violations()))?;
             admitted.warnings.into_iter().map(|warning| warning.message).collect()
         }
         Err(DecodeError::Malformed(reason)) => return Err(one(format!("{UNPARSED}{}", blame::with_field(kind, &body, &reason)))),
-        Err(DecodeError::Invalid(violations)) => return Err(violations.iter().map(ToString::to_string).collect()),
+        Err(DecodeError::Invalid(violations)) => return Err(described(kind, &body, &violations)),
     };
     Ok(Ready { kind, mesh, name, body, warnings, is_object: false })
 }
