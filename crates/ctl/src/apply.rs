@@ -243,7 +243,7 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
     if failed {
         bail!("failed to validate some resources");
     }
-    if ready.is_empty() && !skipped.is_empty() {
+    if root.is_some() && ready.is_empty() && !skipped.is_empty() {
         bail!("the files have no resource of a mesh");
     }
     Ok(ready)
