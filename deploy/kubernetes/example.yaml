@@ -49,7 +49,8 @@ spec:
           mkdir -p /www/cgi-bin
           cat > /www/cgi-bin/index.cgi <<'END'
           #!/bin/sh
-          printf 'Content-Type: text/plain\r\n\r\n%s answers %s\n' "$(hostname)" "${HTTP_X_FORWARDED_CLIENT_CERT#*URI=}"
+          caller=${HTTP_X_FORWARDED_CLIENT_CERT#*URI=}
+          printf 'Content-Type: text/plain\r\n\r\n%s answers %s\n' "$(hostname)" "${caller%%;*}"
           END
           chmod +x /www/cgi-bin/index.cgi
           trap exit TERM
