@@ -70,7 +70,7 @@ def backend(issuer: str, **conf: object) -> Json:
 
 
 def rejection(node: Node, issuer: str) -> str:
-    ca = backend(issuer) | {"name": "ca", "dpCert": {"requestTimeout": "1s"} if issuer == "absent" else None}
+    ca = backend(issuer) | {"name": "ca", "dpCert": {"rotation": {"expiration": "1h"}, "requestTimeout": "1s" if issuer == "absent" else "60s"}}
     try:
         node("PUT", "/meshes/rejected", {"type": "Mesh", "name": "rejected", "mtls": {"enabledBackend": "ca", "backends": [ca]}})
     except urllib.error.HTTPError as error:
@@ -79,10 +79,10 @@ def rejection(node: Node, issuer: str) -> str:
 
 
 def issues_directly_and_through_an_intermediate(cluster: Cluster, kube: Kube, node: Node) -> None:
-    assert "install cert-manager" in rejection(node, "mesh")
+    assert "install cert-manager" in (why := rejection(node, "mesh")), why
     issuer = Issuer(cluster)
-    assert "no policy allows it" in rejection(node, "denied")
-    assert "has not answered" in rejection(node, "absent")
+    assert "no policy allows it" in (why := rejection(node, "denied")), why
+    assert "has not answered" in (why := rejection(node, "absent")), why
     modes = {
         "direct": backend("mesh", commonName='{{ tag "app" }}.mesh', dnsNames=["web.example.org"]),
         "below": backend("mesh", caCert={"inlineString": issuer.root.read_text()}, intermediate={"expiration": "7d"}),

@@ -17,7 +17,7 @@ PROBES = {"readinessProbe": {"httpGet": {"path": "/", "port": 8080}}, "livenessP
 def add_mesh(kube: Kube, name: str, backend: Json) -> None:
     """Creates a mesh with mTLS in which all may call all, and a namespace of it with the Service `web`."""
     spec = {"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca"} | backend]}, "meshServices": {"mode": "Exclusive"}}
-    until("the webhooks answer", lambda: kube("POST", f"{KUMA}/meshes", custom("Mesh", name, spec)))
+    kube("POST", f"{KUMA}/meshes", custom("Mesh", name, spec))
     allow = {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]}
     kube("POST", f"{KUMA}/namespaces/{SYSTEM}/meshtrafficpermissions", custom("MeshTrafficPermission", name, allow, labels={"kuma.io/mesh": name}))
     kube.add_namespace(name, {"kuma.io/sidecar-injection": "enabled", "kuma.io/mesh": name})
@@ -37,7 +37,8 @@ class Pod:
         self.init, self.sidecar = self.spec["initContainers"]
         self.token = cluster.folder / f"{namespace}.token"
         self.renew_token()
-        script = "mount -t tmpfs tmpfs /dev/shm && mount -o remount,bind,ro / && exec sleep infinity"
+        script = """mount -t tmpfs tmpfs /dev/shm && echo nameserver 127.0.0.1 > /dev/shm/resolv.conf &&
+            mount --bind /dev/shm/resolv.conf /etc/resolv.conf && mount -o remount,bind,ro / && exec sleep infinity"""
         cluster.spawn(f"{namespace}-pause", "unshare", "--net", "--mount", "sh", "-c", script)
         pause = self.process("pause")
         until("the Pod has its namespaces", lambda: Path(f"/proc/{pause}/comm").read_text() == "sleep\n", 30, 0.05)
