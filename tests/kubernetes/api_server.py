@@ -278,6 +278,35 @@ class Zone:
         until("it is mirrored", lambda: kube.names(f"{KUMA}/dataplanes") == {"billing-1"})
         assert node("GET", f"{MESH}/secrets/default.ca-builtin-cert-ca")["data"] == ca
 
+    def a_zone_with_a_global_mirrors_what_that_sends(self) -> None:
+        cluster, kube = self.cluster, self.kube
+        for member in (self.node, *self.others):
+            member.kill()
+        top = Node(cluster, 3, RAFT_NEW_CLUSTER="true", MODE="global", MULTIZONE_GLOBAL_KDS_GRPC_PORT=7035, MULTIZONE_GLOBAL_KDS_TLS_ENABLED="false")
+        top.start()
+        policy = {"type": "MeshTimeout", "mesh": "all", "name": "shared", "spec": timeout("9s")}
+        top("PUT", "/meshes/all", {"type": "Mesh", "name": "all", "skipCreatingInitialPolicies": ["*"], **MTLS})
+        top("PUT", "/meshes/all/meshtimeouts/shared", policy)
+        synced = {"MULTIZONE_ZONE_NAME": "east", "MULTIZONE_ZONE_GLOBAL_ADDRESS": "grpc://127.0.0.1:7035"}
+        Node(cluster, 4, RAFT_NEW_CLUSTER="true", RUNTIME_KUBERNETES_ADMISSION_SERVER_PORT=7004, **synced).start()
+
+        def copies() -> list[str]:
+            return [name for name in kube.names(f"{KUMA}/namespaces/{SYSTEM}/meshtimeouts") if name.startswith("shared-")]
+
+        until("the Mesh and its policy are mirrored", lambda: "all" in kube.names(f"{KUMA}/meshes") and copies())
+        assert kube.names(SECRETS) <= {"admin-user-token", "ikada-control-plane-join"}
+        kube.add_namespace("shop", {"kuma.io/sidecar-injection": "enabled", "kuma.io/mesh": "all"})
+        until("the webhooks answer", lambda: kube("POST", TIMEOUTS, custom("MeshTimeout", "local", timeout("1s"), labels={"kuma.io/mesh": "all"})))
+        kube.expect_refusal("GLOBAL", "POST", f"{KUMA}/meshes", custom("Mesh", "own", {}))
+        kube("POST", f"{SHOP}/pods", pod("web-1", "web"))
+        kube.set_status("shop", "web-1", "10.90.1.2", is_ready=True)
+        until(
+            "the global has the Pod and the policy", lambda: top.names("/meshes/all/dataplanes") and len(top.names("/meshes/all/meshtimeouts")) == 2
+        )
+        top("DELETE", "/meshes/all/meshtimeouts/shared")
+        until("the copy is deleted", lambda: not copies())
+        self.there_are_only_watches_at_rest()
+
 
 def main(cluster: Cluster, is_short: bool) -> None:
     zone = Zone(cluster)
@@ -295,6 +324,7 @@ def main(cluster: Cluster, is_short: bool) -> None:
         (zone.machines_change_while_the_api_server_is_down, True),
         (zone.the_mirror_catches_up_when_it_is_back, False),
         (zone.another_cluster_changes_nothing_until_it_is_confirmed, False),
+        (zone.a_zone_with_a_global_mirrors_what_that_sends, False),
     ]
     for step, is_in_short in steps:
         if is_in_short or not is_short:
