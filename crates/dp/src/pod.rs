@@ -33,7 +33,7 @@ pub struct Pod {
     #[arg(long, hide = true, env = "INSTANCE_IP")]
     pub pod_ip: Option<String>,
     #[arg(long, hide = true, env = "KUMA_APPLICATION_PROBE_PROXY_PORT", default_value_t = 0)]
-    application_probe_proxy_port: u16,
+    pub application_probe_proxy_port: u16,
     /// The only paths that the probe proxy serves.
     #[arg(long, hide = true, env = "IKADA_DP_PROBES", value_delimiter = ',')]
     pub probes: Vec<String>,

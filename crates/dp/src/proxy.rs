@@ -38,6 +38,9 @@ impl Proxy {
 
     fn read_blocking(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
         args.unused.warn();
+        if args.pod.application_probe_proxy_port != 0 && args.probe_port().is_none() {
+            tracing::warn!("KUMA_APPLICATION_PROBE_PROXY_PORT has no effect outside a Pod: use the probes of the Dataplane");
+        }
         let from_stdin = args.transparent_proxy_config.iter().chain(&args.dataplane_file).filter(|path| path.as_os_str() == "-");
         ensure!(from_stdin.count() <= 1, "only one file can be read from standard input");
         let is_sidecar = args.proxy_type == ProxyKind::Dataplane;
