@@ -88,7 +88,7 @@ test("a mesh goes from allowing all to least privilege, and no legitimate reques
     await expect(steps).toContainText("No call that was seen would have been denied");
 
     await steps.getByRole("button", { name: "Enforce" }).click();
-    await expect(page.getByRole("table", { name: "Calls whose permission changes" })).toContainText(/frontend.*payments.*Allowed.*Denied/);
+    await expect(page.getByRole("dialog")).toContainText(/Every call that was seen and is allowed stays allowed.*calls would no longer get through/);
     await expect(page.getByRole("dialog").getByRole("button", { name: "Enforce" })).toBeDisabled();
     await gui.check("permissions-enforce");
     await page.getByLabel("I accept these risks").check();

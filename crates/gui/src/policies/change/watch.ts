@@ -30,6 +30,7 @@ async function follow(revision: number, first: Watched, rest: AsyncGenerator<Wat
   let last = first;
   const show = (state: Watched) => {
     last = state;
+    if (state.rollback) expectChange();
     queryClient.setQueryData(["watch", revision], state);
   };
   show(first);

@@ -2,7 +2,7 @@
 
 import "../policies.css";
 import { Check, RefreshCw, ShieldOff } from "lucide-react";
-import { type ReactNode, useState } from "react";
+import { type ReactNode, useEffect, useState } from "react";
 import { ApiError, type Schemas } from "../../api/client";
 import { count, duration, plural } from "../../format";
 import { useCan } from "../../session/permissions";
@@ -10,6 +10,7 @@ import { Badge, Button, Card, Empty, Forbidden, Loaded, Loading, Notice, Page, R
 import { usePathParam } from "../../url";
 import { Rollout } from "../change/Rollout";
 import { WatchReport } from "../change/WatchReport";
+import { useWatched } from "../change/watch";
 import { useAccess } from "../ownership";
 import { AllowDialog } from "./AllowDialog";
 import { type ObservedCall, PlanTables } from "./PlanTables";
@@ -62,7 +63,7 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
   const shadow = {
     notStarted: batch ? "Store the proposal as shadow policies, which deny nothing. Then leave it for a while." : plan.refusal,
     shadow: `The proposal has been in shadow for ${duration((shadowSeconds ?? 0) * 1000)}. ${outcome}`,
-    enforced: "The proposal has left the shadow.",
+    enforced: "The shadow policies were put in force.",
   };
   return (
     <ol className="policy-steps" aria-label="Steps">
@@ -89,7 +90,7 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
         actions={stage === "enforced" ? button("rollback", "Roll back", false) : stage === "shadow" && button("enforce", "Enforce", !denied)}
       >
         {stage === "enforced"
-          ? "The permissions are in force. Other calls are denied."
+          ? "The permissions are in force. A call that none of them allows is denied."
           : "One write puts the proposal in force, and removes what allows every client. You can roll it back."}
       </StepCard>
     </ol>
@@ -104,9 +105,9 @@ function Replaced({ mesh, plan, keep, onKeep }: { mesh: string; plan: Plan; keep
     <Card title="Permissions that allow every client" description="Enforcing removes them, or that part of them. All other permissions stay.">
       {all.map(({ type, name }) => (
         <div key={`${type} ${name}`} className="row">
-          <span className="grow">
+          <p className="grow">
             <ResourceLink to={{ type, mesh, name }} /> <span className="muted">{type}</span>
-          </span>
+          </p>
           <label className="row">
             <input
               type="checkbox"
@@ -127,6 +128,11 @@ function Content({ mesh }: { mesh: string }) {
   const [revision, setRevision] = useState<number>();
   const query = usePlan(mesh, "shadow", keep);
   const reason = useAccess(mesh).whyNot("create", { type: "MeshTrafficPermission", mesh, name: "" });
+  const wasRolledBack = !!useWatched(revision ?? 0)?.rollback;
+  const { refetch } = query;
+  useEffect(() => {
+    if (wasRolledBack) void refetch();
+  }, [wasRolledBack, refetch]);
   const onSaved = (saved: number) => {
     setOpen(undefined);
     setRevision(saved);
