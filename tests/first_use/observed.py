@@ -202,26 +202,41 @@ def predicted_denial(mesh: Mesh) -> None:
     mesh.cp.delete(deny)
 
 
+def vanished_calls(mesh: Mesh) -> None:
+    redirect = {"type": "RequestRedirect", "requestRedirect": {"hostname": "elsewhere.test"}}
+    rule = {"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"filters": [redirect]}}
+    to = [{"targetRef": {"kind": "MeshService", "name": "api"}, "rules": [rule]}]
+    route = resource("MeshHTTPRoute", "away", {"targetRef": {"kind": "Dataplane", "name": "web"}, "to": to})
+    with load(WEB_TO_API, WEB_TO_API, WEB_TO_API):
+        ctl(watched(2), 3, "from web to api have become rarer", given=route)
+    mesh.cp.delete(route)
+    becomes(WEB_TO_API, "ok")
+
+
 @contextlib.contextmanager
-def bad_timeout_stored(mesh: Mesh) -> Iterator[subprocess.Popen[str]]:
-    """Starts a watch without traffic, so that nothing fails until the caller makes calls."""
+def bad_timeout(mesh: Mesh, printed: str) -> Iterator[subprocess.Popen[str]]:
+    """Starts a watch, and waits until it has printed a text. Nothing fails until the caller makes calls."""
     file = mesh.cp.home / "timeout.yaml"
     file.write_text(json.dumps(timeout("1ms")))
     command = [*IKADACTL, "apply", "-f", str(file), "--watch=11s", "--rollback-on-error"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
-        assert process.stdout and any("even if you interrupt" in line for line in process.stdout)
+        assert process.stdout and any(printed in line for line in process.stdout)
         yield process
 
 
 def client_leaves(mesh: Mesh) -> None:
-    with bad_timeout_stored(mesh) as process:
+    with bad_timeout(mesh, "Measuring") as process:
+        process.send_signal(signal.SIGKILL)
+    until("the watch has ended", lambda: "The client left before the write" not in mesh.cp.log.read_text())
+    assert mesh.request_timeout() == "9s"
+    with bad_timeout(mesh, "even if you interrupt") as process:
         process.send_signal(signal.SIGKILL)
     with load(WEB_TO_API):
         until("the node has rolled back", lambda: mesh.request_timeout() != "9s")
 
 
 def later_change(mesh: Mesh) -> None:
-    with bad_timeout_stored(mesh) as process:
+    with bad_timeout(mesh, "even if you interrupt") as process:
         mesh.cp.apply(timeout("2ms"))
         with load(WEB_TO_API, WEB_TO_API):
             apps.expect("the watch", process.communicate()[0], "It was not rolled back", "to-api has changed since")
@@ -232,7 +247,7 @@ def main() -> None:
     mesh = Mesh(bed.enter())
     cases: list[Callable[[Mesh], None]] = [least_privilege, timeouts, rejection]
     if int(sys.argv[1]) > 1:
-        cases += [too_little_traffic, predicted_denial, client_leaves, later_change]
+        cases += [too_little_traffic, predicted_denial, vanished_calls, client_leaves, later_change]
     for case in cases:
         began = time.monotonic()
         case(mesh)

@@ -62,7 +62,8 @@ pub struct Apply {
     pub take_over: bool,
     #[command(flatten)]
     pub write: WriteFlags,
-    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h)
+    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h).
+    /// The proxies get 2 minutes, unless you add --wait --timeout
     #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with = "dry_run")]
     pub watch: Option<Duration>,
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail

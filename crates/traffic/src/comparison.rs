@@ -13,7 +13,7 @@ use ikada_api_types::{
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// Fewer calls than this cannot show that a change is harmless.
-const MIN_CALLS: u64 = 20;
+pub const MIN_CALLS: u64 = 20;
 /// A rise needs this many failures after the change, and this many calls before it.
 const MIN_FAILURES: u64 = 5;
 /// The share of failures must rise by this much, and by this many standard errors. The second limit is high because a watch compares many

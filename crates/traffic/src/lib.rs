@@ -17,7 +17,7 @@ pub mod permissions;
 mod sample;
 mod stats;
 
-pub use comparison::{Affected, Comparison};
+pub use comparison::{Affected, Comparison, MIN_CALLS};
 pub use destinations::{Destination, Destinations, stat_name};
 pub use directory::{Directory, Proxy, Target};
 pub use graph::{Graph, Route};

@@ -112,6 +112,15 @@ async fn every_form_of_allow_all_is_replaced_and_denials_stay() {
 }
 
 #[tokio::test]
+async fn a_zone_of_several_says_what_it_cannot_see_and_labels_its_policies() {
+    let mut all = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    all["labels"] = json!({"kuma.io/origin": "zone"});
+    let app = start(Mode::Zone { federated: true }, vec![all]).await;
+    step(&app, "step=shadow").await;
+    assert!(plan(&app, "").await.risks[0].contains("other zones"));
+}
+
+#[tokio::test]
 async fn a_proposal_never_widens_a_narrower_permission() {
     let mut health = rules("allow", "Prefix", "spiffe://default");
     health["rules"][0]["default"]["allow"][0]["method"] = "GET".into();

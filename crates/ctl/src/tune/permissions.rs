@@ -5,7 +5,7 @@ use crate::base::{
     args::Format,
     batch::{self, WriteFlags},
     client::{Client, encode},
-    exit,
+    exit, names,
     output::{self, warn},
     typed,
 };
@@ -96,11 +96,13 @@ fn report(plan: &PermissionPlan) -> String {
         }
         (PermissionStage::Enforced, _) => "The proposal is enforced. --rollback undoes that.".to_owned(),
     };
+    let more_kept = (plan.kept.len() > MAX_ROWS).then(|| format!("and {} more, which -o json lists", plan.kept.len() - MAX_ROWS));
     [
         bounded_table(&["CLIENT", "SERVICE", "CALLS", "WHEN ENFORCED"], plan.calls.iter().map(call_row).collect(), MAX_CALLS),
         "\n".to_owned(),
         bounded_table(&["PROXY", "SERVICE", "ZONE", "OBSERVED"], plan.proxies.iter().map(proxy_row).collect(), MAX_ROWS),
         list("Enforcing removes what allows every client from:", plan.replaced.iter().map(ToString::to_string)),
+        list("These permissions stay:", plan.kept.iter().take(MAX_ROWS).map(ToString::to_string).chain(more_kept)),
         list("Risks:", plan.risks.iter().cloned()),
         list("Notes:", plan.notes.iter().cloned()),
         format!("\n{}\n", output::shown(&next)),
@@ -145,10 +147,11 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
     ensure!(has_step || !(args.write.wait || args.write.message.is_some()), "--wait and --message need --shadow, --enforce or --rollback");
     ensure!(!has_step || tune.output == Format::Table, "--output applies only to the report: leave the step out");
     let step = [("enforce", args.enforce), ("rollback", args.rollback)].into_iter().find(|(_, is)| *is).map_or("shadow", |(step, _)| step);
-    let time_limit = tune.time_limit.min(MAX_TIME_LIMIT);
+    let (mesh, time_limit) = (tune.mesh.as_deref().unwrap_or("default"), tune.time_limit.min(MAX_TIME_LIMIT));
+    names::require_mesh(client, mesh).await?;
     let path = format!(
         "/meshes/{}/_permissions?step={step}&minObserved={}&timeLimit={}&acceptRisks={}{}",
-        encode(tune.mesh.as_deref().unwrap_or("default")),
+        encode(mesh),
         tune.min_observed.as_secs(),
         time_limit.as_secs(),
         args.accept_risks,
@@ -161,7 +164,8 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         let would_deny = plan.calls.iter().any(|call| call.status == CallStatus::WouldBeDenied);
         return Ok(if would_deny { ExitCode::from(exit::NO) } else { ExitCode::SUCCESS });
     }
-    plan.risks.iter().filter(|_| args.enforce).chain(plan.notes.iter().filter(|_| !args.shadow)).for_each(|text| warn(text));
+    plan.notes.iter().filter(|_| !args.shadow).for_each(|text| output::note(format_args!("{}\n", output::shown(text))));
+    plan.risks.iter().filter(|_| args.enforce).for_each(|text| warn(text));
     let Some(mut request) = plan.batch else {
         let can_accept = args.enforce && !args.accept_risks && !plan.risks.is_empty() && plan.stage == PermissionStage::Shadow;
         let hint = if can_accept { " --accept-risks writes anyway." } else { "" };

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that a sentence lists before it only counts.
 const NAMED: usize = 5;
+/// Envoy updates its uptime only when it flushes its statistics, and reading all proxies takes time.
+const UPTIME_LAG_SECONDS: u64 = 60;
 
 /// A sentence that ends with a list of names, unless there are none.
 fn naming<T: AsRef<str>>(sentence: &str, names: impl IntoIterator<Item = T>) -> Option<String> {
@@ -45,7 +47,7 @@ pub(super) fn describe(plan: &mut PermissionPlan, directory: &Directory, observe
         naming(&format!("These services were observed for less than {}", span(min_seconds)), younger_than(min_seconds)),
         naming(
             "All Envoys of these services have started since the proposal was stored, so earlier calls are unknown",
-            younger_than(plan.shadow_seconds.unwrap_or_default()),
+            younger_than(plan.shadow_seconds.unwrap_or_default().saturating_sub(UPTIME_LAG_SECONDS)),
         ),
         naming("These services have served calls whose client was not observed", nodes(&calls.without_known_client)),
         naming("These services were called but have no proxy now, so they get no permission", nodes(&calls.without_proxies)),

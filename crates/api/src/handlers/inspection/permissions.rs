@@ -28,7 +28,7 @@ use ikada_explain::{
     Explainer,
     least_privilege::{AllowError, Edits, Options, PlanError, Subject},
 };
-use ikada_model::{Kind, Mode, Resource, rest};
+use ikada_model::{Kind, Mode, Resource, labels::ORIGIN, rest};
 use ikada_traffic::{Directory, Observed};
 use ikada_world::World;
 use serde_json::Value;
@@ -66,7 +66,7 @@ pub fn directory(state: &ApiState, world: &World, mesh: &str) -> Directory {
 }
 
 /// The write, on the condition that its resources are still as they are in this world.
-fn batch_of(world: &World, edits: Edits, message: String) -> BatchRequest {
+fn batch_of(state: &ApiState, world: &World, edits: Edits, message: String) -> BatchRequest {
     let mut batch = BatchRequest { message, ..BatchRequest::default() };
     for (key, new) in edits {
         let etag = world.get(&key).and_then(|stored| etag(stored.version).to_str().ok().map(str::to_owned));
@@ -74,7 +74,12 @@ fn batch_of(world: &World, edits: Edits, message: String) -> BatchRequest {
         match new.map(|new| rest::to_value(&new, &Value::Null)) {
             Some(Value::Object(mut fields)) => {
                 fields.retain(|field, _| !["creationTime", "modificationTime", "kri", "status"].contains(&field.as_str()));
-                batch.resources.push(fields.into());
+                let mut resource = Value::from(fields);
+                // A zone with a global accepts only the policies that say where they are from.
+                if state.options.mode == (Mode::Zone { federated: true }) {
+                    resource["labels"][ORIGIN] = "zone".into();
+                }
+                batch.resources.push(resource);
             }
             _ => batch.delete.push(ResourceId::from(&key)),
         }
@@ -159,7 +164,7 @@ pub async fn plan(call: Call) -> Result<Json<PermissionPlan>, ApiError> {
         let subject = Subject { world: &world, mesh: &mesh, directory: &directory, is_local: &is_local };
         let explainer = Explainer { time_limit: explainer.time_limit.max(time_limit / 2), ..explainer.clone() };
         explainer.permission_plan(&subject, &observed, options).map(|(plan, edits)| match edits {
-            Ok(edits) => PermissionPlan { batch: Some(batch_of(&world, edits, message.to_owned())), ..plan },
+            Ok(edits) => PermissionPlan { batch: Some(batch_of(&call.state, &world, edits, message.to_owned())), ..plan },
             Err(refusal) => PermissionPlan { refusal: Some(refusal.to_string()), ..plan },
         })
     };
@@ -181,7 +186,7 @@ pub async fn allow(call: Call) -> Result<Json<CallPermission>, ApiError> {
         let is_local = |resource: &Resource| is_local(&call.state, resource);
         let subject = Subject { world: &world, mesh: &mesh, directory: &directory(&call.state, &world, &mesh), is_local: &is_local };
         match explainer.allow_call(&subject, &client, &service) {
-            Ok(edits) => Ok(CallPermission { batch: Some(batch_of(&world, edits, "allow one call".to_owned())), refusal: None }),
+            Ok(edits) => Ok(CallPermission { batch: Some(batch_of(&call.state, &world, edits, "allow one call".to_owned())), refusal: None }),
             Err(error @ AllowError::NotFound(_)) => Err(ApiError::new(StatusCode::NOT_FOUND, TITLE, error.to_string())),
             Err(refusal) => Ok(CallPermission { batch: None, refusal: Some(refusal.to_string()) }),
         }

@@ -25,6 +25,7 @@ use ikada_api_types::{
     batch::{BatchRequest, PendingProxy, ProxyState, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
+use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
@@ -207,6 +208,12 @@ impl Watch {
     fn conclusion(&self, revision: u64, is_complete: bool) -> (WatchState, String) {
         let calls = self.calls.compared();
         let quiet = calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic).count();
+        // A route that answers in place of the service makes calls vanish from the statistics, and must not pass beside healthy ones.
+        let is_doubtful = |call: &&WatchedCall| call.verdict == CallVerdict::TooLittleTraffic && call.before.calls.max(call.after.calls) >= MIN_CALLS;
+        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(is_doubtful) {
+            let reason = format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged.");
+            return (WatchState::Inconclusive, format!("Revision {revision} stays. {reason}"));
+        }
         let (state, reason) = match calls.len() - quiet {
             _ if !is_complete => (WatchState::Inconclusive, "Some proxies have not acknowledged it.".to_owned()),
             _ if self.calls.is_empty() && self.calls.is_preview_complete() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
