@@ -95,6 +95,8 @@ class Mesh:
         for number, definition in enumerate(definitions):
             definition["networking"]["admin"] = {"port": 9910 + number}
             self.proxies[definition["name"]] = Sidecar(self.cp, definition, "--concurrency=1", readiness_port=9920 + number)
+        # A change of permissions drains the server's connections. Without a drain time, Envoy would close them in the middle of a call.
+        self.proxies["api"].drain_seconds = 4
         listeners = [{"port": EDGE, "protocol": "HTTP"}]
         gateway = {"type": "MeshGateway", "mesh": "default", "name": "edge", "selectors": [{"match": tags}], "conf": {"listeners": listeners}}
         rule = {"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": [{"kind": "MeshService", "name": "api"}]}}
@@ -197,7 +199,7 @@ def predicted_denial(mesh: Mesh) -> None:
     job = {"spiffeID": {"type": "Exact", "value": "spiffe://default/job"}}
     deny = resource("MeshTrafficPermission", "no-job", {"rules": [{"default": {"deny": [job]}}]})
     with load(JOB_TO_API) as answers:
-        ctl(watched(2), 0, "denied as predicted", given=deny)
+        ctl(watched(3), 0, "denied as predicted", given=deny)
     assert answers[-1].startswith("403"), answers[-1]
     mesh.cp.delete(deny)
 
