@@ -449,6 +449,8 @@ pub static SETTINGS: &[Setting] = &[
         "Labels of a Pod that name its Workload, in the order of preference. Without any, the service account names it."),
     shared("runtime.kubernetes.disallowMultipleMeshesPerNamespace", "RUNTIME_KUBERNETES_DISALLOW_MULTIPLE_MESHES_PER_NAMESPACE", Bool, "false",
         "Rejects a Pod whose namespace has proxies of another mesh."),
+    shared("runtime.kubernetes.deployGateways", "RUNTIME_KUBERNETES_DEPLOY_GATEWAYS", Bool, "false",
+        "Deploys MeshGatewayInstances and serves Gateway API. The control plane then needs to write Deployments and Services, and to read Secrets, in all namespaces."),
     local("runtime.kubernetes.clientConfig.qps", "RUNTIME_KUBERNETES_CLIENT_CONFIG_QPS", Int, "100",
         "Maximum writes per second with which the leader mirrors Dataplanes, MeshServices and status to the API server."),
     shared("runtime.universal.dataplaneCleanupAge", "RUNTIME_UNIVERSAL_DATAPLANE_CLEANUP_AGE", Duration, "72h0m0s",

@@ -198,7 +198,7 @@ impl Service {
                 target => TargetPort::Number(number(target)),
             },
             node_port: number(&port["nodePort"]),
-            app_protocol: text(&port["appProtocol"]),
+            app_protocol: if port["appProtocol"] == "kubernetes.io/h2c" { "http2".to_owned() } else { text(&port["appProtocol"]) },
         };
         Service {
             meta: Meta::read(object),

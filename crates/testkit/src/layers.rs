@@ -37,7 +37,7 @@ const LAYERS: [(Layer, &[Layer], &str); 7] = [
          model-derive otlp otlp-client pki portable-fs rego request-budget store tcp-connect trace world xds zone-state",
     ),
     (Node, &[Base], "config metrics"),
-    (Core, &[Base], "admission envoy explain k8s-inject k8s-resources k8s-workloads policy traffic xds-planner"),
+    (Core, &[Base], "admission envoy explain k8s-gateway k8s-inject k8s-resources k8s-workloads policy traffic xds-planner"),
     (Components, &[Base, Node, Core], "cloud cluster controllers k8s kds mads proxies raft"),
     (Rest, &[Base, Core], "api gui"),
     (Programs, &[Base, Node, Core, Components, Rest], "backup checks cp dp ikadactl installer profiler rate-limit"),
