@@ -94,6 +94,7 @@ SUITES = {
     ),
     "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
     "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=200),)),
+    "gateway-api": Suite((*KUBELET, program("go", "golang-go")), full=(script("kubernetes/gateway_api.py", seconds=900, alone=True),)),
     "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(

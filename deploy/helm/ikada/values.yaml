@@ -76,6 +76,12 @@ controlPlane:
   tolerations: []
   priorityClassName: ""
 
+gateways:
+  # Deploys MeshGatewayInstances and serves Gateway API. The control plane may then write Deployments and Services, and read Secrets, in all namespaces.
+  enabled: false
+  # The name of a GatewayClass to create, such as kuma. The cluster must have the CRDs of Gateway API for that.
+  className: ""
+
 # The zone ingress receives calls from other zones.
 ingress:
   enabled: false

@@ -23,6 +23,7 @@ const TEMPLATES: &[&str] = &[
     chart!("templates/rbac.yaml"),
     chart!("templates/control-plane.yaml"),
     chart!("templates/zone-proxies.yaml"),
+    chart!("templates/gateways.yaml"),
     chart!("templates/webhooks.yaml"),
 ];
 
