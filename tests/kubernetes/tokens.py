@@ -4,7 +4,6 @@ import contextlib
 import os
 import time
 from collections.abc import Iterator
-from urllib.parse import unquote
 
 from cluster import NODE, ROOT, Cluster, Json, enter, until
 from outside import BIN, CORE, Kube, Node, install, pod
@@ -55,8 +54,10 @@ def main(cluster: Cluster) -> None:
         )
 
     def is_refused(credential: str, reason: str) -> None:
+        refusals = cluster.folder / f"{node.name}.log"
+        earlier = len(refusals.read_text())
         with sidecar(credential):
-            until(f"the sidecar is told {reason!r}", lambda: reason in unquote(log.read_text()), 120, 0.1)
+            until(f"a stream is refused with {reason!r}", lambda: reason in refusals.read_text()[earlier:], 120, 0.1)
             assert not streams()
         print(f"ok  refused: {reason}", flush=True)
 
