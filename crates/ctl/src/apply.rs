@@ -62,7 +62,8 @@ pub struct Apply {
     pub take_over: bool,
     #[command(flatten)]
     pub write: WriteFlags,
-    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h)
+    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h).
+    /// The proxies get 2 minutes, unless you add --wait --timeout
     #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with = "dry_run")]
     pub watch: Option<Duration>,
     /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
@@ -243,7 +244,7 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
     if failed {
         bail!("failed to validate some resources");
     }
-    if ready.is_empty() && !skipped.is_empty() {
+    if root.is_some() && ready.is_empty() && !skipped.is_empty() {
         bail!("the files have no resource of a mesh");
     }
     Ok(ready)
