@@ -93,7 +93,7 @@ SUITES = {
         NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)
     ),
     "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
-    "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=200),)),
+    "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=100),)),
     "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
