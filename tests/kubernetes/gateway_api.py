@@ -13,7 +13,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import yaml
+import yaml  # type: ignore[import-untyped]
 import zone
 from cluster import ON_NODE, ROOT, Cluster, Failure, Json, enter, run, until
 from outside import BIN, CHART, SYSTEM, Node, custom
