@@ -3,6 +3,7 @@
 use crate::{
     Runtime, defaults,
     events::Events,
+    gateway,
     guard::{self, Guard},
     mirror::{self, Mirror},
     object::Reference,
@@ -100,6 +101,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         () = guard::run(&leader) => {}
         () = mirror::run(&leader) => {}
         () = defaults::run(&leader) => {}
+        () = gateway::run(&leader) => {}
         () = registration::run(&leader) => {}
         () = leader.mode_changed() => {}
     }

@@ -6,6 +6,7 @@ mod cert_manager;
 mod defaults;
 mod events;
 pub mod formation;
+mod gateway;
 mod guard;
 mod leader;
 mod mirror;
