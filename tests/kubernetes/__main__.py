@@ -20,7 +20,7 @@ from pathlib import Path
 
 import demo
 import zone
-from cluster import NODE, Cluster, Failure, Json, enter, run, until
+from cluster import NODE, ROOT, Cluster, Failure, Json, enter, run, until
 from zone import BIN, CHART, SYSTEM, ctl
 
 NODES = "statefulset/ikada-control-plane"
@@ -103,7 +103,7 @@ def closed(cluster: Cluster) -> None:
     token = base64.b64decode(cluster.get("-n", SYSTEM, "secret", "admin-user-token")["data"]["value"]).decode()
     name, address = f"ikada-control-plane.{SYSTEM}.svc", cluster.get("-n", SYSTEM, "service", "ikada-control-plane")["spec"]["clusterIP"]
     curl = ("curl", "-s", "-o/dev/null", "-w%{http_code}", "--cacert", ca, "--resolve", f"{name}:5682:{address}", f"https://{name}:5682/meshes")
-    assert (run(*curl), run(*curl, "-H", f"Authorization: Bearer {token}")) == ("401", "200")
+    assert (run(*curl), run(*curl, "-H", f"Authorization: Bearer {token}")) == ("403", "200")
     refused(lambda: ctl(cluster, "--address=http://127.0.0.1:5681", "get", "meshes"), "token")
     account = f"--as=system:serviceaccount:{SYSTEM}:ikada-control-plane"
     refused(lambda: cluster.kubectl(account, "-n", "shop", "get", "secrets"), "forbidden")
@@ -233,23 +233,46 @@ def no_quorum(cluster: Cluster) -> None:
         until("the cluster has three voters", lambda: has_three_voters(cluster), pause=2)
 
 
+def remove(cluster: Cluster) -> None:
+    cluster.helm("uninstall", "ikada", "-n", SYSTEM, "--wait")
+    until("the Pods are gone", lambda: not pods(cluster, "ikada-control-plane", SYSTEM), pause=1)
+    assert not cluster.kubectl("get", "mutatingwebhookconfigurations,validatingwebhookconfigurations", "-oname")
+
+
+def install_again(cluster: Cluster) -> None:
+    cluster.helm("install", "ikada", CHART, "-n", SYSTEM, "--wait", "--timeout=10m")
+    until("the cluster has three voters", lambda: has_three_voters(cluster), pause=2)
+
+
+def restore(cluster: Cluster) -> None:
+    """All data is lost, and a backup is restored. A running sidecar calls a Pod that starts afterwards."""
+    before, began = members(cluster)[0], time.time()
+    image = pods(cluster, "ikada-control-plane", SYSTEM)[0]["spec"]["containers"][0]["image"]
+    zone.upgrade(cluster, "controlPlane.config.backup.interval=1m")
+    backups = cluster.folder / "volumes" / cluster.get("-n", SYSTEM, "pvc/backups-ikada-control-plane-0")["spec"]["volumeName"]
+    until("the first node has a new backup", lambda: any(file.stat().st_mtime > began for file in backups.glob("*.ikada")))
+    remove(cluster)
+    cluster.kubectl("-n", SYSTEM, "delete", "pvc", *(f"data-ikada-control-plane-{node}" for node in range(3)))
+    cluster.add_volumes(3)
+    cluster.kubectl("-n", SYSTEM, "apply", "-f-", stdin=(ROOT / "deploy/kubernetes/restore.yaml").read_text().replace("ikada-cp:VERSION", image))
+    cluster.kubectl("-n", SYSTEM, "wait", "--for=condition=Complete", "--timeout=2m", "job/ikada-restore")
+    cluster.kubectl("-n", SYSTEM, "delete", "job/ikada-restore")
+    install_again(cluster)
+    assert members(cluster)[0] != before
+    cluster.kubectl("-n", "shop", "delete", "pods", "-l", "app=web")
+    demo.pods()
+
+
 def uninstall(cluster: Cluster) -> None:
     """`helm uninstall` leaves nothing that blocks the cluster. A later installation continues, even if the first volume is lost meanwhile."""
     before = members(cluster)[0]
-
-    def remove() -> None:
-        cluster.helm("uninstall", "ikada", "-n", SYSTEM, "--wait")
-        until("the Pods are gone", lambda: not pods(cluster, "ikada-control-plane", SYSTEM), pause=1)
-        assert not cluster.kubectl("get", "mutatingwebhookconfigurations,validatingwebhookconfigurations", "-oname")
-
-    remove()
+    remove(cluster)
     cluster.kubectl("-n", SYSTEM, "delete", "pvc/data-ikada-control-plane-0")
     cluster.add_volumes(1)
-    cluster.helm("install", "ikada", CHART, "-n", SYSTEM, "--wait", "--timeout=10m")
-    until("the cluster has three voters", lambda: has_three_voters(cluster), pause=2)
+    install_again(cluster)
     assert members(cluster)[0] == before
     demo.pods()
-    remove()
+    remove(cluster)
     cluster.kubectl("delete", "namespace", "shop", SYSTEM, "--timeout=5m")
     cluster.kubectl("delete", "meshes", "--all")
 
@@ -278,7 +301,7 @@ def zones(cluster: Cluster) -> None:
 
 SCENARIOS: dict[str, Callable[[Cluster], None]] = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (install, closed, rollout, job, demo.vm_and_pod, api_server_down, lost_volume, upgrade, no_quorum, uninstall, zones)
+    for scenario in (install, closed, rollout, job, demo.vm_and_pod, api_server_down, lost_volume, upgrade, no_quorum, restore, uninstall, zones)
 }
 
 

@@ -1,5 +1,6 @@
 """The chart's zone and the example on a cluster, and a VM beside them. The demo and the scenarios share them."""
 
+import json
 import os
 import re
 import shlex
@@ -20,6 +21,7 @@ BIN = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").resolve()
 ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").resolve()
 BUSYBOX = tools.CONTAINERS_DIR / "bin/busybox"
 CHART, SYSTEM = ROOT / "deploy/helm/ikada", "kuma-system"
+BALANCER = "10.92.0.1"
 PROXY_USER = 5678
 
 
@@ -65,14 +67,17 @@ def ctl(cluster: Cluster, *arguments: object, node: int = 0, namespace: str = SY
 
 
 def upgrade(cluster: Cluster, *values: str) -> None:
-    cluster.helm("upgrade", "ikada", CHART, "-n", SYSTEM, "--reuse-values", *(f"--set={value}" for value in values), "--wait", "--timeout=10m")
+    cluster.helm("upgrade", "ikada", CHART, "-n", SYSTEM, "--reuse-values", *(f"--set={value}" for value in values))
     cluster.kubectl("-n", SYSTEM, "rollout", "status", "statefulset/ikada-control-plane", "--timeout=10m")
 
 
 def open_to_vms(cluster: Cluster) -> str:
-    """Gives the control plane a node port, and returns its URL."""
-    upgrade(cluster, *(f"controlPlane.externalService.{value}" for value in ("enabled=true", "type=NodePort", f"names={{{NODE}}}")))
-    return f"https://{NODE}:{cluster.get('-n', SYSTEM, 'service', 'ikada-external')['spec']['ports'][0]['nodePort']}"
+    """Gives the control plane a load balancer, and returns its URL. A cloud would assign the address, which kube-proxy then forwards."""
+    upgrade(cluster, "controlPlane.externalService.enabled=true", f"controlPlane.externalService.names={{{BALANCER}}}")
+    status = json.dumps({"status": {"loadBalancer": {"ingress": [{"ip": BALANCER}]}}})
+    cluster.kubectl("-n", SYSTEM, "patch", "service", "ikada-external", "--subresource=status", "--type=merge", "--patch", status)
+    until("the node forwards the address", lambda: BALANCER in run("iptables-save"))
+    return f"https://{BALANCER}:5678"
 
 
 class Vm:

@@ -2,6 +2,9 @@
 {{- $isZone := eq $cp.mode "zone" -}}
 {{- $metadata := include "ikada.metadata" (list $ "ikada-control-plane") -}}
 {{- if and $cp.kdsGlobalAddress (eq $cp.zone "default") }}{{ fail "A zone with a global needs a name. Set controlPlane.zone." }}{{ end -}}
+{{- if and $isZone $cp.externalService.enabled (eq $cp.externalService.type "NodePort") -}}
+{{ fail "Proxies dial port 5678 for xDS, so the external Service of a zone cannot be a NodePort." }}
+{{- end -}}
 {{- if and (not $isZone) (or $cp.kdsGlobalAddress .Values.ingress.enabled .Values.egress.enabled) -}}
 {{ fail "A global cannot have controlPlane.kdsGlobalAddress, an ingress or an egress." }}
 {{- end -}}
