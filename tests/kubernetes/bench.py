@@ -5,6 +5,7 @@ The time of a sample runs from this program's watch event for a ready Pod until 
 """
 
 import argparse
+import contextlib
 import json
 import os
 import queue
@@ -175,9 +176,10 @@ class Bench:
         stream = Kube(self.cluster).open("GET", f"{CORE}/pods?watch=1&resourceVersion={version}")
 
         def read() -> None:
-            for line in stream:
-                arrived = time.monotonic()
-                events.put((json.loads(line)["object"]["metadata"]["name"], arrived))
+            with contextlib.suppress(TimeoutError):
+                for line in stream:
+                    arrived = time.monotonic()
+                    events.put((json.loads(line)["object"]["metadata"]["name"], arrived))
 
         threading.Thread(target=read, daemon=True).start()
 

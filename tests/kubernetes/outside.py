@@ -4,6 +4,7 @@ import http.client
 import json
 import os
 import ssl
+import time
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -21,11 +22,16 @@ class Kube:
     """One connection to the API server. A call takes milliseconds, where kubectl takes a tenth of a second of CPU."""
 
     def __init__(self, cluster: Cluster, token: str = "") -> None:
+        self.used_at = time.monotonic()
         self.headers = {"Authorization": f"Bearer {token or cluster.token()}"}
         self.connection = http.client.HTTPSConnection(NODE, 6443, timeout=120, context=ssl.create_default_context(cafile=cluster.ca))
 
     def open(self, method: str, path: str, body: object = None) -> http.client.HTTPResponse:
         headers = self.headers | {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
+        # The API server closes an idle connection.
+        if time.monotonic() - self.used_at > 30:
+            self.connection.close()
+        self.used_at = time.monotonic()
         try:
             self.connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = self.connection.getresponse()

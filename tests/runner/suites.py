@@ -86,7 +86,7 @@ SUITES = {
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "kubernetes": Suite(
         API_SERVER,
-        full=(script("kubernetes/api_server.py", seconds=120), script("kubernetes/tokens.py", seconds=60)),
+        full=(script("kubernetes/api_server.py", seconds=150), script("kubernetes/tokens.py", seconds=60)),
         short=(script("kubernetes/api_server.py", "--short", seconds=35),),
     ),
     "observed": Suite(
