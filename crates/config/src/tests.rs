@@ -141,7 +141,7 @@ fn flags_win_over_environment_and_file() {
         (c.data_dir.as_path(), join.addresses, join.token.unwrap().read().unwrap()),
         (Path::new("/new"), vec!["new:1".to_owned(), "newer:1".to_owned()], "t".to_owned())
     );
-    assert_eq!(c.effective()["raft"]["join"], json!({"addresses": ["new:1", "newer:1"], "token": "*****", "tokenFile": ""}));
+    assert_eq!(c.effective()["raft"]["join"], json!({"addresses": ["new:1", "newer:1"], "statefulSet": "", "token": "*****", "tokenFile": ""}));
     let e = Config::load(None, [], &Flags { join: vec!["nowhere".into()], ..Flags::default() }).map(|_| ()).unwrap_err().to_string();
     assert!(e.contains("(from --join)") && e.contains("HOST:PORT"), "{e}");
 }
