@@ -75,6 +75,12 @@ impl Subject<'_> {
     fn builtin_gateway(&self) -> Result<Value, String> {
         let text = self.pod.meta.annotation("kuma.io/tags").ok_or("a builtin gateway needs the annotation kuma.io/tags")?;
         let mut tags: Tags = serde_json::from_str(text).map_err(|e| format!("the annotation kuma.io/tags is not a JSON object of strings: {e}"))?;
+        // The tags become the proxy's identity, so they cannot name another namespace.
+        let namespace = &self.pod.meta.namespace;
+        let is_own_service = tags.get(labels::TAG_SERVICE).is_some_and(|service| service.ends_with(&format!("_{namespace}_svc")));
+        if !is_own_service || tags.get(labels::NAMESPACE).is_some_and(|named| named != namespace) {
+            return Err(format!("the tags of a builtin gateway must have kuma.io/service: NAME_{namespace}_svc, and no other namespace"));
+        }
         tags.insert(labels::ZONE.to_owned(), self.settings.zone_name().to_owned());
         let gateway = json!({"type": "BUILTIN", "tags": tags});
         Ok(json!({"networking": {"address": self.pod.address, "gateway": gateway, "admin": annotations::admin(&self.pod.meta)?}}))

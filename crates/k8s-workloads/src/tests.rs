@@ -107,6 +107,17 @@ fn a_pod_cannot_choose_the_labels_that_the_control_plane_believes() {
 }
 
 #[test]
+fn a_builtin_gateway_cannot_take_the_identity_of_another_namespace() {
+    let is_converted = |service: &str, namespace: &str| {
+        let (mut gateway, tags) = (pod("edge", json!({})), json!({labels::TAG_SERVICE: service, labels::NAMESPACE: namespace}));
+        gateway["metadata"]["annotations"] = json!({"kuma.io/gateway": "builtin", "kuma.io/tags": tags.to_string()});
+        wanted(&[gateway], Kind::Dataplane, "edge").is_some()
+    };
+    assert!(is_converted("edge_kuma-system_svc", "kuma-system"));
+    assert!(!is_converted("bank_shop_svc_80", "kuma-system") && !is_converted("edge_kuma-system_svc", "shop"));
+}
+
+#[test]
 fn a_failure_keeps_the_stored_version_and_is_reported_once() {
     let (world, mut web) = (world(&[("default", "Exclusive")]), pod("web", json!({})));
     web["metadata"]["annotations"]["kuma.io/envoy-admin-port"] = "many".into();

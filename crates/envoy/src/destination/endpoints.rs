@@ -122,7 +122,9 @@ fn inbounds<'a>(mesh_view: &MeshView<'a>, service: &Resource, spec: &MeshService
     let selected: Vec<&Arc<Resource>> = if let Some(wanted) = &selector.dataplane_tags {
         mesh_view.world.dataplanes_for_tags(mesh_name, wanted)
     } else if let Some(named) = &selector.dataplane_ref {
-        mesh_view.world.find(Kind::Dataplane, mesh_name, &named.name).into_iter().collect()
+        // A VM can take the name of a Pod before the Pod has its Dataplane.
+        let may_serve = |dataplane: &&Arc<Resource>| dataplane.kubernetes_uid().is_some() || !service.is_derived_from_kubernetes();
+        mesh_view.world.find(Kind::Dataplane, mesh_name, &named.name).filter(may_serve).into_iter().collect()
     } else if let Some(wanted) = &selector.dataplane_labels {
         mesh_view.world.dataplanes_with_labels(mesh_name, &wanted.match_labels).collect()
     } else {

@@ -32,6 +32,8 @@ pub enum AuthError {
          the Dataplane through the API"
     )]
     KubernetesLabel { label: &'static str, value: String },
+    #[error("the dataplane has the tag k8s.kuma.io/namespace={0:?}, by which it could join a Service: give its token that tag too")]
+    NamespaceTag(String),
     #[error("the dataplane is a {actual}, and its token is for a {bound}")]
     ProxyType { actual: &'static str, bound: &'static str },
     #[error("the dataplane needs the label {label:?} with one of the values {values:?}, because its token binds that label")]

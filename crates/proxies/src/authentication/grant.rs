@@ -137,6 +137,17 @@ pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, s
     Ok(())
 }
 
+/// The MeshService of a Kubernetes Service selects inbounds by the tag of their namespace. So a proxy may send that tag only as it may the label.
+pub fn check_namespace_tags(claims: &DataplaneClaims, sent: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
+    let namespaces =
+        |dataplane: &Resource| dataplane.view::<Dataplane>().and_then(|spec| spec.tag_set().remove(labels::NAMESPACE)).unwrap_or_default();
+    let (known, listed) = (stored.map(namespaces).unwrap_or_default(), claims.tags.get(labels::NAMESPACE));
+    match namespaces(sent).into_iter().find(|value| !known.contains(value) && !listed.is_some_and(|values| has(values, value))) {
+        Some(value) => Err(AuthError::NamespaceTag(value)),
+        None => Ok(()),
+    }
+}
+
 fn has(values: &[String], value: &str) -> bool {
     values.iter().any(|allowed| allowed == value)
 }

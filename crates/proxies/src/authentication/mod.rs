@@ -188,6 +188,7 @@ impl Authentication {
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
         sent.map_or(Ok(()), check)?;
+        sent.filter(|_| self.pods.get().is_some()).map_or(Ok(()), |sent| grant::check_namespace_tags(&token.claims, sent, stored))?;
         sent.map_or(Ok(()), |sent| grant::check_labels(&token.claims, sent, &self.zone))?;
         let check_stored = |stored| check(stored).and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()));
         stored.map_or(Ok(()), check_stored).map_err(|error| if sent.is_some() { AuthError::Override(Box::new(error)) } else { error })

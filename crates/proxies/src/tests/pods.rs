@@ -2,7 +2,7 @@
 
 use super::{grants::token, *};
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ikada_model::labels::KUBERNETES_UID;
+use ikada_model::labels::{KUBERNETES_UID, NAMESPACE};
 use ikada_pki::token::unverified_claims;
 
 /// Believes every token.
@@ -57,6 +57,15 @@ async fn a_token_counts_only_for_its_own_pod_and_a_pod_takes_no_other_token() {
     }
     open(&b, "vm.shop", json!({}), of_mesh).await.unwrap();
     open(&b, "web.shop", json!({}), pod_token("web.shop", "1")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_vm_joins_a_namespace_only_with_a_token_for_it() {
+    let (b, mut vm) = (bench().await, resource("vm"));
+    vm["networking"]["inbound"][0]["tags"][NAMESPACE] = "shop".into();
+    let refusal = grants::connect(&b, &vm, &token(&b, json!({"Mesh": "default"}))).await.err().unwrap();
+    assert!(refusal.message().contains("could join a Service"), "{refusal}");
+    grants::connect(&b, &vm, &token(&b, json!({"Mesh": "default", "Tags": {NAMESPACE: ["shop"]}}))).await.unwrap();
 }
 
 #[tokio::test]
