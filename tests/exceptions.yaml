@@ -99,9 +99,15 @@
 
 - name: gateway-has-no-internal-clients
   reason: A gateway obeys the `x-envoy-` headers of no client, unless its listener has `internalCidrs`. Kuma obeys those of all private addresses.
-  cases: [gateway/*, gateway-*, envoyconfig-builtingateway/*]
+  cases: [gateway/*, gateway-*]
   paths: [internalAddressConfig/cidrRanges]
   ikada: [{addressPrefix: 0.0.0.0, prefixLen: 32}]
+
+- name: gateway-has-no-internal-clients-redacted
+  reason: The same holds where the corpus hides addresses.
+  cases: [envoyconfig-builtingateway/*]
+  paths: [internalAddressConfig/cidrRanges]
+  ikada: [{addressPrefix: IP_REDACTED, prefixLen: 32}]
 
 - name: gateway-misdirected-requests
   reason: A request for the host name of another HTTPS listener gets 421, so that a browser opens a new connection. In Kuma it gets 404.
@@ -111,7 +117,7 @@
 
 - name: gateway-redirect-to-the-port-of-https
   reason: A redirect to `https` without a port leads to port 443. Kuma keeps the listener's port.
-  cases: [gateway/03-*, gateway/07-*]
+  cases: [gateway/03-*]
   paths: [redirect/portRedirect]
   kuma: 8080
   ikada: 443

@@ -185,7 +185,7 @@ def routes_allow_or_reject_web_sockets(edge: Edge) -> None:
     def upgrade(path: str) -> int:
         with edge.connect(plain) as connection, connection.makefile("rb") as lines:
             connection.sendall(f"GET {path} HTTP/1.1\r\nHost: shop.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n".encode())
-            status = int(lines.readline().split()[1])
+            status = int(lines.readline()[9:12] or 0)
             if status == 101:
                 connection.sendall(b"ping\n")
                 expect(b"ping\n" in lines, True)
@@ -202,10 +202,16 @@ def routes_allow_or_reject_web_sockets(edge: Edge) -> None:
 
 
 def connections_reach_a_service_under_an_identity(edge: Edge) -> None:
+    client = edge.certificate("client")
     tcp = listener("TCP", proxyProtocol=True)
+    tls = listener("TLS", tls=TLS | {"frontendValidation": {"caCertificateRefs": [{"inlineString": client.cert.read_text()}]}})
     to = [{"targetRef": {"kind": "Mesh"}, "rules": [{"default": {"backendRefs": [WEB]}}]}]
-    edge.serve([tcp], also=(resource("MeshTCPRoute", "tcp", {"targetRef": GATEWAY, "to": to}),))
+    edge.serve([tcp, tls], also=(resource("MeshTCPRoute", "tcp", {"targetRef": GATEWAY, "to": to}),))
     expect(edge.ask(tcp, "/a", preface=b"PROXY TCP4 192.0.2.8 192.0.2.1 1024 443\r\n").seen(":path"), "/a")
+    expect([edge.ask(tls, client=one).status for one in (client, None)], [200, 0])
+    inbound = {"port": 80, "tags": {"kuma.io/service": "no_label", "kuma.io/protocol": "http"}}
+    edge.node.apply({"type": "Dataplane", "mesh": "default", "name": "odd", "networking": {"address": "127.0.0.9", "inbound": [inbound]}})
+    contains(edge.serve([listener("HTTP")], route(rule("/", backend=WEB | {"name": "no_label"}))), "only through a MeshService")
 
 
 Case = Callable[[Edge], None]

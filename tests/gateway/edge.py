@@ -62,7 +62,7 @@ class Answer:
 
 class Edge:
     def __init__(self, folder: Path) -> None:
-        self.folder, self.node = folder, Node(folder, "cp")
+        self.folder, self.node = folder, Node(folder, "cp", BOOTSTRAP_SERVER_PARAMS_ENVOY_ADMIN_UNIX_SOCKET="false")
         self.routes: list[Json] = []
         self.admin_port = next(PORTS)
         self.node.start()
@@ -134,7 +134,7 @@ class Edge:
         return self.apply(self.gateway(*listeners), *routes, *also)
 
     def stat(self, suffix: str) -> int:
-        lines = fetch(f"{self.node.api}/meshes/default/dataplanes/edge/stats").splitlines()
+        lines = fetch(f"http://127.0.0.1:{self.admin_port}/stats").splitlines()
         return sum(int(line.split(": ")[1]) for line in lines if f"{suffix}: " in line)
 
     def why(self, to: Json, *flags: object) -> str:
