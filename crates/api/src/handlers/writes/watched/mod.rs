@@ -25,6 +25,7 @@ use ikada_api_types::{
     batch::{BatchRequest, PendingProxy, ProxyState, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
+use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
@@ -64,8 +65,8 @@ impl Describe for States {
 
 /// Why a write is harmful.
 enum Harm {
-    Rejected(PendingProxy),
-    Worse(WatchedCall),
+    Rejected(Box<PendingProxy>),
+    Worse(Box<WatchedCall>),
 }
 
 fn percent(failures: u64, counts: CallCounts) -> String {
@@ -78,7 +79,8 @@ impl std::fmt::Display for Harm {
         match self {
             Harm::Rejected(proxy) if proxy.state == ProxyState::Rejected => write!(f, "the proxy {} rejected it", proxy.name),
             Harm::Rejected(proxy) => write!(f, "the configuration of the proxy {} cannot be generated", proxy.name),
-            Harm::Worse(WatchedCall { client, service, before, after, .. }) => {
+            Harm::Worse(call) => {
+                let WatchedCall { client, service, before, after, .. } = &**call;
                 let [before, after] = [before, after].map(|counts| percent(counts.errors.saturating_add(counts.denials), *counts));
                 write!(f, "the failed calls from {client} to {service} rose from {before} to {after}")
             }
@@ -171,7 +173,7 @@ impl Watch {
             let rejecting = rejecting.map(|at| rollout.proxies[at].clone());
             self.state.send_if_modified(|all| all.rollout.replace(rollout).is_none());
             match rejecting {
-                Some(proxy) => return Err(Harm::Rejected(proxy)),
+                Some(proxy) => return Err(Harm::Rejected(proxy.into())),
                 None if is_complete || Instant::now() >= end => return Ok(is_complete),
                 None => sleep(ROLLOUT_PAUSE).await,
             }
@@ -180,7 +182,7 @@ impl Watch {
 
     async fn compare(&mut self) -> Result<(), Harm> {
         self.calls.read().await;
-        self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call)))
+        self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call.into())))
     }
 
     /// Watches a stored write to the end. Returns whether the proxies have acknowledged it.
@@ -206,6 +208,12 @@ impl Watch {
     fn conclusion(&self, revision: u64, is_complete: bool) -> (WatchState, String) {
         let calls = self.calls.compared();
         let quiet = calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic).count();
+        // A route that answers in place of the service makes calls vanish from the statistics, and must not pass beside healthy ones.
+        let is_doubtful = |call: &&WatchedCall| call.verdict == CallVerdict::TooLittleTraffic && call.before.calls.max(call.after.calls) >= MIN_CALLS;
+        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(is_doubtful) {
+            let reason = format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged.");
+            return (WatchState::Inconclusive, format!("Revision {revision} stays. {reason}"));
+        }
         let (state, reason) = match calls.len() - quiet {
             _ if !is_complete => (WatchState::Inconclusive, "Some proxies have not acknowledged it.".to_owned()),
             _ if self.calls.is_empty() && self.calls.is_preview_complete() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
