@@ -2,6 +2,9 @@
 {{- $isZone := eq $cp.mode "zone" -}}
 {{- $metadata := include "ikada.metadata" (list $ "ikada-control-plane") -}}
 {{- if and $cp.kdsGlobalAddress (eq $cp.zone "default") }}{{ fail "A zone with a global needs a name. Set controlPlane.zone." }}{{ end -}}
+{{- if and $isZone $cp.externalService.enabled (eq $cp.externalService.type "NodePort") -}}
+{{ fail "Proxies dial port 5678 for xDS, so the external Service of a zone cannot be a NodePort." }}
+{{- end -}}
 {{- if and (not $isZone) (or $cp.kdsGlobalAddress .Values.ingress.enabled .Values.egress.enabled) -}}
 {{ fail "A global cannot have controlPlane.kdsGlobalAddress, an ingress or an egress." }}
 {{- end -}}
@@ -111,6 +114,7 @@ spec:
         {{- end }}
         {{- if $isZone }}
         - {name: IKADA_ENVIRONMENT, value: kubernetes}
+        - {name: IKADA_RUNTIME_KUBERNETES_DEPLOY_GATEWAYS, value: {{ quote .Values.gateways.enabled }} }
         - {name: IKADA_MULTIZONE_ZONE_NAME, value: {{ quote $cp.zone }} }
         - {name: IKADA_STORE_KUBERNETES_SYSTEM_NAMESPACE, value: {{ quote .Release.Namespace }} }
         - {name: IKADA_RUNTIME_KUBERNETES_CONTROL_PLANE_SERVICE_NAME, value: {{ quote $cp.service.name }} }
