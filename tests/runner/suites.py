@@ -86,14 +86,15 @@ SUITES = {
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
     "kubernetes": Suite(
         API_SERVER,
-        full=(script("kubernetes/api_server.py", seconds=120), script("kubernetes/tokens.py", seconds=60)),
+        full=(script("kubernetes/api_server.py", seconds=150), script("kubernetes/tokens.py", seconds=60)),
         short=(script("kubernetes/api_server.py", "--short", seconds=35),),
     ),
     "observed": Suite(
         NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)
     ),
     "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
-    "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=200),)),
+    "gateway-api": Suite((*KUBELET, program("go", "golang-go")), full=(script("kubernetes/gateway_api.py", seconds=900, alone=True),)),
+    "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=100),)),
     "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
