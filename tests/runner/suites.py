@@ -58,7 +58,7 @@ def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> J
 
 
 SUITES = {
-    "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("access", "journeys", "visit", seconds=240),)),
+    "browser": Suite((CHROMIUM,), full=(browser(seconds=540),), short=(browser("access", "journeys", "visit", seconds=240),)),
     "systemd": Suite(
         SYSTEMD_MACHINES,
         full=(script("deploy", seconds=4500, alone=True), script("deploy", "upgrade-0.2", seconds=1200, alone=True)),

@@ -13,6 +13,16 @@ const tab = (page: Page, name: string | RegExp) => page.getByRole("navigation", 
 const row = (page: Page, table: string, text: string) =>
   page.getByRole("table", { name: table, exact: true }).getByRole("row").filter({ hasText: text });
 
+test("the proxies are sorted, and searched by tag and address", async ({ page, gui }) => {
+  await gui.open(`${M}/data-planes`);
+  await page.getByRole("button", { name: "Address" }).click();
+  await expect(page.getByRole("row").nth(1)).toContainText("127.0.1.");
+  await page.getByRole("button", { name: "Address" }).click();
+  await expect(page.getByRole("row").nth(1)).toContainText("127.0.2.");
+  await page.getByRole("searchbox").fill("tag:kuma.io/protocol=tcp 127.0.2.");
+  await expect(page.getByRole("row")).toHaveText([/^Name/, /^postgres-1/]);
+});
+
 test("a mesh shows its features and leads to its services", async ({ page, gui }) => {
   await gui.open("/meshes");
   await expect(row(page, "Meshes", "default")).toContainText(/Strict.*Exclusive.*(\d+) of \1/);
@@ -24,13 +34,6 @@ test("a mesh shows its features and leads to its services", async ({ page, gui }
   await link(page, /^Services \d+/).click();
   await expect(row(page, "Mesh Services", "postgres")).toContainText(/west.*Available.*1 of 1.*tcp/);
   await gui.check("services");
-  await page.getByRole("button", { name: "Address" }).click();
-  await expect(page.getByRole("row").nth(1)).toContainText("127.0.1.");
-  await page.getByRole("button", { name: "Address" }).click();
-  await expect(page.getByRole("row").nth(1)).toContainText("127.0.2.");
-  await page.getByRole("searchbox").fill("tag:kuma.io/protocol=tcp 127.0.2.");
-  await expect(page.getByRole("row")).toHaveText([/^Name/, /^postgres-1/]);
-  await page.getByRole("button", { name: "Name" }).click();
   await page.getByRole("searchbox").fill("invent");
   await page.getByRole("combobox", { name: "Zone" }).selectOption("west");
   await expect(row(page, "Mesh Services", "Available")).toHaveText([/^inventorywest/]);

@@ -2,6 +2,7 @@
 
 import type { Page } from "@playwright/test";
 import type { Schemas } from "../src/api/client";
+import { policyFor, type Service } from "../src/policies/forms/tasks";
 import { review, rolloutOf, save } from "./editing";
 import { expect, test } from "./fixtures";
 import { freePort } from "./node";
@@ -183,6 +184,25 @@ test("each form writes a policy that has its effect", async ({ page, gui, shop }
   await expect(page.getByRole("table", { name: "Policies of its proxies" })).toContainText("catalog-rate-limit");
   await expect(page.getByRole("table", { name: "Policies of its clients" })).toContainText("Every service");
   await gui.check("service-policies");
+});
+
+test("the control plane accepts the policy of each form for every protocol and kind of service", async ({ shop }) => {
+  const values = { timeout: "5s", idle: "1h", retries: "3", perTry: "1s", share: "10", rate: "9", interval: "1m", tag: "v=1", otherTag: "v=2" };
+  const reference = { kind: "MeshService", name: "web" };
+  const byTag: Service = { title: "web", name: "web", reference, ports: [] };
+  const port = { port: 80, name: "http" };
+  const cases = [
+    { targetRef: reference, service: byTag, values },
+    { targetRef: { kind: "MeshSubset", tags: { v: "1" } }, service: { ...byTag, ports: [port, { port: 81 }] }, port, values },
+    { targetRef: { kind: "Dataplane", labels: { app: "web" } }, service: { ...byTag, ports: [port] }, values: { ...values, retryOn: "errors" } },
+  ];
+  const policies = (["timeout", "retry", "split", "rate-limit"] as const).flatMap((task) =>
+    ["http", "grpc", "tcp"].flatMap((protocol) => cases.map((one) => policyFor(task, { ...one, protocol }))),
+  );
+  const resources = policies.map((policy, index) => ({ ...policy, mesh: "default", name: `form-${index}` }));
+  const { items } = await shop.api<Schemas["BatchResult"]>("POST", "/_batch", { resources, dryRun: true });
+  expect(items).toHaveLength(36);
+  expect(JSON.stringify(items)).not.toMatch(/unknown field/i);
 });
 
 test("a watched timeout that makes calls fail is rolled back", async ({ page, gui, shop }) => {

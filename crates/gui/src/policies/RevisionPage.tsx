@@ -12,6 +12,7 @@ import { ChangeDialog } from "./change/ChangeDialog";
 import { ResourceDiff } from "./change/Diff";
 import { Rollout } from "./change/Rollout";
 import { WatchReport } from "./change/WatchReport";
+import { useWatched } from "./change/watch";
 import { authorOf, ChangeBadge, type Entry } from "./HistoryTable";
 import { historyLink } from "./links";
 import { displayName, type Labelled, useAccess } from "./ownership";
@@ -108,6 +109,7 @@ function MeshRollback({ mesh, revision, entries }: { mesh: string; revision: num
 function Revision({ revision }: { revision: number }) {
   const history = useGet("/_history", { query: { before: revision + 1, size: 1, content: true } });
   const newest = useGet("/_history", { query: { size: 1 } }, { watch: ["*"] }).data?.items[0]?.revision;
+  const wasRolledBack = !!useWatched(revision)?.rollback;
   const [limit, setLimit] = useState(SHOWN);
   const entries = history.data?.items.filter((entry) => entry.revision === revision) ?? [];
   const [first] = entries;
@@ -130,7 +132,7 @@ function Revision({ revision }: { revision: number }) {
         {() => (
           <>
             <WatchReport revision={revision} mesh={only || undefined} />
-            <Rollout revision={revision} mesh={only || undefined} />
+            {!wasRolledBack && <Rollout revision={revision} mesh={only || undefined} />}
             {entries.slice(0, limit).map((entry) => (
               <Change key={`${entry.type} ${entry.mesh} ${entry.name}`} entry={entry} isLatest={newest === undefined || newest === revision} />
             ))}

@@ -14,7 +14,7 @@ export interface Column<T> {
   /** A number: it is aligned to the right. */
   numeric?: boolean;
   hidden?: boolean;
-  /** The API's name of the order by this column. Only a PagedTable offers it. */
+  /** The API's name of the order by this column. */
   sort?: string;
 }
 
@@ -29,6 +29,8 @@ interface TableProps<T> {
   selected?: string;
   /** What to show instead of a table without rows. */
   empty?: ReactNode;
+  /** Whether the headers offer the orders of the columns. The default is true only in a PagedTable. */
+  isSortable?: boolean;
 }
 
 /** A name may have 253 characters and no place to break. Only such a cell breaks anywhere, or narrow tables would split every word. */
@@ -49,7 +51,7 @@ function SortableHeader({ header, sort }: { header: string; sort: string }) {
   );
 }
 
-export function Table<T>(props: TableProps<T> & { rows: readonly T[]; isSortable?: boolean }) {
+export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
   const { label, columns, rows, rowKey, onSelect, selected, empty, isSortable } = props;
   if (!rows.length && empty) return empty;
   const shown = columns.filter((column) => !column.hidden);

@@ -51,9 +51,12 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
   const list = useListParams();
   const [zone] = useParam("zone");
   const [shown, show] = useParam("show");
+  // The API finds insights only by their names, and does not sort them.
+  const isInsight = type.endsWith("Insight");
+  const paging = isInsight ? { size: list.size, offset: list.query.offset, name: list.search.trim() } : list.query;
   const query = useJson<List<T>>(
     listPath(type, mesh) + (overview ? "/_overview" : ""),
-    { ...list.query, ...(byZone && zone && { [`filter[labels.${ZONE}]`]: zone }), ...props.query },
+    { ...paging, ...(byZone && zone && { [`filter[labels.${ZONE}]`]: zone }), ...props.query },
     { watch: [type, ...(overview ? [`${type}Insight`] : []), ...watch], mesh, keepPrevious: true },
   );
   const key = (row: T) => (row.mesh && !mesh ? `${row.mesh}/${row.name}` : row.name);
@@ -81,7 +84,8 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
         rowKey={key}
         selected={shown}
         onSelect={(row) => show(key(row))}
-        searchLabel={HAS_ADDRESS.includes(type) ? "Filter by name, label, tag or address" : undefined}
+        isSortable={!isInsight}
+        searchLabel={isInsight ? "Filter by name" : HAS_ADDRESS.includes(type) ? "Filter by name, label, tag or address" : undefined}
         filters={
           <>
             {props.filters}

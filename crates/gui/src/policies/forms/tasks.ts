@@ -55,7 +55,7 @@ function backend({ reference, ports }: Service, wanted: Port | undefined, weight
 function retries(protocol: string, { retries, perTry, retryOn }: Input["values"]) {
   if (!isHttp(protocol)) return { tcp: { maxConnectAttempt: Number(retries) + 1 } };
   const [section, unsent, failed] =
-    protocol === "grpc" ? ["grpc", ["Unavailable"], ["Unavailable", "Internal"]] : ["http", ["ConnectFailure", "RefusedStream"], ["5XX"]];
+    protocol === "grpc" ? ["grpc", ["Unavailable"], ["Unavailable", "Internal"]] : ["http", ["ConnectFailure", "RefusedStream"], ["5xx"]];
   return { [section]: { numRetries: Number(retries), perTryTimeout: perTry || undefined, retryOn: retryOn === "errors" ? failed : unsent } };
 }
 
@@ -79,9 +79,10 @@ export function policyFor(
   }
   const rate = { num: Number(values.rate), interval: values.interval };
   const limit = { default: { local: isHttp(protocol) ? { http: { requestRate: rate } } : { tcp: { connectionRate: rate } } } };
-  // `rules` needs a policy that selects Dataplanes.
+  // `rules` needs a policy that selects Dataplanes, and `from` one that selects no gateway.
+  const sidecars = targetRef.kind === "MeshSubset" ? { ...targetRef, proxyTypes: ["Sidecar"] } : targetRef;
   return {
     type,
-    spec: targetRef.kind === "Dataplane" ? { targetRef, rules: [limit] } : { targetRef, from: [{ targetRef: { kind: "Mesh" }, ...limit }] },
+    spec: targetRef.kind === "Dataplane" ? { targetRef, rules: [limit] } : { targetRef: sidecars, from: [{ targetRef: { kind: "Mesh" }, ...limit }] },
   };
 }

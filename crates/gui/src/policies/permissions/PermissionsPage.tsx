@@ -166,7 +166,7 @@ function Content({ mesh }: { mesh: string }) {
             {reason && <Notice tone="neutral">{reason}</Notice>}
             <Steps plan={plan} reread={reread} onStep={reason ? undefined : setOpen} />
             {revision !== undefined && <WatchReport revision={revision} mesh={mesh} />}
-            {revision !== undefined && plan.stage !== "shadow" && <Rollout key={revision} revision={revision} mesh={mesh} />}
+            {revision !== undefined && !wasRolledBack && plan.stage !== "shadow" && <Rollout key={revision} revision={revision} mesh={mesh} />}
             {plan.stage !== "enforced" && <Risks plan={plan} />}
             {plan.notes.length > 0 && <Notice>{plan.notes.join(" ")}</Notice>}
             <Replaced mesh={mesh} plan={plan} keep={keep} onKeep={setKeep} />
