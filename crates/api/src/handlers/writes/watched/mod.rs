@@ -107,6 +107,14 @@ fn is_broken(proxy: &PendingProxy) -> bool {
     matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)
 }
 
+/// Whether calls that cannot be judged look so bad that the write must not pass because of healthy ones. A route that answers in place of
+/// the service, for example, makes busy calls vanish from the statistics.
+fn is_doubtful(WatchedCall { before, after, verdict, .. }: &WatchedCall) -> bool {
+    let failed = |counts: &CallCounts| counts.errors.saturating_add(counts.denials);
+    let has_begun_to_fail = before.calls > 0 && failed(before) == 0 && failed(after) > after.calls / 2;
+    *verdict == CallVerdict::TooLittleTraffic && (before.calls.max(after.calls) >= MIN_CALLS || has_begun_to_fail)
+}
+
 impl Watch {
     fn publish(&self, state: WatchState, summary: String, end: Option<Instant>) {
         let seconds_left = end.map_or(0, |end| end.saturating_duration_since(Instant::now()).as_secs_f64().ceil() as u64);
@@ -208,9 +216,7 @@ impl Watch {
     fn conclusion(&self, revision: u64, is_complete: bool) -> (WatchState, String) {
         let calls = self.calls.compared();
         let quiet = calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic).count();
-        // A route that answers in place of the service makes calls vanish from the statistics, and must not pass beside healthy ones.
-        let is_doubtful = |call: &&WatchedCall| call.verdict == CallVerdict::TooLittleTraffic && call.before.calls.max(call.after.calls) >= MIN_CALLS;
-        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(is_doubtful) {
+        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(|call| is_doubtful(call)) {
             let reason = format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged.");
             return (WatchState::Inconclusive, format!("Revision {revision} stays. {reason}"));
         }
