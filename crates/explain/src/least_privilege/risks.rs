@@ -61,7 +61,7 @@ pub(super) fn describe(plan: &mut PermissionPlan, directory: &Directory, observe
         ),
     ];
     let notes = [
-        naming("These services were never called, and get no permission", nodes(&calls.never_called)),
+        naming("No call to these services was seen, so they get no permission", nodes(&calls.never_called)),
         Some("A client that has no proxy now, such as a monthly job, was not observed. Write a permission for it yourself.".to_owned()),
     ];
     plan.risks.extend(risks.into_iter().flatten());
