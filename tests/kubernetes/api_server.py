@@ -233,6 +233,35 @@ class Zone:
         until("the new leader has the Pod", lambda: "web-2.shop" in others[0].names(f"{MESH}/dataplanes"))
         node.start()
 
+    def restart(self, **settings: object) -> None:
+        self.node.kill()
+        self.node.settings |= settings
+        self.node.start()
+
+    def a_leader_that_alone_cannot_reach_the_api_server_hands_over(self) -> None:
+        node, own = self.node, self.cluster.kubeconfig_of(SYSTEM, ACCOUNT)
+        closed = self.cluster.folder / "closed.kubeconfig"
+        closed.write_text(own.read_text().replace(":6443", ":7099"))
+        self.restart(RUNTIME_KUBERNETES_KUBECONFIG=closed)
+        until("the node leads", lambda: node.ctl("cluster", "transfer-leader", node.name) is not None)
+        self.kube.set_status("shop", "web-2", "10.90.1.5", is_ready=True)
+        until("the Pod's new address is stored", lambda: node("GET", f"{MESH}/dataplanes/web-2.shop")["networking"]["address"] == "10.90.1.5")
+        until("the node says why", lambda: "API server: node" in (self.cluster.folder / f"{node.name}.log").read_text())
+        self.restart(RUNTIME_KUBERNETES_KUBECONFIG=own)
+
+    def webhooks_can_require_a_client_certificate(self) -> None:
+        self.pair("client")
+        certificate, key = (self.cluster.folder / f"client.{part}" for part in ("crt", "key"))
+        self.restart(RUNTIME_KUBERNETES_ADMISSION_SERVER_CLIENT_CA_FILE=certificate)
+        # This API server has no certificate to show.
+        self.kube.expect_refusal("failed calling webhook", "POST", f"{SHOP}/pods", pod("late", "web"))
+        context = ssl.create_default_context(cafile=self.node.ca())
+        context.load_cert_chain(certificate, key)
+        connection = http.client.HTTPSConnection(NODE, 7004, context=context)
+        connection.request("POST", "/inject-sidecar", b"{}")
+        assert connection.getresponse().status == 400
+        self.restart(RUNTIME_KUBERNETES_ADMISSION_SERVER_CLIENT_CA_FILE="")
+
     def machines_change_while_the_api_server_is_down(self) -> None:
         self.pods = self.node.names(f"{MESH}/dataplanes") - {"db.shop"}
         self.cluster.stop_api_server()
@@ -321,6 +350,8 @@ def main(cluster: Cluster, is_short: bool) -> None:
         (zone.there_are_only_watches_at_rest, True),
         (zone.a_new_leader_deletes_what_is_gone_and_rewrites_nothing, False),
         (zone.webhooks_answer_without_a_quorum_and_another_leader_goes_on, False),
+        (zone.a_leader_that_alone_cannot_reach_the_api_server_hands_over, False),
+        (zone.webhooks_can_require_a_client_certificate, False),
         (zone.machines_change_while_the_api_server_is_down, True),
         (zone.the_mirror_catches_up_when_it_is_back, False),
         (zone.another_cluster_changes_nothing_until_it_is_confirmed, False),

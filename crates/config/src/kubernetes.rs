@@ -18,7 +18,7 @@ pub struct Kubernetes {
     pub control_plane_url: String,
     /// Where the webhooks listen.
     pub admission_address: SocketAddr,
-    /// The TLS versions and cipher suites of the webhooks.
+    /// The TLS versions, the cipher suites and the accepted clients of the webhooks.
     pub admission_tls: TlsRules,
     /// The URL at which the API server reaches the webhooks. With it, the control plane registers them itself.
     pub admission_url: Option<String>,
@@ -82,7 +82,7 @@ impl Kubernetes {
             kubeconfig: v.optional("runtime.kubernetes.kubeconfig").map(PathBuf::from),
             control_plane_url: control_plane_url.unwrap_or_else(|| format!("https://{service_name}.{system_namespace}:{dp_port}")),
             admission_address,
-            admission_tls: TlsRules::read(v, SERVER)?,
+            admission_tls: TlsRules::read(v, SERVER)?.with_client_ca(v, &format!("{SERVER}.clientCaFile"))?,
             admission_url,
             webhook_configuration: name(v, &format!("{SERVER}.configurationName"))?,
             allowed_users: v.list("runtime.kubernetes.allowedUsers").unwrap_or_default(),
@@ -132,6 +132,7 @@ mod tests {
             ("admissionServer: {url: 'http://cp:5443'}", "admissionServer.url"),
             ("admissionServer: {url: 'https://cp:5443'}", "controlPlaneUrl"),
             ("admissionServer: {address: cp}", "admissionServer.address"),
+            ("admissionServer: {clientCaFile: /nonexistent/ca.crt}", "admissionServer.clientCaFile"),
             ("controlPlaneServiceName: a/b", "controlPlaneServiceName"),
             ("clientConfig: {qps: 0}", "qps"),
         ] {

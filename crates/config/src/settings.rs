@@ -441,6 +441,8 @@ pub static SETTINGS: &[Setting] = &[
         "Port of the webhooks."),
     shared("runtime.kubernetes.admissionServer.url", "RUNTIME_KUBERNETES_ADMISSION_SERVER_URL", Text, "",
         "URL at which the API server reaches the webhooks of a control plane on VMs, which then registers them itself."),
+    shared_file("runtime.kubernetes.admissionServer.clientCaFile", "RUNTIME_KUBERNETES_ADMISSION_SERVER_CLIENT_CA_FILE", Text, "",
+        "CA of the client certificate that the API server must show to the webhooks. If empty, they answer every client."),
     shared("runtime.kubernetes.admissionServer.configurationName", "RUNTIME_KUBERNETES_ADMISSION_SERVER_CONFIGURATION_NAME", Text, "ikada",
         "Name of the MutatingWebhookConfiguration and the ValidatingWebhookConfiguration whose `caBundle` the leader sets."),
     shared("runtime.kubernetes.allowedUsers", "RUNTIME_KUBERNETES_ALLOWED_USERS", List, "",

@@ -117,6 +117,10 @@ impl Guard {
         matches!(self.lists.get(&collection), Some(List::Complete(_)))
     }
 
+    pub fn has_failed(&self, collection: Collection) -> bool {
+        self.errors.contains_key(&collection)
+    }
+
     /// The kinds that are not being followed, each with the reason.
     pub fn incomplete(&self) -> Vec<String> {
         let reason = |c: &Collection, list: &List| self.errors.get(c).map(String::as_str).or((*list == List::Pending).then_some("not listed yet"));

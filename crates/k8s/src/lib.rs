@@ -8,6 +8,7 @@ mod events;
 pub mod formation;
 mod gateway;
 mod guard;
+mod handover;
 mod leader;
 mod mirror;
 mod object;

@@ -16,6 +16,8 @@ use tokio::{
 
 /// The updates that may wait for their receiver. Further ones wait in the API server.
 const QUEUE: usize = 256;
+/// The API server ends a watch after this many seconds, and the next one resumes it. Only that reveals a connection whose packets are dropped.
+const RENEWAL: u32 = 45;
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
@@ -95,7 +97,7 @@ async fn run(api: Api, watch: Watch, updates: Updates) {
     }
 }
 
-async fn cluster_uid(api: &Api) -> Result<String, ApiError> {
+pub(crate) async fn cluster_uid(api: &Api) -> Result<String, ApiError> {
     let namespace = api.get(NAMESPACES, "", "kube-system").await?.unwrap_or_default();
     namespace["metadata"]["uid"].as_str().map(str::to_owned).ok_or_else(|| ApiError::Unreachable("it has no namespace kube-system yet".to_owned()))
 }
@@ -110,7 +112,8 @@ async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
         "" => kube::Api::all_with(api.client.clone(), &resource),
         namespace => kube::Api::namespaced_with(api.client.clone(), namespace, &resource),
     };
-    let config = watcher::Config { field_selector: Some(watch.fields.clone()).filter(|f| !f.is_empty()), ..watcher::Config::default() };
+    let field_selector = Some(watch.fields.clone()).filter(|f| !f.is_empty());
+    let config = watcher::Config { field_selector, timeout: Some(RENEWAL), ..watcher::Config::default() };
     let (mut events, mut listed) = (watcher::watcher(objects, config).boxed(), Vec::new());
     loop {
         let update = match events.next().await {

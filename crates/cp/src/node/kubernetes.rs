@@ -2,7 +2,7 @@
 
 use super::{API_GRACE, Node, Services, outside::shown};
 use crate::{
-    listen::{self, ConnectionLimiter, Reply, Timeouts, reply},
+    listen::{self, ConnectionLimiter, Peer, Reply, Timeouts, reply},
     tls::Identity,
 };
 use anyhow::{Error, Result};
@@ -10,7 +10,13 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use ikada_k8s::{Anchor, Api, Options, Runtime, Webhook, authentication::ServiceAccounts};
 use ikada_request_budget::{Load, read_body};
-use std::{sync::Arc, time::Duration};
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio::{net::TcpListener, sync::Semaphore, time::timeout};
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -18,30 +24,45 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const MAX_BODY: usize = 7 << 20;
 /// The API server waits this long for a webhook.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
-/// Reviews at a time. The port has no authentication, and a review may call the API server.
-const REVIEWS: usize = 32;
+/// Reviews at a time. A review may call the API server, which by default shows no credential to a webhook.
+const REVIEWS: usize = 64;
+/// Reviews at a time for one address. The webhooks fail closed, so one Pod that took all turns would keep the others from starting.
+const REVIEWS_PER_ADDRESS: usize = 16;
 const TIMEOUTS: Timeouts = Timeouts { idle: Duration::from_secs(120), write: REVIEW_TIMEOUT };
 
 struct WebhookServer {
     runtime: Arc<Runtime>,
     load: Load,
     reviews: Semaphore,
+    /// The turns of each address that has a request open.
+    shares: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
 }
 
 impl WebhookServer {
+    fn share_of(&self, address: IpAddr) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock();
+        shares.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let share = Arc::new(Semaphore::new(REVIEWS_PER_ADDRESS));
+            shares.retain(|_, share| share.strong_count() > 0);
+            shares.insert(address, Arc::downgrade(&share));
+            share
+        })
+    }
+
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Reply {
         let (parts, body) = request.into_parts();
         let Some(webhook) = Webhook::at(parts.uri.path()) else { return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n") };
         if parts.method != Method::POST {
             return reply(StatusCode::METHOD_NOT_ALLOWED, TEXT, "a webhook takes only POST\n");
         }
+        let busy = || reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many reviews are waiting\n");
+        let share = self.share_of(parts.extensions.get::<Peer>().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip()));
+        let Ok(Ok(_own_turn)) = timeout(REVIEW_TIMEOUT, share.acquire()).await else { return busy() };
         let received = match read_body(&self.load, &parts.headers, body, MAX_BODY, REVIEW_TIMEOUT).await {
             Ok(received) => received,
             Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
         };
-        let Ok(Ok(_turn)) = timeout(REVIEW_TIMEOUT, self.reviews.acquire()).await else {
-            return reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "too many reviews are waiting\n");
-        };
+        let Ok(Ok(_turn)) = timeout(REVIEW_TIMEOUT, self.reviews.acquire()).await else { return busy() };
         let (runtime, body) = (self.runtime.clone(), received.bytes.clone());
         let reviewed = async move { Some(runtime.review(webhook, &serde_json::from_slice(&body).ok()?).await?.to_string()) };
         match self.load.work(&received.bytes, Box::pin(reviewed)).await {
@@ -88,6 +109,12 @@ impl Node {
             stop.run_until_cancelled(Box::pin(leading.run())).await;
         }));
 
+        let (handing_over, stop) = (runtime.clone().hand_over_when_cut_off(self.cluster.clone()), self.stop.clone());
+        self.tracker.spawn(tasks.named("hand-over without Kubernetes", async move {
+            stop.run_until_cancelled(Box::pin(handing_over)).await;
+        }));
+
+        let connections = (outside.connections / 16).clamp(8, 1024);
         let options = listen::Options {
             name: "webhooks",
             tls: Some(identity.server(&settings.admission_tls)?),
@@ -95,12 +122,12 @@ impl Node {
             is_grpc: false,
             head: REVIEW_TIMEOUT,
             timeouts: Some(TIMEOUTS),
-            limiter: ConnectionLimiter::new((outside.connections / 16).clamp(8, 1024), None),
+            limiter: ConnectionLimiter::new(connections, Some(connections / 4)),
             limit_setting: "no setting: the API server needs few",
             grace: API_GRACE,
             liveness: None,
         };
-        let server = Arc::new(WebhookServer { runtime, load: self.load.clone(), reviews: Semaphore::new(REVIEWS) });
+        let server = Arc::new(WebhookServer { runtime, load: self.load.clone(), reviews: Semaphore::new(REVIEWS), shares: Mutex::default() });
         let served = listen::serve(listener, options, move |request| server.clone().handle(request), self.stop.clone());
         self.tracker.spawn(tasks.named("listener webhooks", shown(Some(identity), self.stop.clone(), served)));
         Ok(())
