@@ -25,6 +25,7 @@ use ikada_api_types::{
     batch::{BatchRequest, PendingProxy, ProxyState, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
+use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
@@ -104,6 +105,14 @@ fn id_of(proxy: &PendingProxy) -> (String, String, String) {
 
 fn is_broken(proxy: &PendingProxy) -> bool {
     matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)
+}
+
+/// Whether calls that cannot be judged look so bad that the write must not pass because of healthy ones. A route that answers in place of
+/// the service, for example, makes busy calls vanish from the statistics.
+fn is_doubtful(WatchedCall { before, after, verdict, .. }: &WatchedCall) -> bool {
+    let failed = |counts: &CallCounts| counts.errors.saturating_add(counts.denials);
+    let has_begun_to_fail = before.calls > 0 && failed(before) == 0 && failed(after) > after.calls / 2;
+    *verdict == CallVerdict::TooLittleTraffic && (before.calls.max(after.calls) >= MIN_CALLS || has_begun_to_fail)
 }
 
 impl Watch {
@@ -207,6 +216,10 @@ impl Watch {
     fn conclusion(&self, revision: u64, is_complete: bool) -> (WatchState, String) {
         let calls = self.calls.compared();
         let quiet = calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic).count();
+        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(|call| is_doubtful(call)) {
+            let reason = format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged.");
+            return (WatchState::Inconclusive, format!("Revision {revision} stays. {reason}"));
+        }
         let (state, reason) = match calls.len() - quiet {
             _ if !is_complete => (WatchState::Inconclusive, "Some proxies have not acknowledged it.".to_owned()),
             _ if self.calls.is_empty() && self.calls.is_preview_complete() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
