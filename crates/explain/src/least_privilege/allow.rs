@@ -32,7 +32,8 @@ pub enum AllowError {
     Allowed,
     /// Any MeshTrafficPermission would displace the legacy one.
     #[error(
-        "A TrafficPermission decides for the service, and a MeshTrafficPermission would lock out its other clients. Add the client to it, or run `ikadactl convert`."
+        "A TrafficPermission decides for the service, and a MeshTrafficPermission would lock out its other clients. Add the client to it, or \
+         run `ikadactl convert`."
     )]
     Legacy,
     /// No single form suits all instances.
