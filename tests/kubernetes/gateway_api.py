@@ -158,7 +158,11 @@ class Routes:
         cluster.apply(custom("MeshGatewayInstance", "edge", {}, namespace="front"))
         until("it lacks its MeshGateway", lambda: reason() == "NoGatewayMatched")
         gateway = {"selectors": [{"match": {"kuma.io/service": "edge_front_svc"}}], "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}]}}
-        backend = {"kind": "MeshService", "name": "web", "namespace": "shop", "port": 80}
+        # A gateway calls also a Service that names no protocol.
+        plain = {"selector": {"app": "plain"}, "ports": [{"port": 80, "targetPort": 3000}]}
+        cluster.apply({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "plain", "namespace": "shop"}, "spec": plain})
+        self.pod("shop", "plain", {"image": ECHO, "env": [{"name": "POD_NAME", "value": "plain"}]})
+        backend = {"kind": "MeshService", "name": "plain", "namespace": "shop", "port": 80}
         rule = {"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": [backend]}}
         route = {"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [{"targetRef": {"kind": "Mesh"}, "rules": [rule]}]}
         cluster.apply(custom("MeshGateway", "edge", gateway) | {"mesh": "default"}, custom("MeshHTTPRoute", "edge", route, namespace=SYSTEM))
@@ -168,11 +172,11 @@ class Routes:
         until("it is ready", lambda: reason() == "Ready")
         address = cluster.get("-n", "front", "service", "edge")["spec"]["clusterIP"]
         until(
-            "it forwards", lambda: '"pod": "web"' in run("timeout", "20", tools.CONTAINERS_DIR / "bin/busybox", "wget", "-qO-", f"http://{address}")
+            "it forwards", lambda: '"pod": "plain"' in run("timeout", "20", tools.CONTAINERS_DIR / "bin/busybox", "wget", "-qO-", f"http://{address}")
         )
         cluster.kubectl("-n", "front", "delete", "meshgatewayinstance", "edge")
         until("its Deployment and its Service are deleted", lambda: not cluster.get("-n", "front", "deployments,services")["items"])
-        cluster.kubectl("delete", "meshgateway", "edge")
+        cluster.kubectl("-n", SYSTEM, "delete", "meshgateway,meshhttproute", "edge")
 
     def run(self) -> None:
         def set_mesh(spec: Json) -> None:

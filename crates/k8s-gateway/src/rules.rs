@@ -81,6 +81,17 @@ fn header_modifier(given: &Value) -> Map<String, Value> {
     fields.map(|field| (field.to_owned(), list(given, field).iter().map(entry).collect::<Value>())).collect()
 }
 
+/// A second rule for the path that equals the prefix, if the rule rewrites both that prefix and the host. A gateway would keep the host there.
+fn for_whole_prefix(rule: &Value) -> Option<Value> {
+    let is_both = |filter: &Value| filter["urlRewrite"]["hostname"].is_string() && filter["urlRewrite"]["path"]["type"] == "ReplacePrefixMatch";
+    let (at, mut exact) = (list(&rule["default"], "filters").iter().position(is_both)?, rule.clone());
+    let path = &mut exact["default"]["filters"][at]["urlRewrite"]["path"];
+    let replaced = Some(text(path, "replacePrefixMatch").trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/");
+    *path = json!({"type": "ReplaceFullPath", "replaceFullPath": replaced});
+    exact["matches"].as_array_mut()?.iter_mut().for_each(|matcher| matcher["path"]["type"] = "Exact".into());
+    Some(exact)
+}
+
 impl Rules {
     pub(crate) fn of(scope: Scope<'_>, spec: &Value) -> Rules {
         let mut rules = Rules::default();
@@ -91,7 +102,9 @@ impl Rules {
                 json!({"backendRefs": [unresolved()]})
             });
             let matches = Some(list(rule, "matches")).filter(|all| !all.is_empty()).unwrap_or(&[Value::Null]);
-            rules.all.push(json!({"matches": matches.iter().map(|given| matcher(scope.route.of, given)).collect::<Value>(), "default": conf}));
+            let rule = json!({"matches": matches.iter().map(|given| matcher(scope.route.of, given)).collect::<Value>(), "default": conf});
+            let of_prefix = for_whole_prefix(&rule).filter(|_| scope.is_gateway);
+            rules.all.extend([rule].into_iter().chain(of_prefix));
         }
         rules
     }

@@ -100,6 +100,19 @@ fn a_newer_route_cannot_take_or_change_the_match_of_an_older_one() {
 }
 
 #[test]
+fn the_host_is_rewritten_also_for_the_prefix_itself() {
+    let rewrite = "{type: URLRewrite, urlRewrite: {hostname: inner, path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}";
+    let (_, plan) =
+        settled(&[cluster(), vec![route("shop/api", "2026", &format!("[{{matches: [{{path: {{value: /api}}}}], filters: [{rewrite}]}}]"))]].concat());
+    let exact = &rules_of(&plan, "api").unwrap()[1];
+    assert_eq!(exact["matches"], json!([{"path": {"type": "Exact", "value": "/api"}}]));
+    assert_eq!(
+        exact["default"]["filters"][0]["urlRewrite"],
+        json!({"hostname": "inner", "path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}})
+    );
+}
+
+#[test]
 fn what_cannot_be_carried_out_is_reported_and_reaches_no_backend() {
     let guarded = "{matches: [{path: {value: /admin}}], filters: [{type: ExtensionRef}], backendRefs: [{name: web, port: 80}]}";
     let partial = route("shop/partial", "2026-02-01", &format!("[{guarded}, {{matches: [{{method: PUT}}], timeouts: {{request: 1s}}}}]"));

@@ -52,7 +52,8 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
     let answered = "the rule answers with a redirect, so this has no effect";
     match redirect {
         Some(_) if !refs.is_empty() => check.warn(&format!("{path}.default.backendRefs"), answered),
-        _ => backends(check, &format!("{path}.default.backendRefs"), refs, true),
+        // Only a gateway's items target the mesh, and a gateway speaks HTTP to a backend of any protocol.
+        _ => backends(check, &format!("{path}.default.backendRefs"), refs, destination.kind != TargetRefKind::Mesh),
     }
     for (i, filter) in filters.iter().enumerate() {
         let path = format!("{path}.default.filters[{i}]");
