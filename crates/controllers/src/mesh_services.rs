@@ -433,7 +433,9 @@ fn write(
             let name: Arc<str> = w.name.as_str().into();
             let probe = Resource::new(Key { kind: Kind::MeshService, mesh: mesh_resource.key.name.clone(), name: name.clone() }, Json::default());
             let since = w.existing.as_ref().map_or(now, |r| r.creation_time);
-            let generators = if w.derived().is_some() { &for_kubernetes } else { &generators };
+            // A user of one namespace must not get the host name of a machine's service.
+            let is_of_kubernetes = w.existing.as_ref().is_some_and(|r| r.kubernetes_uid().is_some());
+            let generators = if is_of_kubernetes { &for_kubernetes } else { &generators };
             names.set(&name, Some(NameRequest::new(generators, &probe, &w.labels, since)));
         }
         let synced = || synced_services::of_mesh(world, mesh_resource.name());

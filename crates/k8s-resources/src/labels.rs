@@ -46,7 +46,9 @@ pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'stati
     }
     let is_own = |item: &&Value| {
         let field = |name: &str| text(&item["targetRef"], name);
-        matches!(field("kind"), "MeshService" | "MeshHTTPRoute") && !field("name").is_empty() && ["", namespace].contains(&field("namespace"))
+        // A name such as `web_shop_svc_80` has a namespace of its own.
+        let is_here = ["", namespace].contains(&field("namespace")) && field("name").split('_').nth(1).is_none_or(|named| named == namespace);
+        matches!(field("kind"), "MeshService" | "MeshHTTPRoute") && !field("name").is_empty() && is_here && item["targetRef"]["labels"].is_null()
     };
     match to.iter().filter(is_own).count() {
         0 => Ok("consumer"),

@@ -91,7 +91,8 @@ impl Zone {
             Ok(())
         } else if self.admission.mode == Mode::Global {
             Err(Refusal::Forbidden(format!("on Global CP the policy can be created only in the system namespace:{system}")))
-        } else if scope(kind) == Scope::SystemNamespace {
+        } else if scope(kind) == Scope::SystemNamespace || kind == Kind::MeshZoneAddress {
+            // A MeshZoneAddress that a user writes would divert the calls of other zones. Those of Services may be in any namespace.
             Err(Refusal::Forbidden(format!("resource type {kind} can be created only in the system namespace:{system}")))
         } else {
             Ok(())

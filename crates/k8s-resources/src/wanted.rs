@@ -7,7 +7,7 @@ use crate::{
     scope,
 };
 use ikada_admission::{Admitted, Context, Origin, Warning, WarningKind, WriteRequest};
-use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Labels, Resource, checks::text, decode, labels::KUBERNETES_UID};
+use ikada_model::{DecodeError, Decoded, Json, Key, Kind, Labels, Resource, checks::text, decode, kinds::mesh_opa::Conf, labels::KUBERNETES_UID};
 use ikada_world::World;
 use serde_json::Value;
 
@@ -80,7 +80,13 @@ pub fn read(zone: &Zone, object: &Value) -> Result<Wanted, Refusal> {
         zone.check_namespace(kind, namespace.ok_or_else(|| Refusal::invalid("metadata.namespace", "must be defined"))?)?;
     }
     zone.check_kind(kind)?;
-    wanted(zone, Place::of(kind, object), text(metadata, "uid"), labels::of_user(object), spec_of(kind, object), decode::decode)
+    let place = Place::of(kind, object);
+    let wanted = wanted(zone, place, text(metadata, "uid"), labels::of_user(object), spec_of(kind, object), decode::decode)?;
+    let reads_secrets = kind == Kind::MeshOPA && Conf::of(kind, &wanted.spec.parsed()).is_some_and(|conf| conf.secrets().next().is_some());
+    if reads_secrets && place.namespace != zone.system_namespace {
+        return Err(Refusal::Forbidden(format!("a MeshOPA can read Secrets only in the system namespace:{}", zone.system_namespace)));
+    }
+    Ok(wanted)
 }
 
 impl Derived<'_> {

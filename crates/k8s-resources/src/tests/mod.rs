@@ -14,6 +14,7 @@ use rand::{
     seq::{IndexedRandom, IteratorRandom},
 };
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 fn object(kind: &str, namespace: &str, spec: &str) -> Value {
     let metadata = json!({"name": "a", "namespace": namespace, "uid": "u-1"});
@@ -55,6 +56,26 @@ fn the_role_follows_from_the_namespace_and_the_spec() {
     assert_eq!(role(&object("MeshTimeout", "shop", "{rules: [{default: {idleTimeout: 1s}}]}")).unwrap(), "workload-owner");
     assert!(role(&timeout("shop", &[OWN, OTHER])).unwrap_err().contains("mix producer and consumer"));
     assert!(role(&timeout("", &[OWN])).unwrap_err().starts_with("metadata.namespace: "));
+}
+
+#[test]
+fn a_namespace_has_no_say_in_others() {
+    let (zone, legacy) = (Zone::default(), |name: &str| timeout("evil", &[&format!("{{kind: MeshService, name: {name}}}")]));
+    let stored = |object: &Value| Arc::new(read(&zone, object).unwrap().resource());
+    assert_eq!(stored(&legacy("web_shop_svc_80")).label(labels::POLICY_ROLE), Some("consumer"));
+    let by_tags = |name: &str| ikada_policy::matching::to_rules(&world(), &[&stored(&legacy(name))], &Default::default()).0.subset.len();
+    assert_eq!((by_tags("cart"), by_tags("web_evil_svc_80").min(1)), (0, 1));
+
+    let on_egress = |namespace: &str| {
+        let allow = stored(&object("MeshTrafficPermission", namespace, "{from: [{targetRef: {kind: Mesh}, default: {action: Allow}}]}"));
+        ikada_policy::match_egress(&world(), &Labels::new(), [&allow], &Default::default()).policies.len()
+    };
+    assert_eq!((on_egress("evil"), on_egress("kuma-system")), (0, 1));
+    for (kind, spec) in [("MeshZoneAddress", "{address: 192.0.2.1, port: 1}"), ("MeshOPA", "{default: {appendPolicies: [{rego: {secret: other}}]}}")]
+    {
+        assert!(matches!(read(&zone, &object(kind, "evil", spec)), Err(Refusal::Forbidden(_))), "{kind}");
+        assert!(read(&zone, &object(kind, "kuma-system", spec)).is_ok(), "{kind}");
+    }
 }
 
 #[test]
