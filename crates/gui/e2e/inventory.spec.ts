@@ -223,7 +223,7 @@ test("a standalone zone says what to do while it is empty, and shows services th
     await expect(row(page, "MeshTimeout", "connectionTimeout")).toContainText("5s");
 
     await open(`${M}/services`);
-    await expect(row(page, "Services", "web-admin")).toContainText(/Offline.*web-admin.mesh:80/);
+    await expect(row(page, "Services", "web-admin")).toContainText(/Down.*web-admin.mesh:80/);
     await gui.check("tag-services");
     await link(page, "web").click();
     await expect(row(page, "Dataplanes", "Never connected")).toHaveText([/^web-1/]);

@@ -188,5 +188,5 @@ test("the control plane and the editor's checks accept the example of every kind
     resources.push(resource);
   }
   const { items } = await shop.api<{ items: unknown[] }>("POST", "/_batch", { resources, dryRun: true });
-  expect(items).toHaveLength(18);
+  expect(items).toHaveLength(20);
 });

@@ -151,8 +151,8 @@ export function PagedTable<T>({ list, query, filters, searchLabel, empty, ...tab
         {({ items, total }) => (
           <>
             <Table
-              {...table}
               isSortable
+              {...table}
               rows={items}
               empty={list.search || total ? noMatch : (empty ?? <Empty title="There is nothing here yet" />)}
             />

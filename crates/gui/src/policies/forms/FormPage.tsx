@@ -50,12 +50,7 @@ function usePolicy(mesh: string, task: Task, services: readonly Service[], value
   const policy = isComplete
     ? { mesh, name: values.name || name, ...policyFor(task, { targetRef, service, port, protocol, other, values }) }
     : undefined;
-  const obstacle = isSplitToItself
-    ? "Choose another service for the share."
-    : found.data && !targetRef
-      ? `No label selects exactly the proxies of ${configured?.title}. Write the policy in the editor.`
-      : undefined;
-  return { policy, obstacle, error: ofClient.error ?? ofService.error, shown: { service, other, protocol, name } };
+  return { policy, obstacle: refusal || undefined, error: ofClient.error ?? ofService.error, shown: { service, other, protocol, name } };
 }
 
 function Form({ mesh, task, services }: { mesh: string; task: Task; services: readonly Service[] }) {

@@ -77,21 +77,22 @@ async function inspectProxies(mesh: string, { name, proxies, selector }: Service
   } = await list({ ...proxies });
   const inbound = first?.dataplane.networking?.inbound?.find(({ tags }) => tags?.["kuma.io/service"] === name);
   const protocol = textOf(at(inbound, "protocol")) || inbound?.tags?.["kuma.io/protocol"];
+  const found = { protocol: first && (protocol ?? "tcp"), inbounds: first?.dataplane.networking?.inbound?.length ?? 0 };
   const own = first?.labels ?? {};
   const scopes = [[NAMESPACE], [NAMESPACE, ZONE]];
   for (const keys of NAMING.filter((key) => own[key]).flatMap((key) => scopes.map((scope) => [key, ...scope]))) {
     const labels = Object.fromEntries(keys.flatMap((key) => (own[key] ? [[key, own[key]]] : [])));
     const filters = Object.fromEntries(Object.entries(labels).map(([key, value]) => [`filter[labels.${key}]`, value]));
     const [all, ofService] = await Promise.all([list(filters), list({ ...filters, ...proxies })]);
-    if (all.total === total && ofService.total === total) return { targetRef: { kind: "Dataplane", labels }, protocol: first && (protocol ?? "tcp") };
+    if (all.total === total && ofService.total === total) return { targetRef: { kind: "Dataplane", labels }, ...found };
   }
-  return { targetRef: selector, protocol: first && (protocol ?? "tcp") };
+  return { targetRef: selector, ...found };
 }
 
 export function useProxies(mesh: string, service?: Service) {
   return useQuery({
     queryKey: ["proxies-of", mesh, service?.title],
-    queryFn: ({ signal }) => (service?.proxies ? inspectProxies(mesh, service, signal) : { targetRef: undefined, protocol: undefined }),
+    queryFn: ({ signal }) => (service?.proxies ? inspectProxies(mesh, service, signal) : { targetRef: undefined, protocol: undefined, inbounds: 0 }),
     ...ONCE,
   });
 }

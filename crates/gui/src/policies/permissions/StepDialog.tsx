@@ -53,11 +53,15 @@ export function StepDialog({ step, keep, ...dialog }: Props) {
       {isPending && <Loading />}
       {error && <Failure error={error} />}
       {plan?.refusal && <Notice tone="warn">{plan.refusal}</Notice>}
-      {step === "enforce" && plan?.batch && plan.calls.every(({ status }) => status === "allowed" || status === "denied") && (
-        <Notice tone="ok" title="Every call that was seen and is allowed stays allowed">
-          The calls that lose their permission below were not seen.
-        </Notice>
-      )}
+      {step === "enforce" &&
+        plan?.batch &&
+        plan.calls.length > 0 &&
+        plan.proxies.every(({ error }) => !error) &&
+        plan.calls.every(({ status }) => status === "allowed" || status === "denied") && (
+          <Notice tone="ok" title="Every call that was seen and is allowed stays allowed">
+            The calls that lose their permission below were not seen.
+          </Notice>
+        )}
       {isRisky && (
         <>
           <Risks plan={plan} />
