@@ -45,8 +45,17 @@ function usePolicy(mesh: string, task: Task, services: readonly Service[], value
   const name = nameFor([client && `${client.name}-to`, service?.name, port && String(port.port), task]);
   const targetRef = configured ? found.data?.targetRef : { kind: "Mesh" };
   const isSplitToItself = task === "split" && other === service && !!service?.ports.length;
-  const isComplete =
-    !isSplitToItself && task !== "allow" && service && targetRef && ofService.data && (port || !hasPorts) && (other || task !== "split");
+  // The limit would also hit the other ports and services of the proxy.
+  const isAmbiguous = task === "rate-limit" && ((service?.ports.length ?? 0) > 1 || (ofService.data?.inbounds ?? 0) > 1);
+  // Without its client, the policy would apply to the whole mesh.
+  const lacksClient = task !== "allow" && !!values.client && !client;
+  const refusal = [
+    isSplitToItself && "Choose another service for the share.",
+    isAmbiguous && "Its proxies have several inbounds. Write the policy in the editor, with the sectionName of one of them.",
+    lacksClient && "The client no longer exists. Choose another one.",
+    found.data && !targetRef && `No label selects exactly the proxies of ${configured?.title}. Write the policy in the editor.`,
+  ].find(Boolean);
+  const isComplete = !refusal && task !== "allow" && service && targetRef && ofService.data && (port || !hasPorts) && (other || task !== "split");
   const policy = isComplete
     ? { mesh, name: values.name || name, ...policyFor(task, { targetRef, service, port, protocol, other, values }) }
     : undefined;
