@@ -3,4 +3,4 @@ name: ikada
 description: The control plane of Ikada, a service mesh that is compatible with Kuma and needs no database.
 version: 0.3.0-dev
 appVersion: 0.3.0-dev
-kubeVersion: ">=1.29.0-0"
+kubeVersion: ">=1.30.0-0"
