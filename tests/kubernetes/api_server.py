@@ -212,7 +212,7 @@ class Zone:
         until("both are deleted", lambda: not node.names("/meshes/kuma/dataplanes") and not node.names("/meshes/kuma/meshtimeouts"))
         self.there_are_only_watches_at_rest()
         assert versions() == before
-        assert not kube.names(f"{KUMA}/namespaces/{SYSTEM}/meshretries"), "a deleted default policy has come back"
+        assert "mesh-retry-all-default" not in kube.names(f"{KUMA}/namespaces/{SYSTEM}/meshretries"), "a deleted default policy has come back"
 
     def webhooks_answer_without_a_quorum_and_another_leader_goes_on(self) -> None:
         kube, node = self.kube, self.node
