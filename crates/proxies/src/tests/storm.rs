@@ -24,8 +24,13 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
     let b = Arc::new(Bench::new(Duration::from_secs(3600)).await);
     b.mesh(json!({})).await;
     let before = b.store.world().index();
-    // The first one is on its way; the others gather.
-    let held = b.store.stall().await;
+    // The first one is on its way before the others start, so all of those gather.
+    let (held, proposals) = (b.store.stall().await, b.store.proposals());
+    let first = tokio::spawn({
+        let b = b.clone();
+        async move { b.connect("first").await }
+    });
+    eventually("the first is proposed", LIMIT, || b.store.proposals() > proposals).await;
     let connecting = tokio::spawn({
         let b = b.clone();
         async move { all_connect(&b).await }
@@ -39,8 +44,9 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
             b.proxies.connect.registrations.put(&store, put).await
         }
     });
-    eventually("all wait", LIMIT, || b.proxies.connect.registrations.waiting() >= MANY).await;
+    eventually("all wait", LIMIT, || b.proxies.connect.registrations.waiting() > MANY).await;
     drop(held);
+    let _first = first.await.unwrap();
     let sessions = connecting.await.unwrap();
     assert!(matches!(bad.await.unwrap(), Err(ProposeError::Rejected(_))));
     assert_eq!(sessions.len(), MANY);
