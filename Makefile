@@ -26,7 +26,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
+ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B tests/runner/targets.py $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
@@ -117,6 +117,11 @@ demo: setup programs ## Run a mesh of three real Envoys, apply policies and show
 demo-zones: setup programs ## Run a global and two zones, with traffic between the zones and a failover.
 	@$(TARGET)/debug/demo-zones
 
+.PHONY: demo-kubernetes
+demo-kubernetes: setup gui-if-possible ## Install the Helm chart on a local cluster with Pods and a VM. Needs root. CLUSTER=current REGISTRY=NAME uses your kubeconfig and images.
+	$(if $(filter current,$(CLUSTER)),,cargo build $(DEMO) --locked $(FEATURES) --features ikada-cp/kubernetes)
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(PYTHON) tests/kubernetes/demo.py $(if $(CLUSTER),--cluster '$(CLUSTER)') $(if $(REGISTRY),--registry '$(REGISTRY)')
+
 .PHONY: demo-gui
 demo-gui: gui setup programs ## Run a shop in two zones with traffic until Ctrl-C, and print the URL of its GUI.
 	@$(TARGET)/debug/demo-gui
@@ -129,10 +134,10 @@ screenshots: test-tools programs ## Run the browser tests, and write a light and
 
 TRIPLE = $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))-unknown-linux-gnu
 .PHONY: packages
-packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, FROM=directory of built programs.
+packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for an image of ikada-dp, FROM=directory of built programs.
 	$(if $(FROM),,PYTHON='$(PYTHON)' packaging/compile.sh $(TRIPLE) $(if $(FIPS),fips))
 	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
-		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)')
+		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)') $(if $(ENVOY),--envoy '$(ENVOY)')
 
 # The tiers of tests. ONLY=text runs the tests whose names contain that text. RECORD=1 updates the times that order the queue.
 
@@ -256,6 +261,11 @@ bench-opa: setup ## Measure the latency, CPU and memory that an OPA policy adds.
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen
 	@$(PYTHON) tests/bench_scale.py --programs $(TARGET)/release --json $(TARGET)/bench/scale.json $(ARGS)
+
+.PHONY: bench-kubernetes
+bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods on a local API server. Needs root. Options in ARGS, e.g. ARGS="--pods 500".
+	cargo build --release --locked -p ikada-cp -p ikadactl
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/kubernetes/bench.py $(ARGS)
 
 .PHONY: bench-ca
 bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an intermediate from Vault. Options in ARGS, e.g. ARGS="--proxies 1000".

@@ -1,4 +1,4 @@
-"""Writes the packages of compiled programs: .deb, .rpm, a tarball, an OCI image, an SBOM and checksums.
+"""Writes the packages of compiled programs: .deb, .rpm, a tarball, OCI images, an SBOM and checksums.
 
 `make packages` compiles the programs and then runs this. The same programs and the same commit give the same bytes.
 """
@@ -56,11 +56,18 @@ def main() -> None:
     parser.add_argument("--any-glibc", action="store_true", help="accept programs that need a later glibc than packaging/glibc-version")
     parser.add_argument("--fips", action="store_true", help="the programs are FIPS builds")
     parser.add_argument("--base-image", type=Path, metavar="FILE", help="an OCI archive on which the container image is built")
+    parser.add_argument("--envoy", type=Path, metavar="FILE", help="also write an image of ikada-dp, with this Envoy")
     options = parser.parse_args()
     os.umask(0o022)
     with tempfile.TemporaryDirectory(prefix="ikada-packages-") as work:
         release = Release.of(
-            options.programs.resolve(), ARCHITECTURES[options.arch], Path(work), options.compression, options.fips, options.base_image
+            options.programs.resolve(),
+            ARCHITECTURES[options.arch],
+            Path(work),
+            options.compression,
+            options.fips,
+            options.base_image,
+            options.envoy and options.envoy.resolve(),
         )
         if not options.any_glibc:
             release.require_old_glibc()

@@ -59,8 +59,8 @@ def from_archive(release: Release, entries: dict[str, tarfile.TarInfo], archive:
     return BaseImage(descriptor["digest"], config, [blob(layer) for layer in document["layers"]])
 
 
-def require_libraries(release: Release, base: BaseImage, programs: list[str]) -> None:
-    """Fails unless the programs can start on the base, which supplies their shared libraries."""
+def require_libraries(release: Release, base: BaseImage, programs: list[Path], tools: tuple[str, ...]) -> None:
+    """Fails unless the programs can start on the base, which supplies their shared libraries and the tools that they run."""
     names, versions = set(), ["0"]
     for layer in base.layers:
         with tarfile.open(fileobj=io.BytesIO(layer), mode="r|gz") as archive:
@@ -68,8 +68,10 @@ def require_libraries(release: Release, base: BaseImage, programs: list[str]) ->
                 names.add(name := PurePosixPath(entry.name).name)
                 if GLIBC.fullmatch(name) and entry.isfile() and (reader := archive.extractfile(entry)):
                     versions += [version.decode() for version in re.findall(rb"GLIBC_(\d+\.\d+)", reader.read())]
+    if missing := [tool for tool in tools if tool not in names]:
+        raise PackagingError(f"The base image lacks {' and '.join(missing)}, which the proxy's image needs.")
     for program in programs:
         if numbers(needed := release.glibc_version(program)) > max(map(numbers, versions)):
-            raise PackagingError(f"{program} needs glibc {needed}, which the base image lacks. Take a later base, or build on an older system.")
+            raise PackagingError(f"{program.name} needs glibc {needed}, which the base image lacks. Take a later base, or build on an older system.")
         if release.needs_library(program, "libgcc_s.so.1") and "libgcc_s.so.1" not in names:
-            raise PackagingError(f"{program} needs libgcc_s.so.1, which the base image lacks.")
+            raise PackagingError(f"{program.name} needs libgcc_s.so.1, which the base image lacks.")

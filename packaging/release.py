@@ -77,16 +77,25 @@ class Release:
     is_fips: bool
     # An OCI archive on which the container image is built.
     base_image: Path | None
+    # The Envoy of the proxy's image. Without one, that image is not written.
+    envoy: Path | None
 
     @staticmethod
-    def of(programs: Path, architecture: Architecture, work: Path, compression: int, is_fips: bool, base_image: Path | None) -> "Release":
+    def of(
+        programs: Path, architecture: Architecture, work: Path, compression: int, is_fips: bool, base_image: Path | None, envoy: Path | None
+    ) -> "Release":
         project = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
-        release = Release(project["version"], project["repository"], commit_time(), programs, architecture, work, compression, is_fips, base_image)
-        for name in PROGRAMS:
-            with (programs / name).open("rb") as program:
+        release = Release(
+            project["version"], project["repository"], commit_time(), programs, architecture, work, compression, is_fips, base_image, envoy
+        )
+        for file in [*(programs / name for name in PROGRAMS), *([envoy] if envoy else [])]:
+            with file.open("rb") as program:
                 header = program.read(20)
             if header[:4] != b"\x7fELF" or int.from_bytes(header[18:], "little") != architecture.elf:
-                raise PackagingError(f"{programs / name} is not a Linux program for {architecture.debian}. Set ARCH to its architecture.")
+                raise PackagingError(f"{file} is not a Linux program for {architecture.debian}. Set ARCH to its architecture.")
+        if envoy and not envoy.stat().st_mode & 0o100:
+            raise PackagingError(f"{envoy} is not executable. Run `chmod +x` on it.")
+        for name in PROGRAMS:
             if ".symtab" not in output("readelf", "--section-headers", programs / name):
                 raise PackagingError(f"{programs / name} has no symbol table, which CPU profiles and backtraces need.")
             if has_fips_module(programs / name) != is_fips:
@@ -122,12 +131,12 @@ class Release:
         emulator = [] if self.architecture.is_native else [f"qemu-{machine}", "-L", f"/usr/{machine}-linux-gnu"]
         return output(*emulator, self.programs / program, *arguments, env={"PATH": os.environ["PATH"]})
 
-    def glibc_version(self, program: str) -> str:
+    def glibc_version(self, program: str | Path) -> str:
         """Returns the oldest glibc that can run a program."""
         needed = re.findall(r"GLIBC_(\d+\.\d+)", output("readelf", "--version-info", "--wide", self.programs / program))
         return str(max(needed, key=numbers))
 
-    def needs_library(self, program: str, library: str) -> bool:
+    def needs_library(self, program: str | Path, library: str) -> bool:
         return f"[{library}]" in output("readelf", "--dynamic", "--wide", self.programs / program)
 
     def require_old_glibc(self) -> None:

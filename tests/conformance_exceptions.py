@@ -26,8 +26,13 @@ def expected(case: str, kuma: Any, ikada: Any, used: set[str]) -> Any:
     def accept(path: str, theirs: Any, ours: Any) -> Any:
         if theirs == ours:
             return theirs
-        for e in exceptions:
-            if any(matches("*/" + pattern, path) for pattern in e["paths"]) and e.get("kuma", theirs) == theirs and e.get("ikada", ours) == ours:
+        for e in (e for e in exceptions if any(matches("*/" + pattern, path) for pattern in e["paths"])):
+            if "extra" in e:
+                for at, item in enumerate(ours if isinstance(theirs, list) and isinstance(ours, list) else []):
+                    if item.get("name") == e["extra"]:
+                        theirs = [*theirs[:at], item, *theirs[at:]]
+                        used.add(e["name"])
+            elif e.get("kuma", theirs) == theirs and e.get("ikada", ours) == ours:
                 used.add(e["name"])
                 return ours
         if isinstance(theirs, dict) and isinstance(ours, dict):

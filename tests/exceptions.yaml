@@ -8,6 +8,7 @@
 #   paths   where the two documents may differ: the last keys and list indices of the path, joined by `/`
 #   kuma    optional: the value that Kuma must have there; `null` means that the field is absent
 #   ikada   optional: the value that Ikada must have there
+#   extra   in place of those two: the `name` of an item that only Ikada's list has there
 #
 # In `cases` and `paths`, `*` stands for any text, including `/`. Lists of different lengths differ at the path of the list.
 # Give `kuma` and `ikada` where you can: without them, any value at the path passes.
@@ -95,6 +96,38 @@
   paths: [jsonFormat/Source]
   kuma: "%gateway-proxy%"
   ikada: "%%gateway-proxy%%"
+
+- name: gateway-has-no-internal-clients
+  reason: A gateway obeys the `x-envoy-` headers of no client, unless its listener has `internalCidrs`. Kuma obeys those of all private addresses.
+  cases: [gateway/*, gateway-*]
+  paths: [internalAddressConfig/cidrRanges]
+  ikada: [{addressPrefix: 0.0.0.0, prefixLen: 32}]
+
+- name: gateway-has-no-internal-clients-redacted
+  reason: The same holds where the corpus hides addresses.
+  cases: [envoyconfig-builtingateway/*]
+  paths: [internalAddressConfig/cidrRanges]
+  ikada: [{addressPrefix: IP_REDACTED, prefixLen: 32}]
+
+- name: gateway-misdirected-requests
+  reason: A request for the host name of another HTTPS listener gets 421, so that a browser opens a new connection. In Kuma it gets 404.
+  cases: [gateway/*, gateway-*]
+  paths: [virtualHosts]
+  extra: misdirected
+
+- name: gateway-redirect-to-the-port-of-https
+  reason: A redirect to `https` without a port leads to port 443. Kuma keeps the listener's port.
+  cases: [gateway/03-*]
+  paths: [redirect/portRedirect]
+  kuma: 8080
+  ikada: 443
+
+- name: gateway-redirect-to-another-host
+  reason: With a scheme and a host name, the new location has no port.
+  cases: [gateway/07-*, gateway-routes/*.05-gateway-route]
+  paths: [redirect/portRedirect]
+  kuma: 8080
+  ikada: null
 
 - name: gateway-backends-without-weights
   reason: Backends without weights get equal shares. Kuma sends weights of 0, and Envoy then rejects the listener.

@@ -168,11 +168,13 @@ def steps(folder: Path) -> Iterator[str]:
     moto.child.send_signal(signal.SIGSTOP)
     status, text = cp.log_in({"aws": moto.proof(web, here)})
     assert status == 503 and "STS cannot be asked" in text, text
+    assert "it cannot verify IAM roles" in cp.ctl("check", check=False)
     run(PROGRAMS / "ikada-dp", "reload", "--work-dir", folder / "db-1/run/ikada-dp-db")
     route53 = {"ENABLED": "true", "HOSTED_ZONE_ID": zone, "REFRESH_INTERVAL": "1s"}
     cp.env |= {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
     cp.restart()
     until("both proxies are back", lambda: len(re.findall(r"^.* Online ", cp.ctl("inspect", "dataplanes"), re.MULTILINE)) != 2)
+    until("check names Route 53", lambda: "it cannot write to Route 53" not in cp.ctl("check", check=False))
     moto.child.send_signal(signal.SIGCONT)
     yield "proxies reload, and return to a restarted control plane while AWS is down"
 
@@ -199,6 +201,7 @@ def steps(folder: Path) -> Iterator[str]:
     cp.apply({"type": "HostnameGenerator", "name": "route53", "spec": generator}, *services)
     until("the names are written", lambda: not {"s159.mesh.test.", "web.mesh.test.", "edited.mesh.test."} <= records().keys())
     assert http(f"http://{records()['db.mesh.test.']}:5432") == "hello"
+    until("check finds that Route 53 is back", lambda: "Route 53" in cp.ctl("check", check=False))
     write("edited")
     cp.delete(*services[:2], services[-1], resource("MeshService", "s99", {}))
     until("the names are deleted", lambda: [name for name in records() if "s159." in name or "s99." in name])

@@ -9,6 +9,8 @@ import json
 import os
 import signal
 import subprocess
+import sys
+import tempfile
 import time
 import urllib.error
 import urllib.request
@@ -64,6 +66,21 @@ def http(url: str, method: str = "GET", body: object = None) -> str:
             return str(response.read().decode())
     except urllib.error.HTTPError as error:
         raise Failure(f"{method} {url}: {error.code} {error.read().decode()}") from None
+
+
+def enter_namespaces() -> Path:
+    """Runs this program again with its own network and process ids, and returns a folder for it."""
+    if os.getpid() != 1:
+        user = ["--user", "--map-root-user"] if os.geteuid() else []
+        with tempfile.TemporaryDirectory(prefix="ikada-") as folder:
+            unshare = ["unshare", *user, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+            code = subprocess.run([*unshare, sys.executable, *sys.argv], env=os.environ | {"TMPDIR": folder}, check=False).returncode
+            for log in sorted(Path(folder).rglob("*.log")) if code else []:
+                print(f"--- {log.relative_to(folder)}", *log.read_text(errors="replace").splitlines()[-5:], sep="\n")
+        sys.exit(code)
+    run("ip", "link", "set", "lo", "up")
+    run("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
+    return Path(os.environ["TMPDIR"])
 
 
 def faketime() -> dict[str, str]:

@@ -20,6 +20,11 @@ NOT_CAUSED = {
     "zone-withheld": "Only a zone of stock Kuma is withheld from, because Ikada's zones freeze instead.",
     "policies-unknown": "It needs a search that takes ten seconds, which depends on the speed of the machine.",
 }
+# These need an API server, so findings.py and api_server.py in tests/kubernetes cause them.
+NOT_CAUSED |= dict.fromkeys(
+    ("kubernetes-unreachable", "kubernetes-held", "kubernetes-unknown", "object-rejected", "sidecar-missing", "sidecar-outdated"),
+    "It needs Kubernetes.",
+)
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ import resource as limits
 import shutil
 from pathlib import Path
 
-from bed import Bed, Failure, Json, Node, faketime, http, resource, secret, shifted
+from bed import PORTS, Bed, Failure, Json, Node, faketime, http, resource, secret, shifted
 from matrix import Steps, row
 
 
@@ -24,6 +24,19 @@ def node_is_killed(bed: OneNode) -> Steps:
     bed.node.kill()
     yield
     bed.node.start()
+
+
+@row(OneNode, "cloud-failing", "check its settings")
+def route_53_is_unreachable(bed: OneNode) -> Steps:
+    """tests/cloud_identity has an AWS that comes back."""
+    before = bed.node.env
+    route53 = {"ENABLED": "true", "HOSTED_ZONE_ID": "Z1", "REFRESH_INTERVAL": "1s"}
+    aws = {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{next(PORTS)}", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_REGION": "eu-west-1"}
+    bed.node.env = before | aws | {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
+    bed.node.restart()
+    yield
+    bed.node.env = before
+    bed.node.restart()
 
 
 def fill(node: Node, leave: int) -> Path:

@@ -150,13 +150,23 @@ def proxies_cannot_reach_the_node(bed: Mesh) -> Steps:
     bed.node.restart(DP_SERVER_PORT=bed.node.dp_port)
 
 
-@row(Mesh, "rate-limit-unreachable", "Start the service")
-def rate_limit_service_is_down(bed: Mesh) -> Steps:
-    """Requests still pass. A proxy only connects to check a service outside the mesh, so any server stands for one that is back."""
-    port = next(PORTS)
+def limited_by(port: int) -> Json:
     limit = {"http": {"requestRate": {"num": 100, "interval": "1s"}}, "backend": {"rateLimitService": {"url": f"http://127.0.0.1:{port}"}}}
-    policy = for_web("MeshGlobalRateLimit", {"rules": [{"default": limit}]})
-    bed.node.apply(policy)
+    return for_web("MeshGlobalRateLimit", {"rules": [{"default": limit}]})
+
+
+@row(Mesh, "rate-limit-failing", "Correct backend.rateLimitService.url")
+def rate_limit_service_is_another_server(bed: Mesh) -> Steps:
+    """This bed has no real service, so the policy is removed. tests/rate_limit corrects it."""
+    bed.node.apply(policy := limited_by(APP_PORT))
+    yield
+    bed.node.delete(policy)
+
+
+@row(Mesh, "rate-limit-unreachable", "Start the service", may="rate-limit-failing")
+def rate_limit_service_is_down(bed: Mesh) -> Steps:
+    """Requests still pass. A proxy only connects to check a service outside the mesh, so any server ends this finding."""
+    bed.node.apply(policy := limited_by(port := next(PORTS)))
     yield
     service = App(port)
     yield

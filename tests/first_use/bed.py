@@ -210,6 +210,8 @@ class ControlPlane(Process):
 class Sidecar(Process):
     """A proxy on the hub."""
 
+    drain_seconds = 0
+
     def __init__(self, cp: ControlPlane, definition: Json, *flags: str, readiness_port: int = 9902) -> None:
         super().__init__(cp.bed, definition["name"], PROXY_USER)
         self.definition, self.mode, self.readiness_port = definition, ALL, readiness_port
@@ -228,7 +230,8 @@ class Sidecar(Process):
         return self.connect("127.0.0.1", self.readiness_port)
 
     def start(self, deadline: float = DEADLINE) -> None:
-        flags = f"--cp-address=https://{HUB}:5678 --skip-verify --drain-time=0s --envoy-log-level=warning --dns-upstream={HUB}".split()
+        flags = f"--cp-address=https://{HUB}:5678 --skip-verify --envoy-log-level=warning --dns-upstream={HUB}".split()
+        flags.append(f"--drain-time={self.drain_seconds}s")
         flags += [f"--work-dir={self.home}/work", f"--state-dir={self.home}/state", f"--load-services={self.mode}", *self.flags]
         variables = {"KUMA_DATAPLANE_RUNTIME_RESOURCE": json.dumps(self.definition), "KUMA_DATAPLANE_RUNTIME_TOKEN": self.token}
         with self.network():

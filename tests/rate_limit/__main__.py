@@ -15,10 +15,10 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from pathlib import Path
 
-from mesh import GATEWAY_PORT, Headers, Mesh, Proxy, enter_namespaces, get
+from mesh import GATEWAY_PORT, Headers, Mesh, Proxy, get
 
 # isort: split
-from bed import Failure, Json, Process, http, resource, run, until
+from bed import Failure, Json, Process, enter_namespaces, http, resource, run, until
 
 REDIS = os.environ.get("IKADA_REDIS") or "redis-server"
 PASSWORD = "never-in-a-log"
@@ -120,6 +120,20 @@ def the_policy_decides_while_no_limiter_answers(mesh: Mesh) -> None:
         limiter.join()
     mesh.wait_for_limiters(len(mesh.limiters))
     expect(unreachable(), [])
+
+
+def check_and_why_tell_what_happens(mesh: Mesh) -> None:
+    def failing() -> list[str]:
+        return [finding["subject"] for finding in mesh.findings() if finding["id"] == "rate-limit-failing" and "web" in finding["subject"]]
+
+    # The control plane's API accepts connections, so it passes the health checks.
+    mesh.limit({"http": rate(1), "backend": {"rateLimitService": {"url": mesh.node.api}}})
+    expect((passed(mesh, 6), len(failing())), (6, 3))
+    mesh.limit({"http": rate(1)})
+    expect((len(failing()), passed(mesh, 6), failing()), (3, 1, []))
+    why = mesh.node.ctl("why", "a", "web")
+    if "limits the requests" not in why:
+        raise Failure(why)
 
 
 def counting_limiter(mesh: Mesh) -> Proxy:
@@ -270,6 +284,7 @@ SHORT: list[Case] = [instances_share_a_limit, shadow_mode_only_counts, no_form_o
 FULL: list[Case] = [
     *SHORT,
     each_identity_has_its_limit,
+    check_and_why_tell_what_happens,
     the_policy_decides_while_no_limiter_answers,
     rate_holds_while_a_limiter_is_killed_and_returns,
     counters_in_redis_outlive_a_limiter,

@@ -5,10 +5,10 @@ import os
 import statistics
 from pathlib import Path
 
-from mesh import Mesh, enter_namespaces
+from mesh import Mesh
 
 # isort: split
-from bed import Failure, Json, run
+from bed import Failure, Json, enter_namespaces, run
 
 UNLIMITED = {"requestRate": {"num": 2_000_000_000, "interval": "1s"}}
 

@@ -4,9 +4,7 @@ import http.client
 import json
 import os
 import signal
-import subprocess
 import sys
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -17,21 +15,6 @@ from bed import http as fetch
 
 APP_PORT, GATEWAY_PORT, LIMITER_PORT = 8000, 8080, 10003
 Headers = Sequence[tuple[str, str | bytes]]
-
-
-def enter_namespaces() -> Path:
-    """Runs this program again with its own network and process ids, and returns a folder for it."""
-    if os.getpid() != 1:
-        user = ["--user", "--map-root-user"] if os.geteuid() else []
-        with tempfile.TemporaryDirectory(prefix="ikada-") as folder:
-            unshare = ["unshare", *user, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-            code = subprocess.run([*unshare, sys.executable, *sys.argv], env=os.environ | {"TMPDIR": folder}, check=False).returncode
-            for log in sorted(Path(folder).rglob("*.log")) if code else []:
-                print(f"--- {log.relative_to(folder)}", *log.read_text(errors="replace").splitlines()[-5:], sep="\n")
-        sys.exit(code)
-    run("ip", "link", "set", "lo", "up")
-    run("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
-    return Path(os.environ["TMPDIR"])
 
 
 def get(host: str, port: int, headers: Headers = (), source: str = "") -> http.client.HTTPResponse:

@@ -39,8 +39,10 @@ TYPED_PYTHON = (
     "tests/deploy",
     "tests/external_ca",
     "tests/faults",
+    "tests/gateway",
     "tests/cloud_identity",
     "tests/first_use",
+    "tests/kubernetes",
     "tests/openapi",
     "tests/rate_limit",
     "tests/platforms",
@@ -142,7 +144,7 @@ class Run:
     def linters(self) -> list[Job]:
         scripts = sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh"))
         # Several suites import the beds of the fault matrix.
-        mypy = ("env", "MYPYPATH=tests/faults:tests/runner", TOOLS / "mypy", "--strict", "--no-error-summary")
+        mypy = ("env", "MYPYPATH=tests/faults:tests/runner:packaging", TOOLS / "mypy", "--strict", "--no-error-summary")
         # Jobs run without the caller's proxy settings, so the downloads come first.
         subprocess.run(["cargo", "fetch", "--quiet", "--locked"], cwd=ROOT, check=True)
         prerequisites.obstacle([tools.CARGO_DENY])
@@ -207,6 +209,9 @@ class Run:
         corpus = [sys.executable, "tests/conformance.py"]
         tests.append(Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True))
         tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
+        evaluate = "'{target}/debug/conformance-eval' {case}"
+        cases = [sys.executable, str(prerequisites.shared("kubernetes-cases") / "run.py"), "--eval-cmd", evaluate]
+        tests.append(Job("Kubernetes cases", cases, ROOT, estimate=(15, 15), show_output=True))
         tests.append(Job("recorded differences", [sys.executable, "tests/conformance_differences.py"], ROOT, estimate=(10, 5)))
         tests.append(Job("recorded legacy policies and gateways", [sys.executable, "tests/conformance_recordings.py"], ROOT, estimate=(70, 70)))
         mads = [sys.executable, "tests/conformance_mads.py"]

@@ -23,6 +23,9 @@ from prerequisites import (
 )
 
 GUI = ROOT / "crates/gui"
+# What tests/kubernetes/cluster.py needs without a kubelet, and with one.
+API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
+KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.KUBELET, tools.CONTAINERS)
 
 
 @dataclass(frozen=True)
@@ -55,7 +58,7 @@ def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> J
 
 
 SUITES = {
-    "browser": Suite((CHROMIUM,), full=(browser(seconds=380),), short=(browser("access", "journeys", "visit", seconds=240),)),
+    "browser": Suite((CHROMIUM,), full=(browser(seconds=540),), short=(browser("access", "journeys", "visit", seconds=240),)),
     "systemd": Suite(
         SYSTEMD_MACHINES,
         full=(script("deploy", seconds=4500, alone=True), script("deploy", "upgrade-0.2", seconds=1200, alone=True)),
@@ -77,7 +80,22 @@ SUITES = {
     "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
     "rate-limit": Suite(NAMESPACES, full=(script("rate_limit", "--short", seconds=15),), short=(script("rate_limit", "--short", seconds=15),)),
     "rate-limit-faults": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
+    "gateway": Suite(
+        (*NAMESPACES, CHROMIUM, program("openssl")), full=(script("gateway", seconds=40),), short=(script("gateway", "--short", seconds=15),)
+    ),
     "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
+    "kubernetes": Suite(
+        API_SERVER,
+        full=(script("kubernetes/api_server.py", seconds=150), script("kubernetes/tokens.py", seconds=60)),
+        short=(script("kubernetes/api_server.py", "--short", seconds=35),),
+    ),
+    "observed": Suite(
+        NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)
+    ),
+    "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
+    "gateway-api": Suite((*KUBELET, program("go", "golang-go")), full=(script("kubernetes/gateway_api.py", seconds=900, alone=True),)),
+    "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=100),)),
+    "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),

@@ -16,6 +16,16 @@ from prerequisites import ROOT, Need, obstacle, output
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
 DENY = ROOT / ".venv/cargo-deny"
 VAULT_DIR, MOTO_DIR = ROOT / ".venv/vault", ROOT / ".venv/moto"
+# The conda environments with Kubernetes' control plane and with a node's programs, and the unpacked packages of its container runtime.
+KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")
+NODE_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes-node")
+CONTAINERS_DIR = Path(os.environ.get("IKADA_CONTAINERS_DIR") or ROOT / ".venv/containers")
+CONTAINER_PACKAGES = {
+    "containerd": "usr/bin/containerd",
+    "runc": "usr/sbin/runc",
+    "containernetworking-plugins": "usr/lib/cni/bridge",
+    "busybox-static": "bin/busybox",
+}
 # Without the standard library for Windows, tests/platforms builds it from the sources in this folder.
 RUST_SOURCES = Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src")
 PROGRAMS = ("prometheus", "promtool")
@@ -37,9 +47,26 @@ def unpack_debian(package: str, folder: Path) -> None:
             output("dpkg-deb", "--extract", str(file), str(folder))
 
 
-def install_conda(package: str, folder: Path) -> None:
-    print(f"Installing conda-forge's {package} into {folder}.", flush=True)
-    subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", folder.absolute(), "--channel", "conda-forge", package], check=False)
+def install_conda(packages: str, folder: Path) -> None:
+    print(f"Installing conda-forge's {packages} into {folder}.", flush=True)
+    command = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(folder.absolute()), "--channel", "conda-forge"]
+    subprocess.run([*command, *packages.split()], check=False)
+
+
+def conda_programs(names: str, packages: str, folder: Path) -> Need:
+    problem = f"One of {names} is missing in {folder}/bin. Set IKADA_KUBERNETES_DIR, or install micromamba."
+    return Need(
+        lambda: all((folder / "bin" / name).exists() for name in names.split(", ")),
+        problem,
+        "",
+        lambda: install_conda(packages, folder),
+        "micromamba",
+    )
+
+
+def unpack_containers() -> None:
+    for package in CONTAINER_PACKAGES:
+        unpack_debian(package, CONTAINERS_DIR)
 
 
 def cargo_deny() -> str | None:
@@ -88,6 +115,16 @@ def unpack_prometheus() -> None:
 CARGO_DENY = Need(cargo_deny, "cargo-deny is missing. Install it, or micromamba.", "", lambda: install_conda("cargo-deny", DENY), "micromamba")
 VAULT = Need(vault, "vault is missing. Set IKADA_VAULT, or install micromamba.", "", lambda: install_conda("vault", VAULT_DIR), "micromamba")
 MOTO = Need(moto, "moto_server is missing. Set IKADA_MOTO, or install python3-venv.", "", install_moto, sys.executable)
+KUBERNETES = conda_programs(
+    "kube-apiserver, etcd, kubectl, helm", "kubernetes-server=1.34 kubernetes-client=1.34 etcd kubernetes-helm", KUBERNETES_DIR
+)
+KUBELET = conda_programs("kubelet, coredns", "kubernetes-node=1.34 coredns", NODE_DIR)
+CONTAINERS = Need(
+    lambda: all((CONTAINERS_DIR / file).exists() for file in CONTAINER_PACKAGES.values()),
+    f"Debian's {', '.join(CONTAINER_PACKAGES)} are missing. Unpack them into the folder that IKADA_CONTAINERS_DIR names.",
+    fetch=unpack_containers,
+    fetcher="apt-get",
+)
 PROMETHEUS = Need(
     lambda: all(map(monitoring_program, PROGRAMS)),
     "prometheus or promtool is missing. Put both into PATH.",

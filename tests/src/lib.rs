@@ -5,6 +5,7 @@ pub mod collector;
 pub mod corpus;
 pub mod demo;
 pub mod functions;
+pub mod kubernetes;
 pub mod machines;
 pub mod process;
 pub mod recordings;

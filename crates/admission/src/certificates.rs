@@ -60,7 +60,10 @@ pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Op
     // A certificate and a key in two Secrets cannot match while they are replaced one after the other.
     let (old, new) = (of_secret(stored), of_secret(after.get(key)?));
     let is_half_of_a_pair = old == new && old[0] != old[1];
-    let flaw = |world, r: &Resource| if r.kind() == Kind::MeshGateway { ikada_envoy::listener_flaw(world, r) } else { credentials_flaw(world, r) };
+    let flaw = |world, r: &Resource| match r.kind() {
+        Kind::MeshGateway => ikada_envoy::listener_flaw(world, r).or_else(|| ikada_envoy::client_ca_flaw(world, r)),
+        _ => credentials_flaw(world, r),
+    };
     let mut working = users(world, key).take(if is_half_of_a_pair { 0 } else { MOST }).filter(|r| flaw(world, r).is_none());
     working.find_map(|r| Some(format!("{} uses this Secret and could not use the new data: {}", r.key, flaw(&after, r)?.why)))
 }
@@ -81,8 +84,11 @@ pub(crate) fn of_write(cx: Context<'_>, after: Option<&World>, key: &Key, spec: 
     let is_left_to_zones = |flaw: &CredentialsFlaw| mode == Mode::Global && flaw.lacks_secret;
     let of_service = |r: &Resource| credentials_flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw)).map(|flaw| not_called(r, &flaw));
     let of_gateway = |r: &Resource| {
-        let flaw = ikada_envoy::listener_flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw))?;
-        Some(format!("the gateways of {} keep their last configuration: {}", r.key, flaw.why))
+        let say = |flaw: Option<CredentialsFlaw>, effect: &str| {
+            flaw.filter(|flaw| !is_left_to_zones(flaw)).map(|flaw| format!("the gateways of {} {effect}: {}", r.key, flaw.why))
+        };
+        say(ikada_envoy::listener_flaw(&after, r), "keep their last configuration")
+            .or_else(|| say(ikada_envoy::client_ca_flaw(&after, r), "reject the clients of a CA"))
     };
     let mut all = match key.kind {
         Kind::MeshGateway => after.get(key).and_then(|r| of_gateway(r)).into_iter().collect(),

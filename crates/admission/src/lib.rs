@@ -28,6 +28,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod warnings;
+mod writer;
 
 pub use certificates::SERVICES;
 pub use defaults::{DefaultsOptions, Ensure, ensure_defaults};
@@ -36,6 +37,7 @@ pub use mesh::{create_mesh, default_policies};
 pub use origin::Origin;
 pub use pipeline::{Admitted, Candidate, Context, WriteRequest, admit, admit_blocking, warnings};
 pub use warnings::{Warning, WarningKind, stored_warnings};
+pub use writer::owned_by_kubernetes;
 
 use ikada_ca::CaError;
 use ikada_model::{Json, Key, Labels, Mode, Violation, labels};

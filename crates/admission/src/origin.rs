@@ -9,6 +9,8 @@ pub enum Origin {
     Batch,
     /// A proxy that registers the resource that it has brought along.
     Proxy,
+    /// A custom resource or a Secret of Kubernetes, or what is derived from a Pod or a Service.
+    Kubernetes,
     /// A KDS peer.
     Sync,
     /// `ikadactl migrate`, which copies another control plane.

@@ -192,6 +192,23 @@ impl<'a> Candidate<'a> {
     /// # Errors
     /// The resource breaks a rule, or its keys were not generated.
     pub async fn admit(mut self) -> Result<Admitted, AdmissionError> {
+        self.check().await?;
+        let mut companions = Vec::new();
+        if self.draft.needs_mesh_resources() {
+            // The future is boxed, because every write would otherwise carry its state.
+            companions = Box::pin(mesh::companions(self.draft.cx, self.draft.key, self.draft.encoded())).await?;
+            if self.draft.request.origin.is_in(table::DEFAULT_POLICIES) {
+                companions.retain(|op| op.key().kind.descriptor().policy.is_none());
+            }
+        }
+        Ok(self.finish(companions))
+    }
+
+    /// Checks the other rules as [`Candidate::admit`] does, but generates no keys. It is for an answer that writes nothing.
+    ///
+    /// # Errors
+    /// The resource breaks a rule.
+    pub async fn check(&mut self) -> Result<(), AdmissionError> {
         self.draft.run(table::CONTENT)?;
         if self.draft.needs_envoy_trial() {
             envoy::check(self.draft.key.kind, self.draft.encoded()).await?;
@@ -201,12 +218,7 @@ impl<'a> Candidate<'a> {
             let compiled = tokio::task::spawn_blocking(|| crate::opa::compile(trials)).await.map_err(|e| AdmissionError::Failed(e.to_string()))?;
             compiled.map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
         }
-        let mut companions = Vec::new();
-        if self.draft.needs_mesh_resources() {
-            // The future is boxed, because every write would otherwise carry its state.
-            companions = Box::pin(mesh::companions(self.draft.cx, self.draft.key, self.draft.encoded())).await?;
-        }
-        Ok(self.finish(companions))
+        Ok(())
     }
 
     fn finish(self, companions: Vec<Op>) -> Admitted {
@@ -214,9 +226,11 @@ impl<'a> Candidate<'a> {
         let is_warned = !request.origin.is_in(table::WARNED_LATER) && table::WARNINGS.iter().any(|(exempt, _)| !request.origin.is_in(*exempt));
         let warnings = if is_warned { Subject::of_write(cx, &request, self.resource(), None).warnings() } else { Vec::new() };
         let spec = self.draft.encoded().clone();
+        // Kubernetes sends the Secrets of a mesh before the Mesh, which would otherwise get a new CA.
+        let precedes_mesh = request.origin == Origin::Kubernetes && key.kind == Kind::Secret && cx.world.mesh(&key.mesh).is_none();
         let put = Put {
             // The mesh also owns what Kuma leaves behind when it is deleted: Secrets, ExternalServices and RateLimits. Another owner stays.
-            owner: (key.kind.is_mesh_scoped() && current.is_none_or(has_no_owner)).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
+            owner: (key.kind.is_mesh_scoped() && !precedes_mesh && current.is_none_or(has_no_owner)).then(|| Key::new(Kind::Mesh, "", &key.mesh)),
             expect: current.map_or(Expect::Absent, |r| Expect::Version(r.version)),
             ..Put::new(key.clone(), self.draft.labels.into_owned(), spec)
         };

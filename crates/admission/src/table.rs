@@ -9,6 +9,7 @@ use crate::{
     pipeline::Draft,
     rules,
     warnings::{self, Subject, Warning},
+    writer,
 };
 use Rule::{Collect, Complete, Require, Stop};
 use ikada_model::{Resource, Violation, Violations};
@@ -16,6 +17,7 @@ use ikada_model::{Resource, Violation, Violations};
 const REST: Origins = Origin::Rest.bit();
 const BATCH: Origins = Origin::Batch.bit();
 const PROXY: Origins = Origin::Proxy.bit();
+const KUBERNETES: Origins = Origin::Kubernetes.bit();
 const SYNC: Origins = Origin::Sync.bit();
 const IMPORT: Origins = Origin::Import.bit();
 const RESTORE: Origins = Origin::Restore.bit();
@@ -42,9 +44,15 @@ const NOT_A_PROXY: Origins = !PROXY;
 /// A proxy cannot set these labels, and the control plane replaces them when the proxy has moved.
 const RELABELLED: Origins = PROXY;
 /// The sender has the real key, and nothing stored gives a meaning to a stand-in. A client may send one to keep the stored key.
-const MAY_STAND_IN: Origins = !(IMPORT | RESTORE);
+const MAY_STAND_IN: Origins = !(IMPORT | RESTORE | KUBERNETES);
+/// The API server has checked the labels, and the control plane has computed its own afresh. Some of those are longer than REST allows.
+const LABELLED_BY_KUBERNETES: Origins = KUBERNETES;
+/// A Dataplane is complete as its Pod describes it, and the kubelet runs the probes.
+const FROM_A_POD: Origins = KUBERNETES;
+/// Kubernetes does not own what a peer sends: KDS removes the label that says so.
+const NEVER_OF_KUBERNETES: Origins = SYNC;
 /// Decoding the body has checked this. A batch can be a rollback, which is read from the history, and a proxy may be reconnecting.
-const DECODED: Origins = REST | OFFLINE;
+const DECODED: Origins = REST | OFFLINE | KUBERNETES;
 /// Only `validate` can meet such a kind. REST answers 405 before it reads the body, and copies include insights.
 const KIND_IS_CHECKED: Origins = !FILE;
 /// KDS measures the resource together with its status, after it has attributed it to its zone.
@@ -66,7 +74,7 @@ pub(crate) enum Rule {
 pub(crate) static METADATA: &[Rule] = &[
     Complete(NOT_A_PROXY, rules::drop_computed_labels),
     Collect(COPY | OFFLINE, rules::path_and_name_length),
-    Collect(COPY | LEFT_TO_SERVER, rules::label_syntax_and_origin),
+    Collect(COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES, rules::label_syntax_and_origin),
     Collect(COPY, rules::names),
     Collect(KIND_IS_CHECKED, rules::writable_kind),
     Collect(PEER_DECIDES | ALREADY_STORED | OFFLINE, rules::readable_by_older_versions),
@@ -75,11 +83,12 @@ pub(crate) static METADATA: &[Rule] = &[
 
 /// The rules that follow.
 pub(crate) static CONTENT: &[Rule] = &[
+    Require(NEVER_OF_KUBERNETES | LEFT_TO_SERVER, writer::one_writer),
     Require(MAY_STAND_IN, rules::no_stand_in),
     Complete(NOT_A_COPY, rules::decode_copy),
     Complete(COPY | OFFLINE, rules::compute_labels),
-    Require(COPY | LEFT_TO_SERVER, rules::workload_label),
-    Collect(COPY | OFFLINE | RELABELLED, rules::immutable_labels),
+    Require(COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES, rules::workload_label),
+    Collect(COPY | OFFLINE | RELABELLED | LABELLED_BY_KUBERNETES, rules::immutable_labels),
     Stop(AdmissionError::Immutable),
     Complete(COPY | OFFLINE, rules::restore_hidden_keys),
     Complete(COPY, rules::fill_defaults),
@@ -95,7 +104,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Stop(AdmissionError::Invalid),
     Require(COPY | LEFT_TO_SERVER, rules::revocation_list),
     Require(COPY | OFFLINE, rules::rate_limits_of_external_services),
-    Complete(COPY | OFFLINE, rules::complete_dataplane),
+    Complete(COPY | OFFLINE | FROM_A_POD, rules::complete_dataplane),
     Require(COPY | OFFLINE, rules::mesh_membership),
     Collect(MEASURED_BY_KDS | ALREADY_STORED | LEFT_TO_SERVER, rules::size),
     Stop(AdmissionError::Invalid),
@@ -111,6 +120,8 @@ pub(crate) const ENVOY_TRIAL: Origins = LEFT_TO_SERVER;
 pub(crate) const REGO_TRIAL: Origins = COPY | LEFT_TO_SERVER;
 /// The exemptions from the last step, which is slow too: a Mesh gets its CAs, its signing key and its default policies.
 pub(crate) const MESH_RESOURCES: Origins = COPY | OFFLINE;
+/// The default policies of a Mesh from Kubernetes are created there, as custom resources that its users can change.
+pub(crate) const DEFAULT_POLICIES: Origins = KUBERNETES;
 
 /// Nobody reads an answer of these origins. The writer got the warnings where the resource was written.
 const NO_READER: Origins = PROXY | SYNC | RESTORE;
@@ -121,7 +132,7 @@ const AS_IN_KUMA: Origins = IMPORT;
 /// The other origins are rejected for this, or have no reader.
 const NOT_AN_IMPORT: Origins = !IMPORT;
 /// The check matches the policy against all proxies, which would make a PUT slow. Clients ask `_effect` after their last write.
-const TOO_SLOW: Origins = REST;
+const TOO_SLOW: Origins = REST | KUBERNETES;
 /// The exemptions of advice on a write.
 const NOT_WRITING: Origins = NO_READER | REPORT | AS_IN_KUMA;
 
@@ -161,7 +172,9 @@ type DeletionRule = fn(&crate::Context<'_>, &Resource, &mut Violations);
 /// The rules of a deletion. The first one that is broken is reported. Sync and import do not ask: their source has deleted the resource, and
 /// what depends on it follows in any order.
 pub(crate) static DELETION: &[(Origins, DeletionRule)] = &[
-    (REPLACED_TOGETHER, delete::origin_label),
+    (KUBERNETES, writer::not_of_kubernetes),
+    (!KUBERNETES, writer::of_kubernetes),
+    (REPLACED_TOGETHER | LABELLED_BY_KUBERNETES, delete::origin_label),
     (NONE, delete::mesh_has_no_dataplanes),
     (NONE, delete::zone_is_offline),
     (REPLACED_TOGETHER, delete::secret_is_unused),

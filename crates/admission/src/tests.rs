@@ -19,7 +19,7 @@ const RULES: [(&str, &[&str]); 12] = [
     ("effect", &["idle"]),
     ("legacy", &["cautions"]),
     ("permission", &["with_other_form"]),
-    ("ikada_envoy", &["credentials_flaw", "listener_flaw"]),
+    ("ikada_envoy", &["client_ca_flaw", "credentials_flaw", "listener_flaw"]),
     ("trial", &["check"]),
 ];
 /// The crates that define them.

@@ -24,7 +24,7 @@ pub struct RotationRequest {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalBackend {
-    /// `vault` or `acmpca`.
+    /// `vault`, `acmpca` or `certmanager`.
     #[serde(rename = "type")]
     pub kind: String,
     /// Its configuration.

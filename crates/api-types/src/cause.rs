@@ -98,6 +98,8 @@ causes! {
         ProxiesUnknown = "proxies-unknown",
         ServiceDown = "service-down",
         RateLimitUnreachable = "rate-limit-unreachable",
+        RateLimitFailing = "rate-limit-failing",
+        CloudFailing = "cloud-failing",
     }
     Policies {
         VipsExhausted = "vips-exhausted",
@@ -106,6 +108,14 @@ causes! {
         PolicyNoEffect = "policy-no-effect",
         PoliciesUnknown = "policies-unknown",
         StateUnknown = "state-unknown",
+    }
+    Kubernetes {
+        KubernetesUnreachable = "kubernetes-unreachable",
+        KubernetesHeld = "kubernetes-held",
+        KubernetesUnknown = "kubernetes-unknown",
+        ObjectRejected = "object-rejected",
+        SidecarMissing = "sidecar-missing",
+        SidecarOutdated = "sidecar-outdated",
     }
 }
 

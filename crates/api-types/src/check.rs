@@ -46,11 +46,13 @@ pub enum Topic {
     Proxies,
     /// Every policy has an effect.
     Policies,
+    /// The API server answers, its resources are accepted, and Pods have their current sidecars. Only a zone on Kubernetes has this check.
+    Kubernetes,
 }
 
 impl Topic {
     /// All topics, in the order of a report.
-    pub const ALL: [Topic; 13] = [
+    pub const ALL: [Topic; 14] = [
         Topic::Api,
         Topic::Quorum,
         Topic::Disks,
@@ -64,6 +66,7 @@ impl Topic {
         Topic::Zones,
         Topic::Proxies,
         Topic::Policies,
+        Topic::Kubernetes,
     ];
 }
 

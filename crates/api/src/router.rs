@@ -1,5 +1,6 @@
 //! One request from the socket to its answer.
 
+mod compress;
 mod cors;
 mod guard;
 mod receive;
@@ -122,6 +123,7 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     let reads_secrets = matches!(endpoint.permission, Permission::Get | Permission::List) && target.kind.descriptor().admin_only;
     let (is_audited, mesh) = (state.audit.is_some(), if target.kind == Kind::Mesh { target.name() } else { target.mesh() }.to_owned());
     let query = Query::parse(parts.uri.query().unwrap_or(""));
+    let compresses = !is_confidential && compress::is_wanted(endpoint, &parts);
     let call = Call { state: state.clone(), caller: caller.clone(), target, query, parts, reading: Reading::default(), endpoint, awaited: None };
     // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
     let mut response = serve(call, body).await.unwrap_or_else(IntoResponse::into_response);
@@ -134,16 +136,16 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     // A right can be lost while a read waits or streams, so it is asked for when the data leaves.
     let reader = caller.clone();
     let sees_keys = move || reads_secrets || caller.reads_all(Kind::Secret, None);
-    if response.body().size_hint().exact().is_some() && (reads_secrets || !is_audited) && sees_keys() {
-        return response;
+    if !(response.body().size_hint().exact().is_some() && (reads_secrets || !is_audited) && sees_keys()) {
+        // A read of a secret has its own record.
+        let on_shown = move || {
+            if !reads_secrets {
+                reader.record_inline_key(&mesh);
+            }
+        };
+        response = Box::pin(redact::response(response, sees_keys, on_shown)).await;
     }
-    // A read of a secret has its own record.
-    let on_shown = move || {
-        if !reads_secrets {
-            reader.record_inline_key(&mesh);
-        }
-    };
-    Box::pin(redact::response(response, sees_keys, on_shown)).await
+    if compresses { Box::pin(compress::response(response)).await } else { response }
 }
 
 /// Cuts off a streamed body, such as a backup, when its caller loses the permission.

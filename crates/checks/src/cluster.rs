@@ -1,6 +1,9 @@
 //! Findings that come from comparing the members.
 
-use crate::node::{NodeReport, TRUSTED_CERTIFICATE};
+use crate::{
+    kubernetes::{KubernetesReport, unknown_kubernetes},
+    node::{NodeReport, TRUSTED_CERTIFICATE},
+};
 use ikada_api_types::{
     cause::Cause,
     check::{
@@ -104,13 +107,16 @@ pub(super) fn clock_offset(theirs: Timestamp, asked: Timestamp, answered: Timest
 /// The members' own findings, and their clocks.
 fn reports(status: &ClusterStatus, own: NodeReport, mut others: BTreeMap<u64, MemberReport>) -> Vec<Finding> {
     let (mut all, mut has_backups, mut is_complete) = (Vec::new(), own.has_backups, true);
-    let named = |findings: Vec<Finding>, node: String| {
+    let (has_kubernetes, mut has_source) = (own.kubernetes.is_some(), false);
+    let mut named = |mut findings: Vec<Finding>, kubernetes: Option<KubernetesReport>, node: String| {
+        has_source |= kubernetes.as_ref().is_some_and(|report| report.is_of_leader);
+        findings.extend(kubernetes.into_iter().flat_map(|report| report.findings));
         findings.into_iter().map(move |finding| if finding.subject.is_empty() { Finding { subject: node.clone(), ..finding } } else { finding })
     };
     let this_node = status.members.iter().find(|member| member.id == status.node).map_or_else(|| format!("node {}", status.node), label);
     let mut issuers = BTreeMap::<String, Vec<String>>::new();
     issuers.extend(own.issuer.map(|issuer| (issuer, vec![this_node.clone()])));
-    all.extend(named(own.findings, this_node.clone()));
+    all.extend(named(own.findings, own.kubernetes, this_node.clone()));
     for member in status.members.iter().filter(|member| member.id != status.node) {
         let Some(MemberReport { report, asked, answered }) = others.remove(&member.id) else {
             is_complete = false;
@@ -140,8 +146,9 @@ fn reports(status: &ClusterStatus, own: NodeReport, mut others: BTreeMap<u64, Me
         if let Some(issuer) = report.issuer {
             issuers.entry(issuer).or_default().push(label(member));
         }
-        all.extend(named(report.findings, label(member)));
+        all.extend(named(report.findings, report.kubernetes, label(member)));
     }
+    all.extend((has_kubernetes && !has_source).then(unknown_kubernetes));
     if issuers.len() > 1 {
         let each: Vec<String> = issuers.iter().map(|(issuer, nodes)| format!("{issuer} on {}", nodes.join(", "))).collect();
         let message = format!("a proxy that trusts one node may reject another, as their certificates have different issuers: {}", each.join("; "));

@@ -19,7 +19,7 @@ use serde_json::Value;
 pub enum Purpose {
     MeshCa,
     IdentityCa,
-    /// The CAs of a MeshTrust, or those by which an external service is verified.
+    /// The CAs of a MeshTrust, or those by which an external service or the clients of a gateway are verified.
     TrustedCa,
     EnvoyAdminCa,
     /// The chain that a server of this node presents. The string names the server.
@@ -161,6 +161,9 @@ pub fn stored_credentials(world: &World) -> Vec<Credential> {
     let text = |owner: &Resource, source: &Value| mesh_ca::source_text(world, owner.mesh(), source).unwrap_or_default();
     for gateway in world.list(Kind::MeshGateway) {
         let listeners = gateway.spec.value()["conf"]["listeners"].as_array().into_iter().flatten();
+        let client_cas = listeners.clone().filter_map(|listener| listener["tls"]["frontendValidation"]["caCertificateRefs"].as_array());
+        let bundles = client_cas.filter_map(|sources| of_bundle(&sources.iter().map(|source| text(gateway, source) + "\n").collect::<String>()));
+        add(Purpose::TrustedCa, gateway, bundles.min_by_key(|bundle| bundle.until));
         let mut sources: Vec<&Value> = listeners.filter_map(|listener| listener["tls"]["certificates"].as_array()).flatten().collect();
         sources.dedup();
         add(Purpose::Gateway, gateway, sources.into_iter().filter_map(|source| of_chain(&text(gateway, source))).min_by_key(|chain| chain.until));

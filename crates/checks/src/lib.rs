@@ -7,6 +7,7 @@ mod certificates;
 mod cluster;
 mod credentials;
 mod derived;
+mod kubernetes;
 mod node;
 mod policies;
 mod proxies;
@@ -19,8 +20,9 @@ mod zones;
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
+pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
-pub use rate_limits::{limited_proxies, of_rate_limit_stats, of_unread_rate_limits};
+pub use rate_limits::{RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits};
 pub use validity::Validity;
 
 use ikada_api_types::{
@@ -50,9 +52,9 @@ pub fn of_state(world: &World, mode: Mode, zone: &str, survey: &Survey, now: Tim
 }
 
 /// Groups findings by their topic. `is_stale` says that the node has no recent contact with a leader.
-pub fn report(findings: &[Finding], is_stale: bool, now: Timestamp) -> CheckReport {
+pub fn report(findings: &[Finding], is_stale: bool, has_kubernetes: bool, now: Timestamp) -> CheckReport {
     let mut report = CheckReport::new(now.to_string(), is_stale);
-    Topic::ALL.into_iter().for_each(|topic| report.add(topic, findings));
+    Topic::ALL.into_iter().filter(|topic| has_kubernetes || *topic != Topic::Kubernetes).for_each(|topic| report.add(topic, findings));
     for topic in [Topic::Zones, Topic::Proxies, Topic::Policies].into_iter().filter(|_| is_stale) {
         let (message, fix) = ("it has no quorum, so its state may be old", "Restore the quorum, or check another node with --address.");
         report.add(topic, &[Finding { topic, ..Cause::StateUnknown.finding(Severity::Warning, "this node", message, fix) }]);

@@ -1,6 +1,6 @@
 //! What only a node itself can see: its disk, its clock, its ports, its certificates, its backups, and the tokens of its proxies.
 
-use crate::{credentials::Credential, validity::span};
+use crate::{credentials::Credential, kubernetes::KubernetesReport, validity::span};
 use ikada_api_types::{
     cause::Cause,
     check::{
@@ -42,6 +42,8 @@ pub struct NodeFacts {
     /// The certificates of its servers, the zone's token for the global, and the tokens of the connected proxies.
     pub credentials: Vec<Credential>,
     pub failing_cas: Vec<FailingCa>,
+    /// What it cannot do because calls to a cloud or an issuer fail, and why.
+    pub failing_cloud_tasks: Vec<(String, String)>,
     /// What a proxy must trust in order to accept the DP server's certificate, in PEM.
     pub trust_anchor: Option<String>,
     /// The clients that have rejected that certificate in the last minute, once for each attempt.
@@ -104,6 +106,9 @@ pub struct NodeReport {
     #[serde(default)]
     pub issuer: Option<String>,
     pub findings: Vec<Finding>,
+    /// `None` unless the node serves a Kubernetes cluster.
+    #[serde(default)]
+    pub kubernetes: Option<KubernetesReport>,
 }
 
 pub(super) fn disk(path: &Path, (free, total): (u64, u64)) -> Option<Finding> {
@@ -140,8 +145,18 @@ impl NodeFacts {
         self.credentials.sort_by_key(|credential| credential.validity.until);
         findings.extend(self.credentials.iter().filter_map(|credential| credential.finding(now)).take(50 * CheckReport::LISTED));
         findings.extend(self.failing_cas.iter().take(50 * CheckReport::LISTED).map(|ca| ca.finding(now)));
+        for (task, reason) in self.failing_cloud_tasks {
+            let fix = "Let the node reach that service, and check its settings and permissions. A proxy that cannot log in cannot connect once its token expires.";
+            findings.push(Cause::CloudFailing.finding(Warning, "", format!("it cannot {task}: {reason}"), fix));
+        }
         findings.extend(of_rejections(&self.rejected_by));
-        NodeReport { time: now, has_backups: self.backups.is_some(), issuer: self.trust_anchor.as_deref().and_then(issuer), findings }
+        NodeReport {
+            time: now,
+            has_backups: self.backups.is_some(),
+            issuer: self.trust_anchor.as_deref().and_then(issuer),
+            findings,
+            kubernetes: None,
+        }
     }
 }
 

@@ -31,8 +31,11 @@ fn why_idle(kind: &WarningKind) -> Option<(String, &'static str)> {
 /// Whether somebody wrote the resource for this control plane. A policy of the global may be meant for other zones.
 fn is_intended(resource: &Resource, mode: Mode) -> bool {
     let is_synced = resource.label(labels::ORIGIN) == Some(if mode == Mode::Global { "zone" } else { "global" });
-    let is_default =
-        || ikada_admission::default_policies(resource.mesh(), true).iter().any(|(kind, name, _)| *kind == resource.kind() && name == resource.name());
+    let is_default = || {
+        ikada_admission::default_policies(resource.mesh(), true)
+            .iter()
+            .any(|(kind, name, _)| *kind == resource.kind() && name == resource.display_name())
+    };
     !is_synced && resource.label(labels::EFFECT) != Some("shadow") && (resource.kind().descriptor().policy.is_none() || !is_default())
 }
 

@@ -1,4 +1,4 @@
-//! Whether proxies reach the rate limit services of their MeshGlobalRateLimits. Only their own health checks can tell.
+//! Whether proxies reach the rate limit services of their MeshGlobalRateLimits. Only their own statistics can tell.
 
 use ikada_api_types::{
     cause::Cause,
@@ -26,7 +26,7 @@ pub fn limited_proxies(world: &World, survey: &Survey) -> Vec<Arc<Resource>> {
     all
 }
 
-/// The finding about one proxy, from its page of statistics.
+/// The finding about the health checks of one proxy, from its page of statistics.
 pub fn of_rate_limit_stats(proxy: &Key, page: &str) -> Option<Finding> {
     let prefix = format!("cluster.{CLUSTER}_");
     let cluster = page.lines().find_map(|line| line.strip_prefix(&prefix)?.strip_suffix(".membership_healthy: 0"))?;
@@ -37,6 +37,36 @@ pub fn of_rate_limit_stats(proxy: &Key, page: &str) -> Option<Finding> {
     };
     let message = format!("its rate limit service {why}, so its requests are not counted, or are denied if limitOnServiceFail is set");
     Some(Cause::RateLimitUnreachable.finding(Severity::Critical, proxy, message, fix))
+}
+
+/// What the last readings of a proxy's statistics say about its calls to a rate limit service.
+#[derive(Clone, Copy, Default)]
+pub struct RateLimitCalls {
+    answered: u64,
+    failed: u64,
+    /// Calls failed between two readings, and no later interval has had only answers.
+    is_failing: bool,
+}
+
+impl RateLimitCalls {
+    /// Takes the next reading. Counters that fall have been reset.
+    pub fn read(&mut self, page: &str) {
+        let sum = |name: &str| page.lines().filter_map(|line| line.rsplit_once(name)?.1.parse::<u64>().ok()).fold(0, u64::saturating_add);
+        let (answered, failed) = (sum(".ratelimit.ok: ").saturating_add(sum(".ratelimit.over_limit: ")), sum(".ratelimit.error: "));
+        let before = if answered < self.answered || failed < self.failed { Self::default() } else { *self };
+        *self = Self { answered, failed, is_failing: failed > before.failed || (before.is_failing && answered == before.answered) };
+    }
+
+    /// The finding, if the calls fail although the service passes its health checks.
+    pub fn finding(&self, proxy: &Key) -> Option<Finding> {
+        let message = format!(
+            "{} of its calls to its rate limit service have failed, and they are not known to work again. Such requests are not counted, or are \
+             denied if limitOnServiceFail is set",
+            self.failed
+        );
+        let fix = "Read the service's log. Correct backend.rateLimitService.url, or raise its timeout. Requests without a failure end this finding.";
+        self.is_failing.then(|| Cause::RateLimitFailing.finding(Severity::Warning, proxy, message, fix))
+    }
 }
 
 /// The finding about the proxies whose statistics were not read. `reason` is that of one of them.

@@ -152,7 +152,7 @@ fn a_service_that_waits_too_long_for_its_virtual_ip_is_found() {
 
 #[test]
 fn a_node_without_quorum_calls_nothing_of_its_state_ok() {
-    let unknown = report(&[], true, now()).checks.into_iter().filter(|check| check.status == Severity::Warning).map(|check| check.topic);
+    let unknown = report(&[], true, false, now()).checks.into_iter().filter(|check| check.status == Severity::Warning).map(|check| check.topic);
     assert_eq!(Vec::from_iter(unknown), [Topic::Zones, Topic::Proxies, Topic::Policies]);
 }
 

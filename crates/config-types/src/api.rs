@@ -11,6 +11,8 @@ pub struct Gui {
     pub base_path: String,
     /// `apiServer.gui.rootUrl`: where browsers reach the GUI through a reverse proxy. It does not end with `/`.
     pub root_url: Option<String>,
+    /// `apiServer.gui.serviceLinks`: items of the form `TITLE=URL`, whose URLs are those of HTTP or HTTPS.
+    pub service_links: Vec<String>,
 }
 
 impl Gui {
@@ -24,7 +26,7 @@ impl Gui {
 
 impl Default for Gui {
     fn default() -> Self {
-        Gui { enabled: false, base_path: "/gui".into(), root_url: None }
+        Gui { enabled: false, base_path: "/gui".into(), root_url: None, service_links: Vec::new() }
     }
 }
 

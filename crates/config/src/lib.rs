@@ -10,6 +10,7 @@ mod encryption;
 mod exposure;
 mod external_ca;
 pub mod joining;
+mod kubernetes;
 mod load;
 mod mads;
 mod multizone;
@@ -28,6 +29,7 @@ pub use backup::Backup;
 pub use cloud::{Cloud, Route53};
 pub use exposure::OpenPort;
 pub use external_ca::ExternalCa;
+pub use kubernetes::Kubernetes;
 pub use mads::Mads;
 pub use multizone::{KdsServer, Multizone};
 pub use networks::{DebugEndpoints, Network};
@@ -170,6 +172,8 @@ pub struct Config {
     pub mode: Mode,
     /// Name of the zone.
     pub zone: String,
+    /// The Kubernetes cluster that this zone serves.
+    pub kubernetes: Option<Kubernetes>,
     /// Sync with zones, or with the global.
     pub multizone: Multizone,
     /// Directory of the generated TLS pair; `None` = in the data directory.
@@ -342,10 +346,6 @@ impl Config {
         let mut v = Values::load(file, env)?;
         flags.set(&mut v)?;
         let encryption = encryption::keys(&mut v, credentials.as_deref())?;
-        let environment = v.text("environment");
-        if environment != "universal" {
-            bail!("environment{}: {environment:?} is not supported, Ikada runs on \"universal\"", v.origin("environment"));
-        }
         let federated = v.optional("multizone.zone.globalAddress").is_some();
         let mode = match v.text("mode").as_str() {
             "zone" | "standalone" => Mode::Zone { federated },
@@ -354,6 +354,7 @@ impl Config {
         };
         match v.text("store.type").as_str() {
             "memory" | "raft" => {}
+            "kubernetes" if v.text("environment") == "kubernetes" => {}
             "postgres" => v.warnings.push(format!(
                 "store.type{}: \"postgres\" has no effect: the state is kept in raft.dataDir, and nothing is read from the database",
                 v.origin("store.type")
@@ -402,6 +403,7 @@ impl Config {
             raft: replication::replication(&v)?,
             mode,
             zone,
+            kubernetes: Kubernetes::read(&mut v, mode, dp_port)?,
             multizone: Multizone::read(&mut v, mode)?,
             work_dir: v.optional("general.workDir").map(PathBuf::from),
             tls: tls_files(&v, "general.tlsCertFile", "general.tlsKeyFile")?,

@@ -17,6 +17,8 @@ pub struct Values {
     set: BTreeMap<&'static str, (Value, String)>,
     /// Warnings for people, one line each.
     pub warnings: Vec<String>,
+    /// The keys in the file that Kuma has for Kubernetes and Ikada lacks, each with its line.
+    pub unknown_kubernetes: Vec<String>,
 }
 
 /// What replaces each Postgres setting. The first whose name begins the setting's counts, in any case of
@@ -63,31 +65,11 @@ fn camel(env: &str) -> String {
     out
 }
 
-/// Edit distance, for suggestions only.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut previous = i;
-        let mut left = i + 1;
-        if let Some(first) = row.first_mut() {
-            *first = left;
-        }
-        for (cb, cell) in b.iter().zip(row.iter_mut().skip(1)) {
-            let best = (*cell + 1).min(left + 1).min(previous + usize::from(ca != *cb));
-            previous = *cell;
-            *cell = best;
-            left = best;
-        }
-    }
-    row.last().copied().unwrap_or(0)
-}
-
 /// The known key, or section of keys, that an unknown one most likely stands for.
 fn nearest(key: &str) -> &'static str {
     let sections = SETTINGS.iter().flat_map(|s| s.key.match_indices('.').filter_map(|(at, _)| s.key.get(..at)));
     let all = SETTINGS.iter().map(|s| s.key).chain(sections);
-    all.min_by_key(|k| distance(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
+    all.min_by_key(|k| strsim::levenshtein(&key.to_ascii_lowercase(), &k.to_ascii_lowercase())).unwrap_or("")
 }
 
 /// An unknown key for a message. A missing blank or colon makes a value part of the key, and the value may be a token.
@@ -213,8 +195,8 @@ impl Values {
                 }
                 continue;
             }
-            // Kubernetes settings are accepted and mean nothing here, as in Kuma on Universal. So is Kong Mesh's license.
-            if ["store.kubernetes", "runtime.kubernetes", "license"].contains(&key.as_str()) {
+            // Kong Mesh's license means nothing here.
+            if key == "license" {
                 continue;
             }
             if let Some(setting) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(&key)) {
@@ -238,6 +220,8 @@ impl Values {
                     Value::Object(m) => self.take_file(&key, m, lines, file)?,
                     _ => bail!("{key} in {origin}: must be a mapping"),
                 }
+            } else if key.starts_with("store.kubernetes.") || key.starts_with("runtime.kubernetes.") {
+                self.unknown_kubernetes.push(format!("{} in {origin}", shown_key(&key)));
             } else {
                 bail!("unknown setting {:?} in {origin}; did you mean {:?}?", shown_key(&key), nearest(&shown_key(&key)));
             }
@@ -307,7 +291,8 @@ impl Values {
                 ValueKind::Int => text.parse::<u64>().map_or(Value::Null, Value::from),
                 ValueKind::Duration => GoDuration::parse(&text).map_or(text, |d| d.to_string()).into(),
                 ValueKind::Text => text.into(),
-                ValueKind::List => self.list(setting.key).unwrap_or_default().into(),
+                ValueKind::List => self.list(setting.key).unwrap_or_else(|| split(setting.default).map(str::to_owned).collect()).into(),
+                ValueKind::Map => self.set.get(setting.key).map_or_else(|| pairs(setting.default).unwrap_or_default().into(), |(map, _)| map.clone()),
             };
             insert(&mut all, setting.key, value);
         }
@@ -359,6 +344,10 @@ fn as_meant(setting: &Setting, value: &Value) -> Value {
         Value::Array(all) if setting.key == "multizone.zone.globalAddress" && all.iter().all(Value::is_string) => {
             return all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",").into();
         }
+        Value::Object(all) if setting.kind == ValueKind::Map => {
+            let scalar = |value: &Value| if value.is_number() || value.is_boolean() { value.to_string().into() } else { value.clone() };
+            return pairs(setting.default).into_iter().flatten().chain(all.iter().map(|(key, value)| (key.clone(), scalar(value)))).collect();
+        }
         Value::Object(all) if setting.key == "awsIAM.rolesToAssumeForAccounts" => {
             return all.iter().map(|(account, role)| format!("{account}={}", role.as_str().unwrap_or_default())).collect();
         }
@@ -381,6 +370,7 @@ fn check(setting: &Setting, value: &Value) -> Result<()> {
         (ValueKind::Duration, Value::String(s)) => return parse_duration(s).map(|_| ()),
         (ValueKind::Text, Value::String(_) | Value::Number(_)) => true,
         (ValueKind::List, Value::Array(_)) => true,
+        (ValueKind::Map, Value::Object(all)) => all.values().all(Value::is_string),
         _ => false,
     };
     if ok {
@@ -392,6 +382,7 @@ fn check(setting: &Setting, value: &Value) -> Result<()> {
         ValueKind::Duration => "a duration such as \"10s\"",
         ValueKind::Text => "text",
         ValueKind::List => "a list",
+        ValueKind::Map => "a mapping of strings",
     };
     // A list, a mapping or a text of several words may have swallowed the next line, and a token with it.
     match value {
@@ -416,10 +407,19 @@ fn from_env(setting: &Setting, text: &str) -> Result<Option<Value>> {
         },
         ValueKind::Int => Value::from(text.trim().parse::<u64>().map_err(|_| anyhow::anyhow!("must be a whole number, not {text:?}"))?),
         ValueKind::Duration | ValueKind::Text => Value::String(text.to_owned()),
-        ValueKind::List => Value::Array(text.split(',').map(str::trim).filter(|t| !t.is_empty()).map(Value::from).collect()),
+        ValueKind::List => split(text).collect(),
+        ValueKind::Map => pairs(text).context("must be KEY:VALUE pairs, separated by commas")?.into(),
     };
     check(setting, &value)?;
     Ok(Some(value))
+}
+
+fn split(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn pairs(list: &str) -> Option<Map<String, Value>> {
+    split(list).map(|pair| pair.split_once(':').map(|(key, value)| (key.to_owned(), value.into()))).collect()
 }
 
 /// A Go duration that is not negative. `0` is accepted without a unit.
@@ -597,6 +597,7 @@ mod tests {
                 ValueKind::Int => assert!(v.optional_number::<u64>(s.key).is_ok(), "{}", s.key),
                 ValueKind::Duration => assert!(v.optional_duration(s.key).is_ok(), "{}", s.key),
                 ValueKind::Bool => assert!(["true", "false"].contains(&s.default), "{}", s.key),
+                ValueKind::Map => assert!(pairs(s.default).is_some(), "{}", s.key),
                 ValueKind::Text | ValueKind::List => {}
             }
             assert_eq!(SETTINGS.iter().filter(|o| o.key == s.key).count(), 1, "{} twice", s.key);

@@ -74,6 +74,8 @@ pub struct Replication {
     pub name: String,
     /// The cluster to join.
     pub join: Option<Join>,
+    /// The namespace and name of the StatefulSet whose Pods are the members.
+    pub stateful_set: Option<(String, String)>,
     /// Never votes.
     pub learner: bool,
     /// With an empty data directory, create a cluster at once instead of first listening for members of an older one.
@@ -157,6 +159,15 @@ fn join(v: &Values) -> Result<Option<Join>> {
     Ok(Some(Join { addresses, token }))
 }
 
+fn stateful_set(v: &Values) -> Result<Option<(String, String)>> {
+    let Some(text) = v.optional("raft.join.statefulSet") else { return Ok(None) };
+    let is_name = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+    match text.split_once('/') {
+        Some((namespace, name)) if is_name(namespace) && is_name(name) => Ok(Some((namespace.to_owned(), name.to_owned()))),
+        _ => bail!("raft.join.statefulSet{}: {text:?} must be NAMESPACE/NAME", v.origin("raft.join.statefulSet")),
+    }
+}
+
 /// Reads the section.
 pub fn replication(v: &Values) -> Result<Replication> {
     let (profile, settings) = settings(v)?;
@@ -185,6 +196,7 @@ pub fn replication(v: &Values) -> Result<Replication> {
         advertise,
         name,
         join: join(v)?,
+        stateful_set: stateful_set(v)?,
         learner: v.flag("raft.learner"),
         new_cluster: v.flag("raft.newCluster"),
     })

@@ -124,6 +124,23 @@ fn root_url(v: &Values, key: &str) -> Result<Option<String>> {
     Ok(Some(url.trim_end_matches('/').to_owned()))
 }
 
+/// The error does not quote an item, because the mistake may be a password in its URL.
+fn service_links(v: &Values) -> Result<Vec<String>> {
+    const KEY: &str = "apiServer.gui.serviceLinks";
+    let is_link = |item: &String| {
+        let Some((title, url)) = item.split_once('=') else { return false };
+        let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
+        let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next());
+        !title.trim().is_empty() && host.is_some_and(|host| !host.is_empty() && !host.contains('@'))
+    };
+    let items = v.list(KEY).unwrap_or_default();
+    if let Some(index) = items.iter().position(|item| !is_link(item)) {
+        let example = "Traces=https://jaeger.example.com/search?service={service}";
+        bail!("{KEY}{}: item {} must be a title and an HTTP or HTTPS URL without a password, such as {example:?}", v.origin(KEY), index + 1);
+    }
+    Ok(items)
+}
+
 fn allowed_origins(v: &Values) -> Result<AllowedOrigins> {
     const KEY: &str = "apiServer.corsAllowedDomains";
     AllowedOrigins::parse(&v.list(KEY).unwrap_or_default()).with_context(|| format!("{KEY}{}", v.origin(KEY)))
@@ -208,6 +225,7 @@ pub(super) fn auth(v: &Values, key: &str, token: &str) -> Result<ProxyAuth> {
     match v.text(key).as_str() {
         "" | super::cloud::AWS_IAM => Ok(ProxyAuth::Token),
         t if t == token => Ok(ProxyAuth::Token),
+        "serviceAccountToken" if v.text("environment") == "kubernetes" => Ok(ProxyAuth::Token),
         "none" => Ok(ProxyAuth::None),
         other => bail!("{key}{}: {other:?} is not supported, use {token:?}, \"aws-iam\" or \"none\"", v.origin(key)),
     }
@@ -239,6 +257,7 @@ impl ApiServer {
                 enabled: v.flag("apiServer.gui.enabled") && !mode.is_federated(),
                 base_path: gui_path(v)?,
                 root_url: root_url(v, "apiServer.gui.rootUrl")?,
+                service_links: service_links(v)?,
             },
         })
     }

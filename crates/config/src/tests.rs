@@ -141,9 +141,20 @@ fn flags_win_over_environment_and_file() {
         (c.data_dir.as_path(), join.addresses, join.token.unwrap().read().unwrap()),
         (Path::new("/new"), vec!["new:1".to_owned(), "newer:1".to_owned()], "t".to_owned())
     );
-    assert_eq!(c.effective()["raft"]["join"], json!({"addresses": ["new:1", "newer:1"], "token": "*****", "tokenFile": ""}));
+    assert_eq!(c.effective()["raft"]["join"], json!({"addresses": ["new:1", "newer:1"], "statefulSet": "", "token": "*****", "tokenFile": ""}));
     let e = Config::load(None, [], &Flags { join: vec!["nowhere".into()], ..Flags::default() }).map(|_| ()).unwrap_err().to_string();
     assert!(e.contains("(from --join)") && e.contains("HOST:PORT"), "{e}");
+}
+
+#[test]
+fn a_service_link_needs_a_title_and_a_web_url() {
+    let load = |value: &str| Config::load(None, [("IKADA_API_SERVER_GUI_SERVICE_LINKS".to_owned(), value.to_owned())], &Flags::default());
+    let links = ["Traces=https://t.example/search?service={service}", "Logs=http://{zone}.example"];
+    assert_eq!(load(&links.join(",")).unwrap().0.api.gui.service_links, links);
+    for wrong in ["https://t.example", "=https://t.example", "A=javascript:alert(1)", "A=https://", "A=https://me:hunter2@t.example"] {
+        let error = load(wrong).unwrap_err().to_string();
+        assert!(error.contains("item 1 must be a title") && !error.contains("hunter2"), "{error}");
+    }
 }
 
 #[test]

@@ -94,7 +94,16 @@ impl TlsRules {
         Ok(TlsRules { provider: Arc::new(provider), versions, clients: None, section })
     }
 
-    /// With the settings about certificates of clients, which only REST has.
+    /// Requires a client certificate if the setting `key` names the file of its CA.
+    pub(super) fn with_client_ca(mut self, v: &Values, key: &str) -> Result<TlsRules> {
+        if let Some(file) = v.optional(key) {
+            let bundle = ikada_model::text::read(file.as_ref()).with_context(|| format!("{key}{}: cannot read {file}", v.origin(key)))?;
+            self.clients = Some(ikada_pki::tls::client_verifier(&bundle).with_context(|| format!("{key}{}", v.origin(key)))?);
+        }
+        Ok(self)
+    }
+
+    /// With REST's settings about certificates of clients.
     pub(super) fn with_clients(mut self, v: &mut Values) -> Result<TlsRules> {
         const REQUIRE: &str = "apiServer.https.requireClientCert";
         const FILE: &str = "apiServer.https.tlsCaFile";

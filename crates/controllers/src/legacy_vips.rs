@@ -2,7 +2,7 @@
 //! cross-mesh gateways.
 
 use super::{
-    Touched, cross_mesh,
+    Touched, cross_mesh, kubernetes,
     mesh_services::{NO_PORT, Plan, is_local},
     vips::Allocator,
 };
@@ -245,6 +245,17 @@ impl<'w> Offers<'w> {
             .chain(self.ingresses.iter().flat_map(move |ingress| ingress.offers(self.mesh, service)).map(|offer| &offer.tags))
     }
 
+    /// The ClusterIP of a service, or the addresses of its Pods if it is headless.
+    fn cluster_addresses(&self, service: &str) -> BTreeSet<(IpAddr, u32, Tags)> {
+        let mut all = BTreeSet::new();
+        for pod in self.world.dataplanes_of_service(self.mesh, service).filter(|r| r.kubernetes_uid().is_some()) {
+            let inbounds = pod.view::<Dataplane>().into_iter().flat_map(|spec| &spec.networking.inbound);
+            let own = inbounds.filter(|inbound| inbound.state != State::Ignored && inbound.service() == Some(service));
+            all.extend(own.filter_map(|inbound| kubernetes::cluster_address(pod, inbound)));
+        }
+        all
+    }
+
     fn claims(&self, service: &str, notes: &mut Vec<String>) -> Vec<Claim> {
         let whole = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
         let claim = |kind: &str, name: &str, port, tags: &Tags, origin: String| {
@@ -255,6 +266,9 @@ impl<'w> Offers<'w> {
         let mut all = Vec::new();
         if self.for_services && self.instances(service).next().is_some() {
             all.push(claim(SERVICE, service, 0, &whole, "service".to_owned()));
+        }
+        for (ip, port, tags) in self.cluster_addresses(service) {
+            all.push(claim(HOST, &ip.to_string(), port, &tags, "kubernetes".to_owned()));
         }
         let external = self.external.get(service).map_or(&[][..], Vec::as_slice);
         for (name, spec) in external {

@@ -10,6 +10,7 @@ mod effort;
 mod hostnames;
 mod identities;
 mod ingresses;
+mod kubernetes;
 mod legacy;
 mod legacy_vips;
 mod mesh_services;
@@ -171,9 +172,11 @@ impl Dirty {
     }
     /// `world`: with these changes, or later.
     fn touched(&mut self, changes: &ChangeSet, world: &World) {
-        fn services(r: Option<&Arc<Resource>>) -> BTreeSet<String> {
-            r.and_then(|r| r.view::<Dataplane>()).map(Dataplane::services).unwrap_or_default()
-        }
+        let services = |dataplane: Option<&Arc<Resource>>| {
+            let mut all = dataplane.and_then(|r| r.view::<Dataplane>()).map(Dataplane::services).unwrap_or_default();
+            all.extend(dataplane.into_iter().flat_map(|r| kubernetes::selecting(world, r)));
+            all
+        };
         let insights = changes.status.iter().filter(|c| c.key().is_some_and(|k| k.kind == Kind::DataplaneInsight));
         changes.policy.iter().chain(insights).filter_map(derived::concerned).for_each(|key| self.resource(key));
         let has_cross_mesh = std::cell::LazyCell::new(|| cross_mesh::exists(world));

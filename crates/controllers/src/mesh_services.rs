@@ -6,7 +6,7 @@ use super::{
     Touched,
     effort::Effort,
     hostnames::{self, NameRequest, Names},
-    synced_services,
+    kubernetes, synced_services,
     vips::Allocator,
     workloads::workload_of,
 };
@@ -96,7 +96,8 @@ fn port_of(inbound: &Inbound) -> Port {
 /// Ports of each service that local dataplanes offer, one entry per dataplane in order of creation, then name.
 fn offers<'a>(dataplanes: &[&'a Arc<Resource>], by_workload: bool, notes: &mut Vec<String>) -> BTreeMap<String, Vec<(&'a str, Vec<Port>)>> {
     let mut by_service: BTreeMap<String, Vec<(&str, Vec<Port>)>> = BTreeMap::new();
-    for r in dataplanes {
+    // The MeshServices of Pods come from their Services.
+    for r in dataplanes.iter().filter(|r| r.kubernetes_uid().is_none()) {
         let Some(dp) = r.view::<Dataplane>() else { continue };
         let mut mine: BTreeMap<&str, Vec<Port>> = BTreeMap::new();
         for inbound in dp.networking.inbound.iter().filter(|i| i.port != NO_PORT) {
@@ -168,9 +169,9 @@ pub fn proxy_facts(insight: &Resource) -> ProxyFacts<'_> {
 fn members(world: &World, zone: &str, (mesh, of_mesh): (&str, &Mesh), spec: &MeshService, dataplanes: &[&Arc<Resource>]) -> Members {
     let mut m = Members::default();
     let identities = has_identities(of_mesh);
-    let service = service_of(&spec.selector);
-    let of_service = service.into_iter().flat_map(|s| world.dataplanes_of_service(mesh, s)).filter(|r| is_local(r, zone));
-    let others = if service.is_some() { &[][..] } else { dataplanes };
+    let found = indexed(world, mesh, &spec.selector);
+    let others = if found.is_some() { &[][..] } else { dataplanes };
+    let of_service = found.into_iter().flatten().filter(|r| is_local(r, zone));
     let selector = &spec.selector;
     let compared = selector.dataplane_tags.as_ref().or(selector.dataplane_labels.as_ref().map(|l| &l.match_labels)).map_or(0, BTreeMap::len);
     // Each MeshIdentity is parsed for each Dataplane.
@@ -246,15 +247,36 @@ struct Wanted {
     existing: Option<Arc<Resource>>,
 }
 
+impl Wanted {
+    /// The stored one, if it is derived from a Kubernetes Service.
+    fn derived(&self) -> Option<&Resource> {
+        self.existing.as_deref().filter(|r| r.is_derived_from_kubernetes())
+    }
+}
+
 /// The service that a selector names: its dataplanes are found without a look at the others.
 fn service_of(selector: &Selector) -> Option<&String> {
     selector.dataplane_tags.as_ref().and_then(|tags| tags.get(TAG_SERVICE))
+}
+
+/// The Dataplanes that a selector may select, if they can be found without a look at the others.
+fn indexed<'w>(world: &'w World, mesh: &str, selector: &Selector) -> Option<Vec<&'w Arc<Resource>>> {
+    if let Some(service) = service_of(selector) {
+        return Some(world.dataplanes_of_service(mesh, service).collect());
+    }
+    let wanted = match (&selector.dataplane_tags, &selector.dataplane_ref, &selector.dataplane_labels) {
+        (Some(tags), ..) => tags,
+        (None, Some(named), _) => return Some(Vec::from_iter(world.find(Kind::Dataplane, mesh, &named.name))),
+        (None, None, labels) => &labels.as_ref()?.match_labels,
+    };
+    Some(world.dataplanes_with_tag(mesh, world.rarest_tag(mesh, wanted)?).collect())
 }
 
 /// Whether a service has a MeshService and instances, as it had before, or gets none: then what changes with its dataplanes concerns no other service.
 fn is_steady(world: &World, mesh: &str, zone: &str, service: &str) -> bool {
     let mut instances = world.dataplanes_of_service(mesh, service).filter(|r| is_local(r, zone));
     match world.find(Kind::MeshService, mesh, service).filter(|r| is_local(r, zone)) {
+        Some(stored) if stored.is_derived_from_kubernetes() => true,
         Some(stored) => stored.label(labels::GRACE_PERIOD).is_none() && instances.next().is_some(),
         None => {
             let has_port = |dp: &Dataplane| {
@@ -280,8 +302,10 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
         _ => None,
     };
     plan.whole = part.is_none();
-    let looked_at =
-        |name: &str, spec: &MeshService| part.is_none_or(|p| p.contains(name) || service_of(&spec.selector).is_none_or(|s| p.contains(s)));
+    // A change of a Dataplane names the MeshServices of the Kubernetes Services that select it.
+    let looked_at = |r: &Resource, spec: &MeshService| {
+        part.is_none_or(|p| p.contains(r.name()) || !r.is_derived_from_kubernetes() && service_of(&spec.selector).is_none_or(|s| p.contains(s)))
+    };
     // One that was made under an earlier name of the zone is taken over when its instances are back.
     let workloads: BTreeSet<&str> = if cx.by_workload {
         world.list_in(Kind::Dataplane, mesh).filter(|d| is_local(d, cx.zone)).filter_map(|d| workload_of(d)).collect()
@@ -291,9 +315,9 @@ pub fn plan(world: &World, mesh: &str, part: &Touched, cx: &Context<'_>, vips: &
     let has_instances = |name: &str| workloads.contains(name) || world.dataplanes_of_service(mesh, name).any(|d| is_local(d, cx.zone));
     let is_inherited = |r: &Resource| !synced_services::is_synced(r) && has_instances(r.name());
     let services = world.list_in(Kind::MeshService, mesh).filter(|r| is_local(r, cx.zone) || is_inherited(r));
-    let services: Vec<_> = services.filter_map(|r| Some((r, r.view::<MeshService>()?))).filter(|(r, spec)| looked_at(r.name(), spec)).collect();
+    let services: Vec<_> = services.filter_map(|r| Some((r, r.view::<MeshService>()?))).filter(|(r, spec)| looked_at(r, spec)).collect();
     let mut dataplanes: Vec<_> = match part {
-        Some(part) if services.iter().all(|(_, spec)| service_of(&spec.selector).is_some()) => {
+        Some(part) if services.iter().all(|(r, spec)| service_of(&spec.selector).is_some() || r.is_derived_from_kubernetes()) => {
             let mut of_part: Vec<_> = part.iter().flat_map(|s| world.dataplanes_of_service(mesh, s)).collect();
             of_part.sort_by_key(|r| &r.key);
             of_part.dedup_by_key(|r| &r.key);
@@ -401,6 +425,7 @@ fn write(
     let mut identities = world.list_in(Kind::MeshIdentity, mesh_resource.name()).filter_map(|r| r.view::<MeshIdentity>());
     let certificates = mesh.mtls_enabled() || (has_identities(mesh) && identities.any(|i| i.provider.is_some()));
     let generators = if plan.whole { hostnames::generators(world) } else { Vec::new() };
+    let for_kubernetes: Vec<_> = generators.iter().copied().filter(|g| g.display_name() != kubernetes::UNIVERSAL_GENERATOR).collect();
     let mut names = Names::default();
     if plan.whole {
         let began = Instant::now();
@@ -408,7 +433,10 @@ fn write(
             let name: Arc<str> = w.name.as_str().into();
             let probe = Resource::new(Key { kind: Kind::MeshService, mesh: mesh_resource.key.name.clone(), name: name.clone() }, Json::default());
             let since = w.existing.as_ref().map_or(now, |r| r.creation_time);
-            names.set(&name, Some(NameRequest::new(&generators, &probe, &w.labels, since)));
+            // A user of one namespace must not get the host name of a machine's service.
+            let is_of_kubernetes = w.existing.as_ref().is_some_and(|r| r.kubernetes_uid().is_some());
+            let generators = if is_of_kubernetes { &for_kubernetes } else { &generators };
+            names.set(&name, Some(NameRequest::new(generators, &probe, &w.labels, since)));
         }
         let synced = || synced_services::of_mesh(world, mesh_resource.name());
         for r in synced() {
@@ -439,7 +467,8 @@ fn write(
         let before = w.existing.as_ref().map(|r| r.status.value().clone()).unwrap_or(Value::Null);
 
         let (addresses, conditions) = if plan.whole {
-            let (addresses, conditions) = names.status(Kind::MeshService, &w.name);
+            let (mut addresses, conditions) = names.status(Kind::MeshService, &w.name);
+            addresses.extend(w.derived().and_then(|service| kubernetes::address(service, &w.spec)));
             (json!(addresses), json!(conditions))
         } else {
             // Its labels are the same, and so are the host names of the others.
@@ -447,10 +476,10 @@ fn write(
             (stored("addresses"), stored("hostnameGenerators"))
         };
         let mut status = serde_json::Map::new();
-        let vip = before.pointer("/vips/0/ip").and_then(Value::as_str).map(str::to_owned).or_else(|| vips.allocate(&key));
-        match vip {
-            Some(ip) => drop(status.insert("vips".into(), json!([{ "ip": ip }]))),
-            None if vips.is_empty() => {}
+        let own_vip = |vips: &mut Allocator| before.pointer("/vips/0/ip").and_then(Value::as_str).map(str::to_owned).or_else(|| vips.allocate(&key));
+        match if w.derived().is_some() { before.get("vips").cloned() } else { own_vip(vips).map(|ip| json!([{ "ip": ip }])) } {
+            Some(list) => drop(status.insert("vips".into(), list)),
+            None if vips.is_empty() || w.derived().is_some() => {}
             None => plan.notes.push(format!(
                 "no virtual IP is left for MeshService {:?} in mesh {:?}: widen ipam.meshService.cidr",
                 w.name,

@@ -20,6 +20,12 @@ pub fn workload_of(dataplane: &Resource) -> Option<&str> {
     dataplane.label(labels::WORKLOAD).filter(|w| !w.is_empty())
 }
 
+/// The name of a Dataplane's Workload. That of a Pod has a namespace, so it is no DNS label and is not created here.
+fn resource_name(dataplane: &Resource) -> Option<Arc<str>> {
+    let workload = workload_of(dataplane)?;
+    Some(if dataplane.kubernetes_uid().is_some() { format!("{workload}.{}", dataplane.namespace()).into() } else { workload.into() })
+}
+
 /// Dataplanes of one mesh by their workload.
 #[derive(Debug, Default)]
 pub struct Workloads {
@@ -30,7 +36,7 @@ pub struct Workloads {
 impl Workloads {
     /// A Dataplane as it is now; `None` when it is gone. Gives the workloads that it was and is part of.
     pub fn set(&mut self, name: &Arc<str>, now: Option<&Resource>, zone: &str) -> BTreeSet<Arc<str>> {
-        let workload: Option<Arc<str>> = now.filter(|r| is_local(r, zone)).and_then(workload_of).map(Into::into);
+        let workload: Option<Arc<str>> = now.filter(|r| is_local(r, zone)).and_then(resource_name);
         let before = match &workload {
             Some(w) => self.by_dataplane.insert(name.clone(), w.clone()),
             None => self.by_dataplane.remove(name),

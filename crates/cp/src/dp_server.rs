@@ -62,6 +62,7 @@ pub struct DpServer {
 
 impl DpServer {
     /// A server for these proxies; `xds` are the settings of ADS.
+    #[expect(clippy::too_many_arguments)]
     pub fn new(
         store: Arc<dyn Replicator>,
         proxies: Arc<Proxies>,
@@ -70,10 +71,11 @@ impl DpServer {
         xds: ikada_xds::Options,
         identity: Identity,
         agreement: Arc<Agreement>,
+        logins: Logins,
     ) -> Self {
         let hds = params.hds_enabled.then(|| health::service(proxies.clone()));
         DpServer {
-            logins: Logins::new(proxies.clone(), agreement.clone(), identity.clone()),
+            logins,
             store,
             proxies: proxies.clone(),
             agreement,
@@ -117,6 +119,7 @@ impl DpServer {
         };
         let body = received.bytes.clone();
         let authority = parts.uri.authority().map(|a| a.as_str().to_owned());
+        self.await_pod(&body).await;
         let (me, of) = (self.clone(), body.clone());
         match self.load.work(&body, async move { me.bootstrap(&parts.headers, authority, &of).await }).await {
             Err(busy) => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{busy}\n")),
@@ -129,6 +132,15 @@ impl DpServer {
                 let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
                 reply(status, TEXT, error.body())
             }
+        }
+    }
+
+    /// Lets the bootstrap request of a Pod wait for the Pod's resource.
+    async fn await_pod(&self, body: &Bytes) {
+        let request = Some(body).filter(|body| body.len() <= ikada_request_budget::SMALL).and_then(|body| BootstrapRequest::parse(body).ok());
+        let key = request.filter(|r| r.dataplane_resource.is_empty()).map(|r| Key::new(r.proxy_type.resource(), &r.mesh, &r.name));
+        if let Some(id) = key.as_ref().and_then(ikada_model::ProxyId::of) {
+            self.proxies.await_pod(&id, None).await;
         }
     }
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
-use ikada_cloud::{Failure, Verifier};
+use ikada_cloud::{Failure, Failures, Verifier};
 use ikada_enroll::login::{Proof, Response, audience};
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_request_budget::read_body;
@@ -26,8 +26,8 @@ pub struct Logins {
 }
 
 impl Logins {
-    pub fn new(proxies: Arc<Proxies>, agreement: Arc<Agreement>, identity: Identity) -> Logins {
-        Logins { proxies, agreement, identity, verifier: Verifier::default() }
+    pub fn new(proxies: Arc<Proxies>, agreement: Arc<Agreement>, identity: Identity, failures: Arc<Failures>) -> Logins {
+        Logins { proxies, agreement, identity, verifier: Verifier::new(failures) }
     }
 
     pub async fn answer(&self, request: Request<Incoming>) -> Reply {

@@ -6,9 +6,17 @@ mod defaults;
 mod dp;
 mod gui;
 mod identity;
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
 mod mads;
 mod outside;
 mod tasks;
+/// The address at which Pods call the API server. The kubelet gives it to every Pod in these variables.
+fn api_server_of_pods() -> Option<std::net::SocketAddr> {
+    let variable = |name: &str| std::env::var(name).ok();
+    Some(std::net::SocketAddr::new(variable("KUBERNETES_SERVICE_HOST")?.parse().ok()?, variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?))
+}
+
 #[cfg(test)]
 mod tests;
 mod zones;
@@ -83,6 +91,11 @@ async fn run_with(args: &RunArgs, env: Vec<(String, String)>, mut stop_signals: 
     for warning in warnings {
         tracing::warn!("{warning}");
     }
+    if config.kubernetes.is_some() && !cfg!(feature = "kubernetes") {
+        return Err(anyhow!(
+            "environment: this ikada-cp was built without the cargo feature `kubernetes`; use the packages, or the default features"
+        ));
+    }
     if args.api_only {
         config.multizone.server = None;
     }
@@ -148,6 +161,7 @@ async fn with_store(
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
         load: Load::default(),
+        cloud_failures: Arc::default(),
         audit,
         telemetry,
     };
@@ -176,6 +190,7 @@ struct Node {
     lost: CancellationToken,
     /// The memory budget that the requests of REST, xDS, HDS and KDS share.
     load: Load,
+    cloud_failures: Arc<ikada_cloud::Failures>,
     audit: Option<Arc<ikada_access::audit::Audit>>,
     telemetry: Arc<Telemetry>,
 }
@@ -192,6 +207,8 @@ struct Services<'a> {
     reporter: Arc<Reporter>,
     /// Proxies and Prometheus get 503 until this is set, because a node that has not caught up would give them an older state.
     is_open: Arc<AtomicBool>,
+    /// It is cancelled when the node opens.
+    prepared: CancellationToken,
 }
 
 impl Services<'_> {
@@ -266,6 +283,10 @@ impl Node {
             self.follow_cluster_settings(diagnostics, &proxies);
         }
         self.run_certificate_issuer(outside, &diagnostics.debug.tasks)?;
+        if self.config.raft.stateful_set.is_some() {
+            let lead = cluster::formation::lead(self.config.clone(), self.cluster.clone(), outside.certificates.for_clients(&self.config)?);
+            self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(lead));
+        }
         if let Some(path) = &args.load
             && self.starting(self.load_bundle(path, diagnostics), signals).await?.is_none()
         {
@@ -285,8 +306,11 @@ impl Node {
             monitor,
             proxies,
             is_open: Arc::default(),
+            prepared,
         };
         let mads = listeners.mads.as_ref().and_then(|l| l.local_addr().ok());
+        #[cfg(feature = "kubernetes")]
+        self.serve_kubernetes(listeners.webhooks, &services).await?;
         self.serve_api(listeners.api, &services)?;
         self.serve_proxies(listeners.dp, &services)?;
         self.serve_mads(listeners.mads, &services)?;
@@ -294,7 +318,7 @@ impl Node {
             return Ok(());
         }
         services.is_open.store(true, Ordering::Relaxed);
-        prepared.cancel();
+        services.prepared.cancel();
 
         self.run_background_tasks(listeners.kds, &services)?;
         // This task ends after the streams, to record how they ended.
@@ -418,6 +442,7 @@ impl Node {
             virtual_ip_pools: [&c.legacy_cidr, &c.mesh_service_cidr, &c.mesh_external_service_cidr, &c.mesh_multi_zone_service_cidr]
                 .map(String::clone)
                 .into(),
+            api_server: c.kubernetes.as_ref().and_then(|_| api_server_of_pods()),
             budget: ikada_envoy::Budget { bytes: c.generation_bytes, steps: c.generation_steps },
             ..ikada_envoy::Settings::default()
         };

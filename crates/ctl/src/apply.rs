@@ -1,6 +1,8 @@
 //! `apply`.
 
+mod objects;
 mod sources;
+mod watch;
 
 use crate::base::{
     args::Root,
@@ -14,23 +16,28 @@ use clap::Args;
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::batch::{BatchRequest, Prune};
 use ikada_cli::{MustacheError, Pairs, render_checked, text_field, variables};
+use ikada_k8s_resources::{is_object, kind_of};
 use ikada_model::{
-    DecodeError, Key, Kind, blame, decode, go,
+    DecodeError, Key, Kind, Violation, blame, decode, go,
     yaml::{AliasBudget, Document},
 };
+use objects::{Converted, Destination};
 use reqwest::{Method, StatusCode};
-use serde_json::{Map, Value};
-use std::cell::LazyCell;
+use serde_json::Value;
+use std::{cell::LazyCell, process::ExitCode, time::Duration};
 
 /// `apply`.
 #[derive(Debug, Args)]
 #[command(after_help = "For a directory, its .yaml, .yml and .json files are applied in name order. Subdirectories are not read.
 A file may hold several documents, or a list as `ikadactl get TYPE -o yaml` prints it.
+Resources may be in Kubernetes' form. Other objects, such as Deployments, are skipped.
 With -v every document is rendered as a Mustache template first: {{ name }} is HTML-escaped, {{{ name }}} is not, dotted names nest.
+With --watch, the exit code is 2 if the change did harm, and 3 if that is unknown, for example with too little traffic.
 
 Examples:
   ikadactl apply -f mesh.yaml
   ikadactl apply -f policies/ --atomic --wait
+  ikadactl apply -f policies/ --watch 2m --rollback-on-error
   ikadactl apply -f policies/ --prune repo=platform --dry-run
   ikadactl apply -f dataplane.yaml -v name=web-1,address=10.0.0.7
   cat mesh.yaml | ikadactl apply -f -")]
@@ -44,7 +51,7 @@ pub struct Apply {
     /// Print the resources instead of sending them. With --atomic, the control plane checks them and says what would change
     #[arg(long)]
     pub dry_run: bool,
-    /// Validate all resources together, and write all of them or none. --prune, --wait and --message imply it
+    /// Validate all resources together, and write all of them or none. --prune, --wait, --watch and --message imply it
     #[arg(long)]
     pub atomic: bool,
     /// Set this label on the resources, and delete those in any mesh that have it and are not among them
@@ -55,6 +62,13 @@ pub struct Apply {
     pub take_over: bool,
     #[command(flatten)]
     pub write: WriteFlags,
+    /// After the proxies have acknowledged the change, compare the affected calls with the time before, for this long (up to 1h).
+    /// The proxies get 2 minutes, unless you add --wait --timeout
+    #[arg(long, value_name = "DURATION", value_parser = ikada_cli::duration, conflicts_with = "dry_run")]
+    pub watch: Option<Duration>,
+    /// With --watch, undo the change if a proxy rejects it or clearly more calls fail
+    #[arg(long, requires = "watch")]
+    pub rollback_on_error: bool,
     /// Mesh for resources that do not specify one
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
@@ -68,6 +82,8 @@ pub struct Ready {
     pub body: Value,
     /// What in it has no effect.
     pub warnings: Vec<String>,
+    /// Whether it was written in Kubernetes' form.
+    pub is_object: bool,
 }
 
 /// Why a document cannot be read, with the line of the mistake where it is known.
@@ -92,7 +108,8 @@ fn resources(document: &Document, vars: &Value, aliases: &mut AliasBudget) -> Re
     }
     let all =
         document.resources_within(aliases).map_err(|e| Unreadable { line: e.line, text: invalid(&format!("error converting YAML to JSON: {e}")) })?;
-    let security_kind = all.iter().filter_map(|body| Kind::by_name(body["type"].as_str()?)).find(|kind| decides_access(*kind));
+    let security_kind =
+        all.iter().filter_map(|body| kind_of(body).or_else(|| Kind::by_name(body["type"].as_str()?))).find(|kind| decides_access(*kind));
     if let Some((name, kind)) = undefined.zip(security_kind) {
         return Err(Unreadable {
             line: None,
@@ -116,16 +133,17 @@ fn invalid(e: &str) -> String {
     format!("{UNPARSED}invalid meta type: {}", go::quote(e))
 }
 
-fn unknown_type(fields: &Map<String, Value>, name: &str) -> String {
-    let letters = |text: &str| text.trim().to_ascii_lowercase();
-    let hint = if name.is_empty() && fields.contains_key("apiVersion") {
-        "; this is the Kubernetes format: use type, mesh and name instead of apiVersion, kind and metadata".to_owned()
-    } else if let Some(kind) = Kind::all().find(|k| letters(k.name()) == letters(name)) {
-        format!("; did you mean {kind}?")
-    } else {
-        String::new()
-    };
+fn unknown_type(name: &str) -> String {
+    let meant = ikada_model::spelling::closest(name.trim(), Kind::all().map(Kind::name));
+    let hint = meant.map(|kind| format!("; did you mean {kind}?")).unwrap_or_default();
     format!("{UNPARSED}invalid resource type {}{hint}", go::quote(name))
+}
+
+/// A line for each violation, and for each misspelt field, which is often why another one seems to be missing.
+fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> {
+    let is_misspelt = |field: &Violation| field.message.ends_with(" is known") && !violations.contains(field);
+    let misspelt = Vec::from_iter(ikada_model::kinds::spec_of(kind).unknown(body).violations().into_iter().filter(is_misspelt));
+    violations.iter().chain(&misspelt).map(ToString::to_string).collect()
 }
 
 /// Checks a resource as kumactl does before it sends one. Each mistake is one line.
@@ -134,7 +152,7 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let Some(fields) = body.as_object_mut() else { return Err(one(invalid("a resource must be an object"))) };
     let type_name = text_field(fields, "type").map_err(one)?.to_owned();
     let Some(kind) = Kind::by_name(&type_name).filter(|k| !k.descriptor().path.is_empty()) else {
-        return Err(one(unknown_type(fields, &type_name)));
+        return Err(one(unknown_type(&type_name)));
     };
     let name = text_field(fields, "name").map_err(one)?.to_owned();
     if name.is_empty() {
@@ -149,20 +167,21 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let warnings = match decode::decode(kind, &body) {
         Ok(decoded) => {
             let admitted = admit_blocking(Context::offline(), WriteRequest::decoded(Origin::Preflight, &Key::new(kind, &mesh, &name), &decoded));
-            let admitted = admitted.map_err(|e| e.into_violations().iter().map(ToString::to_string).collect::<Vec<_>>())?;
+            let admitted = admitted.map_err(|e| described(kind, &body, &e.into_violations()))?;
             admitted.warnings.into_iter().map(|warning| warning.message).collect()
         }
         Err(DecodeError::Malformed(reason)) => return Err(one(format!("{UNPARSED}{}", blame::with_field(kind, &body, &reason)))),
-        Err(DecodeError::Invalid(violations)) => return Err(violations.iter().map(ToString::to_string).collect()),
+        Err(DecodeError::Invalid(violations)) => return Err(described(kind, &body, &violations)),
     };
-    Ok(Ready { kind, mesh, name, body, warnings })
+    Ok(Ready { kind, mesh, name, body, warnings, is_object: false })
 }
 
 /// Every resource of the sources, checked. What is wrong is printed with its place, numbered as kumactl does.
+/// Objects of Kubernetes are read for the control plane of `root`, which is asked only if there are any.
 ///
 /// # Errors
 /// A source cannot be read, or anything is wrong.
-pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Result<Vec<Ready>> {
+pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Result<Vec<Ready>> {
     if let Err(unread) = sources::check_complete(files) {
         warn(&unread.to_string());
     }
@@ -179,7 +198,7 @@ pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Res
         given => variables(Pairs::all(given)),
     };
     let (mut ready, mut number, mut failed) = (Vec::new(), 0, false);
-    let mut aliases = AliasBudget::default();
+    let (mut aliases, mut destination, mut skipped) = (AliasBudget::default(), None, Vec::new());
     for written in &all {
         let first = written.document.first_line();
         let mut complain = |number: usize, line: usize, item: &str, text: &str| {
@@ -192,11 +211,27 @@ pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Res
                 number += 1;
             }
             Ok((document, bodies)) => {
+                if destination.is_none() && bodies.iter().any(is_object) {
+                    destination = Some(Destination::of(root).await?);
+                }
                 let lines = LazyCell::new(|| document.lines());
                 let many = bodies.len() > 1;
                 for (i, body) in bodies.into_iter().enumerate() {
                     let item = if many { format!(", item {}", i + 1) } else { String::new() };
-                    match prepare(body, mesh) {
+                    let prepared = match destination.as_ref().filter(|_| is_object(&body)).map(|destination| destination.convert(&body)) {
+                        None => prepare(body, mesh),
+                        Some(Ok(Converted::Resource(body, warning))) => prepare(body, mesh).map(|resource| {
+                            warning.iter().for_each(|text| warn(&format!("{} {:?}: {text}", resource.kind, resource.name)));
+                            Ready { is_object: true, ..resource }
+                        }),
+                        Some(Ok(Converted::Skipped(name))) => {
+                            skipped.push(name);
+                            number += 1;
+                            continue;
+                        }
+                        Some(Err(texts)) => Err(texts),
+                    };
+                    match prepared {
                         Ok(resource) => ready.push(resource),
                         Err(texts) => {
                             let line = |text: &str| lines.get(i).map_or(first, |l| l.of(text.strip_prefix(UNPARSED).unwrap_or(text)));
@@ -208,8 +243,14 @@ pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Res
             }
         }
     }
+    if !skipped.is_empty() {
+        output::note(format_args!("{}\n", output::shown(&objects::skipped_note(&skipped))));
+    }
     if failed {
         bail!("failed to validate some resources");
+    }
+    if root.is_some() && ready.is_empty() && !skipped.is_empty() {
+        bail!("the files have no resource of a mesh");
     }
     Ok(ready)
 }
@@ -218,14 +259,22 @@ pub async fn gather(files: &[String], vars: &[Pairs], mesh: &str) -> anyhow::Res
 ///
 /// # Errors
 /// Nothing is sent when any document is wrong, as far as this program can tell; the first refusal of the control plane ends the rest.
-pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<()> {
-    let ready = gather(&args.file, &args.vars, &args.mesh).await?;
-    if args.atomic || args.prune.is_some() || args.write.wait || args.write.message.is_some() {
+pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
+    let is_atomic = args.atomic || args.prune.is_some() || args.write.wait || args.watch.is_some() || args.write.message.is_some();
+    let ready = gather(Some(root).filter(|_| is_atomic || !args.dry_run), &args.file, &args.vars, &args.mesh).await?;
+    if is_atomic {
         let prune = pruning(args.prune.as_ref(), args.take_over, &args.file)?;
         let request = batch_request(ready.into_iter().map(|resource| resource.body).collect(), prune)?;
         let request = BatchRequest { dry_run: args.dry_run, message: args.write.message.clone().unwrap_or_default(), ..request };
-        return batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await;
+        return match args.watch {
+            Some(duration) => watch::run(&Client::new(root)?, request, duration, args).await,
+            None => batch::write(&Client::new(root)?, "/_batch", &request, args.dry_run, &args.write).await.map(|()| ExitCode::SUCCESS),
+        };
     }
+    one_by_one(root, args, ready).await.map(|()| ExitCode::SUCCESS)
+}
+
+async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Result<()> {
     if args.dry_run {
         // Otherwise the control plane says so.
         ready.iter().flat_map(|r| &r.warnings).for_each(|text| warn(text));
@@ -344,7 +393,6 @@ mod tests {
     #[test]
     fn mistakes_that_would_go_unseen_are_told() {
         assert_eq!(errors("type: mesh\nname: a\n"), ["failed to parse resource: invalid resource type \"mesh\"; did you mean Mesh?"]);
-        assert!(errors("apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\n")[0].contains("Kubernetes format"));
         // Without quotes these are a boolean and a number, and the default mesh would take their place.
         assert_eq!(errors("type: Secret\nname: a\nmesh: no\n"), ["mesh: must be a string, not false: put it in quotes"]);
         assert_eq!(errors("type: Mesh\nname: 12\n"), ["name: must be a string, not 12: put it in quotes"]);

@@ -27,7 +27,7 @@ Examples:
   ikadactl check --ignore backups,policies
   ikadactl check -o json | jq '.checks[].findings[]'")]
 pub struct Check {
-    /// Leave out these checks: quorum, disks, clocks, versions, settings, certificates, tokens, ports, backups, zones, proxies, policies
+    /// Leave out these checks: quorum, disks, clocks, versions, settings, certificates, tokens, ports, backups, zones, proxies, policies, kubernetes
     #[arg(long, value_name = "CHECK[,CHECK]", value_delimiter = ',', value_parser = topic)]
     ignore: Vec<Topic>,
     #[command(flatten)]

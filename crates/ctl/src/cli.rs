@@ -40,6 +40,8 @@ pub enum Command {
     Apply(crate::apply::Apply),
     /// Show one resource, or list all of a type
     Get(crate::get::Get),
+    /// Show a resource with the proxies that it affects, and its latest changes
+    Describe(crate::describe::Describe),
     /// Change a resource in an editor
     Edit(crate::edit::Edit),
     /// Describe a type or one of its fields
@@ -48,7 +50,7 @@ pub enum Command {
     Export(crate::export::Export),
     /// Check resources in files without a control plane
     Validate(crate::validate::Validate),
-    /// Delete a resource
+    /// Delete a resource, or those of files
     Delete(crate::delete::Delete),
     /// Show what applying files, or a rollback, would do to resources, proxies and permissions
     Diff(crate::diff::Diff),
@@ -62,8 +64,12 @@ pub enum Command {
     Rollback(crate::history::Rollback),
     /// Print a token with which a proxy, a node or a zone joins in one command
     Enroll(crate::enroll::Enroll),
+    /// Print the manifests that install Ikada on Kubernetes
+    Install(crate::install::Install),
     /// Generate tokens and keys
     Generate(crate::generate::Generate),
+    /// List and revoke tokens
+    Token(crate::token::Token),
     /// Show the CA of a mesh, or rotate it without downtime
     Ca(crate::ca::Ca),
     /// Show state that the control plane has observed

@@ -1,42 +1,109 @@
 //! `delete`.
 
-use crate::base::{
-    args::{Root, types},
-    client::{Client, kind},
-    names::{hint, locate},
-    output,
+use crate::{
+    apply::gather,
+    base::{
+        args::{Root, types},
+        batch::{self, WriteFlags},
+        client::{Client, item},
+        names::{absence, locate, subject},
+        output,
+    },
 };
-use anyhow::bail;
+use anyhow::{Context, Result, bail};
 use clap::Args;
+use ikada_api_types::batch::{BatchRequest, ResourceId};
+use ikada_cli::Pairs;
+use ikada_model::Key;
 use reqwest::Method;
 use serde_json::Value;
 
+const EXAMPLES: &str = "The resources of files are deleted together, or none of them is.
+
+Examples:
+  ikadactl delete mesh demo
+  ikadactl delete meshtimeout/slow -m demo
+  ikadactl delete -f policies/ --dry-run";
+
 /// `delete`.
 #[derive(Debug, Args)]
-#[command(after_help = format!("Examples:\n  ikadactl delete mesh demo\n  ikadactl delete meshtimeout slow -m demo\n\n{}", types()))]
+#[command(after_help = format!("{EXAMPLES}\n\n{}", types()))]
 pub struct Delete {
-    /// Type, singular or plural: mesh, dataplanes, meshtimeouts, ...
-    #[arg(value_name = "TYPE")]
-    pub kind: String,
+    /// Type, singular or plural (mesh, dataplanes, meshtimeouts, ...), or TYPE/NAME
+    #[arg(value_name = "TYPE", required_unless_present = "file", conflicts_with = "file")]
+    pub kind: Option<String>,
     /// Name of the resource, or ZONE/NAME or ZONE/NAMESPACE/NAME for one that was synced from a zone
-    pub name: String,
-    /// Mesh of the resource
+    pub name: Option<String>,
+    /// Delete the resources of a file, a directory, an http(s) URL, or - for standard input (repeatable)
+    #[arg(short, long, value_name = "FILE|DIR|URL|-")]
+    pub file: Vec<String>,
+    /// Template variables of the files (repeatable)
+    #[arg(short = 'v', long = "var", value_name = "KEY=VALUE[,KEY=VALUE]", value_parser = ikada_cli::pairs, requires = "file")]
+    pub vars: Vec<Pairs>,
+    /// Mesh of the resources
     #[arg(short, long, default_value = "default")]
     pub mesh: String,
+    /// Let the control plane check the deletion, and delete nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Succeed if a resource does not exist
+    #[arg(long)]
+    pub ignore_not_found: bool,
+    #[command(flatten)]
+    pub write: WriteFlags,
+}
+
+impl Delete {
+    async fn missing(&self, client: &Client, key: &Key) -> Result<()> {
+        if self.ignore_not_found {
+            return Ok(());
+        }
+        bail!("there is no {} with name {:?}{}", key.kind, &*key.name, absence(client, key.kind, &key.mesh, &key.name).await)
+    }
+
+    /// Deletes resources in one atomic write.
+    async fn together(&self, client: &Client, all: Vec<(Key, String)>) -> Result<()> {
+        let mut delete = Vec::new();
+        for (key, path) in all {
+            let answer = client.get(&path).await?;
+            if answer.is_absent() {
+                self.missing(client, &key).await?;
+            } else {
+                // A synced resource is stored under another name. Whoever may not read it can still delete it by that name.
+                let stored = answer.ok().and_then(|answer| answer.decode::<ResourceId>());
+                delete.push(stored.unwrap_or_else(|_| ResourceId::from(&key)));
+            }
+        }
+        if delete.is_empty() {
+            return output::line("Nothing had to change.");
+        }
+        let request = BatchRequest { delete, dry_run: self.dry_run, message: self.write.message.clone().unwrap_or_default(), ..Default::default() };
+        batch::write(client, "/_batch", &request, self.dry_run, &self.write).await
+    }
 }
 
 /// `ikadactl delete`.
 ///
 /// # Errors
-/// Unknown type, absent resource, refused deletion.
-pub async fn run(root: &Root, args: &Delete) -> anyhow::Result<()> {
-    let kind = kind(&args.kind)?;
+/// The type or a resource does not exist, or the deletion is refused.
+pub async fn run(root: &Root, args: &Delete) -> Result<()> {
+    let Some(kind) = &args.kind else {
+        let all = gather(Some(root), &args.file, &args.vars, &args.mesh).await?;
+        let all = all.iter().map(|r| (Key::new(r.kind, &r.mesh, &r.name), item(r.kind, &r.mesh, &r.name))).collect();
+        return args.together(&Client::new(root)?, all).await;
+    };
+    let (kind, name) = subject(kind, args.name.as_deref())?;
+    let name = name.context("name a resource, as in `delete meshtimeout slow`, or a file with -f")?;
     let client = Client::new(root)?;
-    let answer = client.call(Method::DELETE, &locate(&client, kind, &args.mesh, &args.name).await?, None).await?;
+    let (key, path) = (Key::new(kind, &args.mesh, name), locate(&client, kind, &args.mesh, name).await?);
+    if args.dry_run || args.write.wait || args.write.message.is_some() {
+        return args.together(&client, vec![(key, path)]).await;
+    }
+    let answer = client.call(Method::DELETE, &path, None).await?;
     if answer.is_absent() {
-        bail!("there is no {kind} with name {:?}{}", args.name, hint(&client, kind, &args.mesh, &args.name).await);
+        return args.missing(&client, &key).await;
     }
     let said = answer.ok()?.json().unwrap_or_default();
     said["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
-    output::line(&format!("deleted {kind} {:?}", args.name))
+    output::line(&format!("deleted {kind} {name:?}"))
 }

@@ -85,7 +85,7 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         let mesh = resource.is_none().then(|| args.mesh.clone());
         request.rollback = Some(RollbackRequest { resource, mesh, revision: args.revision, ..RollbackRequest::default() });
     } else {
-        let resources = apply::gather(&args.file, &args.vars, &args.mesh).await?.into_iter().map(|resource| resource.body).collect();
+        let resources = apply::gather(Some(root), &args.file, &args.vars, &args.mesh).await?.into_iter().map(|resource| resource.body).collect();
         request.batch = Some(apply::batch_request(resources, apply::pruning(args.prune.as_ref(), args.take_over, &args.file)?)?);
     }
     let mut preview = preview(&Client::new(root)?, &request).await?;

@@ -43,7 +43,7 @@ fn portable(kind: Kind, resource: Value) -> Value {
     let mut resource = without_read_only_fields(resource);
     if let Some(all) = resource.get_mut("labels").and_then(Value::as_object_mut) {
         // The origin stays, because a zone with a global requires it.
-        all.retain(|name, _| ![labels::MESH, labels::ZONE, labels::ENV, labels::PROXY_TYPE].contains(&name.as_str()));
+        all.retain(|name, _| ![labels::MESH, labels::ZONE, labels::ENV, labels::PROXY_TYPE, labels::KUBERNETES_UID].contains(&name.as_str()));
     }
     if let Some(fields) = resource.as_object_mut() {
         fields.retain(|name, value| name != "labels" || *value != json!({}));
@@ -63,8 +63,8 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
     let client = Client::new(root)?;
     let mut meshes = inventory::meshes(&client).await?;
     if let Some(mesh) = &args.mesh {
+        ensure!(meshes.contains(mesh), "there is no mesh {mesh:?}{}", ikada_model::spelling::suggestion(mesh, &meshes));
         meshes.retain(|name| name == mesh);
-        ensure!(!meshes.is_empty(), "there is no mesh {mesh:?}");
     }
     let is_global = client.get("/config").await?.ok()?.json()?["mode"] == "global";
     let synced = if is_global { "zone" } else { "global" };
@@ -85,7 +85,7 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
             resources => resources?,
         };
         for mut resource in resources.into_iter().flatten() {
-            let is_generated = resource["labels"][labels::MANAGED_BY].as_str().is_some_and(|by| by.ends_with("-generator"))
+            let is_generated = resource["labels"][labels::MANAGED_BY].as_str().is_some_and(|by| by.ends_with("-generator") || by == "k8s-controller")
                 || kind == Kind::MeshTrust && resource["status"]["origin"]["kri"].is_string();
             let is_other_mesh = kind == Kind::Mesh && !meshes.iter().any(|mesh| resource["name"] == *mesh);
             let is_selected = args.selector.as_ref().is_none_or(|selector| selector.matches(&resource));

@@ -2,6 +2,7 @@
 
 mod args;
 mod columns;
+mod details;
 mod jsonpath;
 mod watch;
 
@@ -9,77 +10,104 @@ pub use args::Get;
 
 use crate::base::{
     args::{Format, Root},
-    client::{Client, collection, kind},
-    names::{hint, locate},
+    client::{Client, collection},
+    names::{fetch, in_mesh, require_mesh, subject},
     output,
     pages::{Page, all_items, page, print_list},
+    typed::decode_items,
 };
-use anyhow::bail;
 use args::GetFormat;
 use columns::{resources_table, text};
-use ikada_model::Scope;
-use serde_json::Value;
+use ikada_api_types::overview::Overview;
+use ikada_model::Kind;
+use serde_json::{Value, json, value::RawValue};
+use std::collections::BTreeMap;
 use time::OffsetDateTime;
+
+/// The state of each zone that has ever connected. A table can do without it.
+async fn zone_connections(client: &Client) -> BTreeMap<String, Value> {
+    let all = all_items(client, "/zones/_overview").await.and_then(|(_, items)| decode_items::<Overview>(&items)).unwrap_or_default();
+    let connection = |zone: &Overview| {
+        let status = [(zone.is_disabled(), "Disabled"), (zone.insight.is_online(), "Online"), (true, "Offline")].iter().find(|it| it.0)?.1;
+        Some((zone.name.clone(), json!({"status": status, "version": zone.insight.subscriptions.last()?.version.kuma_cp.version})))
+    };
+    all.iter().filter_map(connection).collect()
+}
+
+async fn list(client: &Client, kind: Kind, args: &Get) -> anyhow::Result<Page> {
+    let path = if args.all_meshes { format!("/{}", kind.descriptor().path) } else { collection(kind, &args.mesh) };
+    let list = if args.size.is_some() || args.offset.is_some() {
+        page(client, &path, args.size, args.offset.as_deref()).await
+    } else {
+        all_items(client, &path).await.map(|(total, items)| Page { total, items, next: None })
+    };
+    let mut list = if kind.is_mesh_scoped() && !args.all_meshes { in_mesh(client, &args.mesh, list).await? } else { list? };
+    if let Some(selector) = &args.selector {
+        let parsed = |item: &RawValue| serde_json::from_str::<Value>(item.get()).unwrap_or_default();
+        let had_items = !list.items.is_empty();
+        list.items.retain(|item| selector.matches(&parsed(item)));
+        list.total = list.items.len() as u64;
+        if had_items && list.items.is_empty() && kind == Kind::Dataplane {
+            output::note(format_args!("No Dataplane has these labels, which --show-labels prints. `inspect dataplanes --tag` selects by tags.\n"));
+        }
+    }
+    Ok(list)
+}
 
 /// `ikadactl get`.
 ///
 /// # Errors
-/// Unknown type, absent resource, failed call.
+/// The type, the mesh or the resource does not exist, or a call fails.
 pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
-    let kind = kind(&args.kind)?;
+    let (kind, name) = subject(&args.kind, args.name.as_deref())?;
+    let is_list = args.all_meshes || args.selector.is_some() || args.size.is_some() || args.offset.is_some();
+    anyhow::ensure!(name.is_none() || !is_list, "-A, -l, --size and --offset are for lists, so leave out the name");
     let client = Client::new(root)?;
     if args.watch {
-        let stored = match &args.name {
-            Some(name) if name.contains('/') => {
-                let resource = client.get(&locate(&client, kind, &args.mesh, name).await?).await?.ok()?.json()?;
-                Some(text(&resource, "/name").to_owned())
-            }
-            name => name.clone(),
+        let stored = match name {
+            Some(name) if name.contains('/') => Some(text(&fetch(&client, kind, &args.mesh, name).await?.1.json()?, "/name").to_owned()),
+            name => name.map(str::to_owned),
         };
+        // A watch may wait for a mesh that is about to be created.
+        if kind.is_mesh_scoped()
+            && !args.all_meshes
+            && let Err(e) = require_mesh(&client, &args.mesh).await
+        {
+            output::warn(&e.to_string());
+        }
         return watch::run(&client, kind, stored.as_deref(), args).await;
     }
-    let columns = |items: &[Value]| resources_table(kind, items, OffsetDateTime::now_utc());
-    let Some(name) = &args.name else {
-        let path = collection(kind, &args.mesh);
-        let (total, items, next) = if args.size.is_some() || args.offset.is_some() {
-            let page = page(&client, &path, args.size, args.offset.as_deref()).await?;
-            (page.total, page.items, page.next)
-        } else {
-            let (mut total, mut items) = all_items(&client, &path).await?;
-            if let Some(selector) = &args.selector {
-                items.retain(|item| serde_json::from_str::<Value>(item.get()).is_ok_and(|resource| selector.matches(&resource)));
-                total = items.len() as u64;
-            }
-            (total, items, None)
-        };
+    let zones = if kind == Kind::Zone && args.output.is_table() { zone_connections(&client).await } else { BTreeMap::new() };
+    let columns = |items: &[Value]| {
+        let mut items = items.to_vec();
+        for item in items.iter_mut().filter(|item| item.is_object()) {
+            item["connection"] = zones.get(text(item, "/name")).cloned().unwrap_or_default();
+        }
+        let table = resources_table(kind, &items, args.layout(), OffsetDateTime::now_utc());
+        table.lines().skip(usize::from(args.no_headers)).flat_map(|line| [line, "\n"]).collect::<String>()
+    };
+    let Some(name) = name else {
+        let list = list(&client, kind, args).await?;
         let format = match &args.output {
-            GetFormat::Table => Format::Table,
+            GetFormat::Table | GetFormat::Wide => Format::Table,
             GetFormat::Yaml => Format::Yaml,
             GetFormat::Json => Format::Json,
             GetFormat::Name | GetFormat::JsonPath(_) => {
-                let list: Value = serde_json::from_str(&serde_json::to_string(&Page { total, items, next })?)?;
+                let list: Value = serde_json::from_str(&serde_json::to_string(&list)?)?;
                 let names = || list["items"].as_array().into_iter().flatten().map(|item| format!("{}\n", text(item, "/name"))).collect::<String>();
                 let out = if let GetFormat::JsonPath(template) = &args.output { template.render(&list) } else { names() };
                 return output::write(out.as_bytes());
             }
         };
-        return print_list(total, items, next, format, columns);
+        return print_list(list.total, list.items, list.next, format, columns);
     };
-    let answer = client.get(&locate(&client, kind, &args.mesh, name).await?).await?;
-    if answer.is_absent() {
-        let hint = hint(&client, kind, &args.mesh, name).await;
-        match kind.descriptor().scope {
-            Scope::Mesh => bail!("No resources found in {} mesh{hint}", args.mesh),
-            Scope::Global => bail!("No resources found{hint}"),
-        }
-    }
-    let answer = answer.ok()?;
+    let (_, answer) = fetch(&client, kind, &args.mesh, name).await?;
     let value = answer.json()?;
     match &args.output {
         GetFormat::Name => output::line(text(&value, "/name")),
         GetFormat::JsonPath(template) => output::write(template.render(&value).as_bytes()),
         GetFormat::Json => output::line(&output::pretty_json(answer.body.trim())),
         GetFormat::Yaml => output::write(output::resource_yaml(&value)?.as_bytes()),
-        GetFormat::Table => output::write(columns(&[value]).as_bytes()),
+        GetFormat::Table | GetFormat::Wide => output::write(columns(&[value]).as_bytes()),
     }
 }

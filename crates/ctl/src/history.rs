@@ -4,7 +4,7 @@ use crate::base::{
     args::{Format, Root},
     batch::{self, WriteFlags},
     client::{self, Client, encode},
-    output, table,
+    names, output, table,
 };
 use clap::Args;
 use ikada_api_types::{
@@ -95,6 +95,12 @@ fn row(entry: &HistoryEntry) -> Vec<String> {
     vec![entry.revision.to_string(), seconds, author, change, id.kind, id.mesh, id.name, entry.message.clone()]
 }
 
+/// The table of changes.
+pub fn table_of(entries: &[HistoryEntry]) -> String {
+    let header = ["REVISION", "TIME", "AUTHOR", "CHANGE", "TYPE", "MESH", "NAME", "MESSAGE"];
+    table::render(&header, &entries.iter().map(row).collect::<Vec<_>>())
+}
+
 fn print(value: &Value, format: Format) -> anyhow::Result<()> {
     match format {
         Format::Json => output::line(&output::pretty_json(&value.to_string())),
@@ -118,15 +124,23 @@ pub async fn list(root: &Root, args: &History) -> anyhow::Result<()> {
     let is_table = matches!(args.output, Format::Table);
     let mesh = (!args.all_meshes && kind.is_none_or(Kind::is_mesh_scoped)).then(|| args.mesh.clone());
     let filters =
-        [("type", kind.map(|k| k.to_string())), ("name", args.name.clone()), ("mesh", mesh), ("before", args.before.map(|r| r.to_string()))];
+        [("type", kind.map(|k| k.to_string())), ("name", args.name.clone()), ("mesh", mesh.clone()), ("before", args.before.map(|r| r.to_string()))];
     let filters: Vec<String> = filters.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", encode(&value?)))).collect();
     let path = format!("/_history?size={}&content={}{}", args.limit, !is_table, filters.concat());
     let page: HistoryPage = batch::call(&client, Method::GET, &path, None).await?;
+    // A deleted mesh or resource still has its history.
+    if page.items.is_empty() && args.before.is_none() {
+        if let Some(mesh) = &mesh {
+            names::require_mesh(&client, mesh).await?;
+        }
+        if let Some((kind, name)) = kind.zip(args.name.as_ref()) {
+            names::locate_existing(&client, kind, &args.mesh, name).await?;
+        }
+    }
     if !is_table {
         return print(&serde_json::to_value(&page)?, args.output);
     }
-    let header = ["REVISION", "TIME", "AUTHOR", "CHANGE", "TYPE", "MESH", "NAME", "MESSAGE"];
-    output::write(table::render(&header, &page.items.iter().map(row).collect::<Vec<_>>()).as_bytes())?;
+    output::write(table_of(&page.items).as_bytes())?;
     if let Some(before) = page.next_before {
         output::note(format_args!("There are older changes: run the same command with --before {before}.\n"));
     }

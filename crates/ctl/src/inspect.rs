@@ -41,6 +41,7 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
     let overview = |kind: Kind| format!("{}/_overview", collection(kind, ""));
     let shown = match &args.what {
         Inspected::Dataplanes { mesh, tag, gateway, output } => {
+            crate::base::names::require_mesh(client, mesh).await?;
             let mut query: Vec<String> = Pairs::all(tag).map(|(k, v)| format!("tag={}", encode(&format!("{k}:{v}")))).collect();
             if *gateway {
                 query.push("gateway=true".to_owned());

@@ -13,6 +13,7 @@ mod cluster;
 mod config_command;
 mod convert;
 mod delete;
+mod describe;
 mod diff;
 mod edit;
 mod enroll;
@@ -22,8 +23,10 @@ mod generate;
 mod get;
 mod history;
 mod inspect;
+mod install;
 mod migrate;
 mod support_bundle;
+mod token;
 mod tune;
 mod validate;
 mod version;
@@ -62,21 +65,24 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Convert(args) => convert::run(root, &args).await,
         Command::Diff(args) => return diff::run(root, &args).await,
         Command::Why(args) => return why::run(root, &args).await,
-        Command::Apply(args) => apply::run(root, &args).await,
+        Command::Apply(args) => return apply::run(root, &args).await,
         Command::Check(args) => return check::run(root, &args).await,
-        Command::Tune(args) => tune::run(root, &args).await,
+        Command::Tune(args) => return tune::run(root, &args).await,
         Command::SupportBundle(args) => support_bundle::run(root, &args).await,
         Command::Migrate(args) => migrate::run(root, &args).await,
         Command::History(args) => history::list(root, &args).await,
         Command::Rollback(args) => history::rollback(root, &args).await,
         Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,
+        Command::Describe(args) => describe::run(root, &args).await,
+        Command::Token(args) => token::run(root, &args).await,
         Command::Edit(args) => edit::run(root, &args).await,
         Command::Explain(args) => explain::run(&args),
         Command::Export(args) => export::run(root, &args).await,
         Command::Validate(args) => validate::run(&args).await,
         Command::Delete(args) => delete::run(root, &args).await,
         Command::Enroll(args) => enroll::run(root, &args).await,
+        Command::Install(args) => install::run(&args),
         Command::Generate(args) => generate::run(root, &args).await,
         Command::Inspect(args) => return inspect::run(root, &args).await,
         Command::Login(args) => auth::login::login(root, &args).await,

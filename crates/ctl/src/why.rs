@@ -3,7 +3,7 @@
 use crate::base::{
     args::{Format, Root},
     client::{Client, encode},
-    exit, output,
+    exit, names, output,
 };
 use anyhow::Context;
 use clap::Args;
@@ -63,7 +63,9 @@ pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
     let optional = optional.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let all = fixed.into_iter().chain(optional).chain(args.header.iter().map(|header| ("header", header.as_str())));
     let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", encode(value))).collect();
-    let body = Client::new(root)?.get(&format!("/meshes/{}/_why?{}", encode(&args.mesh), query.join("&"))).await?.ok()?.body;
+    let client = Client::new(root)?;
+    let answer = client.get(&format!("/meshes/{}/_why?{}", encode(&args.mesh), query.join("&"))).await?;
+    let body = names::in_mesh(&client, &args.mesh, answer.ok()).await?.body;
     let answer: Answer = serde_json::from_str(&body).context("the control plane's answer cannot be read")?;
     let text = match args.output {
         Format::Json => output::pretty_json(&body) + "\n",

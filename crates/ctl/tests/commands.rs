@@ -1,6 +1,7 @@
 //! `ikadactl` as a process against the real API over a store in memory: the corpus' `kumactl-get` and `kumactl-apply` cases, and a tour
 //! through the other commands.
 
+mod kubernetes;
 mod support;
 
 use ikada_api::ApiOptions;
@@ -370,7 +371,7 @@ async fn every_kind_has_every_command() {
         for arg in args.iter().copied().chain([d.path, d.name]) {
             let (ok, out, err) = run(format!("get {arg}")).await;
             assert!(ok, "get {arg}: {err}");
-            assert_eq!(table(&out, false)[0], header, "{arg}");
+            assert!(table(&out, false)[0].starts_with(header), "{arg}: {out}");
         }
         let Some(singular) = args.first() else { continue };
         let (ok, _, err) = run(format!("get {singular} nothing")).await;
@@ -418,4 +419,52 @@ fn a_usage_error_has_an_exit_code_that_no_result_has() {
         let result = Command::new(env!("CARGO_BIN_EXE_ikadactl")).arg("--no-config").args(line.split(' ')).output().unwrap();
         assert_eq!(result.status.code(), Some(code), "{line}: {result:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_habits_of_kubectl_work_and_mistakes_get_suggestions() {
+    let (server, dir) = (serve(App::started(ApiOptions::default()).await).await, tempfile::tempdir().unwrap());
+    let check = async |line: &str, succeeds: bool, wanted: &str| {
+        let args: Vec<String> = line.split(' ').chain(["--address", &server.url]).map(str::to_owned).collect();
+        let output = ikadactl(dir.path(), &args).await;
+        let said = text(&[output.stdout.clone(), output.stderr].concat()).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(output.status.success() == succeeds && said.contains(wanted), "{line}: {said}");
+        text(&output.stdout)
+    };
+    let write = |name: &str, content: &str| fs::write(dir.path().join(name), content).unwrap();
+    let timeout = "{type: MeshTimeout, mesh: shop, name: payments, labels: {team: a}, spec: {to: [{targetRef: {kind: MeshService, name: web}, \
+                   default: {http: {requestTimeout: 1s}}}]}}";
+    write("mesh.yaml", "{type: Mesh, name: shop}");
+    write("t.yaml", timeout);
+    write("bad.yaml", &timeout.replace("requestTimeout", "requestTimout"));
+    write("two.yaml", &format!("{timeout}\n---\n{}", timeout.replace("payments", "other")));
+    for (line, succeeds, wanted) in [
+        ("apply -f mesh.yaml -f t.yaml", true, "Created"),
+        ("get mt/payments -m shop", true, "AGE TARGET TO shop payments"),
+        ("get mt -A -l team=a -o wide --show-labels", true, "team=a"),
+        ("describe mt payments -m shop", true, "requestTimeout: 1s"),
+        ("get meshtimouts", false, "did you mean meshtimeouts?"),
+        ("get mt paymnts -m shop", false, "did you mean payments?"),
+        ("get mt -m defualt", false, "did you mean default?"),
+        ("history -m defualt", false, "did you mean default?"),
+        ("inspect dataplanes -m shpo", false, "did you mean shop?"),
+        ("apply -f bad.yaml", false, "\"requestTimeout\" is known"),
+        ("delete -f two.yaml", false, "no MeshTimeout with name \"other\""),
+        ("delete mt/payments -m shop --dry-run", true, "Nothing was written"),
+        ("delete -f two.yaml --ignore-not-found", true, "Deleted"),
+        ("get mt/payments -m shop", false, "No resources found"),
+    ] {
+        check(line, succeeds, wanted).await;
+    }
+    assert!(check("get meshes --no-headers", true, "shop").await.starts_with("default "));
+
+    for name in ["jane", "joe"] {
+        write(name, &check(&format!("generate user-token --name {name} --group a --valid-for 1h"), true, "eyJ").await);
+        check(&format!("get meshes --token-file {name}"), true, "shop").await;
+        check(&format!("token revoke -f {name}"), true, "added the token").await;
+    }
+    check("get meshes --token-file jane", false, "Invalid authentication data").await;
+    check("token revoke -f jane", true, "already").await;
+    check("token revoke -f t.yaml", false, "one complete token").await;
+    assert_eq!(check("token list", true, "user").await.matches("revoked").count(), 2);
 }

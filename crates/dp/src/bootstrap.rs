@@ -107,8 +107,8 @@ impl Request {
             ca_cert: ca_pem.unwrap_or_default().to_owned(),
             dynamic_metadata: args.host_ip.iter().map(|ip| ("HOST_IP", ip.clone())).chain(cpus).collect(),
             readiness_port: args.readiness_port,
-            // Historic name: true would say that the probe proxy is there.
-            app_probe_proxy_disabled: false,
+            // Historic name: true says that the probe proxy is there.
+            app_probe_proxy_disabled: args.probe_port().is_some(),
             operating_system: std::env::consts::OS,
             features: features(args, proxy),
             resources: Resources { max_heap_size_bytes: memory },
@@ -131,7 +131,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (args.proxy_type == ProxyKind::Dataplane, "feature-tcp-accesslog-via-named-pipe"),
         (args.strict_inbound_ports, "feature-strict-inbound-ports"),
         // Kuma has no such flag, and passes plain text to a strict port on the machine's other addresses.
-        (args.strict_inbound_ports && proxy.redirect.is_some(), "feature-strict-inbound-addresses"),
+        (args.strict_inbound_ports && (proxy.redirect.is_some() || proxy.is_injected), "feature-strict-inbound-addresses"),
         (args.reuse_port, "feature-reuse-port"),
         (args.rate_limit_service, ikada_model::kinds::mesh_global_rate_limit::FEATURE),
         (args.unified_resource_naming, "feature-unified-resource-naming"),

@@ -5,7 +5,11 @@ use crate::{
     flags::Switch,
     join::args::{Join, Leave},
     login::Auth,
-    redirect::args::{Guard, Install, Uninstall},
+    pod::Pod,
+    redirect::{
+        args::{Guard, Install, Uninstall},
+        validator::Validate,
+    },
 };
 use clap::{
     Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
@@ -39,6 +43,9 @@ pub enum Command {
     Reload(Reload),
     /// Wait until a proxy is ready
     Wait(Wait),
+    /// Drain the inbounds of this container's proxy, as a Pod's preStop hook
+    #[command(hide = true)]
+    Drain,
     /// Install the transparent proxy rules
     #[command(subcommand)]
     Install(Installed),
@@ -71,6 +78,9 @@ pub enum Command {
 pub enum Installed {
     /// Redirect this machine's traffic to its proxy, with nftables or iptables
     TransparentProxy(Box<Install>),
+    /// Fail unless a CNI plugin has installed the rules of this Pod
+    #[command(hide = true)]
+    TransparentProxyValidator(Validate),
 }
 
 /// What `uninstall` takes.
@@ -231,6 +241,8 @@ pub struct Run {
           value_parser = ikada_cli::duration)]
     pub dynamic_configuration_interval: Duration,
     #[command(flatten)]
+    pub pod: Pod,
+    #[command(flatten)]
     pub unused: Unused,
     #[command(flatten)]
     pub dns: Dns,
@@ -275,8 +287,6 @@ pub struct Unused {
     dns_server_config_dir: Option<String>,
     #[arg(long, hide = true, env = "KUMA_DNS_PROMETHEUS_PORT")]
     dns_prometheus_port: Option<String>,
-    #[arg(long, hide = true, env = "KUMA_APPLICATION_PROBE_PROXY_PORT")]
-    application_probe_proxy_port: Option<String>,
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR")]
     old_config_dir: Option<String>,
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR")]
@@ -293,7 +303,6 @@ impl Unused {
             (&self.dns_coredns_config_template_path, "--dns-coredns-config-template-path", "set other name servers with --dns-upstream"),
             (&self.dns_server_config_dir, "--dns-server-config-dir", no_coredns),
             (&self.dns_prometheus_port, "--dns-prometheus-port", "use a MeshMetric to get DNS metrics"),
-            (&self.application_probe_proxy_port, "KUMA_APPLICATION_PROBE_PROXY_PORT", "use the probes of the Dataplane"),
             (&self.old_config_dir, "KUMA_DATAPLANE_RUNTIME_CONFIG_DIR", work_dir),
             (&self.old_socket_dir, "KUMA_DATAPLANE_RUNTIME_SOCKET_DIR", work_dir),
         ] {

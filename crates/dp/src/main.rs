@@ -29,7 +29,9 @@ mod net;
 mod opa;
 mod otel;
 mod plan;
+mod pod;
 mod prepare;
+mod probes;
 mod proxy;
 mod rate_limit;
 mod readiness;
@@ -83,6 +85,8 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             Command::DnsFallback(args) => dns::fallback(&args).await,
             Command::CopyInputs(args) => input::copy_all(&args),
             Command::Completion { shell } => completion(shell),
+            Command::Drain => pod::drain().await,
+            Command::Install(Installed::TransparentProxyValidator(args)) => redirect::validator::validate(&args),
             Command::Wait(args) => wait::run(&args).await,
             Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),
             Command::Uninstall(Uninstalled::TransparentProxy(args)) => redirect::uninstall(&args),

@@ -12,13 +12,15 @@ use crate::{
     login::Login,
     net::listen_at,
     plan::Plan,
+    pod,
+    probes::Prober,
     proxy::Proxy,
     readiness::{self, Readiness},
     services::Services,
     token::{Lifetime, Token},
     workdir::WorkDir,
 };
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use ikada_model::{ProxyKind, kinds::mesh_opa};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -158,7 +160,9 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
         services.tasks.spawn(login.repeat(token));
     }
     let has_several_nodes = args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
-    let needs_relay = is_renewable || args.hot_restart || has_several_nodes || first_use::applies_to(&bootstrap.yaml);
+    // The kubelet replaces a Pod's token, which Envoy itself would send until it has expired.
+    let is_in_pod = args.pod_proxy().is_some();
+    let needs_relay = is_renewable || is_in_pod || args.hot_restart || has_several_nodes || first_use::applies_to(&bootstrap.yaml);
     if let Some(token) = token.clone().filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata")) {
         services.tasks.spawn(token.follow());
     }
@@ -167,7 +171,14 @@ pub async fn prepare(args: &Run, binary: &Path, dir: &WorkDir, epoch: u32, plan:
         false => bootstrap.yaml.clone(),
     };
     let address = bootstrap.address.parse().ok().or_else(|| identity.address.as_deref()?.parse().ok());
-    let listener = readiness::bind(readiness_address(&bootstrap, address, args.readiness_port)).await?;
+    let port = args.readiness_port;
+    let listener = readiness::bind(if is_in_pod { pod::everywhere(port) } else { readiness_address(&bootstrap, address, port) }).await?;
+    if let Some(port) = args.probe_port() {
+        let own = args.pod.pod_ip.as_deref().and_then(|ip| ip.parse().ok()).or(address).context("the probe proxy needs INSTANCE_IP")?;
+        let listener = tokio::net::TcpListener::bind(pod::everywhere(port)).await;
+        let listener = listener.with_context(|| format!("cannot listen on port {port} for probes: set kuma.io/application-probe-proxy-port"))?;
+        services.tasks.spawn(Prober::new(own, args.pod.probes.clone()).serve(listener));
+    }
     tracing::info!(
         name = %identity.name,
         mesh = %identity.mesh,

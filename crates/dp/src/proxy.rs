@@ -24,6 +24,8 @@ pub struct Proxy {
     /// `None`: Envoy speaks to collectors itself.
     pub otel: Option<Arc<Environment>>,
     pub system_ca: Option<PathBuf>,
+    /// It is the sidecar of a Pod, whose traffic an init container or a CNI plugin has redirected.
+    pub is_injected: bool,
 }
 
 impl Proxy {
@@ -36,6 +38,9 @@ impl Proxy {
 
     fn read_blocking(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
         args.unused.warn();
+        if args.pod.application_probe_proxy_port != 0 && args.probe_port().is_none() {
+            tracing::warn!("KUMA_APPLICATION_PROBE_PROXY_PORT has no effect outside a Pod: use the probes of the Dataplane");
+        }
         let from_stdin = args.transparent_proxy_config.iter().chain(&args.dataplane_file).filter(|path| path.as_os_str() == "-");
         ensure!(from_stdin.count() <= 1, "only one file can be read from standard input");
         let is_sidecar = args.proxy_type == ProxyKind::Dataplane;
@@ -49,6 +54,7 @@ impl Proxy {
         Ok(Proxy {
             identity: identity.map_or_else(|| resource::identity(args), Ok)?,
             redirect,
+            is_injected: is_sidecar && args.pod_proxy().is_some(),
             dns_port,
             otel: (is_sidecar && args.otel_pipe).then(|| Arc::new(Environment::read(|name| std::env::var(name).ok()))),
             system_ca: args.system_ca_path.clone().or_else(host::system_ca_path),
@@ -58,7 +64,11 @@ impl Proxy {
     /// A hint where the firewall's rules are probably for another user; an error where they are said to be.
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
         let (named, own) = (self.redirect.as_ref().map_or("", |config| &config.user), nix::unistd::geteuid().as_raw());
-        let Some(user) = redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && *user != own) else { return Ok(None) };
+        let Some(user) =
+            redirect::proxy_user(named).ok().filter(|user| self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own)
+        else {
+            return Ok(None);
+        };
         let hint = format!("ikada-dp runs as user {own}: if the rules exempt only user {user}, the proxy's own connections are redirected and fail");
         ensure!(named.is_empty(), "{hint}; run it as {named} (kumaDPUser)");
         Ok(Some(hint))
@@ -67,7 +77,7 @@ impl Proxy {
     /// Whether its traffic is known to be redirected.
     pub fn is_transparent(&self) -> bool {
         let port = self.identity.resource.as_ref().and_then(|r| r.pointer("/networking/transparentProxying/redirectPortOutbound"));
-        self.redirect.is_some() || port.is_some_and(|port| port != 0)
+        self.redirect.is_some() || self.is_injected || port.is_some_and(|port| port != 0)
     }
 }
 

@@ -110,7 +110,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
             }
         }
         None => {
-            let name = args.name.clone().unwrap_or_default();
+            let name = args.name.clone().or_else(|| args.pod_proxy()).unwrap_or_default();
             if name.is_empty() {
                 bail!("no proxy is specified: set --dataplane-file, or --name and --mesh of a Dataplane that is stored in the control plane");
             }

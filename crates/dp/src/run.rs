@@ -7,6 +7,7 @@ use crate::{
     first_use::Saved,
     handover::{self, Handover},
     plan::Plan,
+    pod,
     prepare::{Prepared, check_reload, checked_plan, prepare},
     readiness::{self, Readiness},
     signals::Signals,
@@ -80,6 +81,9 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         (Some(ReloadStep::Resume), Some((_, dir))) => WorkDir::lock(Some(dir))?,
         (Some(_), None) => bail!("--reload-step needs --hot-restart"),
     };
+    if args.pod_proxy().is_some() {
+        tokio::spawn(pod::listen_for_drain()?);
+    }
     let log_level = args.envoy_log_level.as_deref().unwrap_or(log_level.name());
     let mut runner = Runner { args: &args, binary, dir, log_level, signals, handover, saved: Saved::inherit() };
     let result = runner.run().await;
@@ -128,6 +132,9 @@ impl Runner<'_> {
             };
             let plan = match (end, came) {
                 (Ok(End::Stop { is_drained }), _) => {
+                    if let Some(admin) = prepared.admin.as_ref().filter(|_| is_drained && self.args.pod_proxy().is_some()) {
+                        pod::finish_responses(admin).await;
+                    }
                     let drain_time = if is_drained { Duration::ZERO } else { self.args.drain_time };
                     supervise::stop(&mut envoy, &mut self.signals.exit, &prepared.readiness, prepared.admin.as_ref(), drain_time).await.map(|()| None)
                 }

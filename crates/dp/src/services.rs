@@ -45,7 +45,8 @@ impl Services {
         if let Some(port) = proxy.dns_port {
             services.start_dns(args, proxy, port);
         }
-        if proxy.is_transparent() {
+        // Nothing removes the rules of a Pod, and those of a CNI plugin would not be recognized.
+        if proxy.is_transparent() && !proxy.is_injected {
             services.tasks.spawn(redirect::watch());
         }
         services

@@ -8,6 +8,7 @@ use ikada_world::World;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
 };
 
@@ -73,6 +74,8 @@ pub struct Settings {
     pub auto_reachable_services: bool,
     /// The ranges from which services get their virtual IPs, each `address/length`.
     pub virtual_ip_pools: Vec<String>,
+    /// The address at which Pods call the API server of Kubernetes.
+    pub api_server: Option<SocketAddr>,
 }
 
 impl Settings {
@@ -96,6 +99,7 @@ impl Default for Settings {
             budget: Limits::PROXY,
             auto_reachable_services: false,
             virtual_ip_pools: vec!["240.0.0.0/4".into()],
+            api_server: None,
         }
     }
 }

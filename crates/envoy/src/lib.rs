@@ -51,7 +51,7 @@ pub use context::{GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySe
 pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use first_use::FirstUse;
-pub use gateway::{listener_flaw, route_kind, virtual_hosts};
+pub use gateway::{CLIENT_CA_PREFIX, client_ca_flaw, listener_flaw, route_kind, virtual_hosts};
 pub use generate::{Generation, generate, generate_base, generate_shared, generate_traced, match_shared};
 pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};

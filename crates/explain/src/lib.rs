@@ -3,11 +3,13 @@
 //! Both generate the proxies' Envoy configuration and read the answer from it, so they account for every policy and patch without repeating its
 //! rules. Policy matching only names the policy that is responsible.
 
+mod affected;
 pub mod convert;
 mod effective;
 mod envoy_names;
 mod gateway;
 mod impact;
+pub mod least_privilege;
 mod matchers;
 mod path;
 mod permission;

@@ -11,7 +11,7 @@ use ikada_api_types::{
 };
 use ikada_envoy::Generated;
 use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
-use ikada_policy::{ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, match_kind};
+use ikada_policy::{ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, legacy::best_for_inbound, match_kind};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -94,6 +94,29 @@ fn permissions_of(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<(
     let matched = match_kind(&zone.world, &Proxy::new(&zone.world, server)?, policies, &MatchOptions::default());
     let address = server.view::<Dataplane>()?.networking.inbound_address(inbound).to_owned();
     Some((matched, InboundKey { address, port: inbound.port }))
+}
+
+/// The form of the permissions that can allow a client on an inbound. A permission of an earlier form displaces those of the later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Form {
+    Rules,
+    From,
+    Legacy,
+}
+
+/// The permissions that can allow a client on an inbound. It is `None` if any form would do.
+pub(crate) fn governing(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<(Form, BTreeSet<ResourceId>)> {
+    let (matched, key) = permissions_of(zone, server, inbound)?;
+    let rules = matched.inbound.get(&key).into_iter().flat_map(|rules| rules.iter());
+    let rules: BTreeSet<ResourceId> = rules.map(|rule| zone.stored_id(&rule.origin.policy.key)).collect();
+    if !rules.is_empty() || zone.has_mesh_identity(server) {
+        return Some((Form::Rules, rules));
+    }
+    if let Some(from) = matched.from.get(&key).filter(|from| from.items().next().is_some()) {
+        return Some((Form::From, from.policies.iter().map(|policy| zone.stored_id(&policy.key)).collect()));
+    }
+    let legacy = best_for_inbound(zone.world.list_in(Kind::TrafficPermission, server.mesh()).map(|policy| &**policy), &inbound.tags)?;
+    Some((Form::Legacy, [zone.stored_id(&legacy.key)].into()))
 }
 
 /// The permissions to which a client could be added. Where there are `rules`, a `from` item allows nobody.

@@ -2,16 +2,16 @@
 
 use crate::{
     Explainer, Question,
-    permission::{self, listener_of},
+    permission::{self, Form, listener_of},
     rbac::Caller,
     zone::Zone,
 };
-use ikada_api_types::explain::Verdict;
+use ikada_api_types::{batch::ResourceId, explain::Verdict};
 use ikada_model::{Dataplane, Key, Resource};
 use ikada_world::World;
 use serde_json::Value;
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -21,7 +21,7 @@ pub struct Permissions<'a> {
     explainer: &'a Explainer,
     world: &'a World,
     zones: HashMap<String, Rc<Zone>>,
-    identities: HashMap<Key, Vec<String>>,
+    identities: HashMap<Key, Rc<[String]>>,
     /// The listeners of inbounds, by their proxy and position. It is `None` if the proxy's configuration cannot be generated.
     listeners: HashMap<(Key, usize), Option<Value>>,
     setup_time: Duration,
@@ -48,17 +48,34 @@ impl Permissions<'_> {
         Rc::clone(zone)
     }
 
+    /// The names in a proxy's certificate. There are none without mTLS.
+    pub(crate) fn identities(&mut self, proxy: &Resource) -> Rc<[String]> {
+        let (explainer, zone) = (self.explainer, self.zone_of(proxy));
+        let names = || zone.world.get(&explainer.key_in_zone(proxy)).map(|proxy| zone.identities(proxy)).unwrap_or_default().into();
+        Rc::clone(self.identities.entry(proxy.key.clone()).or_insert_with(names))
+    }
+
+    /// The permissions that can allow a client on the inbound at this position of a server.
+    pub(crate) fn governing(&mut self, server: &Resource, inbound: usize) -> Option<(Form, BTreeSet<ResourceId>)> {
+        let zone = self.zone_of(server);
+        let server = zone.world.get(&self.explainer.key_in_zone(server))?;
+        permission::governing(&zone, server, server.view::<Dataplane>()?.networking.inbound.get(inbound)?)
+    }
+
     /// What the inbound at this position of a server decides about a client.
     pub fn of_inbound(&mut self, client: &Resource, server: &Resource, inbound: usize) -> Verdict {
-        let (explainer, client_zone, server_zone) = (self.explainer, self.zone_of(client), self.zone_of(server));
-        let identities = self.identities.entry(client.key.clone()).or_insert_with(|| {
-            client_zone.world.get(&explainer.key_in_zone(client)).map(|client| client_zone.identities(client)).unwrap_or_default()
-        });
+        let identities = self.identities(client);
+        self.of_names(&identities, server, inbound)
+    }
+
+    /// The same for a client with these names in its certificate.
+    pub(crate) fn of_names(&mut self, identities: &[String], server: &Resource, inbound: usize) -> Verdict {
+        let (explainer, server_zone) = (self.explainer, self.zone_of(server));
         let listener = self.listeners.entry((server.key.clone(), inbound)).or_insert_with(|| {
             let server = server_zone.world.get(&explainer.key_in_zone(server))?;
             listener_of(&server_zone.generate(server).ok()?, server.view::<Dataplane>()?.networking.inbound.get(inbound)?)
         });
-        let caller = Caller { identities: identities.as_slice(), server_name: None, request: None };
+        let caller = Caller { identities, server_name: None, request: None };
         listener.as_ref().map_or(Verdict::Unknown, |listener| permission::verdict(listener, caller))
     }
 

@@ -197,6 +197,12 @@ impl Zone {
         work(&ProxyContext { world, dataplane: proxy, metadata: &metadata, settings, secrets: &secrets, include_shadow: false }, &self.memo)
     }
 
+    /// Whether a Dataplane's certificate comes from a MeshIdentity.
+    pub(crate) fn has_mesh_identity(&self, proxy: &Resource) -> bool {
+        let mesh = self.world.mesh(proxy.mesh()).and_then(|mesh| mesh.view::<Mesh>());
+        mesh.is_some_and(|mesh| matches!(shown_identity(&self.world, mesh, proxy, self.name(), true), Selected::Identity(..)))
+    }
+
     /// The names in a Dataplane's certificate. There are none without mTLS.
     pub(crate) fn identities(&self, proxy: &Resource) -> Vec<String> {
         let mesh = self.world.mesh(proxy.mesh()).and_then(|mesh| mesh.view::<Mesh>());

@@ -14,7 +14,8 @@ export function preview(): Plugin {
   async function settings(): Promise<string> {
     const read = async (path: string) => (await fetch(api + path, { headers })).json();
     const [{ version }, { mode, apiServer }] = await Promise.all([read("/"), read("/config")]);
-    return JSON.stringify({ apiUrl: "/", version, ikadaVersion: "preview", mode, apiReadOnly: apiServer?.readOnly }).replaceAll("<", "\\u003c");
+    const own = { apiReadOnly: apiServer?.readOnly, serviceLinks: apiServer?.gui?.serviceLinks };
+    return JSON.stringify({ apiUrl: "/", version, ikadaVersion: "preview", mode, ...own }).replaceAll("<", "\\u003c");
   }
 
   return {

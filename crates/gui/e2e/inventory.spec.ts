@@ -13,6 +13,16 @@ const tab = (page: Page, name: string | RegExp) => page.getByRole("navigation", 
 const row = (page: Page, table: string, text: string) =>
   page.getByRole("table", { name: table, exact: true }).getByRole("row").filter({ hasText: text });
 
+test("the proxies are sorted, and searched by tag and address", async ({ page, gui }) => {
+  await gui.open(`${M}/data-planes`);
+  await page.getByRole("button", { name: "Address" }).click();
+  await expect(page.getByRole("row").nth(1)).toContainText("127.0.1.");
+  await page.getByRole("button", { name: "Address" }).click();
+  await expect(page.getByRole("row").nth(1)).toContainText("127.0.2.");
+  await page.getByRole("searchbox").fill("tag:kuma.io/protocol=tcp 127.0.2.");
+  await expect(page.getByRole("row")).toHaveText([/^Name/, /^postgres-1/]);
+});
+
 test("a mesh shows its features and leads to its services", async ({ page, gui }) => {
   await gui.open("/meshes");
   await expect(row(page, "Meshes", "default")).toContainText(/Strict.*Exclusive.*(\d+) of \1/);
@@ -213,7 +223,7 @@ test("a standalone zone says what to do while it is empty, and shows services th
     await expect(row(page, "MeshTimeout", "connectionTimeout")).toContainText("5s");
 
     await open(`${M}/services`);
-    await expect(row(page, "Services", "web-admin")).toContainText(/Offline.*web-admin.mesh:80/);
+    await expect(row(page, "Services", "web-admin")).toContainText(/Down.*web-admin.mesh:80/);
     await gui.check("tag-services");
     await link(page, "web").click();
     await expect(row(page, "Dataplanes", "Never connected")).toHaveText([/^web-1/]);

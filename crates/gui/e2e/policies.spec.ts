@@ -74,13 +74,21 @@ test("a new policy is completed, checked, guarded, saved and deleted", async ({ 
   await expect(editorOf(page).locator(".cm-line").last()).toHaveText(/^ {12}baseInterval: 5s$/);
   await editorOf(page).getByText("perTryTimeout").hover();
   await expect(page.locator(".policy-help")).toContainText("such as 5s");
-  await rewrite(page, (text) => text.replace("numRetrys", "numRetries").replace("-5s", "5s").replace("my-app", "frontend"));
+  await rewrite(page, (text) => text.replace("numRetrys", "numRetries").replace("-5s", "5s"));
+  await expect(problems).toContainText(/Warning on line 5.*no Dataplane has the labels app=my-app/);
+  await editorOf(page).getByText("app: my-app").click();
+  await page.keyboard.press("End");
+  for (const _ of "my-app") await page.keyboard.press("Backspace");
+  await page.keyboard.type("fro");
+  await page.getByRole("option", { name: "frontend" }).click();
+  await page.getByLabel("Message for the history").fill("Retry more");
 
   await page.getByRole("link", { name: "Close" }).click();
   await page.getByRole("dialog", { name: "Discard your changes?" }).getByRole("button", { name: "Cancel" }).click();
   page.once("dialog", (question) => question.accept());
   await page.reload();
   await expect(editorOf(page)).toContainText("baseInterval: 5s");
+  await expect(page.getByLabel("Message for the history")).toHaveValue("Retry more");
 
   await review(page);
   await save(page);
@@ -142,6 +150,11 @@ test("the rollout names a proxy that rejects a change, and the mesh is rolled ba
   await expect(rolloutOf(page)).toContainText("1 proxy cannot use this change");
   await expect(page.getByRole("row", { name: /postgres-1/ })).toContainText(/west-1 in west.*Rejected by Envoy.*Address already in use/s);
   await gui.check("rollout-rejected");
+  await gui.open(`${M}/data-planes?q=postgres`);
+  await page.getByRole("link", { name: "postgres-1" }).click();
+  await expect(page.getByText(/^Envoy rejected the Listener taken/)).toBeVisible();
+  await gui.check("proxy-rejected");
+  await page.getByRole("link", { name: `Revision ${revision}` }).click();
 
   await page.getByRole("button", { name: "Roll back the mesh" }).click();
   await expect(page.getByRole("dialog")).toContainText("2 resources");
@@ -175,5 +188,5 @@ test("the control plane and the editor's checks accept the example of every kind
     resources.push(resource);
   }
   const { items } = await shop.api<{ items: unknown[] }>("POST", "/_batch", { resources, dryRun: true });
-  expect(items).toHaveLength(18);
+  expect(items).toHaveLength(20);
 });

@@ -11,6 +11,14 @@ test("a killed node and a cut zone appear by themselves", async ({ page, gui, sh
   await expect(page.getByRole("list", { name: "Recent changes" }).getByRole("listitem").first()).toContainText(/Created|Updated|Deleted/);
   await expect(row("Services with problems", "catalog")).toContainText("calls from recommendations: denied");
   await gui.check("overview");
+  await findings
+    .getByRole("listitem")
+    .filter({ hasText: "--ignore backups" })
+    .getByRole("button", { name: /^Dismiss/ })
+    .click();
+  await expect(page.getByText("--ignore backups")).toHaveCount(0);
+  await page.getByRole("button", { name: "Show 1 dismissed warning" }).click();
+  await expect(findings).toContainText("--ignore backups");
 
   await page.getByRole("link", { name: "Cluster", exact: true }).click();
   await expect(page.getByRole("table", { name: "Members" }).getByText("Reachable", { exact: true })).toHaveCount(3);

@@ -10,13 +10,14 @@ test("every page that is linked opens without an error, and passes axe", async (
   const { resources } = await shop.api<{ resources: Kind[] }>("GET", "/_resources");
   const lists = await Promise.all(resources.map(({ path }) => shop.api<{ items: { name: string }[] }>("GET", `/${path}`)));
   const [kinds, names] = [new Set(resources.map(({ path }) => path)), new Set(lists.flatMap(({ items }) => items.map(({ name }) => name)))];
-  /** Paths that differ only in a name, a kind or a revision show the same page. */
+  /** Paths that differ only in a name, a kind, a task or a revision show the same page. */
   const shapeOf = (path: string) =>
     path
       .split("/")
       .slice(2)
       .map((part, index, parts) => {
         if (kinds.has(part) && ["policies", "resources", "new", "edit"].includes(parts[index - 1] ?? "")) return "kind";
+        if (parts[index - 1] === "forms") return "task";
         return names.has(decodeURIComponent(part)) || /^\d+$/.test(part) ? "x" : part;
       })
       .join("-");

@@ -36,6 +36,8 @@ pub struct Settings<'a> {
     pub mode: &'a str,
     /// `apiServer.readOnly`.
     pub read_only: bool,
+    /// `apiServer.gui.serviceLinks`.
+    pub service_links: &'a [String],
 }
 
 /// Whether this program contains the GUI.

@@ -27,6 +27,7 @@ pub fn response(template: &str, settings: &Settings<'_>, path: &str) -> Response
         "ikadaVersion": env!("CARGO_PKG_VERSION"),
         "mode": settings.mode,
         "apiReadOnly": settings.read_only,
+        "serviceLinks": settings.service_links,
     });
     let nonce = uuid::Uuid::new_v4().simple().to_string();
     let page = template

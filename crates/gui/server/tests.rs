@@ -11,6 +11,7 @@ const ON: Settings<'static> = Settings {
     kuma_version: "2.14.3",
     mode: "zone",
     read_only: false,
+    service_links: &[],
 };
 
 fn files() -> [File; 2] {

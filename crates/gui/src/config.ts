@@ -9,11 +9,13 @@ interface Config {
   ikadaVersion?: string;
   mode: "zone" | "global";
   apiReadOnly: boolean;
+  /** Items of the form `TITLE=URL`. */
+  serviceLinks: string[];
 }
 
 // Unit tests have no page.
 const page = typeof document === "undefined" ? undefined : document;
-const defaults: Config = { apiUrl: "/", version: "", mode: "zone", apiReadOnly: false };
+const defaults: Config = { apiUrl: "/", version: "", mode: "zone", apiReadOnly: false, serviceLinks: [] };
 
 export const config: Config = { ...defaults, ...JSON.parse(page?.getElementById("config")?.textContent ?? "{}") };
 

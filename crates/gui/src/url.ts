@@ -2,6 +2,8 @@
 
 import { useCallback } from "react";
 import { useNavigate, useParams, useSearchParams } from "react-router";
+import type { Query } from "./api/client";
+import { parseSearch } from "./search";
 
 /** A parameter of the route, such as `mesh`. */
 export const usePathParam = (name: string) => useParams()[name] ?? "";
@@ -36,25 +38,14 @@ export interface ListParams {
   size: number;
   /** The text of the search box. */
   search: string;
-  /** The parameters of the API's lists: `size`, `offset`, `name` and `filter[labels.KEY]`. */
-  query: { size: number; offset: number; name?: string } & Record<`filter[labels.${string}]`, string>;
+  /** The parameters of the API's lists. */
+  query: Query & { size: number; offset: number };
 }
 
-/** A word of the form `key=value` or `key:value` filters by a label, and the rest by the name. */
-export function parseSearch(search: string): Omit<ListParams["query"], "size" | "offset"> {
-  const query: Omit<ListParams["query"], "size" | "offset"> = {};
-  for (const word of search.split(/\s+/).filter(Boolean)) {
-    const [, key, value] = /^([^=:]+)[=:](.*)$/.exec(word) ?? [];
-    if (key === undefined) query.name = word;
-    else if (value) query[`filter[labels.${key}]`] = value;
-  }
-  return query;
-}
-
-/** The page and the search text of a list, from `?page=` and `?q=`. SearchBox and Pager change them. */
+/** The page, the order and the search text of a list, from `?page=`, `?sort=` and `?q=`. Pager, Table and SearchBox change them. */
 export function useListParams(size = 50): ListParams {
   const [params] = useSearchParams();
   const page = Math.min(1e6, Math.max(1, Math.floor(Number(params.get("page"))) || 1));
   const search = params.get("q") ?? "";
-  return { page, size, search, query: { size, offset: (page - 1) * size, ...parseSearch(search) } };
+  return { page, size, search, query: { size, offset: (page - 1) * size, sort: params.get("sort") ?? undefined, ...parseSearch(search) } };
 }

@@ -3,7 +3,7 @@
 //! Whoever writes a Mesh chooses its CA's address and data sources. A node therefore reads only the files, and sends its own credentials only
 //! to the addresses, that its settings name.
 
-use crate::{ExternalCa, IssueError, acmpca::AcmPca, vault::Vault};
+use crate::{ExternalCa, IssueError, acmpca::AcmPca, cert_manager::CertManager, vault::Vault};
 use ikada_aws::{Environment, Provider, Url};
 use ikada_model::{
     kinds::DataSource,
@@ -81,7 +81,7 @@ impl Source {
 /// Turns a data source into a [`Source`].
 pub(crate) type Load<'a> = &'a dyn Fn(&DataSource) -> Result<Source, String>;
 
-/// Returns the client of a `vault` or `acmpca` backend, without calling the CA. `resolve` gives the text of a Secret or an inline source.
+/// Returns the client of an external backend, without calling the CA. `resolve` gives the text of a Secret or an inline source.
 ///
 /// # Errors
 /// The configuration is not valid, a Secret is missing, or this node's settings do not allow its address or its files.
@@ -125,6 +125,7 @@ fn connect_on(
             let endpoint = Some(&pca.endpoint).filter(|endpoint| !endpoint.is_empty()).map(|endpoint| address(endpoint)).transpose()?;
             Arc::new(AcmPca::new(machine, endpoint, *pca, &load)?)
         }
+        ExternalConf::CertManager(conf) => Arc::new(CertManager::new(*conf, &load)?),
     })
 }
 

@@ -69,7 +69,7 @@ pub(crate) async fn intermediate(
     let (csr_pem, key) = ikada_pki::signing_request(&common_name, std::slice::from_ref(&uri)).map_err(unusable)?;
     let answer = within(timeout(external), ca.sign_intermediate(&IntermediateRequest { csr_pem, common_name, uri, lifetime })).await?;
     let (chain, now, uris) = (ikada_model::pem::certificates(&answer), SystemTime::now(), external.trial_names().0);
-    if ikada_pki::path_length(&chain) != Some(0) {
+    if ca.limits_path_length() && ikada_pki::path_length(&chain) != Some(0) {
         return Err(IssueError::Unusable("the intermediate that the CA has signed lacks the path length 0".to_owned()));
     }
     let trial = Ca::from_pem(&chain, &key).and_then(|ca| ca.chained_certificate(&uris, TRIAL_LIFETIME, now)).map_err(unusable)?;

@@ -5,6 +5,7 @@
 mod acmpca;
 mod backend;
 mod calls;
+pub mod cert_manager;
 mod link;
 mod queue;
 mod vault;
@@ -45,7 +46,7 @@ pub struct LeafRequest {
     pub lifetime: Duration,
 }
 
-/// The certificate of an intermediate CA, whose key stays in the control plane. It must get the path length 0.
+/// The certificate of an intermediate CA, whose key stays in the control plane. It gets the path length 0, if the CA can set one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IntermediateRequest {
     /// The signing request in PEM. It has a P-256 key, the common name and the URI.
@@ -69,6 +70,11 @@ pub trait ExternalCa: Send + Sync {
 
     /// Returns the certificate of an intermediate in PEM. The certificates of the CA that signed follow it, in order.
     async fn sign_intermediate(&self, request: &IntermediateRequest) -> Result<String, IssueError>;
+
+    /// Whether it can give an intermediate the path length 0. One that can, must.
+    fn limits_path_length(&self) -> bool {
+        true
+    }
 
     /// Renews the credential if that is due, and fails if the CA no longer accepts it. Returns how long the next call may wait at most.
     async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {

@@ -154,6 +154,7 @@ impl Exporter {
             all.extend(naming.filter_map(|name| Some((name.to_owned(), proxy.label(name)?.to_owned()))));
         }
         all.retain(|name, _| !self.skip_prefixes.iter().any(|prefix| name.starts_with(prefix)));
+        all.remove(labels::KUBERNETES_UID);
         all.insert(labels::ORIGIN.to_owned(), self.direction.origin().to_owned());
         if self.direction == Direction::ToGlobal {
             all.insert(labels::ZONE.to_owned(), self.zone.clone());

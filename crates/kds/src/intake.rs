@@ -186,6 +186,7 @@ impl Intake {
         if !may_cross(key) {
             return Err("each control plane has its own".to_owned());
         }
+        labels.remove(labels::KUBERNETES_UID);
         labels.insert(labels::ORIGIN.to_owned(), self.end.direction.origin().to_owned());
         let admitted = admit_blocking(Context::offline(), WriteRequest::copied(Origin::Sync, key, &labels, &spec));
         let mut spec = admitted.map_err(|e| e.to_string())?.put.spec;

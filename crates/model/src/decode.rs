@@ -195,7 +195,7 @@ mod tests {
     fn real_meta() {
         let (none, empty) = (Labels::new(), json!({}));
         // CA backends are looked at when the name is known.
-        let spec = json!({"mtls": {"backends": [{"name": "b", "type": "certmanager"}]}});
+        let spec = json!({"mtls": {"backends": [{"name": "b", "type": "unknown"}]}});
         assert!(validate(Kind::Mesh, "", "", &none, &spec).is_empty());
         assert_eq!(validate(Kind::Mesh, "", "m", &none, &spec).len(), 1);
         assert!(warnings(Kind::Mesh, "", "m", &none, &empty).is_empty());

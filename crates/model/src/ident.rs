@@ -2,6 +2,9 @@
 
 use crate::{
     kind::Kind,
+    kri,
+    labels::{self, Labels},
+    meta::ValidateContext,
     violation::{Path, Violations},
 };
 
@@ -18,6 +21,8 @@ const MESH_CHARS: &str = "invalid characters. Valid characters are numbers, lowe
 const DNS1035_CHARS: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic \
     character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is \
     '[a-z]([-a-z0-9]*[a-z0-9])?')";
+const DNS1123_LABEL_CHARS: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end \
+    with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 
 /// First rule that `name` breaks, as a message. `None` = a valid resource name.
 pub fn name_error(name: &str) -> Option<&'static str> {
@@ -126,22 +131,35 @@ pub fn dns1035_warning(kind: Kind, display_name: &str) -> Option<String> {
     })
 }
 
-/// The deprecation warnings for the name of a service with these ports: the name becomes a part of an SNI for each. None for a name
+/// Kubernetes' messages when `text` is no DNS-1123 label.
+fn dns1123_label_errors(text: &str) -> Option<String> {
+    let long = (text.len() > MAX_LABEL_LEN).then_some("must be no more than 63 characters");
+    let characters = if is_rfc1123_subdomain(text) { text.contains('.').then_some("must not contain dots") } else { Some(DNS1123_LABEL_CHARS) };
+    Some(long.into_iter().chain(characters).collect::<Vec<_>>().join("; ")).filter(|errors| !errors.is_empty())
+}
+
+/// The deprecation warnings for a service with these ports. Each port has an SNI, whose parts must be DNS labels. There are none for a name
 /// that is not known yet.
-pub fn service_warnings(kind: Kind, display_name: &str, sections: impl Iterator<Item = String>) -> Vec<String> {
-    if display_name.is_empty() {
+pub fn service_warnings(kind: Kind, ctx: &ValidateContext<'_>, sections: impl Iterator<Item = String>) -> Vec<String> {
+    let (name, none) = (ctx.display_name(), Labels::new());
+    if name.is_empty() {
         return Vec::new();
     }
-    let mut all: Vec<String> = dns1035_warning(kind, display_name).into_iter().collect();
-    // Parts of an SNI are separated by dots, so a name with dots makes it ambiguous.
-    let dots = display_name.contains('.').then_some("must not contain dots");
-    let long = (display_name.len() > MAX_LABEL_LEN).then_some("must be no more than 63 characters");
-    let errors: Vec<&str> = dots.into_iter().chain(long).collect();
-    if !errors.is_empty() {
-        all.extend(sections.map(|section| {
-            let errors = errors.join("; ");
-            format!("Invalid {kind} SNI (port \"{section}\"): name \"{display_name}\" does not conform to RFC 1123: {errors}. This is deprecated.")
-        }));
+    let given = ctx.labels.unwrap_or(&none);
+    let label = |key: &str| given.get(key).map_or("", String::as_str);
+    let namespace = if label(labels::ZONE).is_empty() { "" } else { label(labels::NAMESPACE) };
+    let parts = [("mesh", ctx.mesh), ("name", name), ("zone", label(labels::ZONE)), ("namespace", namespace)];
+    let of_parts: Vec<String> = parts
+        .into_iter()
+        .filter(|(_, text)| !text.is_empty())
+        .filter_map(|(part, text)| Some(format!("{part} \"{text}\" does not conform to RFC 1123: {}", dns1123_label_errors(text)?)))
+        .collect();
+    let mut all: Vec<String> = dns1035_warning(kind, name).into_iter().collect();
+    for section in sections {
+        let length = kri::sni(kind, ctx.mesh, name, given, &section).len();
+        let long = (length > MAX_LEN).then(|| format!("computed SNI is {length} characters which exceeds the DNS hostname limit ({MAX_LEN})"));
+        let errors = of_parts.iter().cloned().chain(dns1123_label_errors(&section)).chain(long);
+        all.extend(errors.map(|error| format!("Invalid {kind} SNI (port \"{section}\"): {error}. This is deprecated.")));
     }
     all
 }
@@ -196,7 +214,14 @@ mod tests {
     }
     #[test]
     fn names_of_services() {
-        let of = |name: &str| service_warnings(Kind::MeshMultiZoneService, name, ["80".to_owned(), "web".to_owned()].into_iter());
+        let of = |name: &str| {
+            let ctx = ValidateContext { name, ..ValidateContext::default() };
+            service_warnings(Kind::MeshMultiZoneService, &ctx, ["80".to_owned(), "web".to_owned()].into_iter())
+        };
+        let zone = Labels::from([(labels::ZONE.to_owned(), "eu.1".to_owned())]);
+        let ctx = ValidateContext { mesh: "m", name: "web", labels: Some(&zone) };
+        let all = service_warnings(Kind::MeshService, &ctx, std::iter::once("a.b".to_owned()));
+        assert!(all.len() == 2 && all[0].contains("zone \"eu.1\" does not conform") && all[1].contains("): must not contain dots"), "{all:?}");
         assert_eq!(of("ok-1"), Vec::<String>::new());
         assert_eq!(of(""), Vec::<String>::new());
         let all = of("http.bin");

@@ -25,6 +25,19 @@ pub const ENV: &str = "kuma.io/env";
 pub const DISPLAY_NAME: &str = "kuma.io/display-name";
 /// `k8s.kuma.io/namespace`
 pub const NAMESPACE: &str = "k8s.kuma.io/namespace";
+/// `k8s.kuma.io/service-account`
+pub const SERVICE_ACCOUNT: &str = "k8s.kuma.io/service-account";
+/// The uid of the Kubernetes object that a resource comes from. Only Kubernetes writes a resource that has it, and it stays in its zone.
+pub const KUBERNETES_UID: &str = "ikada.io/kubernetes-uid";
+/// `k8s.kuma.io/service-name`
+pub const SERVICE_NAME: &str = "k8s.kuma.io/service-name";
+/// `k8s.kuma.io/service-port`
+pub const SERVICE_PORT: &str = "k8s.kuma.io/service-port";
+/// The value of `kuma.io/managed-by` on what is derived from Services and Pods.
+pub const KUBERNETES_CONTROLLER: &str = "k8s-controller";
+/// With the name of a Service, this is a label of its Pods' Dataplanes in a mesh that has legacy services. The value is the ClusterIP with a
+/// `-` for each `:`, or `None`.
+pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
 /// `kuma.io/proxy-type`
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 /// `kuma.io/listener-zoneingress`
@@ -44,6 +57,8 @@ pub const GRACE_PERIOD: &str = "kuma.io/deletion-grace-period-started-at";
 
 /// Tag `kuma.io/service`.
 pub const TAG_SERVICE: &str = "kuma.io/service";
+/// Tag `kuma.io/instance`.
+pub const TAG_INSTANCE: &str = "kuma.io/instance";
 /// Tag `kuma.io/protocol`.
 pub const TAG_PROTOCOL: &str = "kuma.io/protocol";
 

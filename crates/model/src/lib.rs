@@ -31,6 +31,7 @@ pub mod resource;
 pub mod rest;
 pub mod schema;
 mod shared_labels;
+pub mod spelling;
 pub mod text;
 pub mod time;
 pub mod unknown;

@@ -10,15 +10,25 @@ use crate::{
     request_path,
 };
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The SPIFFE ID that replaces a client whose permission has conditions. No certificate has it.
 const NOBODY: &str = "spiffe://needs-ikada.invalid/path-or-method";
+
+/// The service that a MeshGateway selects if all its ports are closed. No gateway has it.
+const NO_GATEWAY: &str = "needs-ikada.invalid";
+
+/// The filters of a route that replace `CORS` and `WebSocket`.
+const NO_ORIGIN: &str = r#"{"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["access-control-allow-origin"]}}"#;
+const NO_UPGRADE: &str = r#"{"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["upgrade"]}}"#;
 
 /// A last step of [`OwnField::path`]: the field `path`, but only with a value that matches no request if it is compared literally.
 const PATH_TEMPLATE: &str = "path?template";
 
 /// A last step of [`OwnField::path`]: the string before it, but only if it names an external CA. No [`Fallback`] changes it.
 const EXTERNAL_CA: &str = "?external";
+/// The same for the type `certmanager`, which came later.
+const CERT_MANAGER: &str = "?certmanager";
 
 /// The label of a resource that a zone has in place of one that it cannot read. Its value is the kind of that resource.
 pub const STAND_IN_LABEL: &str = "ikada.io/stands-in-for";
@@ -42,6 +52,10 @@ pub enum Fallback {
     /// It is a condition of a permission. Its item is replaced by one that matches no client. The item must not be removed: an inbound without
     /// `rules` falls back to other permissions.
     AllowNobody,
+    /// It decides who may connect to a gateway's listener. All listeners of that port are left out, because a wildcard would take over the host name.
+    ClosePort,
+    /// The item that has it is replaced by this JSON.
+    ReplaceItem(&'static str),
 }
 
 /// A field that only some releases have.
@@ -120,6 +134,102 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::MeshGateway,
+        id: "frontendValidation",
+        path: "conf/listeners/*/tls/frontendValidation",
+        name: "tls.frontendValidation",
+        without: "the ports of these listeners are closed there",
+        fallback: Fallback::ClosePort,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "proxyProtocol",
+        path: "conf/listeners/*/proxyProtocol",
+        name: "proxyProtocol",
+        without: "the ports of these listeners are closed there",
+        fallback: Fallback::ClosePort,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "numTrustedHops",
+        path: "conf/listeners/*/numTrustedHops",
+        name: "numTrustedHops",
+        without: "the nearest proxy counts as the client there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "internalCidrs",
+        path: "conf/listeners/*/internalCidrs",
+        name: "internalCidrs",
+        without: "ipam.knownInternalCIDRs decides there whose x-envoy headers are trusted",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "escapedSlashesAction",
+        path: "conf/listeners/*/escapedSlashesAction",
+        name: "escapedSlashesAction",
+        without: "a path with an escaped slash is redirected there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "headersWithUnderscoresAction",
+        path: "conf/listeners/*/headersWithUnderscoresAction",
+        name: "headersWithUnderscoresAction",
+        without: "a header with an underscore is rejected there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "grpcWeb",
+        path: "conf/listeners/*/grpcWeb",
+        name: "grpcWeb",
+        without: "gRPC-Web is not translated there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "hsts",
+        path: "conf/listeners/*/hsts",
+        name: "hsts",
+        without: "gateways there send HSTS for a year, with subdomains",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "cors",
+        path: "to/*/rules/*/default/filters/*/cors",
+        name: "the CORS filter",
+        without: "these rules allow no other origin there",
+        fallback: Fallback::ReplaceItem(NO_ORIGIN),
+    },
+    OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "webSocket",
+        path: "to/*/rules/*/default/filters/*/webSocket",
+        name: "the WebSocket filter",
+        without: "these rules carry no WebSockets there",
+        fallback: Fallback::ReplaceItem(NO_UPGRADE),
+    },
+    OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "keepQuery",
+        path: "to/*/rules/*/default/filters/*/requestRedirect/keepQuery",
+        name: "keepQuery",
+        without: "the redirects of gateways drop the query there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGatewayRoute,
+        id: "keepQuery",
+        path: "conf/http/rules/*/filters/*/redirect/keepQuery",
+        name: "keepQuery",
+        without: "redirects drop the query there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::MeshCircuitBreaker,
         id: "retryBudget",
         path: "to|from|rules/*/default/connectionLimits/retryBudget",
@@ -152,6 +262,22 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::Mesh,
+        id: "certManager",
+        path: "mtls/backends/*/type/?certmanager",
+        name: "the CA backend certmanager",
+        without: "proxies there get no certificates from it",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshIdentity,
+        id: "certManager",
+        path: "provider/extension/name/?certmanager",
+        name: "the extension certmanager",
+        without: "proxies there do not get this identity",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::AccessRole,
         id: "tokenLabels",
         path: "rules/*/when/*/dpToken/labels",
@@ -175,7 +301,8 @@ fn is_set(value: &Value, path: &str) -> bool {
         "" => !matches!(value, Value::Null | Value::Bool(false)),
         "*" => value.as_array().is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
         PATH_TEMPLATE => value["path"]["value"].as_str().is_some_and(|path| !request_path::is_literal(path)),
-        EXTERNAL_CA => value.as_str().is_some_and(|name| external_ca::TYPES.contains(&name)),
+        EXTERNAL_CA => value.as_str().is_some_and(|name| external_ca::TYPES.contains(&name) && name != external_ca::CERT_MANAGER),
+        CERT_MANAGER => value == external_ca::CERT_MANAGER,
         names => names.split('|').any(|name| is_set(&value[name], rest)),
     }
 }
@@ -187,11 +314,29 @@ fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
             let named = fields.iter_mut().filter(|(name, _)| names.split('|').any(|wanted| wanted == *name));
             named.for_each(|(_, field)| fall_back(field, rest, fallback));
         }
+        (None, item) if matches!(fallback, Fallback::ReplaceItem(_)) => {
+            if let (Fallback::ReplaceItem(other), true) = (fallback, is_set(item, path)) {
+                *item = serde_json::from_str(other).unwrap_or_default();
+            }
+        }
         (None, item) if (fallback == Fallback::AllowNobody || path == PATH_TEMPLATE) && !is_set(item, path) => {}
         (None, item) if fallback == Fallback::AllowNobody => *item = json!({"spiffeID": {"type": "Exact", "value": NOBODY}}),
         (None, item) if path == PATH_TEMPLATE => fall_back(item, "path", fallback),
         (None, Value::Object(fields)) => fields.retain(|name, _| path.split('|').all(|unknown| unknown != name)),
         _ => {}
+    }
+}
+
+/// Removes the ports on which a listener has the field at `path`. A MeshGateway needs a listener, so one that would have none selects nothing.
+fn close_ports(gateway: &mut Value, path: &str) {
+    let field = path.trim_start_matches("conf/listeners/*/");
+    let Some(listeners) = gateway.pointer_mut("/conf/listeners").and_then(Value::as_array_mut) else { return };
+    let closed: BTreeSet<Option<u64>> = listeners.iter().filter(|one| is_set(one, field)).map(|one| one["port"].as_u64()).collect();
+    let is_open = |listener: &Value| !closed.contains(&listener["port"].as_u64());
+    if listeners.iter().any(is_open) {
+        listeners.retain(is_open);
+    } else if !closed.is_empty() {
+        gateway["selectors"] = json!([{"match": {"kuma.io/service": NO_GATEWAY}}]);
     }
 }
 
@@ -203,6 +348,9 @@ impl OwnField {
 
     /// Applies its [`Fallback`] to a spec of its kind.
     pub fn fall_back(&self, spec: &mut Value) {
+        if self.fallback == Fallback::ClosePort {
+            close_ports(spec, self.path);
+        }
         fall_back(spec, self.path, self.fallback);
     }
 }
@@ -257,7 +405,7 @@ mod tests {
         match path.split_once('/') {
             Some(("*", rest)) => remove(&mut schema["items"], rest),
             Some((names, rest)) => names.split('|').all(|name| remove(&mut schema["properties"][name], rest)),
-            None if path == PATH_TEMPLATE || path == EXTERNAL_CA => true,
+            None if [PATH_TEMPLATE, EXTERNAL_CA, CERT_MANAGER].contains(&path) => true,
             None => path.split('|').all(|name| schema["properties"].as_object_mut().is_some_and(|all| all.remove(name).is_some())),
         }
     }
@@ -303,6 +451,41 @@ mod tests {
         later.for_each(|field| field.fall_back(&mut sent));
         let (nobody, client) = (json!({"spiffeID": {"type": "Exact", "value": NOBODY}}), json!({"spiffeID": items[0]["spiffeID"]}));
         assert_eq!(sent["rules"][0]["default"], json!({"allow": [items[0], nobody, nobody, nobody], "deny": [items[0], client, client, items[0]]}));
+    }
+
+    /// What Kuma is sent, which must be valid.
+    fn for_kuma(kind: Kind, mut spec: Value) -> Value {
+        ALL.iter().filter(|field| field.kind == kind).for_each(|field| field.fall_back(&mut spec));
+        assert!(!ALL.iter().any(|field| field.kind == kind && field.is_set(&spec)));
+        let violations = decode::validate(kind, "default", "p", &Labels::new(), &spec);
+        assert!(violations.is_empty(), "{:?}", violations.as_slice());
+        spec
+    }
+
+    #[test]
+    fn a_port_that_restricts_its_clients_is_closed() {
+        let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "s"}]});
+        let wildcard = json!({"port": 443, "protocol": "HTTPS", "tls": tls});
+        let mut strict = json!({"port": 443, "protocol": "HTTPS", "hostname": "admin.test", "tls": tls});
+        strict["tls"]["frontendValidation"] = json!({"caCertificateRefs": [{"secret": "ca"}]});
+        let (plain, proxied) = (json!({"port": 80, "protocol": "HTTP"}), json!({"port": 81, "protocol": "TCP", "proxyProtocol": true}));
+        let gateway = |listeners: Value| json!({"selectors": [{"match": {"kuma.io/service": "edge"}}], "conf": {"listeners": listeners}});
+        assert_eq!(for_kuma(Kind::MeshGateway, gateway(json!([wildcard, plain, strict, proxied]))), gateway(json!([plain])));
+        let sent = for_kuma(Kind::MeshGateway, gateway(json!([wildcard, strict, proxied])));
+        assert_eq!(sent["selectors"][0]["match"]["kuma.io/service"], NO_GATEWAY);
+    }
+
+    #[test]
+    fn filters_that_kuma_lacks_become_filters_that_allow_nothing() {
+        let route = |filters: Value| {
+            let default = json!({"filters": filters, "backendRefs": [{"kind": "MeshService", "name": "web"}]});
+            let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": default}]);
+            json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [{"targetRef": {"kind": "Mesh"}, "rules": rules}]})
+        };
+        let other = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "a"}});
+        let written = json!([{"type": "CORS", "cors": {"allowOrigins": ["*"]}}, other, {"type": "WebSocket", "webSocket": {"enabled": false}}]);
+        let [no_origin, no_upgrade] = [NO_ORIGIN, NO_UPGRADE].map(|filter| serde_json::from_str::<Value>(filter).unwrap());
+        assert_eq!(for_kuma(Kind::MeshHTTPRoute, route(written)), route(json!([no_origin, other, no_upgrade])));
     }
 
     #[test]

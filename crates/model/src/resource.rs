@@ -262,6 +262,14 @@ impl Resource {
     pub fn namespace(&self) -> &str {
         self.label(labels::NAMESPACE).unwrap_or("")
     }
+    /// The uid of the object that it comes from, if Kubernetes owns it.
+    pub fn kubernetes_uid(&self) -> Option<&str> {
+        self.label(labels::KUBERNETES_UID)
+    }
+    /// Whether it is a MeshService, MeshZoneAddress or Workload that this zone derives from its cluster's Services and Pods.
+    pub fn is_derived_from_kubernetes(&self) -> bool {
+        self.kubernetes_uid().is_some() && self.label(labels::MANAGED_BY) == Some(labels::KUBERNETES_CONTROLLER)
+    }
     /// The spec read as `V`, parsed once per stored version. `None` when the kind is another one or the spec does not parse
     /// (only possible for data that bypassed validation).
     pub fn view<V: View>(&self) -> Option<&V> {

@@ -17,7 +17,7 @@ pub struct Unknown {
 
 impl Unknown {
     /// A field at this place that is none of the known ones.
-    pub fn add(&mut self, at: &Path, name: &str, mut known: impl Iterator<Item = &'static str>) {
+    pub fn add(&mut self, at: &Path, name: &str, known: impl Iterator<Item = &'static str>) {
         if self.named.len() >= MAX_NAMED {
             self.more += 1;
             return;
@@ -25,7 +25,9 @@ impl Unknown {
         let letters =
             |text: &str| text.trim_end_matches('s').bytes().filter(u8::is_ascii_alphanumeric).map(|b| b.to_ascii_lowercase()).collect::<Vec<_>>();
         let wanted = letters(name);
-        let hint = known.find(|k| !wanted.is_empty() && letters(k) == wanted).map(|k| format!("; {k:?} is known")).unwrap_or_default();
+        let known: Vec<&str> = known.collect();
+        let same = known.iter().find(|k| !wanted.is_empty() && letters(k) == wanted);
+        let hint = same.or_else(|| crate::spelling::closest(name, &known)).map(|k| format!("; {k:?} is known")).unwrap_or_default();
         let plain = !name.is_empty() && name.len() <= MAX_NAME && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'));
         let at = if plain { at.field(name) } else { at.key(&name.chars().take(MAX_NAME).collect::<String>()) };
         self.named.push((at, hint));

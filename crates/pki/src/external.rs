@@ -16,12 +16,23 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// # Errors
 /// A URI is not ASCII.
 pub fn signing_request(common_name: &str, uris: &[String]) -> Result<(String, String)> {
+    signing_request_with_dns(common_name, uris, &[])
+}
+
+/// A [`signing_request`] that has DNS names after its URIs.
+///
+/// # Errors
+/// A URI or a name is not ASCII.
+pub fn signing_request_with_dns(common_name: &str, uris: &[String], dns_names: &[String]) -> Result<(String, String)> {
     let (mut params, key) = (empty_params(), key::p256()?);
     if !common_name.is_empty() {
         params.distinguished_name.push(DnType::CommonName, common_name);
     }
     for uri in uris {
         params.subject_alt_names.push(SanType::URI(ascii(uri)?));
+    }
+    for name in dns_names {
+        params.subject_alt_names.push(SanType::DnsName(ascii(name)?));
     }
     Ok((params.serialize_request(&key).and_then(|request| request.pem()).map_err(crypto)?, key.serialize_pem()))
 }

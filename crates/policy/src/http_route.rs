@@ -47,17 +47,21 @@ fn list<'a>(v: &'a Value, key: &str) -> &'a [Value] {
     v.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
+/// The host names of a conf. One without any has `None`.
+pub(crate) fn hostnames(conf: &Value) -> Vec<Option<&str>> {
+    match list(conf, "hostnames") {
+        [] => vec![None],
+        names => names.iter().map(Value::as_str).collect(),
+    }
+}
+
 /// Merges confs of MeshHTTPRoutes, weakest first: one conf per hostname in order of first appearance (without a hostname: one more).
 /// Rules with equal `matches` are merged; the rules of the strongest policy come first.
 pub fn merge_confs(confs: &[Arc<Value>]) -> Vec<Arc<Value>> {
     let mut groups: Vec<(Option<&str>, Vec<&Value>)> = Vec::new();
     let mut group_of: HashMap<Option<&str>, usize> = HashMap::new();
     for conf in confs {
-        let mut hosts: Vec<Option<&str>> = list(conf, "hostnames").iter().map(Value::as_str).collect();
-        if hosts.is_empty() {
-            hosts.push(None);
-        }
-        for host in hosts {
+        for host in hostnames(conf) {
             // Each hostname gets a copy of all rules.
             conf.get("rules").into_iter().for_each(budget::copy);
             let at = *group_of.entry(host).or_insert(groups.len());

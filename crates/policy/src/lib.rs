@@ -39,5 +39,5 @@ pub use rules::{
     TypedMatch,
 };
 pub use select::{Proxy, Selection};
-pub use spec::PolicySpec;
+pub use spec::{PolicySpec, is_of_tenant};
 pub use subset::check_clients;

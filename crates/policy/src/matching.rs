@@ -10,7 +10,7 @@ use crate::{
     rules::{ClientRules, InboundKey, InboundRule, ListenerKey, Matched, SubsetRule, ToRules, TypedMatch},
     select::{Proxy, Selection, route_by_display_name, tags_match},
     spec::tags_of,
-    spec::{Item, PolicySpec, is_shadow, producer_zone},
+    spec::{Item, PolicySpec, Role, is_of_tenant, is_shadow, producer_zone, role},
     subset::{self, TagItem},
 };
 use ikada_model::{Kind, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE};
@@ -355,7 +355,9 @@ impl Build<'_> {
                 }
                 continue;
             }
-            for item in &spec.to {
+            // A producer's policy reaches all clients, and as a tag, a name without its namespace means the service of a machine.
+            let is_producer = is_of_tenant(policy) && role(policy) == Role::Producer;
+            for item in spec.to.iter().filter(|item| !is_producer || item.target_ref.name.split('_').nth(1) == Some(policy.namespace())) {
                 if let Some(tags) = tags_of(&item.target_ref) {
                     items.push(TagItem { tags, conf: item_conf(policy.kind(), item), policy: (*policy).clone() });
                 }
@@ -401,8 +403,8 @@ fn selects_tags(target: &TargetRef, tags: &Tags) -> bool {
     tags_of(target).is_some_and(|wanted| tags_match(&wanted, tags))
 }
 
-/// Policies of one kind for a service on a legacy zone egress. Rules are under the one key "empty listener". Roles, zones and
-/// namespaces are not looked at.
+/// Policies of one kind for a service on a legacy zone egress. Rules are under the one key "empty listener". The egress serves
+/// every namespace, so the policies of this zone's tenants do not count. Otherwise roles, zones and namespaces are not looked at.
 pub fn match_egress<'a>(
     world: &World,
     service_tags: &Tags,
@@ -410,8 +412,8 @@ pub fn match_egress<'a>(
     options: &MatchOptions,
 ) -> TypedMatch {
     let mut t = TypedMatch::default();
-    let all: Vec<(&Arc<Resource>, &PolicySpec)> =
-        policies.into_iter().filter(|p| options.include_shadow || !is_shadow(p)).filter_map(|p| p.view::<PolicySpec>().map(|s| (p, s))).collect();
+    let counted = policies.into_iter().filter(|p| !is_of_tenant(p) && (options.include_shadow || !is_shadow(p)));
+    let all: Vec<(&Arc<Resource>, &PolicySpec)> = counted.filter_map(|p| p.view::<PolicySpec>().map(|s| (p, s))).collect();
     let all = order::stable_sort(all, |a, b| order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref)));
     let Some(info) = all.first().and_then(|(p, _)| p.kind().descriptor().policy) else { return t };
     let by_top_level = info.from;

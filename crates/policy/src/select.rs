@@ -57,14 +57,14 @@ pub fn labels_match(selector: &Tags, labels: &Tags) -> bool {
 }
 
 /// The MeshGateway that serves a builtin gateway: the selector with the most tags, then the most concrete ones, then the youngest, then the
-/// first name. Gateways of other zones are not candidates. No other proxy has one, whatever its tags are.
+/// first name. Gateways of other zones are not candidates, and one without a zone label is of this zone. No other proxy has one, whatever its tags are.
 pub fn selected_gateway<'a>(world: &'a World, resource: &Resource, dp: &Dataplane) -> Option<&'a Arc<Resource>> {
     let tags = &dp.networking.gateway.as_ref().filter(|_| dp.is_builtin_gateway())?.tags;
     let zone = resource.zone();
     let mut best: Option<((usize, usize), &Arc<Resource>)> = None;
     for candidate in world.list_in(Kind::MeshGateway, resource.mesh()) {
         let global = candidate.label(labels::ORIGIN).is_none_or(|o| o == "global");
-        if !global && !zone.is_empty() && candidate.zone() != zone {
+        if !global && !zone.is_empty() && !["", zone].contains(&candidate.zone()) {
             continue;
         }
         let Some(spec) = candidate.view::<MeshGateway>() else { continue };
@@ -143,7 +143,7 @@ impl<'a> Proxy<'a> {
         if proxy_origin.is_none_or(|o| o == "global") || policy.label(labels::ORIGIN) != Some("zone") {
             return true;
         }
-        let Some(zone) = policy.label(labels::ZONE) else { return true };
+        let Some(zone) = policy.label(labels::ZONE).filter(|zone| !zone.is_empty()) else { return true };
         proxy_origin == Some("zone") && proxy.label(labels::ZONE).is_none_or(|z| z == zone)
     }
 
@@ -284,6 +284,27 @@ mod tests {
             });
             assert_eq!(without != with, is_served, "{networking}");
             assert_eq!(with[0].is_empty(), is_served, "{networking}");
+        }
+    }
+
+    #[test]
+    fn a_zones_resources_without_a_zone_label_apply_to_its_gateways() {
+        let resource = |kind, spec, zone: Option<&str>| {
+            let mut resource = Resource::new(Key::new(kind, "m", "r"), Json::from_value(&spec));
+            let all: Vec<_> = [(labels::ORIGIN, "zone")].into_iter().chain(zone.map(|zone| (labels::ZONE, zone))).collect();
+            resource.labels = tags(&all).into();
+            resource
+        };
+        let edge = json!({"kuma.io/service": "edge"});
+        let dataplane = resource(Kind::Dataplane, json!({"networking": {"gateway": {"type": "BUILTIN", "tags": edge}}}), Some("east"));
+        let (own, other) = (Some("east"), Some("west"));
+        for (of_gateway, of_policy, applies) in [(None, None, true), (None, own, true), (own, None, true), (other, None, false), (own, other, false)]
+        {
+            let spec = json!({"selectors": [{"match": edge}], "conf": {"listeners": [{"port": 80, "protocol": "HTTP"}]}});
+            let world = crate::testing::world(vec![resource(Kind::MeshGateway, spec, of_gateway)]);
+            let policy = resource(Kind::MeshTimeout, json!({"targetRef": {"kind": "MeshGateway", "name": "r"}}), of_policy);
+            let selection = Proxy::new(&world, &dataplane).unwrap().select(&world, &policy, policy.view().unwrap()).unwrap();
+            assert_eq!(!selection.is_empty(), applies, "{of_gateway:?} {of_policy:?}");
         }
     }
 

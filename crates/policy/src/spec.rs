@@ -106,6 +106,11 @@ pub fn role(policy: &Resource) -> Role {
     }
 }
 
+/// Whether a policy comes from a namespace of this zone's cluster other than the system namespace. Its writer has no say in other namespaces.
+pub fn is_of_tenant(policy: &Resource) -> bool {
+    policy.kubernetes_uid().is_some() && role(policy) != Role::System
+}
+
 /// The zone that wrote a producer policy which the global has passed on to this zone. Such a policy applies only to calls to the services
 /// of that zone: anybody who writes policies there can give one the labels of a producer.
 pub(crate) fn producer_zone(policy: &Resource) -> Option<&str> {

@@ -3,7 +3,7 @@
 use crate::{
     budget,
     groups::{Budget, Items, MAX_SUBSETS},
-    http_route::conf_list,
+    http_route::{conf_list, hashes, hostnames},
     rules::{SubsetRule, SubsetRules, SubsetTag},
     spec::{Item, tags_of},
 };
@@ -14,6 +14,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+
+/// Kuma lists every MeshHTTPRoute as an origin of every host name's rule. Above this product, a rule lists only those that contribute to it.
+const MAX_REPEATED_ORIGINS: usize = 1024;
 
 /// An item of a list as a set of tags.
 #[derive(Clone, Debug)]
@@ -106,23 +109,33 @@ pub(crate) fn single(items: &[TagItem]) -> Option<SubsetRule> {
 fn push_rules(rules: &mut Vec<SubsetRule>, subset: Vec<SubsetTag>, relevant: &[(usize, &TagItem)]) {
     let Some(kind) = relevant.first().map(|(_, i)| i.policy.kind()) else { return };
     budget::steps(2 * relevant.len());
-    let mut seen = BTreeSet::new();
-    let origins: Arc<[Arc<Resource>]> = relevant.iter().filter(|(_, i)| seen.insert(&i.policy.key)).map(|(_, i)| i.policy.clone()).collect();
-    let mut origin_by_matches = BTreeMap::new();
-    for (_, i) in relevant {
-        for hash in crate::http_route::hashes(kind, &i.conf) {
-            origin_by_matches.insert(hash, i.policy.clone());
-        }
+    let items: Vec<&TagItem> = relevant.iter().map(|(_, item)| *item).collect();
+    let confs = conf_list(kind, &items.iter().map(|i| i.conf.clone()).collect::<Vec<_>>());
+    // A MeshHTTPRoute has one conf for each host name, which comes from the items with that name.
+    let mut by_hostname: BTreeMap<Option<&str>, Vec<&TagItem>> = BTreeMap::new();
+    for item in items.iter().filter(|_| confs.len() > 1) {
+        hostnames(&item.conf).into_iter().for_each(|name| by_hostname.entry(name).or_default().push(item));
     }
-    let confs: Vec<Arc<Value>> = relevant.iter().map(|(_, i)| i.conf.clone()).collect();
+    let all = origins(&items);
+    let lists_all = confs.len() == 1 || confs.len() * all.len() <= MAX_REPEATED_ORIGINS;
     let tags: usize = subset.iter().map(|t| size_of::<SubsetTag>() + t.key.len() + t.value.len()).sum();
-    // The rules of all host names share these, or a gateway with a route for each host would cost their square.
-    budget::bytes(8 * origins.len() + 128 * origin_by_matches.len());
-    let origin_by_matches = Arc::new(origin_by_matches);
-    for conf in conf_list(kind, &confs) {
-        budget::bytes(size_of::<SubsetRule>() + tags);
-        rules.push(SubsetRule { subset: subset.clone(), conf, origins: origins.clone(), origin_by_matches: origin_by_matches.clone() });
+    for conf in confs {
+        let own = by_hostname.get(&conf["hostnames"][0].as_str()).unwrap_or(&items);
+        let by_matches = own.iter().flat_map(|item| hashes(kind, &item.conf).into_iter().map(|hash| (hash, item.policy.clone())));
+        let mut origin_by_matches = BTreeMap::new();
+        origin_by_matches.extend(by_matches);
+        budget::bytes(size_of::<SubsetRule>() + tags + 128 * origin_by_matches.len());
+        let origins = if lists_all { all.clone() } else { origins(own) };
+        rules.push(SubsetRule { subset: subset.clone(), conf: conf.clone(), origins, origin_by_matches: Arc::new(origin_by_matches) });
     }
+}
+
+/// The distinct policies of some items.
+fn origins(items: &[&TagItem]) -> Arc<[Arc<Resource>]> {
+    let mut seen = BTreeSet::new();
+    let all: Arc<[Arc<Resource>]> = items.iter().filter(|i| seen.insert(&i.policy.key)).map(|i| i.policy.clone()).collect();
+    budget::bytes(8 * all.len());
+    all
 }
 
 #[cfg(test)]

@@ -17,7 +17,9 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
-pub use authentication::{Attempt, AuthError, Authenticator, EnrollmentError, RenewalRejection, Required, SigningError, Verified};
+pub use authentication::{
+    Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, RenewalRejection, Required, SigningError, Verified,
+};
 pub use certificates::ExternalCaState;
 pub use connect::{liveness::Liveness, open::ProxySource};
 

@@ -11,6 +11,7 @@ mod last_error;
 mod liveness;
 mod moving;
 mod name_conflicts;
+mod pods;
 mod storm;
 
 use super::{connect::session, *};

@@ -48,8 +48,14 @@ fn accept(exceptions: &[&Value], path: &str, kuma: &mut Value, ikada: &Value) {
     if kuma == ikada {
         return;
     }
+    let is_here = |e: &Value| patterns(e, "paths").any(|pattern| matches(&format!("*/{pattern}"), path));
+    if let (Value::Array(theirs), Value::Array(ours)) = (&mut *kuma, ikada) {
+        let is_extra = |item: &Value| exceptions.iter().any(|e| e.get("extra").is_some_and(|name| *name == item["name"]) && is_here(e));
+        ours.iter().enumerate().filter(|(_, item)| is_extra(item)).for_each(|(at, item)| theirs.insert(at.min(theirs.len()), item.clone()));
+    }
     let allows = |e: &&Value| {
-        patterns(e, "paths").any(|pattern| matches(&format!("*/{pattern}"), path))
+        e.get("extra").is_none()
+            && is_here(e)
             && e.get("kuma").is_none_or(|value| value == &*kuma)
             && e.get("ikada").is_none_or(|value| value == ikada)
     };
@@ -112,6 +118,13 @@ mod tests {
     }
 
     #[test]
+    fn the_items_beside_an_extra_one_are_compared() {
+        let exception = json!({"paths": ["hosts"], "extra": "own"});
+        let passes = |ikada: Value| with_exceptions(&[&exception], &json!({"hosts": [{"name": "a"}]}), &ikada) == ikada;
+        assert!(passes(json!({"hosts": [{"name": "a"}, {"name": "own"}]})) && !passes(json!({"hosts": [{"name": "b"}, {"name": "own"}]})));
+    }
+
+    #[test]
     fn a_diff_is_still_compared_for_resources_without_an_exception() {
         let answer = |timeout: u32, of_b: u32| {
             json!({"xds": {"t/L": {"a": {"timeout": timeout}, "b": {}}},
@@ -125,7 +138,7 @@ mod tests {
     fn every_exception_is_complete() {
         let mut names = BTreeSet::new();
         for exception in &*EXCEPTIONS {
-            let is_known = |field: &String| ["name", "reason", "cases", "paths", "kuma", "ikada"].contains(&field.as_str());
+            let is_known = |field: &String| ["name", "reason", "cases", "paths", "kuma", "ikada", "extra"].contains(&field.as_str());
             assert!(exception.as_object().unwrap().keys().all(is_known) && exception["reason"].is_string(), "{exception}");
             assert!(["cases", "paths"].iter().all(|field| patterns(exception, field).next().is_some()), "{exception}");
             assert!(names.insert(exception["name"].as_str().unwrap()), "{exception}");

@@ -12,6 +12,8 @@ const OUTSIDE: &str = "aes argon2 bcrypt blake2 blake3 boring chacha20 chacha20p
                        openssl p256 p384 pbkdf2 rand ring rsa scrypt sha1 sha2 sha3 uuid x25519";
 
 fn family(name: &str) -> Option<&str> {
+    // It only finds the files with the system's CAs.
+    let name = Some(name).filter(|name| *name != "openssl-probe")?;
     name.split(['-', '_']).next().filter(|start| OUTSIDE.split(' ').any(|known| known == *start))
 }
 

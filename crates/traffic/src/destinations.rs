@@ -20,6 +20,16 @@ pub enum Destination {
     },
 }
 
+impl Destination {
+    /// The name of the service or the resource.
+    pub fn name(&self) -> &str {
+        match self {
+            Destination::Service(name) => name,
+            Destination::Resource { kri, .. } => &kri.name,
+        }
+    }
+}
+
 /// The destinations of a mesh, by the names of their clusters.
 #[derive(Default)]
 pub struct Destinations {

@@ -34,9 +34,9 @@ pub struct Proxy {
     /// The node that its calls come from.
     pub node: usize,
     /// Proxies with the same tags and labels have the same value.
-    pub(crate) variant: u64,
+    pub variant: u64,
     /// The node of each inbound.
-    pub(crate) inbound_nodes: Vec<usize>,
+    pub inbound_nodes: Vec<usize>,
     /// What its `networking.outbound` lists. It is empty if an earlier proxy of the node has the same list.
     pub(crate) declared: Vec<Destination>,
 }
@@ -48,6 +48,8 @@ pub struct Target {
     pub node: usize,
     /// Some of the inbounds that get the calls, as the index of a proxy and of its inbound. Their tags or labels differ.
     pub servers: Vec<(usize, usize)>,
+    /// All inbounds that get the calls.
+    pub inbounds: Vec<(usize, usize)>,
 }
 
 /// The services of a mesh.
@@ -98,7 +100,7 @@ impl<'w> Place<'w> {
     }
 }
 
-fn inbounds(proxy: &Resource) -> &[Inbound] {
+pub(crate) fn inbounds(proxy: &Resource) -> &[Inbound] {
     proxy.view::<Dataplane>().map(|dataplane| dataplane.networking.inbound.as_slice()).unwrap_or_default()
 }
 
@@ -194,6 +196,11 @@ impl Directory {
         self.targets.get(destination)
     }
 
+    /// What the cluster with this name leads to.
+    pub fn destinations(&self, cluster: &str) -> &[Destination] {
+        self.destinations.of_cluster(cluster)
+    }
+
     /// Finds or adds a node.
     fn node(&mut self, class: &str, zone: &str, name: &str, kind: NodeKind) -> usize {
         let nodes = &mut self.nodes;
@@ -286,8 +293,8 @@ impl Directory {
                 _ => self.node("service", "", &service, NodeKind::MultiZone),
             };
             self.set_members(node, &nodes);
-            let servers = self.distinct(servers.into_iter());
-            self.targets.insert(Destination::Service(service), Target { node, servers });
+            let target = Target { node, servers: self.distinct(servers.iter().copied()), inbounds: servers };
+            self.targets.insert(Destination::Service(service), target);
         }
     }
 
@@ -298,8 +305,9 @@ impl Directory {
             self.set_members(node, &members);
             for port in resource.view::<MeshService>().into_iter().flat_map(|service| &service.ports) {
                 let is_behind = |(proxy, inbound): &(usize, usize)| leads_to(port, &inbounds(&self.proxies[*proxy].resource)[*inbound]);
-                let servers = self.distinct(selection.iter().copied().filter(is_behind));
-                self.targets.insert(Destination::Resource { kri: Kri::of(resource), port: port.port }, Target { node, servers });
+                let inbounds: Selection = selection.iter().copied().filter(is_behind).collect();
+                let servers = self.distinct(inbounds.iter().copied());
+                self.targets.insert(Destination::Resource { kri: Kri::of(resource), port: port.port }, Target { node, servers, inbounds });
             }
         }
     }
@@ -316,7 +324,8 @@ impl Directory {
                 let behind: Vec<&Target> = selected.iter().filter_map(|kri| self.target(&Destination::Resource { kri: kri.clone(), port })).collect();
                 members.extend(behind.iter().map(|target| target.node));
                 let servers = behind.iter().flat_map(|target| target.servers.iter().copied()).collect();
-                self.targets.insert(Destination::Resource { kri: Kri::of(resource), port }, Target { node, servers });
+                let inbounds = behind.iter().flat_map(|target| target.inbounds.iter().copied()).collect();
+                self.targets.insert(Destination::Resource { kri: Kri::of(resource), port }, Target { node, servers, inbounds });
             }
             self.set_members(node, &members);
         }
@@ -328,7 +337,7 @@ impl Directory {
             let node = self.node_of_resource("external", resource.zone(), resource, NodeKind::External);
             self.nodes[node].zone.clear();
             for (port, _) in ports(resource) {
-                self.targets.insert(Destination::Resource { kri: Kri::of(resource), port }, Target { node, servers: Vec::new() });
+                self.targets.insert(Destination::Resource { kri: Kri::of(resource), port }, Target { node, ..Target::default() });
             }
         }
     }

@@ -2,11 +2,10 @@
 
 use crate::{
     destinations::{Destination, stat_name},
-    directory::{Directory, Proxy},
+    directory::{Directory, Proxy, inbounds},
     meter::{Meter, Sum},
 };
 use ikada_api_types::service_map::{EdgeState, MapEdge, MapNode, NodeKind};
-use ikada_model::Dataplane;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -65,11 +64,10 @@ fn is_passthrough(cluster: &str) -> bool {
     ["outbound_passthrough_", "self_transparentproxy_passthrough_outbound_", "meshpassthrough_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The node of each cluster through which a proxy reaches its application, in both styles of names.
-fn inbound_clusters(proxy: &Proxy) -> BTreeMap<String, usize> {
-    let inbounds = proxy.resource.view::<Dataplane>().into_iter().flat_map(|dataplane| &dataplane.networking.inbound);
-    let named = inbounds.zip(&proxy.inbound_nodes).flat_map(|(inbound, node)| {
-        [format!("localhost_{}", inbound.workload_port()), stat_name(&format!("self_inbound_dp_{}", inbound.section()))].map(|name| (name, *node))
+/// The position of the inbound for each cluster through which a proxy reaches its application, in both styles of names.
+pub(crate) fn inbound_clusters(proxy: &Proxy) -> BTreeMap<String, usize> {
+    let named = inbounds(&proxy.resource).iter().enumerate().flat_map(|(position, inbound)| {
+        [format!("localhost_{}", inbound.workload_port()), stat_name(&format!("self_inbound_dp_{}", inbound.section()))].map(|name| (name, position))
     });
     named.collect()
 }
@@ -101,8 +99,8 @@ impl Graph {
             let (scale, inbounds) = ((online[proxy.node] / measured[proxy.node].max(1.0)).max(1.0), inbound_clusters(proxy));
             nodes_of(proxy).into_iter().filter(|_| meter.has_rates()).for_each(|node| sums[node].mark_measured());
             for (cluster, _) in meter.clusters() {
-                if let Some(node) = inbounds.get(&stat_name(cluster)) {
-                    sums[*node].add(meter, cluster, scale);
+                if let Some(position) = inbounds.get(&stat_name(cluster)) {
+                    sums[proxy.inbound_nodes[*position]].add(meter, cluster, scale);
                     continue;
                 }
                 let destination = directory.destinations.of_cluster(cluster).first();

@@ -2,21 +2,27 @@
 //!
 //! [`ProxyStats`] is one reading of one proxy, and a [`Meter`] turns a proxy's readings into rates. [`Destinations`] says which service a
 //! cluster leads to. A [`Directory`] has the services of a mesh, and [`Graph`] adds the calls between them. [`insights`]
-//! counts their instances.
+//! counts their instances. [`Observed`] has all calls since the Envoys started, from which [`permissions`] are written, and a
+//! [`Comparison`] says whether a change has made calls fail.
 
+mod comparison;
 mod destinations;
 mod directory;
 mod graph;
 pub mod insights;
 mod latency;
 mod meter;
+mod observed;
+pub mod permissions;
 mod sample;
 mod stats;
 
+pub use comparison::{Affected, Comparison, MIN_CALLS};
 pub use destinations::{Destination, Destinations, stat_name};
 pub use directory::{Directory, Proxy, Target};
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;
 pub use meter::Meter;
+pub use observed::{Observed, span};
 pub use sample::sample;
 pub use stats::{ClusterStats, Counters, FILTER, ProxyStats};

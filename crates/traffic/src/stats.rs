@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub const FILTER: &str = concat!(
     r"^server\.(uptime|hot_restart_epoch|concurrency)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
     r"upstream_cx_(total|active|connect_fail|none_healthy|http[123]_total|[rt]x_bytes_total))$|",
-    r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$"
+    r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
 );
 
 /// Longer names of clusters are ignored. Kuma's names have at most 253 bytes in each part.
@@ -28,6 +28,8 @@ pub struct Counters {
     pub client_errors: u64,
     /// Answers with the status 403.
     pub forbidden: u64,
+    /// gRPC answers with the status PERMISSION_DENIED.
+    pub grpc_denials: u64,
     /// Connection attempts.
     pub connections: u64,
     /// Connection attempts that failed.
@@ -49,6 +51,7 @@ impl Counters {
             grpc_errors: with(self.grpc_errors, other.grpc_errors)?,
             client_errors: with(self.client_errors, other.client_errors)?,
             forbidden: with(self.forbidden, other.forbidden)?,
+            grpc_denials: with(self.grpc_denials, other.grpc_denials)?,
             connections: with(self.connections, other.connections)?,
             failed_connections: with(self.failed_connections, other.failed_connections)?,
             no_endpoint: with(self.no_endpoint, other.no_endpoint)?,
@@ -117,6 +120,11 @@ impl ProxyStats {
         if let ("2" | "4" | "12" | "13" | "14" | "15", Some(cluster)) = (stat, scope.strip_suffix(".grpc")) {
             let errors = &mut self.cluster(cluster)?.counters.grpc_errors;
             *errors = errors.saturating_add(value);
+            return Some(());
+        }
+        // This is PERMISSION_DENIED, which a denied gRPC call gets in place of a 403.
+        if let ("7", Some(cluster)) = (stat, scope.strip_suffix(".grpc")) {
+            self.cluster(cluster)?.counters.grpc_denials = value;
             return Some(());
         }
         let set: fn(&mut ClusterStats, u64) = match stat {

@@ -168,6 +168,7 @@ impl World {
         if after.kind() == Kind::Dataplane {
             self.by_service.extend(service_keys(&after));
             self.by_workload.extend(workload_key(&after));
+            self.by_namespaced_tag.extend(crate::namespaces::index_keys(&after));
         }
         let map = if insight { &mut self.status } else { &mut self.policy };
         let key = after.key.clone();
@@ -186,6 +187,9 @@ impl World {
         if r.kind() == Kind::Dataplane {
             for k in service_keys(r) {
                 self.by_service.remove(&k);
+            }
+            for k in crate::namespaces::index_keys(r) {
+                self.by_namespaced_tag.remove(&k);
             }
             if let Some(k) = workload_key(r) {
                 self.by_workload.remove(&k);

@@ -13,6 +13,7 @@ mod change;
 mod command;
 mod digest;
 mod history;
+mod namespaces;
 mod outcome;
 pub mod record;
 mod replicator;
@@ -26,6 +27,7 @@ pub use capabilities::{Capabilities, Capability, MemberCapabilities, Operation, 
 pub use change::{Change, ChangeSet};
 pub use command::{Applied, Command, CommandId, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection};
 pub use history::{Happened, History, HistoryLimits};
+pub use namespaces::NamespacedTag;
 pub use outcome::REMEMBERED_OUTCOMES;
 pub use replicator::{Contact, NewTerm, ProposeError, RESTORE_GAP, Replicator};
 pub use world::World;

@@ -34,6 +34,7 @@ pub struct World {
     pub(crate) by_service: DataplaneIndex,
     /// (mesh, `kuma.io/workload` value, dataplane name).
     pub(crate) by_workload: DataplaneIndex,
+    pub(crate) by_namespaced_tag: OrdSet<crate::namespaces::IndexKey>,
     pub(crate) stripes: Stripes,
     pub(crate) outcomes: OrdMap<CommandId, Remembered>,
     /// (index, id): oldest first, to forget in order.
@@ -119,7 +120,7 @@ impl World {
         self.indexed(&self.by_service, mesh, service)
     }
 
-    /// Dataplanes of a mesh that have all these labels, ordered by name. Without `kuma.io/workload` among them it reads every Dataplane.
+    /// Dataplanes of a mesh that have all these labels, ordered by name. Without a workload or a namespace among them it reads every one.
     pub fn dataplanes_with_labels<'a, 'b>(&'a self, mesh: &str, wanted: &'b Labels) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
         self.dataplane_candidates(mesh, wanted).filter(move |r| wanted.iter().all(|(key, value)| r.label(key) == Some(value.as_str())))
     }
@@ -127,8 +128,10 @@ impl World {
     /// The Dataplanes that [`World::dataplanes_with_labels`] reads.
     pub fn dataplane_candidates<'a>(&'a self, mesh: &str, wanted: &Labels) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         let of_workload = wanted.get(WORKLOAD).map(|workload| self.indexed(&self.by_workload, mesh, workload));
-        let all = of_workload.is_none().then(|| self.list_in(Kind::Dataplane, mesh));
-        of_workload.into_iter().flatten().chain(all.into_iter().flatten())
+        let tag = if of_workload.is_none() { self.rarest_tag(mesh, wanted) } else { None };
+        let of_namespace = tag.map(|tag| self.dataplanes_with_tag(mesh, tag));
+        let all = (of_workload.is_none() && tag.is_none()).then(|| self.list_in(Kind::Dataplane, mesh));
+        of_workload.into_iter().flatten().chain(of_namespace.into_iter().flatten()).chain(all.into_iter().flatten())
     }
 
     fn indexed<'a>(&'a self, index: &'a DataplaneIndex, mesh: &str, value: &str) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {

@@ -27,7 +27,7 @@ const CURVES: [(&str, &str, &dyn VerificationAlgorithm); 5] = [
 
 /// Why a JWT is not one that the provider has signed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum JwtError {
+pub enum JwtError {
     #[error("it is not a signed JWT of at most 64 KiB")]
     Malformed,
     #[error("the algorithm {0:?} is not supported; have the provider sign with RSA, ECDSA or Ed25519")]
@@ -44,7 +44,7 @@ enum Material {
 }
 
 /// A signing key of the provider.
-pub(super) struct PublicKey {
+pub struct PublicKey {
     id: Option<String>,
     material: Material,
 }
@@ -55,7 +55,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 
 impl PublicKey {
     /// Reads a JWK. It is `None` for a key that is symmetric, is meant for encryption, or has an unknown type.
-    pub(super) fn from_jwk(jwk: &Value) -> Option<PublicKey> {
+    pub fn from_jwk(jwk: &Value) -> Option<PublicKey> {
         let bytes = |field: &str| decode(jwk[field].as_str()?);
         // Some providers write a leading zero, which the verifier rejects.
         let number = |field: &str| Some(bytes(field)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
@@ -82,7 +82,7 @@ impl PublicKey {
 }
 
 /// The claims of a token that one of these keys has signed. None of the claims is checked.
-pub(super) fn signed_claims(token: &str, keys: &[PublicKey]) -> Result<Value, JwtError> {
+pub fn signed_claims(token: &str, keys: &[PublicKey]) -> Result<Value, JwtError> {
     let object = |part: &str| serde_json::from_slice(&decode(part)?).ok().filter(Value::is_object);
     let parse = || {
         let (message, signature) = token.rsplit_once('.').filter(|_| token.len() <= MAX_TOKEN)?;

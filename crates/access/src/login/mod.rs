@@ -2,7 +2,7 @@
 
 mod claims;
 mod issuer;
-mod jwt;
+pub mod jwt;
 mod provider;
 pub mod session;
 pub mod workloads;

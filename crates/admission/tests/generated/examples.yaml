@@ -110,7 +110,13 @@ spec:
   to:
   - targetRef: {kind: Mesh}
     hostnames: ["h{n}.example.com"]
-    rules: [{matches: [{path: {type: Exact, value: "/{n}"}}], default: {backendRefs: [{kind: MeshService, name: web, port: 80}]}}]
+    rules:
+    - matches: [{path: {type: Exact, value: "/{n}"}, method: PUT}]
+      default:
+        filters:
+        - {type: CORS, cors: {allowOrigins: ["https://*.o{n}.example.com"], allowMethods: [PUT], allowHeaders: ["a{n}"], exposeHeaders: ["e{n}"], maxAge: 9}}
+        - {type: WebSocket, webSocket: {enabled: false}}
+        backendRefs: [{kind: MeshService, name: web, port: 80}]
 ---
 type: MeshTCPRoute
 spec:

@@ -198,9 +198,10 @@ impl Endpoint {
     ) -> Self {
         let handler: Handler = Box::new(move |call, _| {
             Box::pin(async move {
-                // A list that roles filter reads the content of every resource.
-                let is_filtered =
-                    matches!(call.endpoint.permission, Permission::List) && !call.caller.reads_all(call.target.kind, call.target.one_mesh());
+                // A list that is searched, sorted or filtered by roles reads the content of every resource.
+                let is_filtered = matches!(call.endpoint.permission, Permission::List)
+                    && (call.query.get("search").or(call.query.get("sort")).is_some()
+                        || !call.caller.reads_all(call.target.kind, call.target.one_mesh()));
                 let cost = if is_filtered { Cost::Large } else { call.endpoint.runs };
                 let caller = call.caller.queue_name();
                 let work = move || handler(&call, &call.world()).map(Reply::into_response);

@@ -133,6 +133,31 @@ pub struct Filter {
     labels: BTreeMap<String, String>,
     tags: Vec<(String, String)>,
     gateway: Option<Gateway>,
+    /// The words of `search`, in lower case.
+    words: Vec<String>,
+}
+
+const MAX_WORDS: usize = 16;
+
+/// The address of a proxy or an ExternalService.
+pub fn address(resource: &Resource) -> Option<&str> {
+    match resource.kind() {
+        Kind::Dataplane => resource.view::<Dataplane>().map(|dataplane| dataplane.networking.address.as_str()),
+        Kind::ZoneIngress | Kind::ZoneEgress | Kind::ExternalService => resource.spec.value()["networking"]["address"].as_str(),
+        _ => None,
+    }
+}
+
+/// The text that `search` looks at, in lower case. It has a line for the name, the address, and each label and tag in both spellings.
+fn searched_text(resource: &Resource) -> String {
+    let networking = (resource.kind() == Kind::Dataplane).then(|| resource.view::<Dataplane>()).flatten().map(|dataplane| &dataplane.networking);
+    let tags =
+        networking.into_iter().flat_map(|n| n.inbound.iter().map(|inbound| &inbound.tags).chain(n.gateway.iter().map(|gateway| &gateway.tags)));
+    let mut text = format!("{}\n{}", resource.name(), address(resource).unwrap_or_default());
+    for (key, value) in resource.labels.iter().chain(tags.flatten()) {
+        text.extend(["\n", key.as_str(), "=", value.as_str(), "\n", key.as_str(), ":", value.as_str()]);
+    }
+    text.to_lowercase()
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -161,6 +186,10 @@ impl Filter {
             }
             f.labels.insert(label.to_owned(), value.clone());
         }
+        f.words = query.all("search").filter(|word| !word.is_empty()).map(str::to_lowercase).collect();
+        if f.words.len() > MAX_WORDS {
+            return Err(refuse("search".into(), format!("may be given {MAX_WORDS} times")));
+        }
         if matches!(kind, Kind::Dataplane | Kind::ExternalService) {
             f.tags = query.all("tag").filter_map(|t| t.split_once(':')).map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         }
@@ -187,11 +216,17 @@ impl Filter {
             && self.labels.iter().all(|(k, v)| r.label(k) == Some(v))
             && (self.tags.is_empty() || self.accepts_tags(r))
             && self.accepts_gateway(r)
+            && (self.words.is_empty() || self.accepts_words(r))
+    }
+
+    fn accepts_words(&self, r: &Resource) -> bool {
+        let text = searched_text(r);
+        self.words.iter().all(|word| text.contains(word.as_str()))
     }
 
     /// It accepts everything.
     pub fn is_empty(&self) -> bool {
-        self.name.is_none() && self.labels.is_empty() && self.tags.is_empty() && self.gateway.is_none()
+        self.name.is_none() && self.labels.is_empty() && self.tags.is_empty() && self.gateway.is_none() && self.words.is_empty()
     }
 
     /// All tags on one and the same inbound, or on the gateway; a value counts when it contains the given text.

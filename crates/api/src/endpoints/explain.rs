@@ -7,7 +7,7 @@ use crate::{
         permission::Permission,
     },
     handlers::{
-        inspection::{effect, explain, service_map},
+        inspection::{effect, explain, permissions, service_map},
         writes::batch,
     },
 };
@@ -44,6 +44,26 @@ pub(super) fn rows() -> Vec<Endpoint> {
                 "explainCall",
                 "Follows a call through the proxies' configuration, and says how it ends, which policies decide, and what is unknown.",
             ),
+        Endpoint::get("/meshes/{mesh}/_permissions", Permission::All(permissions::permission), permissions::plan)
+            .dialing_out()
+            .query(&[
+                Param::new("step", Values::OneOf(&["shadow", "enforce", "rollback"]), "The step whose write is returned. The default is `shadow`."),
+                Param::number("minObserved", "A service that was observed for fewer seconds than this is a risk. The default is 3600."),
+                Param::flag("acceptRisks", "Returns the write of `enforce` even if there are risks."),
+                Param::new("keep", Values::Texts, "The name of a permission that may go on allowing every client."),
+                Param::new("timeLimit", Values::Number(1, 600), "The seconds after which no further proxy is read. The default is 30."),
+            ])
+            .doc(
+                "proposePermissions",
+                "Reads every proxy's statistics, and proposes the MeshTrafficPermissions that allow the observed calls in place of those that \
+                 allow every client. It writes nothing, and returns a batch.",
+            ),
+        Endpoint::get("/meshes/{mesh}/_allow", Permission::All(explain::permission), permissions::allow)
+            .query(&[
+                Param::text("client", "The name of a Dataplane or a service.").required(),
+                Param::text("service", "The name of the called service, or the id of its node on the service map.").required(),
+            ])
+            .doc("proposeCallPermission", "Proposes the MeshTrafficPermission that allows one call. It writes nothing, and returns a batch."),
         Endpoint::get("/meshes/{mesh}/_service-map", Permission::All(explain::permission), service_map::answer)
             .dialing_out()
             .query(&[

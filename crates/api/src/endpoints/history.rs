@@ -10,7 +10,7 @@ use crate::{
     },
     handlers::{
         reads::versions,
-        writes::{batch, rollback, rollout},
+        writes::{batch, rollback, rollout, watched},
     },
 };
 use ikada_model::{Kind, kinds::access::Access};
@@ -21,6 +21,15 @@ pub(super) fn rows() -> Vec<Endpoint> {
             .denied_as(Access::Update)
             .body_limit(batch::MAX_BODY)
             .doc("applyBatch", "Writes and deletes several resources atomically. The caller needs the permission for each of them."),
+        Endpoint::post("/_batch/watch", Permission::PerItem(None), watched::post)
+            .denied_as(Access::Update)
+            .body_limit(batch::MAX_BODY)
+            .dialing_out()
+            .doc(
+                "applyWatchedBatch",
+                "Writes a batch, compares the affected calls with the time before, and rolls it back if asked to. Each server-sent event has \
+                 the whole state. Once the batch is written, the node finishes the watch even if the client leaves.",
+            ),
         Endpoint::post("/_rollback", Permission::PerItem(None), rollback::post).denied_as(Access::Update).doc(
             "rollBack",
             "Returns a resource or a mesh to an earlier revision, in one atomic write. The status is 410 if the history no longer covers it.",

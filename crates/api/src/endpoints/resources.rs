@@ -25,6 +25,10 @@ const FILTERS: &[Param] = &[
     Param::new("tag", Values::Texts, "Lists only the Dataplanes or ExternalServices with this `key:value`. A part of the value is enough."),
     Param::new("gateway", Values::OneOf(&["true", "false", "builtin", "delegated"]), "Lists only the Dataplanes that are such gateways."),
 ];
+const SEARCH: &[Param] = &[
+    Param::new("search", Values::Texts, "Lists only the items with this text in their name, their address, or a `key=value` of a label or tag."),
+    Param::text("sort", "Sorts by `name`, `mesh`, `created`, `modified`, `address` or `labels.KEY`. A leading `-` reverses the order."),
+];
 const PROXY_FILTERS: &[Param] = &[
     Param::new(
         "status",
@@ -40,7 +44,7 @@ const SERVICE_TYPE: Param =
     Param::text("type", "Lists only the services of these types, separated by commas: internal, external, gateway_builtin, gateway_delegated.");
 const FORMAT: &[Param] = &[
     Param::new("format", Values::OneOf(&["universal", "k8s", "kubernetes"]), "`k8s` or `kubernetes` gives the resource as a Kubernetes object."),
-    Param::text("namespace", "The namespace of the Kubernetes object. The default is `kuma-system`."),
+    Param::text("namespace", "The namespace of the Kubernetes object. The default is the system namespace."),
 ];
 const REVISION: Param = Param::number("revision", "Gives the policies of this revision. The status is 410 if the history no longer covers it.");
 const WRITE_HEADERS: &[Param] = &[
@@ -68,7 +72,7 @@ fn list(row: Endpoint) -> Endpoint {
 }
 
 fn stored_list(path: &'static str) -> Endpoint {
-    list(Endpoint::view(path, Permission::List, Watches::Resources, read::list)).cost(Cost::Small).query(&[REVISION])
+    list(Endpoint::view(path, Permission::List, Watches::Resources, read::list)).cost(Cost::Small).query(SEARCH).query(&[REVISION])
 }
 
 fn counted_list(path: &'static str) -> Endpoint {
@@ -76,7 +80,7 @@ fn counted_list(path: &'static str) -> Endpoint {
 }
 
 fn overview_list(path: &'static str) -> Endpoint {
-    list(Endpoint::view(path, Permission::List, Watches::Overviews, read::overviews)).query(PROXY_FILTERS)
+    list(Endpoint::view(path, Permission::List, Watches::Overviews, read::overviews)).query(SEARCH).query(PROXY_FILTERS)
 }
 
 fn overview(path: &'static str) -> Endpoint {

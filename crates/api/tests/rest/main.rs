@@ -9,6 +9,7 @@ mod history;
 mod inspect;
 mod live;
 mod membership;
+mod observed;
 mod openapi;
 mod proxy_lists;
 mod rbac;

@@ -1,9 +1,12 @@
 //! The filters of proxy lists, and the counts of a mesh.
 
-use crate::common::App;
+use crate::common::{App, HOST, LOCAL};
+use axum::{body::Body, extract::ConnectInfo};
 use ikada_api::ApiOptions;
 use ikada_model::{Json, Key, Kind, Resource};
 use serde_json::{Value, json};
+use std::{io::Read, net::SocketAddr};
+use tower::ServiceExt;
 
 fn resource(kind: Kind, name: &str, zone: &str, spec: Value) -> Resource {
     let labels = [("kuma.io/zone".to_owned(), zone.to_owned())];
@@ -54,4 +57,48 @@ async fn proxies_are_filtered_by_status_and_service_before_paging() {
     let [online, offline] = [json!({"total": 2, "online": 2}), json!({"total": 1, "offline": 1})];
     assert_eq!(counts["dpVersions"]["kumaDp"], json!({"2.14.0": online, "2.13.0": offline, "unknown": offline}));
     assert_eq!(counts["mTLS"]["issuedBackends"], json!({"ca": {"total": 1, "online": 1}}));
+}
+
+#[tokio::test]
+async fn lists_are_searched_and_sorted_before_paging() {
+    let app = App::started(ApiOptions::default()).await;
+    let proxy = |(name, zone, address, version): (&str, &str, &str, &str)| {
+        let networking = json!({"address": address, "inbound": [{"port": 80, "tags": {"kuma.io/service": "web", "version": version}}]});
+        resource(Kind::Dataplane, name, zone, json!({ "networking": networking }))
+    };
+    app.store.preload([("a", "west", "10.0.0.10", "v1"), ("b", "east", "10.0.0.9", "V2"), ("c", "west", "10.1.0.1", "v2")].map(proxy).into()).await;
+    for (query, total, names) in [
+        ("sort=address", 3, "bac"),
+        ("sort=-name&size=2&offset=1", 3, "ba"),
+        ("sort=-labels.kuma.io/zone", 3, "acb"),
+        ("search=10.0.0", 2, "ab"),
+        ("search=Version:v2&sort=-address", 2, "cb"),
+        ("search=version%3Dv2&search=zone%3Dwest", 1, "c"),
+    ] {
+        for path in ["dataplanes", "dataplanes/_overview"] {
+            let page = app.get(&format!("/meshes/default/{path}?{query}")).await.json();
+            let found: String = page["items"].as_array().unwrap().iter().map(|item| item["name"].as_str().unwrap()).collect();
+            assert_eq!((page["total"].as_u64(), found.as_str()), (Some(total), names), "{path}?{query}");
+        }
+    }
+    assert_eq!(app.get("/meshes/default/dataplanes?sort=size").await.status, 400);
+}
+
+#[tokio::test]
+async fn only_complete_answers_without_secrets_are_compressed() {
+    let (app, list) = (App::started(ApiOptions::default()).await, "/meshes/default/meshtimeouts");
+    let get = async |path: &str, site: &str| {
+        let request = http::Request::get(path).header("host", HOST).header("accept-encoding", "br, gzip").header("sec-fetch-site", site);
+        let request = request.extension(ConnectInfo(LOCAL.parse::<SocketAddr>().unwrap())).body(Body::empty()).unwrap();
+        app.router.clone().oneshot(request).await.unwrap()
+    };
+    let (bytes, mut text) = (axum::body::to_bytes(get(list, "same-origin").await.into_body(), usize::MAX).await.unwrap(), String::new());
+    flate2::read::GzDecoder::new(&bytes[..]).read_to_string(&mut text).unwrap();
+    assert_eq!(text, app.get(list).await.text);
+    let with_key = json!({"networking": {"address": "a:1", "tls": {"clientKey": {"inlineString": "k".repeat(2000)}}}});
+    app.store.preload(vec![resource(Kind::ExternalService, "e", "east", with_key)]).await;
+    for (path, site) in [(list, "same-site"), ("/global-secrets", "none"), ("/meshes/default/external-services", "none"), ("/_watch", "none")] {
+        let answer = get(path, site).await;
+        assert!(answer.status() == 200 && !answer.headers().contains_key("content-encoding"), "{path}: {answer:?}");
+    }
 }

@@ -200,7 +200,7 @@ impl<'w> SecuredMesh<'w> {
         let old = authority(self.issuer, &mesh_ca::public(self.world, self.name(), self.issuer).map_err(|why| invalid("mtls", why))?);
         let backend = self.new_backend(request)?;
         if request.external.is_some() && (request.provided.is_some() || !backend.is_external()) {
-            return Err(invalid("external", "its type must be vault or acmpca, and it excludes `provided`"));
+            return Err(invalid("external", "its type must be vault, acmpca or certmanager, and it excludes `provided`"));
         }
         self.spec_with(&authority(&backend, ""), check)?;
         let (pem, mut ops) = match self.external(&backend) {

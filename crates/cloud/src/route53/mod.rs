@@ -3,7 +3,7 @@
 mod api;
 mod plan;
 
-use crate::aws::Aws;
+use crate::{Failures, aws::Aws};
 use anyhow::{Context, Result};
 use api::HostedZone;
 use ikada_config::{Config, Route53};
@@ -18,6 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+const TASK: &str = "write to Route 53";
 /// Without a change in the mesh, the hosted zone is read again after this many intervals.
 const REREAD: u32 = 30;
 /// The most names in one change. Route 53 allows 32,000 characters of values in it.
@@ -100,16 +101,19 @@ impl Writer {
 }
 
 /// Keeps the hosted zone up to date while this node leads, until dropped.
-pub async fn run(store: Arc<dyn Replicator>, config: Arc<Config>) {
+pub async fn run(store: Arc<dyn Replicator>, config: Arc<Config>, failures: Arc<Failures>) {
     let Some(settings) = &config.cloud.route53 else { return };
     let (mut writer, mut pause) = (Writer::default(), settings.refresh_interval);
     loop {
         tokio::time::sleep(pause).await;
         if !*store.leadership().borrow() {
             (writer.written, pause) = (None, settings.refresh_interval);
+            failures.record(TASK, None);
             continue;
         }
-        pause = match writer.update(&*store, &config, settings).await {
+        let outcome = writer.update(&*store, &config, settings).await;
+        failures.record(TASK, outcome.as_ref().err().map(|e| format!("{e:#}")));
+        pause = match outcome {
             Ok(()) => settings.refresh_interval,
             Err(e) => {
                 tracing::warn!(hosted_zone = settings.hosted_zone_id, "cannot update Route 53, trying again: {e:#}");

@@ -3,6 +3,7 @@
 mod admin;
 mod agreement;
 mod enrollment;
+pub mod formation;
 mod identity;
 mod instances;
 mod monitor;
@@ -64,7 +65,10 @@ fn is_new(c: &Config) -> bool {
 pub async fn start(c: &Config, hostname: &str) -> Result<Arc<ClusterNode>> {
     // Before anything is made. The store binds it again.
     drop(listen::bind(c.raft.listen, "peers of the cluster", "IKADA_RAFT_LISTEN")?);
-    let options = options(c, hostname)?;
+    let mut options = options(c, hostname)?;
+    if is_new(c) && options.join.is_none() {
+        options.join = formation::wait(c, &options.name).await?;
+    }
     let activity = match options.join.as_ref().filter(|_| is_new(c)) {
         Some(join) => {
             let activity = format!("joining the cluster at {}", join.addresses.join(", "));

@@ -7,6 +7,7 @@ use ikada_api::Envoys;
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Severity},
+    kubernetes::KubernetesFacts,
     storage::{NodeBackups, NodeStorage},
 };
 use ikada_backup::{Backups, disk_space};
@@ -40,14 +41,16 @@ pub struct Reporter {
     proxies: Arc<Proxies>,
     monitor: Arc<Monitor>,
     backups: Option<Arc<Backups>>,
+    cloud_failures: Arc<ikada_cloud::Failures>,
     /// The certificates that this node's servers present, by the name of the server.
     servers: Mutex<Vec<(&'static str, Identity)>>,
     /// The credentials in the replicated state, and the revision from which they were read.
     stored: Mutex<(u64, Vec<Credential>)>,
-    /// One check runs at a time, because it reads every policy and every insight.
-    running: tokio::sync::Mutex<()>,
+    /// One check runs at a time, because it reads every policy and every insight. It leaves its readings of rate limits to the next.
+    running: tokio::sync::Mutex<rate_limits::Readings>,
     /// The way to the proxies' statistics. The API sets it before it serves.
     pub envoys: OnceLock<Arc<dyn Envoys>>,
+    kubernetes: OnceLock<Arc<dyn Fn() -> KubernetesFacts + Send + Sync>>,
 }
 
 impl Reporter {
@@ -61,9 +64,22 @@ impl Reporter {
         proxies: Arc<Proxies>,
         monitor: Arc<Monitor>,
         backups: Option<Arc<Backups>>,
+        cloud_failures: Arc<ikada_cloud::Failures>,
     ) -> Arc<Reporter> {
         let (servers, stored, running) = Default::default();
-        let reporter = Arc::new(Reporter { cluster, agreement, proxies, monitor, backups, servers, stored, running, envoys: OnceLock::new() });
+        let reporter = Arc::new(Reporter {
+            cluster,
+            agreement,
+            proxies,
+            monitor,
+            backups,
+            cloud_failures,
+            servers,
+            stored,
+            running,
+            envoys: OnceLock::new(),
+            kubernetes: OnceLock::new(),
+        });
         reporter.cluster.answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
     }
@@ -73,11 +89,21 @@ impl Reporter {
         self.servers.lock().push((server, identity));
     }
 
+    /// Includes the Kubernetes cluster in the checks. `facts` runs on the blocking pool.
+    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
+    pub fn watch_kubernetes(&self, facts: Box<dyn Fn() -> KubernetesFacts + Send + Sync>) {
+        self.kubernetes.get_or_init(|| facts.into());
+    }
+
     fn answer_timeout(&self) -> Duration {
         self.cluster.answer_timeout().max(ANSWER_TIMEOUT)
     }
 
-    fn own_report(&self) -> NodeReport {
+    async fn own_report(&self) -> NodeReport {
+        let kubernetes = match self.kubernetes.get().cloned() {
+            Some(facts) => Some(ikada_checks::of_kubernetes(tokio::task::spawn_blocking(move || facts()).await.unwrap_or_default())),
+            None => None,
+        };
         let (config, fsync) = (self.agreement.current(), self.cluster.store().timings().fsync);
         let backups = self.backups.as_ref().map(|backups| {
             let (settings, status) = (&backups.settings, backups.status());
@@ -95,10 +121,11 @@ impl Reporter {
             open_ports: config.open_ports().into_iter().map(|port| OpenPort { exposure: port.exposure, fix: port.fix }).collect(),
             credentials: self.own_credentials(),
             failing_cas: self.proxies.external_cas().into_iter().filter_map(failing).collect(),
+            failing_cloud_tasks: self.cloud_failures.current(),
             trust_anchor: for_proxies.map(|certificate| certificate.anchor_pem.clone()),
             rejected_by: self.monitor.rejections.recent(),
         };
-        facts.report(now())
+        NodeReport { kubernetes, ..facts.report(now()) }
     }
 
     /// What only this node knows. A certificate that it has issued itself depends on the CA in its anchor too.
@@ -201,7 +228,7 @@ fn member_report(answer: &RelayedAnswer) -> Option<MemberReport> {
 impl Relay for Reporter {
     async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
         match question {
-            CHECK => serde_json::to_vec(&self.own_report()).ok(),
+            CHECK => serde_json::to_vec(&self.own_report().await).ok(),
             STORAGE => serde_json::to_vec(&self.own_storage()).ok(),
             _ => None,
         }
@@ -211,14 +238,17 @@ impl Relay for Reporter {
 #[async_trait]
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
-        let _running = self.running.lock().await;
+        let mut readings = self.running.lock().await;
         let (status, answers, survey) = tokio::join!(self.cluster.status(), self.cluster.ask_each(CHECK, self.answer_timeout()), self.survey());
         let mut findings = match status {
             Ok(status) => {
                 let others = answers.iter().filter_map(|(id, answer)| Some((*id, member_report(answer)?))).collect();
-                ikada_checks::of_cluster(ClusterFacts { status, max_lag: MAX_PROMOTION_LAG, own: self.own_report(), others }, now())
+                ikada_checks::of_cluster(ClusterFacts { status, max_lag: MAX_PROMOTION_LAG, own: self.own_report().await, others }, now())
             }
-            Err(e) => vec![Cause::NodeUnknown.finding(Severity::Warning, "cluster", format!("no member was checked: {e}"), "Run the check again.")],
+            Err(e) => vec![
+                Cause::NodeUnknown.finding(Severity::Warning, "cluster", format!("no member was checked: {e}"), "Run the check again."),
+                ikada_checks::unknown_kubernetes(),
+            ],
         };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
 
@@ -227,7 +257,7 @@ impl ikada_api::Checker for Reporter {
         if let Some((envoys, survey)) = self.envoys.get().zip(survey.clone()) {
             let world = world.clone();
             let limited = tokio::task::spawn_blocking(move || ikada_checks::limited_proxies(&world, &survey)).await;
-            findings.extend(rate_limits::findings(envoys, limited.unwrap_or_default()).await);
+            findings.extend(rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await);
         }
         let of_state = move || survey.map(|survey| ikada_checks::of_state(&world, zones::mode(config.mode, &world), &config.zone, &survey, now()));
         let failed = || {
@@ -235,7 +265,7 @@ impl ikada_api::Checker for Reporter {
             vec![Cause::PoliciesUnknown.finding(Severity::Critical, "cluster", message, "Report this with the node's log.")]
         };
         findings.extend(tokio::task::spawn_blocking(of_state).await.ok().flatten().unwrap_or_else(failed));
-        ikada_checks::report(&findings, is_stale, now())
+        ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
     }
 
     async fn survey(&self) -> Option<Arc<Survey>> {

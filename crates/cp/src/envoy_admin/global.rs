@@ -62,7 +62,9 @@ async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
 fn name_in_zone(proxy: &Resource, subscription: &Value) -> String {
     let config: Value = serde_json::from_str(subscription["config"].as_str().unwrap_or("")).unwrap_or_default();
     let prefixed = proxy.name().strip_prefix(proxy.zone()).is_some_and(|rest| rest.starts_with('.'));
-    if config["store"]["type"] == "kubernetes" && !prefixed && !proxy.namespace().is_empty() {
+    // A zone of Ikada's has its store in Raft, also on Kubernetes.
+    let is_on_kubernetes = config["store"]["type"] == "kubernetes" || config["environment"] == "kubernetes";
+    if is_on_kubernetes && !prefixed && !proxy.namespace().is_empty() {
         return format!("{}.{}", proxy.display_name(), proxy.namespace());
     }
     proxy.display_name().to_owned()

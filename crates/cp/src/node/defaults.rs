@@ -56,7 +56,8 @@ impl Node {
         DefaultsOptions {
             settings: Settings { mode: zones::mode(c.mode, &self.store.world()), ..self.api_options("").admission() },
             skip_tenant_resources: c.skip_tenant_resources,
-            skip_mesh_creation: c.skip_mesh_creation,
+            // On Kubernetes, the default Mesh is a custom resource.
+            skip_mesh_creation: c.skip_mesh_creation || c.kubernetes.is_some(),
             skip_hostname_generators: c.skip_hostname_generators,
             user_tokens: true,
             bootstrap_admin_token: c.api.bootstrap_admin_token && c.api.user_token_issuer,

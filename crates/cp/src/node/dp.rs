@@ -5,6 +5,7 @@ use crate::{
     cluster::Reporter,
     dp_server::DpServer,
     listen::{self, ConnectionLimiter, reply},
+    login::Logins,
     telemetry::DpRequest,
 };
 use anyhow::Result;
@@ -37,6 +38,7 @@ impl Node {
             xds,
             identity.clone(),
             self.agreement.clone(),
+            Logins::new(services.proxies.clone(), self.agreement.clone(), identity.clone(), self.cloud_failures.clone()),
         ));
         let (is_open, cluster) = (services.is_open.clone(), self.cluster.clone());
         let handler = move |request: Request<Incoming>| {

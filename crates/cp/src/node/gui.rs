@@ -16,6 +16,7 @@ pub fn reply<B>(options: &ApiOptions, request: &Request<B>) -> Option<Reply> {
         kuma_version: &options.index.version,
         mode: options.mode.as_str(),
         read_only: options.read_only,
+        service_links: &options.gui.service_links,
     };
     Some(ikada_gui::answer(&settings, request)?.map(|body| Full::new(body).map_err(|never| match never {}).boxed_unsync()))
 }

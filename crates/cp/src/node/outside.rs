@@ -34,6 +34,8 @@ pub(super) struct Listeners {
     pub kds: Option<TcpListener>,
     pub diagnostics: Option<TcpListener>,
     pub mads: Option<TcpListener>,
+    #[cfg(feature = "kubernetes")]
+    pub webhooks: Option<TcpListener>,
 }
 
 /// Globals that share a machine and name no port for zones started before there was one, and still have to.
@@ -62,6 +64,8 @@ impl Listeners {
             kds: bind_kds(c.multizone.server.as_ref().map(|s| s.address), USUAL_KDS_PORT)?,
             diagnostics: one(c.diagnostics, "diagnostics", "KUMA_DIAGNOSTICS_SERVER_PORT")?,
             mads: super::mads::bind(c)?,
+            #[cfg(feature = "kubernetes")]
+            webhooks: one(c.kubernetes.as_ref().map(|k| k.admission_address), "webhooks", "KUMA_RUNTIME_KUBERNETES_ADMISSION_SERVER_PORT")?,
         })
     }
 }
@@ -129,6 +133,7 @@ impl Certificates {
     pub fn issuer(&self, c: &Config, store: Arc<RaftStore>, hostname: &str) -> Result<Option<Issuer>> {
         let without = [
             c.api.https.is_some() && c.api.tls.is_none(),
+            c.kubernetes.is_some(),
             c.dp.as_ref().is_some_and(|dp| dp.tls.is_none()),
             c.multizone.server.as_ref().is_some_and(|s| s.tls_rules.is_some() && s.tls.is_none()),
             c.diagnostics_tls.as_ref().is_some_and(|d| d.files.is_none()),
@@ -145,7 +150,8 @@ impl Certificates {
 /// Names and addresses under which others know this node; some may be empty.
 pub(super) fn known_as(c: &Config, hostname: &str) -> Vec<String> {
     let advertised = c.raft.advertise.rsplit_once(':').map_or("", |(host, _)| host);
-    [hostname, advertised, &c.bootstrap.xds_host].map(str::to_owned).into_iter().chain(c.tls_names.clone()).collect()
+    let in_cluster = c.kubernetes.iter().flat_map(ikada_config::Kubernetes::server_names);
+    [hostname, advertised, &c.bootstrap.xds_host].map(str::to_owned).into_iter().chain(c.tls_names.clone()).chain(in_cluster).collect()
 }
 
 impl Outside {

@@ -73,7 +73,7 @@ impl Node {
         if let Some(backups) = &backups {
             self.tracker.spawn(diagnostics.debug.tasks.named("backups", backups.clone().run(serving, self.stop.clone())));
         }
-        let reporter = Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), monitor, backups);
+        let reporter = Reporter::start(self.cluster.clone(), self.agreement.clone(), proxies.clone(), monitor, backups, self.cloud_failures.clone());
         diagnostics.reporting(reporter.clone());
         reporter
     }
@@ -146,7 +146,8 @@ impl Node {
         let c = &self.config;
         self.tracker.spawn(tasks.named("clean-up", proxies.clone().run_cleanup(self.stop.clone())));
         if c.cloud.route53.is_some() {
-            let (records, stop) = (ikada_cloud::route53::run(self.store.clone(), self.agreement.current()), self.stop.clone());
+            let (records, stop) =
+                (ikada_cloud::route53::run(self.store.clone(), self.agreement.current(), self.cloud_failures.clone()), self.stop.clone());
             self.tracker.spawn(tasks.named("Route 53", async move {
                 stop.run_until_cancelled(records).await;
             }));

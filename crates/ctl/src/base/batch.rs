@@ -65,12 +65,20 @@ pub async fn write(client: &Client, path: &str, request: &impl Serialize, dry_ru
         }
     }
     let result: BatchResult = call(client, Method::POST, path, Some(&serde_json::to_value(request)?)).await?;
+    print(&result, dry_run)?;
+    if flags.wait { wait(client, &result, flags.timeout).await } else { Ok(()) }
+}
+
+/// Prints what a write did, or would do.
+///
+/// # Errors
+/// The output cannot be written.
+pub fn print(result: &BatchResult, dry_run: bool) -> anyhow::Result<()> {
     for item in &result.items {
         item.warnings.iter().for_each(|text| warn(&format!("{}: {text}", item.id)));
         output::line(&item_line(item, dry_run))?;
     }
-    output::line(&summary(&result, dry_run))?;
-    if flags.wait { wait(client, &result, flags.timeout).await } else { Ok(()) }
+    output::line(&summary(result, dry_run))
 }
 
 fn item_line(BatchItem { id, outcome, .. }: &BatchItem, dry_run: bool) -> String {
@@ -104,7 +112,8 @@ fn rollout_path(result: &BatchResult) -> String {
     format!("/_rollout?revision={}&meshes={}", result.revision, encode(&Vec::from_iter(meshes).join(",")))
 }
 
-fn pending_list(rollout: &Rollout) -> String {
+/// The zones and proxies that lack a revision, each on a new line.
+pub fn pending_list(rollout: &Rollout) -> String {
     let line = |PendingProxy { state, mesh, name, node, zone, reason }: &PendingProxy| {
         let what = match state {
             ProxyState::Rejected => "rejected it",

@@ -11,6 +11,7 @@ use ikada_model::{Kind, Scope, escape::escape};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use std::time::Duration;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Largest answer that is read, in bytes.
 const MAX_ANSWER: usize = 256 << 20;
@@ -33,6 +34,8 @@ pub struct Answer {
     pub warning: Option<String>,
     /// How many of those warnings hold for good. Earlier versions do not say.
     pub lasting_warnings: Option<usize>,
+    /// The version of a resource. Kuma does not send it.
+    pub etag: Option<String>,
     /// Body.
     pub body: String,
 }
@@ -114,6 +117,11 @@ pub fn kind(arg: &str) -> anyhow::Result<Kind> {
         return Ok(kind);
     }
     let lower = arg.to_ascii_lowercase();
+    let spellings =
+        Kind::all().filter(|k| !k.descriptor().path.is_empty()).flat_map(|k| [k.descriptor().plural.to_owned(), k.name().to_ascii_lowercase()]);
+    if let Some(meant) = ikada_model::spelling::closest(arg, spellings) {
+        bail!("there is no resource type {arg:?}: did you mean {meant}?");
+    }
     let close: Vec<&str> = Kind::all()
         .map(|k| k.descriptor().plural)
         .filter(|p| !p.is_empty() && !lower.is_empty() && (p.contains(&lower) || lower.contains(p.trim_end_matches('s'))))
@@ -184,8 +192,20 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call), and every status that is no success.
     pub async fn stream(&self, path: &str) -> anyhow::Result<reqwest::Response> {
-        let sent = self.request(Method::GET, path).timeout(LONGEST).send();
-        let response = tokio::time::timeout(self.timeout, sent).await;
+        self.open(self.request(Method::GET, path), Duration::ZERO).await
+    }
+
+    /// The same for any method, and for an answer whose head may take `longer` than others.
+    ///
+    /// # Errors
+    /// As [`stream`](Self::stream).
+    pub async fn slow_call(&self, method: Method, path: &str, body: Option<&Value>, longer: Duration) -> anyhow::Result<reqwest::Response> {
+        let request = self.request(method, path);
+        self.open(if let Some(body) = body { request.json(body) } else { request }, longer).await
+    }
+
+    async fn open(&self, request: reqwest::RequestBuilder, longer: Duration) -> anyhow::Result<reqwest::Response> {
+        let response = tokio::time::timeout(self.timeout.saturating_add(longer), request.timeout(LONGEST).send()).await;
         let response = response.map_err(|_| anyhow!("cannot reach the control plane at {}: no answer in time (--api-timeout)", self.api.url))?;
         let response = response.map_err(|e| self.unreachable(e))?;
         if response.status().is_success() {
@@ -208,10 +228,15 @@ impl Client {
         request
     }
 
-    async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
+    /// Reads a whole response.
+    ///
+    /// # Errors
+    /// It breaks off, or is too long.
+    pub async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
         let status = response.status();
         let lasting_warnings = response.headers().get("ikada-lasting-warnings").and_then(|v| v.to_str().ok()?.parse().ok());
         let warning = response.headers().get("ikada-warning").and_then(|v| v.to_str().ok()).map(str::to_owned);
+        let etag = response.headers().get("etag").and_then(|v| v.to_str().ok()).map(str::to_owned);
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
             if bytes.len() + chunk.len() > MAX_ANSWER {
@@ -219,7 +244,18 @@ impl Client {
             }
             bytes.extend_from_slice(&chunk);
         }
-        Ok(Answer { status, warning, lasting_warnings, body: String::from_utf8_lossy(&bytes).into_owned() })
+        let answer = Answer { status, warning, lasting_warnings, etag, body: String::from_utf8_lossy(&bytes).into_owned() };
+        match (status == StatusCode::UNAUTHORIZED).then(|| self.past_expiry()).flatten() {
+            Some(age) => answer.ok().map_err(|e| anyhow!("{e}: the token expired {age} ago, so log in again or get a new one")),
+            None => Ok(answer),
+        }
+    }
+
+    /// How long ago the token expired, if it has. The control plane does not say why it refuses one.
+    fn past_expiry(&self) -> Option<String> {
+        let expiry = ikada_pki::token::unverified_claims(self.api.auth_conf.get("token")?)?["exp"].as_i64()?;
+        let (then, now) = (OffsetDateTime::from_unix_timestamp(expiry).ok()?, OffsetDateTime::now_utc());
+        (then < now).then(|| super::table::age(then.format(&Rfc3339).ok().as_deref(), now))
     }
 
     fn unreachable(&self, error: reqwest::Error) -> anyhow::Error {
@@ -251,7 +287,8 @@ mod tests {
     use super::*;
 
     fn error(status: u16, body: &str) -> String {
-        let answer = Answer { status: StatusCode::from_u16(status).unwrap(), warning: None, lasting_warnings: None, body: body.to_owned() };
+        let answer =
+            Answer { status: StatusCode::from_u16(status).unwrap(), warning: None, lasting_warnings: None, etag: None, body: body.to_owned() };
         answer.ok().err().map(|e| e.to_string()).unwrap()
     }
 
@@ -265,7 +302,9 @@ mod tests {
         assert_eq!(error(502, "Bad Gateway\n"), "(502): Bad Gateway");
         let evil = r#"{"title":"T","detail":"\u001b[2Jx\ny","invalid_parameters":[{"field":"\u009b","reason":"\r"}]}"#;
         assert_eq!(error(400, evil), "T (\\u{1b}[2Jx\\ny)\n* \\u{9b}: \\r");
-        let absent = |body: &str| Answer { status: StatusCode::NOT_FOUND, warning: None, lasting_warnings: None, body: body.to_owned() }.is_absent();
+        let absent = |body: &str| {
+            Answer { status: StatusCode::NOT_FOUND, warning: None, lasting_warnings: None, etag: None, body: body.to_owned() }.is_absent()
+        };
         assert!(absent(old) && !absent("404: Page Not Found") && !absent("{}"));
     }
 

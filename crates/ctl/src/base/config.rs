@@ -245,7 +245,7 @@ pub fn override_with(api: &mut ApiServer, root: &Root) -> anyhow::Result<()> {
     };
     if let Some(token) = token {
         api.auth_type = "tokens".to_owned();
-        api.auth_conf.insert("token".to_owned(), token.trim().to_owned());
+        api.auth_conf.insert("token".to_owned(), token.trim().trim_matches(['"', '\'']).to_owned());
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! Finds a synced resource by the name that it has in its zone. Elsewhere its name ends with a hash.
+//! Finds the resource that arguments name, or suggests another. A synced resource is found by the name that it has in its zone, without its hash.
 
 use crate::base::{
-    client::{Client, collection, encode, item},
-    pages::all_items,
+    client::{self, Answer, Client, collection, encode, item},
+    pages::{all_items, page},
 };
 use anyhow::{Result, bail};
-use ikada_model::{Kind, labels};
+use ikada_model::{Kind, labels, spelling::suggestion};
 use serde_json::Value;
 
 /// The number of resources that a message suggests.
@@ -82,6 +82,63 @@ impl<'a> Wanted<'a> {
     }
 }
 
+/// Reads `TYPE NAME` or `TYPE/NAME`.
+pub fn subject<'a>(kind: &'a str, name: Option<&'a str>) -> Result<(Kind, Option<&'a str>)> {
+    match (kind.split_once('/'), name) {
+        (None, _) => Ok((client::kind(kind)?, name)),
+        (Some((kind, name)), None) if !name.is_empty() => Ok((client::kind(kind)?, Some(name))),
+        _ => bail!("name one resource, as TYPE NAME or as TYPE/NAME"),
+    }
+}
+
+/// The end of a message that suggests a similar name among the first thousand of a list.
+async fn similar(client: &Client, list: &str, name: &str) -> String {
+    let items = page(client, list, Some(1000), None).await.map(|page| page.items).unwrap_or_default();
+    let all: Vec<Value> = items.iter().filter_map(|item| serde_json::from_str(item.get()).ok()).collect();
+    suggestion(name, all.iter().map(display_name))
+}
+
+/// Fails if the mesh does not exist, and suggests another.
+pub async fn require_mesh(client: &Client, mesh: &str) -> Result<()> {
+    if client.get(&item(Kind::Mesh, "", mesh)).await?.is_absent() {
+        bail!("there is no mesh {mesh:?}{}", similar(client, "/meshes", mesh).await);
+    }
+    Ok(())
+}
+
+/// Replaces the error of a call with that of [`require_mesh`], if the mesh was not found.
+pub async fn in_mesh<T>(client: &Client, mesh: &str, result: Result<T>) -> Result<T> {
+    if result.as_ref().is_err_and(|e| e.to_string().starts_with("Failed to retrieve Mesh")) {
+        require_mesh(client, mesh).await?;
+    }
+    result
+}
+
+/// The end of the message for a name that was not found. It names what was probably meant, and may be empty.
+pub async fn absence(client: &Client, kind: Kind, mesh: &str, name: &str) -> String {
+    if kind.is_mesh_scoped()
+        && let Err(e) = require_mesh(client, mesh).await
+    {
+        return format!(": {e}");
+    }
+    match hint(client, kind, mesh, name).await {
+        // A list of secrets would transfer their content.
+        synced if synced.is_empty() && !kind.descriptor().admin_only => similar(client, &collection(kind, mesh), name).await,
+        synced => synced,
+    }
+}
+
+/// The path and the content of a resource.
+pub async fn fetch(client: &Client, kind: Kind, mesh: &str, name: &str) -> Result<(String, Answer)> {
+    let path = locate(client, kind, mesh, name).await?;
+    let answer = client.get(&path).await?;
+    if answer.is_absent() {
+        let place = if kind.is_mesh_scoped() { format!(" in {mesh} mesh") } else { String::new() };
+        bail!("No resources found{place}{}", absence(client, kind, mesh, name).await);
+    }
+    Ok((path, answer.ok()?))
+}
+
 /// The path of one resource.
 pub async fn locate(client: &Client, kind: Kind, mesh: &str, name: &str) -> Result<String> {
     if !name.contains('/') {
@@ -100,8 +157,8 @@ pub async fn locate(client: &Client, kind: Kind, mesh: &str, name: &str) -> Resu
     }
 }
 
-/// The end of the message for a name that was not found: the synced resources that have this name where they were written. Empty if there are none.
-pub async fn hint(client: &Client, kind: Kind, mesh: &str, name: &str) -> String {
+/// Suggests the synced resources that have this name where they were written. Empty if there are none.
+async fn hint(client: &Client, kind: Kind, mesh: &str, name: &str) -> String {
     let Some(wanted) = Wanted::parse(name).filter(|wanted| wanted.zone.is_none()) else { return String::new() };
     match wanted.search(client, kind, mesh).await {
         Ok(found) if !found.is_empty() => format!("; did you mean {}?", choices(&found)),
@@ -109,11 +166,11 @@ pub async fn hint(client: &Client, kind: Kind, mesh: &str, name: &str) -> String
     }
 }
 
-/// [`locate`] for commands that read below the resource: a bare name that only synced resources have is an error that lists them.
+/// [`locate`] for commands that read below the resource: a missing name is an error if another can be suggested.
 pub async fn locate_existing(client: &Client, kind: Kind, mesh: &str, name: &str) -> Result<String> {
     let path = locate(client, kind, mesh, name).await?;
     if !name.contains('/') && client.get(&path).await?.is_absent() {
-        let hint = hint(client, kind, mesh, name).await;
+        let hint = absence(client, kind, mesh, name).await;
         anyhow::ensure!(hint.is_empty(), "there is no {kind} with name {name:?}{hint}");
     }
     Ok(path)

@@ -66,7 +66,7 @@ pub struct NewCa {
     /// File with its private key (PEM)
     #[arg(long, requires = "cert_file", value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// YAML file with the `type` (vault or acmpca), the `conf` and optionally the `name` of an external CA
+    /// YAML file with the `type` (vault, acmpca or certmanager), the `conf` and optionally the `name` of an external CA
     #[arg(long, conflicts_with = "cert_file", value_name = "FILE")]
     pub backend: Option<PathBuf>,
 }

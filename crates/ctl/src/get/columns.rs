@@ -1,5 +1,6 @@
-//! The columns that `get` prints for each kind, as kumactl prints them.
+//! The columns that `get` prints for each kind. Those up to AGE are kumactl's.
 
+use super::details;
 use crate::base::table;
 use ikada_model::Kind;
 use serde_json::Value;
@@ -35,8 +36,17 @@ fn mtls(mesh: &Value) -> String {
     backend.map_or_else(|| "off".to_owned(), |b| format!("{}/{enabled}", text(b, "/type")))
 }
 
+/// Which columns follow AGE.
+#[derive(Clone, Copy, Default)]
+pub struct Layout {
+    pub is_wide: bool,
+    pub has_labels: bool,
+    /// A column stays although no row has a value, because more rows will follow.
+    pub keeps_empty: bool,
+}
+
 /// The table of a kind.
-pub fn resources_table(kind: Kind, items: &[Value], now: OffsetDateTime) -> String {
+pub fn resources_table(kind: Kind, items: &[Value], layout: Layout, now: OffsetDateTime) -> String {
     type Cell = fn(&Value) -> String;
     let plain: Vec<(&str, Cell)> = match kind {
         Kind::Mesh => vec![
@@ -66,9 +76,17 @@ pub fn resources_table(kind: Kind, items: &[Value], now: OffsetDateTime) -> Stri
         k if k.is_mesh_scoped() => vec![("MESH", |r| text(r, "/mesh").to_owned()), ("NAME", |r| text(r, "/name").to_owned())],
         _ => vec![("NAME", |r| text(r, "/name").to_owned())],
     };
-    let header: Vec<&str> = plain.iter().map(|(title, _)| *title).chain(["AGE"]).collect();
-    let rows: Vec<Vec<String>> =
-        items.iter().map(|r| plain.iter().map(|(_, cell)| cell(r)).chain([table::age(r["modificationTime"].as_str(), now)]).collect()).collect();
+    let mut more = details::columns(kind, layout.is_wide);
+    more.retain(|(_, cell)| (layout.keeps_empty && kind != Kind::Zone) || items.iter().any(|r| !cell(r).is_empty()));
+    if layout.has_labels {
+        more.push(("LABELS", |r| details::pairs(&r["labels"])));
+    }
+    let header: Vec<&str> = plain.iter().map(|(title, _)| *title).chain(["AGE"]).chain(more.iter().map(|(title, _)| *title)).collect();
+    let row = |r: &Value| {
+        let more = more.iter().map(|(_, cell)| Some(cell(r)).filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned()));
+        plain.iter().map(|(_, cell)| cell(r)).chain([table::age(r["modificationTime"].as_str(), now)]).chain(more).collect()
+    };
+    let rows: Vec<Vec<String>> = items.iter().map(row).collect();
     table::render(&header, &rows)
 }
 
@@ -79,6 +97,7 @@ mod tests {
 
     #[test]
     fn tables_have_kumactls_columns() {
+        let resources_table = |kind, items: &[Value], now| resources_table(kind, items, Layout::default(), now);
         let now = OffsetDateTime::UNIX_EPOCH;
         let zero = "0001-01-01T00:00:00Z";
         let mesh = json!({"type": "Mesh", "name": "mesh-1", "modificationTime": zero,

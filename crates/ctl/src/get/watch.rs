@@ -26,6 +26,8 @@ const MAX_LINE: usize = 32 << 20;
 
 #[derive(Deserialize)]
 struct Data {
+    #[serde(default)]
+    mesh: String,
     name: String,
     resource: Option<Value>,
 }
@@ -54,7 +56,8 @@ impl Tracker {
     fn event(&mut self, event: &str, data: &str, is_wanted: &dyn Fn(&Value) -> bool) -> Result<Vec<Change>> {
         match event {
             "sync" | "put" | "delete" => {
-                let Data { name, resource } = serde_json::from_str(data).context("the control plane sent an event that cannot be read")?;
+                let Data { mesh, name, resource } = serde_json::from_str(data).context("the control plane sent an event that cannot be read")?;
+                let name = format!("{mesh}/{name}");
                 self.synced.extend((event == "sync").then(|| name.clone()));
                 Ok(Vec::from_iter(self.update(name, resource.filter(|resource| event != "delete" && is_wanted(resource)))))
             }
@@ -73,18 +76,18 @@ impl Tracker {
 }
 
 /// `is_first`: a table gets its header.
-fn print(kind: Kind, format: &GetFormat, changes: &[Change], is_first: bool) -> Result<()> {
-    let mut out = String::new();
-    if let GetFormat::Table = format {
+fn print(kind: Kind, args: &Get, changes: &[Change], is_first: bool) -> Result<()> {
+    let (format, mut out) = (&args.output, String::new());
+    if format.is_table() {
         let resources: Vec<Value> = changes.iter().map(|(_, resource)| resource.clone()).collect();
         let events = ["EVENT"].into_iter().chain(changes.iter().map(|(event, _)| *event));
-        let table = resources_table(kind, &resources, OffsetDateTime::now_utc());
-        out.extend(events.zip(table.lines()).skip(usize::from(!is_first)).map(|(event, line)| format!("{event:<11}{line}\n")));
+        let table = resources_table(kind, &resources, args.layout(), OffsetDateTime::now_utc());
+        out.extend(events.zip(table.lines()).skip(usize::from(!is_first || args.no_headers)).map(|(event, line)| format!("{event:<11}{line}\n")));
     }
     for (event, resource) in changes {
         let document = json!({"event": event, "resource": resource});
         out.push_str(&match format {
-            GetFormat::Table => String::new(),
+            GetFormat::Table | GetFormat::Wide => String::new(),
             GetFormat::Name => format!("{event} {}\n", resource["name"].as_str().unwrap_or_default()),
             GetFormat::Json => format!("{}\n", ikada_model::escape::escape_json(&document.to_string())),
             GetFormat::Yaml => format!("---\n{}", output::yaml(&document)?),
@@ -99,7 +102,7 @@ fn print(kind: Kind, format: &GetFormat, changes: &[Change], is_first: bool) -> 
 /// # Errors
 /// The first connection fails, or a later one is denied.
 pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) -> Result<()> {
-    let mesh = if kind.is_mesh_scoped() { format!("&mesh={}", encode(&args.mesh)) } else { String::new() };
+    let mesh = if kind.is_mesh_scoped() && !args.all_meshes { format!("&mesh={}", encode(&args.mesh)) } else { String::new() };
     let path = format!("/_watch?kinds={kind}{mesh}");
     let is_wanted = |resource: &Value| name.is_none_or(|name| resource["name"] == name) && args.selector.as_ref().is_none_or(|s| s.matches(resource));
     let mut response = client.stream(&path).await.context("cannot watch (Kuma has no watches)")?;
@@ -121,7 +124,7 @@ pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) ->
             }
             // The first state is printed at once, so that its columns line up.
             if is_synced && (is_first || !changes.is_empty()) {
-                print(kind, &args.output, &std::mem::take(&mut changes), std::mem::take(&mut is_first))?;
+                print(kind, args, &std::mem::take(&mut changes), std::mem::take(&mut is_first))?;
             }
         }
         response = reconnect(client, &path).await?;

@@ -108,6 +108,15 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
             kind == Kind::MeshRateLimit && has_gateways() && items(spec, "to").iter().any(|to| to["default"]["local"]["tcp"].is_object()),
             "A tcp rate limit also applies to the TCP and TLS listeners of a gateway. Kuma skips them",
         ),
+        (
+            kind == Kind::MeshGateway && has(&|v| (v["protocol"] == "HTTP" || v["protocol"] == "HTTPS") && v["crossMesh"] != true),
+            "A gateway obeys x-envoy- headers only from a listener's internalCidrs. Kuma obeys those of all private addresses",
+        ),
+        (
+            (kind == Kind::MeshGatewayRoute || is_route && spec["targetRef"]["kind"] == "MeshGateway")
+                && has(&|v| v["scheme"].is_string() && v["port"].is_null()),
+            "A gateway's redirect with a scheme and no port leads to the scheme's port. Kuma keeps the listener's",
+        ),
         (kind == Kind::MeshTrust, "Clients keep checking the server's name, and a MeshTrust applies only with meshServices.mode Exclusive"),
         (
             kind == Kind::MeshIdentity && has(&|v| v["autogenerate"]["enabled"] == true && v["insecureAllowSelfSigned"] != true),

@@ -9,8 +9,8 @@ const AUTH: &str = "multizone.global.kds.auth.type";
 const EXEMPT_ZONES: &str = "multizone.global.kds.auth.exemptZones";
 /// Settings that each node has for itself, and that change what proxies get all the same.
 const LOCAL: [&str; 1] = ["bootstrapServer.params.xdsHost"];
-/// Settings that are checked before, that concern only the store, or that differ by the steps of a migration.
-const LEFT_OUT: [&str; 4] = ["mode", "multizone.zone.name", "multizone.zone.globalAddress", "store.history."];
+/// Settings that are checked before, that concern only the store or Kubernetes, or that differ by the steps of a migration.
+const LEFT_OUT: [&str; 5] = ["mode", "multizone.zone.name", "multizone.zone.globalAddress", "store.history.", "runtime.kubernetes."];
 
 /// `None` if this control plane has no such setting. Kuma spells some keys with other capitals.
 fn find<'a>(config: &'a Value, key: &str) -> Option<&'a Value> {

@@ -1,6 +1,7 @@
-//! `tune`: measures what the tuning page is about, and proposes changes. It changes nothing itself.
+//! `tune`: measures what the tuning page is about, and proposes changes. Only `tune permissions` can write them.
 
 mod concurrency;
+mod permissions;
 mod reachable;
 mod settings;
 mod survey;
@@ -16,8 +17,9 @@ use crate::{
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use ikada_api_types::{cluster::TuneRequest, cluster_status::TuneReport};
+use ikada_traffic::span;
 use serde::Serialize;
-use std::time::Duration;
+use std::{process::ExitCode, time::Duration};
 
 /// The most rows of one table in the whole report.
 const MAX_ROWS: usize = 20;
@@ -30,14 +32,15 @@ It reads the statistics of every connected Envoy, and changes nothing.
 Examples:
   ikadactl tune
   ikadactl tune --mesh shop -o json
-  ikadactl tune reachable web")]
+  ikadactl tune reachable web
+  ikadactl tune permissions")]
 pub struct Tune {
     #[command(subcommand)]
     what: Option<What>,
-    /// Look only at the proxies of this mesh [default: all meshes]
+    /// Look only at the proxies of this mesh [default: all meshes, or for permissions the mesh default]
     #[arg(short, long, global = true)]
     mesh: Option<String>,
-    /// Propose no list for a workload until one of its Envoys has run for this long
+    /// Trust the observed calls of a workload only when one of its Envoys has run for this long
     #[arg(long, global = true, value_parser = ikada_cli::duration, default_value = "1h", value_name = "DURATION")]
     min_observed: Duration,
     /// Stop asking Envoys after this time. The workloads of the remaining ones get no proposal
@@ -59,6 +62,8 @@ Examples:
   ikadactl tune reachable web checkout --min-observed 168h
   ikadactl tune reachable web --print-dataplanes | ikadactl apply -f -")]
     Reachable(Reachable),
+    /// Replace the permissions that allow every client by ones that allow the calls that the Envoys have seen
+    Permissions(permissions::Permissions),
 }
 
 #[derive(Debug, Args)]
@@ -109,11 +114,18 @@ struct Report {
 ///
 /// # Errors
 /// The proxies cannot be listed, or a workload that was named does not exist.
-pub async fn run(root: &Root, args: &Tune) -> Result<()> {
+pub async fn run(root: &Root, args: &Tune) -> Result<ExitCode> {
     let client = Client::new(root)?;
+    match &args.what {
+        Some(What::Permissions(wanted)) => permissions::run(&client, args, wanted).await,
+        _ => report(client, args).await.map(|()| ExitCode::SUCCESS),
+    }
+}
+
+async fn report(client: Client, args: &Tune) -> Result<()> {
     let all_meshes = inventory::meshes(&client).await?;
     let meshes = match &args.mesh {
-        Some(mesh) if !all_meshes.contains(mesh) => bail!("there is no mesh {mesh:?}"),
+        Some(mesh) if !all_meshes.contains(mesh) => bail!("there is no mesh {mesh:?}{}", ikada_model::spelling::suggestion(mesh, &all_meshes)),
         Some(mesh) => vec![mesh.clone()],
         None => all_meshes,
     };
@@ -170,14 +182,4 @@ fn bounded_table(header: &[&str], mut rows: Vec<Vec<String>>, limit: usize) -> S
     let more = rows.len().saturating_sub(limit);
     rows.truncate(limit);
     crate::base::table::render(header, &rows) + &if more == 0 { String::new() } else { format!("and {more} more, which -o json lists\n") }
-}
-
-/// A time in its largest whole unit.
-fn span(seconds: u64) -> String {
-    match seconds {
-        0..60 => format!("{seconds}s"),
-        60..3600 => format!("{}m", seconds / 60),
-        3600..172_800 => format!("{}h", seconds / 3600),
-        _ => format!("{}d", seconds / 86_400),
-    }
 }

@@ -28,9 +28,9 @@ pub struct Install {
     /// Read settings from this YAML or JSON file; - means standard input, and later files override earlier ones
     #[arg(long, alias = "transparent-proxy-config", value_name = "FILE")]
     config_file: Vec<PathBuf>,
-    /// Apply these settings on top of those from files
+    /// Apply these settings, or the file at this absolute path, on top of those from files (repeatable)
     #[arg(long, value_name = "YAML")]
-    config: Option<String>,
+    config: Vec<String>,
     /// Install the rules in this firewall [default: the first one that works]
     #[arg(long, value_enum)]
     pub firewall: Option<Firewall>,
@@ -50,7 +50,7 @@ pub struct Install {
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_ENABLED", switch = None)]
     redirect_inbound: Option<bool>,
     /// Continue even if port 22 is in use and not excluded; this can lock you out
-    #[arg(long, switch = false)]
+    #[arg(long, env = "IKADA_TRANSPARENT_PROXY_REDIRECT_SSH", switch = false)]
     pub redirect_ssh: bool,
     /// Redirect inbound connections to this port of Envoy [default: 15006]
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_REDIRECT_INBOUND_PORT", value_name = "PORT")]
@@ -91,13 +91,20 @@ pub struct Install {
     /// Drop packets that conntrack marks as invalid; they can reset a redirected connection
     #[arg(long, env = "KUMA_TRANSPARENT_PROXY_DROP_INVALID_PACKETS", switch = None)]
     drop_invalid_packets: Option<bool>,
+    #[arg(long, hide = true, switch = false)]
+    iptables_logs: bool,
 }
 
 impl Install {
     /// Files and flags together.
     pub fn config(&self) -> anyhow::Result<Config> {
         let mut layers = config::layers(&self.config_file)?;
-        layers.extend(self.config.as_deref().map(config::layer).transpose().context("--config")?);
+        for given in &self.config {
+            layers.extend(if given.starts_with('/') { config::layers(&[given.into()])? } else { vec![config::layer(given).context("--config")?] });
+        }
+        if self.iptables_logs {
+            tracing::warn!("--iptables-logs has no effect: trace packets with `nft monitor trace`");
+        }
         let inbound = json!({"enabled": self.redirect_inbound, "port": self.redirect_inbound_port,
             "excludePorts": self.exclude_inbound_ports, "excludePortsForIPs": self.exclude_inbound_ips});
         let outbound = json!({"port": self.redirect_outbound_port, "excludePorts": self.exclude_outbound_ports,

@@ -9,6 +9,7 @@ mod iptables;
 mod nftables;
 mod precedence;
 mod rules;
+pub mod validator;
 mod values;
 mod watch;
 

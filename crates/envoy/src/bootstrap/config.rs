@@ -49,7 +49,8 @@ pub fn generate(request: &BootstrapRequest, subject: &Subject<'_>, params: &Boot
     let over_ads = json!({"ads": {}, "initialFetchTimeout": "0s", "resourceApiVersion": "V3"});
     let ads_type = if request.has_feature("feature-delta-grpc") { "DELTA_GRPC" } else { "GRPC" };
     root.insert("dynamicResources".into(), json!({"ldsConfig": over_ads, "cdsConfig": over_ads, "adsConfig": g.api_config(ads_type)}));
-    if params.hds_enabled && request.proxy_type == ProxyKind::Dataplane {
+    // The health of a Pod comes from its status.
+    if params.hds_enabled && request.proxy_type == ProxyKind::Dataplane && subject.resource.kubernetes_uid().is_none() {
         root.insert("hdsConfig".into(), g.api_config("GRPC"));
     }
     root.insert("staticResources".into(), g.static_resources());

@@ -120,12 +120,11 @@ fn add_instances(out: &mut Localities, mesh_view: &MeshView<'_>, service: &Resou
 fn inbounds<'a>(mesh_view: &MeshView<'a>, service: &Resource, spec: &MeshService) -> Vec<(&'a Arc<Resource>, &'a Dataplane, &'a Inbound)> {
     let (mesh_name, selector) = (service.mesh(), &spec.selector);
     let selected: Vec<&Arc<Resource>> = if let Some(wanted) = &selector.dataplane_tags {
-        match wanted.get(TAG_SERVICE) {
-            Some(s) => mesh_view.world.dataplanes_of_service(mesh_name, s).collect(),
-            None => mesh_view.world.list_in(Kind::Dataplane, mesh_name).collect(),
-        }
+        mesh_view.world.dataplanes_for_tags(mesh_name, wanted)
     } else if let Some(named) = &selector.dataplane_ref {
-        mesh_view.world.find(Kind::Dataplane, mesh_name, &named.name).into_iter().collect()
+        // A VM can take the name of a Pod before the Pod has its Dataplane.
+        let may_serve = |dataplane: &&Arc<Resource>| dataplane.kubernetes_uid().is_some() || !service.is_derived_from_kubernetes();
+        mesh_view.world.find(Kind::Dataplane, mesh_name, &named.name).filter(may_serve).into_iter().collect()
     } else if let Some(wanted) = &selector.dataplane_labels {
         mesh_view.world.dataplanes_with_labels(mesh_name, &wanted.match_labels).collect()
     } else {

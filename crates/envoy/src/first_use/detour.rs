@@ -1,9 +1,12 @@
 //! The filter chains that hold a connection to a virtual IP until its listener is loaded, and the addresses that are certain to reach them.
 //!
-//! They match whole pools of virtual IPs. Envoy drains a chain that changes, so they must not depend on the services.
+//! They match whole pools of virtual IPs. Envoy drains a chain that changes, so they must not depend on the services. The range of
+//! ClusterIPs also has Services outside the mesh, whose connections must pass. So each ClusterIP of the mesh has a chain of its own.
 
+use super::marks::Content;
 use crate::{
     context::{Generated, type_urls},
+    memo::Remembered,
     view::ProxyView,
     wire::{
         encode::encode,
@@ -35,6 +38,7 @@ use prost::Message;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
 
 /// The listener filters that leave a connection's addresses and bytes as they are.
@@ -93,11 +97,61 @@ pub(super) struct Detour {
     taken: Vec<Range>,
     /// Envoy hands a connection without a listener of its own to one that has its port on every address.
     wildcard_ports: BTreeSet<u16>,
+    /// The ClusterIPs that have chains, for each listener.
+    cluster_ips: Vec<Arc<BTreeSet<SocketAddr>>>,
+}
+
+/// A passthrough listener and the ClusterIPs of a proxy.
+#[derive(PartialEq, Eq, Hash)]
+struct ClusterIpsKey(Content, Arc<BTreeSet<SocketAddr>>);
+
+impl Remembered for ClusterIpsKey {
+    type Value = (Generated, Arc<BTreeSet<SocketAddr>>);
+    const LIMIT: usize = 64 << 20;
+    fn weight((listener, _): &Self::Value) -> usize {
+        512 + 2 * listener.bytes.len()
+    }
+}
+
+fn with_chains(listener: &Generated, filter_chains: Vec<FilterChain>) -> Generated {
+    let chains = encode(&Listener { filter_chains, ..Default::default() });
+    of_bytes(type_urls::LISTENER, &listener.name, [&listener.bytes[..], &chains[..]].concat())
+}
+
+fn chain(name: &str, port: Option<u32>, ranges: &[Range], filters: &[Filter]) -> FilterChain {
+    let prefix_ranges = ranges.iter().map(|range| CidrRange { address_prefix: range.first.to_string(), prefix_len: u32v(range.length) }).collect();
+    FilterChain {
+        name: port.map_or_else(|| name.to_owned(), |port| format!("{name}_{port}")),
+        filter_chain_match: Some(FilterChainMatch { destination_port: port.and_then(u32v), prefix_ranges, ..Default::default() }),
+        filters: filters.to_vec(),
+        ..Default::default()
+    }
+}
+
+/// The ranges and the ports that the chains of a listener match.
+fn matched(listener: &Listener) -> (BTreeSet<Range>, BTreeSet<u32>) {
+    let matches = || listener.filter_chains.iter().filter_map(|chain| chain.filter_chain_match.as_ref());
+    let range = |cidr: &CidrRange| Some(Range::new(cidr.address_prefix.parse().ok()?, cidr.prefix_len.unwrap_or_default().value));
+    (matches().flat_map(|m| &m.prefix_ranges).filter_map(range).collect(), matches().filter_map(|m| Some(m.destination_port?.value)).collect())
+}
+
+/// Adds chains for the ClusterIPs of the listener's family that no other chain names, and returns those addresses.
+fn hold_cluster_ips(resource: &Generated, all: &BTreeSet<SocketAddr>) -> (Generated, Arc<BTreeSet<SocketAddr>>) {
+    let listener = Listener::decode(&*resource.bytes).unwrap_or_default();
+    let is_ipv6 = listener.address.as_ref().and_then(socket_of).is_some_and(|address| address.is_ipv6());
+    let ((ranges, ports), filters) = (matched(&listener), filters());
+    let alone = |address: &SocketAddr| Range::new(address.ip(), u32::MAX);
+    let held: BTreeSet<SocketAddr> = all.iter().filter(|a| a.is_ipv6() == is_ipv6 && !ranges.contains(&alone(a))).copied().collect();
+    let own_port = |address: &SocketAddr| Some(u32::from(address.port())).filter(|port| ports.contains(port));
+    let wanted: BTreeSet<(Range, Option<u32>)> = held.iter().map(|address| (alone(address), own_port(address))).collect();
+    budget::bytes(2048 * wanted.len());
+    let chains = wanted.into_iter().map(|(range, port)| chain(&format!("{NAME}_{}", range.first), port, &[range], &filters)).collect();
+    (with_chains(resource, chains), Arc::new(held))
 }
 
 impl Detour {
     /// Adds the chains to the outbound passthrough listeners among a proxy's own resources.
-    pub(super) fn add(proxy: &ProxyView<'_>, own: &mut [Generated]) -> Detour {
+    pub(super) fn add(proxy: &ProxyView<'_>, own: &mut [Generated], cluster_ips: &Arc<BTreeSet<SocketAddr>>) -> Detour {
         let mut detour = Detour::default();
         let passthrough = ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family));
         for resource in own.iter_mut().filter(|resource| resource.type_url == type_urls::LISTENER) {
@@ -107,8 +161,13 @@ impl Detour {
             if passthrough.iter().any(|name| **name == *resource.name)
                 && let Some(filter_chains) = detour.chains(resource, &proxy.world.settings().virtual_ip_pools)
             {
-                let chains = encode(&Listener { filter_chains, ..Default::default() });
-                *resource = of_bytes(type_urls::LISTENER, &resource.name, [&resource.bytes[..], &chains[..]].concat());
+                *resource = with_chains(resource, filter_chains);
+                if !cluster_ips.is_empty() {
+                    let key = ClusterIpsKey(Content(resource.clone()), cluster_ips.clone());
+                    let (listener, held) = proxy.memo.intern(key, || hold_cluster_ips(resource, cluster_ips));
+                    *resource = listener;
+                    detour.cluster_ips.push(held);
+                }
             }
         }
         detour
@@ -123,9 +182,7 @@ impl Detour {
             return None;
         }
         let is_ipv6 = socket_of(listener.address.as_ref()?)?.is_ipv6();
-        let matches = || listener.filter_chains.iter().filter_map(|chain| chain.filter_chain_match.as_ref());
-        let range = |cidr: &CidrRange| Some(Range::new(cidr.address_prefix.parse().ok()?, cidr.prefix_len.unwrap_or_default().value));
-        let mut others: BTreeSet<Range> = matches().flat_map(|m| &m.prefix_ranges).filter_map(range).collect();
+        let (mut others, ports) = matched(&listener);
         // A chain without ranges has them all, and Envoy rejects two chains with the same match.
         let is_free = |pool: &Range| pool.first.is_ipv6() == is_ipv6 && pool.length > 0 && !others.contains(pool);
         let mut widest: Vec<Range> = Vec::new();
@@ -141,22 +198,9 @@ impl Detour {
         self.taken.extend(others);
         self.pools.extend(&widest);
         // Envoy looks at the port first, and then at no chain that is for all ports.
-        let ports: BTreeSet<u32> = matches().filter_map(|m| Some(m.destination_port?.value)).collect();
-        let prefix_ranges: Vec<_> =
-            widest.iter().map(|pool| CidrRange { address_prefix: pool.first.to_string(), prefix_len: u32v(pool.length) }).collect();
         let filters = filters();
         budget::bytes(1024 * (1 + ports.len()));
-        let chain = |port: Option<u32>| FilterChain {
-            name: port.map_or_else(|| NAME.to_owned(), |port| format!("{NAME}_{port}")),
-            filter_chain_match: Some(FilterChainMatch {
-                destination_port: port.and_then(u32v),
-                prefix_ranges: prefix_ranges.clone(),
-                ..Default::default()
-            }),
-            filters: filters.clone(),
-            ..Default::default()
-        };
-        Some([None].into_iter().chain(ports.into_iter().map(Some)).map(chain).collect())
+        Some([None].into_iter().chain(ports.into_iter().map(Some)).map(|port| chain(NAME, port, &widest, &filters)).collect())
     }
 
     /// Whether no connection is held.
@@ -170,7 +214,8 @@ impl Detour {
         let address = socket_of(found.address.as_ref()?)?;
         let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(address.ip()));
         let is_virtual = !found.bind_to_port?.value && found.additional_addresses.is_empty();
-        (is_virtual && is_in(&self.pools) && !is_in(&self.taken) && !self.wildcard_ports.contains(&address.port())).then_some(address)
+        let has_chain = is_in(&self.pools) && !is_in(&self.taken) || self.cluster_ips.iter().any(|held| held.contains(&address));
+        (is_virtual && has_chain && !self.wildcard_ports.contains(&address.port())).then_some(address)
     }
 }
 

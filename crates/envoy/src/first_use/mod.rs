@@ -18,7 +18,7 @@ use crate::{
 use detour::Detour;
 use ikada_policy::TypedMatch;
 use marks::{Surroundings, named_in};
-use std::sync::Arc;
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 /// What of a proxy's configuration waits for a first use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct FirstUse {
 pub(crate) fn finish(
     proxy: &ProxyView<'_>,
     rules: &TypedMatch,
-    outbounds: &[Outbound],
+    (outbounds, cluster_ips): (&[Outbound], &Arc<BTreeSet<SocketAddr>>),
     mut set: ResourceSet,
 ) -> Result<(Vec<Generated>, FirstUse), GenerateError> {
     let is_patched = proxy_patch::applies(proxy, rules);
@@ -44,7 +44,7 @@ pub(crate) fn finish(
         if is_mixed { split(&generated, proxy_patch::patch(proxy, rules, outbounds, set)?) } else { (set.take_shared(), set.finish()?) };
     let changed = changed(&shared.clusters, &generated.clusters).chain(changed(&shared.listeners, &generated.listeners));
     let obstacle = if is_patched { patches::obstacle(proxy.memo, own.iter().chain(changed)) } else { None };
-    let detour = Detour::add(proxy, &mut own);
+    let detour = Detour::add(proxy, &mut own, cluster_ips);
     let obstacle =
         obstacle.or_else(|| detour.is_empty().then(|| "no outbound passthrough listener can hold a connection to a virtual IP".to_owned()));
     if obstacle.is_some() {

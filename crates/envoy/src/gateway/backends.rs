@@ -2,7 +2,7 @@
 
 use super::{
     Reached, RoutedBackend,
-    chains::{BUFFER_BYTES, edge_http2},
+    edge::{BUFFER_BYTES, edge_http2},
     legacy::{self, ClusterPolicies, Legacy},
 };
 use crate::{

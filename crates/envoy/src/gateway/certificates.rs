@@ -1,5 +1,6 @@
 //! The TLS of a gateway's listeners. Certificates are checked here, because Envoy would leave a listener with a bad one closed for good.
 
+use super::client_cas;
 use crate::{
     CredentialsFlaw, Read,
     context::{GenerateError, Generated, type_urls},
@@ -14,12 +15,13 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use envoy_types::pb::envoy::{
     config::core::v3::{self as core, TransportSocket, data_source::Specifier},
     extensions::transport_sockets::tls::v3::{
-        CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, TlsCertificate, TlsParameters, secret, tls_parameters::TlsProtocol,
+        CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret, TlsCertificate, TlsParameters, common_tls_context::ValidationContextType,
+        secret, tls_parameters::TlsProtocol,
     },
 };
 use ikada_model::{
     Kind, Resource,
-    kinds::mesh_gateway::{self, DataSource, MeshGateway, Protocol, TlsMode},
+    kinds::mesh_gateway::{DataSource, MeshGateway, Protocol},
 };
 use ikada_pki::{PemPair, ServerKey, server_bundle};
 use ikada_policy::{budget, gateway::Listener, identity::add_pem};
@@ -30,9 +32,9 @@ use std::{collections::BTreeMap, sync::Arc};
 const HIDDEN: &str = "[redacted]";
 const SAME_KEY_TYPE: &str = "the other certificate has the same type of key; give one for RSA and one for ECDSA";
 /// A write checks the certificates of this many listeners.
-const MOST_CHECKED: usize = 256;
+pub(super) const MOST_CHECKED: usize = 256;
 /// Checking an RSA key takes about as long as this many steps.
-const STEPS_OF_CHECK: usize = 4096;
+pub(super) const STEPS_OF_CHECK: usize = 4096;
 
 /// The certificates that the listeners of a gateway present.
 #[derive(Default)]
@@ -61,13 +63,21 @@ impl Certificates {
         if presented.is_empty() {
             return Err(invalid("it has no tls.certificates".to_owned()));
         }
+        let client_cas = listener.spec.frontend_validation().map(|conf| {
+            let secret = client_cas::secret(proxy, &listener.key, conf);
+            let name = secret.name.to_string();
+            self.secrets.insert(name.clone(), secret);
+            ValidationContextType::ValidationContextSdsSecretConfig(SdsSecretConfig { name, sds_config: Some(ads()) })
+        });
+        let require_client_certificate = boolv(client_cas.is_some());
         let context = CommonTlsContext {
+            validation_context_type: client_cas,
             tls_params: Some(TlsParameters { tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32, ..Default::default() }),
             tls_certificate_sds_secret_configs: presented.into_iter().map(|(_, name)| SdsSecretConfig { name, sds_config: Some(ads()) }).collect(),
             alpn_protocols: if listener.spec.protocol == Protocol::Https { vec!["h2".to_owned(), "http/1.1".to_owned()] } else { Vec::new() },
             ..Default::default()
         };
-        let server = DownstreamTlsContext { common_tls_context: Some(context), require_client_certificate: boolv(false), ..Default::default() };
+        let server = DownstreamTlsContext { common_tls_context: Some(context), require_client_certificate, ..Default::default() };
         Ok(transport_socket(TLS, &server))
     }
 
@@ -103,8 +113,12 @@ impl Certificates {
 }
 
 fn load<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Result<(ServerKey, PemPair), String> {
+    server_bundle(&read_pem(source, find_secret)?).map_err(|flaw| flaw.to_string())
+}
+
+pub(super) fn read_pem<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Result<String, String> {
     let decoded = |text: &str| STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or("it is not PEM text".to_owned());
-    let pem = match source {
+    Ok(match source {
         DataSource { secret: Some(name), .. } => {
             let secret = find_secret(name).ok_or_else(|| format!("there is no Secret {name:?}"))?;
             decoded(secret.spec.value()["data"].as_str().unwrap_or_default())?
@@ -112,14 +126,13 @@ fn load<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Re
         DataSource { inline: Some(text), .. } => decoded(text)?,
         DataSource { inline_string: Some(text), .. } => text.clone(),
         _ => return Err("files of the control plane are not read; use secret, inline or inlineString".to_owned()),
-    };
-    server_bundle(&pem).map_err(|flaw| flaw.to_string())
+    })
 }
 
 /// Why the gateways of a MeshGateway cannot be configured, as far as its certificates are the cause.
 pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFlaw> {
     let find_secret = |name: &str| world.find(Kind::Secret, gateway.mesh(), name);
-    let listeners = gateway.view::<MeshGateway>()?.listeners().iter().enumerate().filter(|(_, listener)| terminates(listener));
+    let listeners = gateway.view::<MeshGateway>()?.listeners().iter().enumerate().filter(|(_, listener)| listener.terminates_tls());
     listeners.take(MOST_CHECKED).find_map(|(at, listener)| {
         let mut keys = Vec::new();
         listener.tls.iter().flat_map(|tls| &tls.certificates).enumerate().find_map(|(i, source)| {
@@ -135,12 +148,6 @@ pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFla
             Some(CredentialsFlaw { why: format!("conf.listeners[{at}].tls.certificates[{i}]: {why}"), lacks_secret })
         })
     })
-}
-
-/// Whether a listener presents certificates of its own.
-pub(super) fn terminates(listener: &mesh_gateway::Listener) -> bool {
-    listener.protocol == Protocol::Https
-        || listener.protocol == Protocol::Tls && listener.tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Terminate)
 }
 
 fn secret_of(name: &str, pair: &PemPair, redacted: bool) -> Generated {

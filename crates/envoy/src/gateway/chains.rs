@@ -2,47 +2,34 @@
 
 use super::{
     backends::Backends,
-    certificates::{Certificates, terminates},
+    certificates::Certificates,
+    cors,
+    edge::{self, BUFFER_BYTES},
     legacy, routes,
     table::{route_kind, virtual_hosts},
+    unrouted::Unrouted,
 };
 use crate::{
     context::{GenerateError, Generated, type_urls},
     policies,
     view::{ProxyView, Refusal},
     wire::{
-        encode::pack,
         hcm::{http, manager, tcp_proxy},
         naming::{SENDER, gateway_listener},
-        proto::{ads, boolv, seconds, socket, u32v},
-        resources::{Chain, HCM, Hcm, ListenerItem, NetworkFilter, ProxyPart, encoded, http_filter, network_filter},
+        proto::{ads, boolv, socket, u32v},
+        resources::{Chain, HCM, Hcm, ListenerItem, NetworkFilter, ProxyPart, encoded, network_filter},
         tls,
     },
 };
-use envoy_types::pb::{
-    envoy::{
-        config::{
-            core::v3::{
-                Http2ProtocolOptions, HttpProtocolOptions, TrafficDirection, TypedExtensionConfig,
-                http_protocol_options::HeadersWithUnderscoresAction,
-            },
-            listener::v3::{self as envoy_listener, FilterChainMatch},
-        },
-        extensions::{
-            compression::gzip::compressor::v3::Gzip,
-            filters::{
-                http::compressor::v3::{Compressor, compressor::ResponseDirectionConfig},
-                network::{
-                    http_connection_manager::v3::{
-                        HttpConnectionManager, Rds,
-                        http_connection_manager::{PathWithEscapedSlashesAction, RouteSpecifier},
-                    },
-                    tcp_proxy::v3::tcp_proxy::{ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight},
-                },
-            },
-        },
+use envoy_types::pb::envoy::{
+    config::{
+        core::v3::TrafficDirection,
+        listener::v3::{self as envoy_listener, FilterChainMatch},
     },
-    google::protobuf::Duration,
+    extensions::filters::network::{
+        http_connection_manager::v3::{Rds, http_connection_manager::RouteSpecifier},
+        tcp_proxy::v3::tcp_proxy::{ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight},
+    },
 };
 use ikada_model::{Kind, Resource, Tags};
 use ikada_policy::{
@@ -50,15 +37,6 @@ use ikada_policy::{
     gateway::{Host, Listener, Port, hostname},
 };
 use std::sync::Arc;
-
-/// Envoy's advice for proxies that face untrusted clients.
-pub(super) const BUFFER_BYTES: u32 = 32 << 10;
-const MAX_STREAMS: u32 = 100;
-
-/// HTTP/2 with the small windows of the same advice.
-pub(super) fn edge_http2() -> Http2ProtocolOptions {
-    Http2ProtocolOptions { initial_stream_window_size: u32v(64 << 10), initial_connection_window_size: u32v(1 << 20), ..Default::default() }
-}
 
 /// Collects the resources of all ports.
 pub(super) struct Builder<'p, 'a> {
@@ -82,6 +60,7 @@ impl Builder<'_, '_> {
             traffic_direction: TrafficDirection::Inbound as i32,
             per_connection_buffer_limit_bytes: u32v(BUFFER_BYTES),
             enable_reuse_port: boolv(true),
+            listener_filters: port.has_proxy_protocol().then(edge::proxy_protocol).into_iter().collect(),
             ..Default::default()
         };
         let mut item = ListenerItem { listener, chains: self.chains(gateway, port, &name)?, part: ProxyPart::System };
@@ -104,12 +83,18 @@ impl Builder<'_, '_> {
         for listeners in port.chains() {
             let Some(first) = listeners.first() else { continue };
             let hosts = virtual_hosts(kind, port, listeners, self.matched, &older);
-            if hosts.is_empty() && port.has_server_names() {
+            let is_unused = hosts.is_empty() && port.has_server_names();
+            if is_unused && !port.is_http() {
                 continue;
             }
-            let mut chain = self.secure(gateway, port, first)?;
+            let mut chain = match self.secure(gateway, port, first) {
+                // A listener may be written before its certificate and its routes. That must not stop the others.
+                Err(_) if is_unused => continue,
+                chain => chain?,
+            };
             let routes = format!("{name}:{}", if port.has_server_names() { first.key.hostname.as_str() } else { hostname::ANY });
-            let filter = budget::for_kind(kind, || if port.is_http() { self.requests(port, &routes, &hosts) } else { self.connections(&hosts) })?;
+            let filter =
+                budget::for_kind(kind, || if port.is_http() { self.requests(port, listeners, &routes, &hosts) } else { self.connections(&hosts) })?;
             chain.filters.extend(filter);
             chains.push(chain);
         }
@@ -137,18 +122,23 @@ impl Builder<'_, '_> {
         let server_names = Some(&listener.key.hostname).filter(|name| *name != hostname::ANY).cloned().into_iter().collect();
         Ok(Chain {
             filter_chain_match: Some(FilterChainMatch { server_names, ..of_tls }),
-            transport_socket: terminates(listener.spec).then(|| self.certificates.terminate(self.proxy, gateway, listener)).transpose()?,
+            transport_socket: listener.spec.terminates_tls().then(|| self.certificates.terminate(self.proxy, gateway, listener)).transpose()?,
             ..Chain::default()
         })
     }
 
-    fn requests(&mut self, port: &Port<'_>, name: &str, hosts: &[Host<'_>]) -> Result<Option<NetworkFilter>, Refusal> {
-        let mut hcm = manager(&self.proxy.dataplane.identifying_service(), &self.proxy.known_internal(), name, "", Vec::new());
-        face_the_internet(&mut hcm.manager);
+    fn requests(&mut self, port: &Port<'_>, listeners: &[Listener<'_>], name: &str, hosts: &[Host<'_>]) -> Result<Option<NetworkFilter>, Refusal> {
+        // Validation makes the listeners of a filter chain agree.
+        let Some(first) = listeners.first() else { return Ok(None) };
+        let internal = edge::internal_networks(self.proxy, port, first.spec);
+        let mut hcm = manager(&self.proxy.dataplane.identifying_service(), &internal, name, "", Vec::new());
+        edge::face_the_internet(&mut hcm.manager, first.spec);
         crate::parts::web_sockets::accept(self.proxy, &mut hcm);
         hcm.routes.ignore_port_in_host_matching = true;
         hcm.routes.request_headers_to_remove = vec![SENDER.to_owned()];
         hcm.routes.virtual_hosts = routes::virtual_hosts(self.proxy, &mut self.backends, port, hosts)?;
+        hcm.routes.virtual_hosts.extend(Unrouted::of(port, listeners, hosts).virtual_hosts(port, first));
+        cors::add_filter(&mut hcm);
         Ok(Some(http(hcm)))
     }
 
@@ -185,27 +175,4 @@ impl Builder<'_, '_> {
         let listener = envoy_listener::Listener { filter_chains: item.chains.into_iter().map(Chain::finish).collect(), ..item.listener };
         self.resources.push(encoded(type_urls::LISTENER, &listener.name, &listener));
     }
-}
-
-/// Sets what a connection manager needs for clients that nobody has authenticated.
-fn face_the_internet(manager: &mut HttpConnectionManager) {
-    manager.server_name = "Kuma Gateway".to_owned();
-    manager.use_remote_address = boolv(true);
-    manager.normalize_path = boolv(true);
-    manager.merge_slashes = true;
-    manager.path_with_escaped_slashes_action = PathWithEscapedSlashesAction::UnescapeAndRedirect as i32;
-    manager.request_headers_timeout = Some(Duration { seconds: 0, nanos: 500_000_000 });
-    manager.stream_idle_timeout = seconds(routes::STREAM_IDLE);
-    manager.common_http_protocol_options = Some(HttpProtocolOptions {
-        idle_timeout: seconds(300),
-        headers_with_underscores_action: HeadersWithUnderscoresAction::RejectRequest as i32,
-        ..Default::default()
-    });
-    manager.http2_protocol_options = Some(Http2ProtocolOptions { max_concurrent_streams: u32v(MAX_STREAMS), allow_connect: true, ..edge_http2() });
-    let gzip = Compressor {
-        compressor_library: Some(TypedExtensionConfig { name: "gzip".to_owned(), typed_config: Some(pack(&Gzip::default())) }),
-        response_direction_config: Some(ResponseDirectionConfig { disable_on_etag_header: true, ..Default::default() }),
-        ..Default::default()
-    };
-    manager.http_filters.splice(..0, [policies::request_counter(), http_filter("gzip-compress", &gzip)]);
 }

@@ -6,10 +6,14 @@
 mod backends;
 mod certificates;
 mod chains;
+mod client_cas;
+mod cors;
+mod edge;
 mod legacy;
 mod mesh_routes;
 mod routes;
 mod table;
+mod unrouted;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -25,6 +29,7 @@ use crate::{
 use backends::{Backend, Backends};
 use certificates::Certificates;
 pub use certificates::listener_flaw;
+pub use client_cas::{CLIENT_CA_PREFIX, client_ca_flaw};
 use envoy_types::pb::{
     envoy::service::runtime::v3::Runtime,
     google::protobuf::{Struct, Value, value},

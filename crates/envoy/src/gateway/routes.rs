@@ -1,6 +1,9 @@
 //! The virtual hosts and routes of a gateway's HTTP listeners.
 
-use super::backends::{Backends, Share};
+use super::{
+    backends::{Backends, Share},
+    cors,
+};
 use crate::{
     policies::{
         conf::{decimal, fraction},
@@ -21,7 +24,7 @@ use envoy_types::pb::envoy::config::{
         query_parameter_matcher::QueryParameterMatchSpecifier,
         redirect_action::{PathRewriteSpecifier, SchemeRewriteSpecifier},
         route::Action,
-        route_action::{ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy},
+        route_action::{ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy, UpgradeConfig},
         route_match::PathSpecifier,
         virtual_host::TlsRequirementType,
         weighted_cluster::ClusterWeight,
@@ -40,7 +43,7 @@ use ikada_model::{
 };
 use ikada_policy::{
     budget,
-    gateway::{Entry, Host, Listener, Port, hostname, ordered},
+    gateway::{Entry, Host, Listener, Port, ordered},
 };
 
 /// Seconds for which a request may be idle unless a policy says otherwise.
@@ -48,39 +51,40 @@ pub(super) const STREAM_IDLE: i64 = 5;
 const NO_ROUTES: &str = "This is a Kuma MeshGateway. No routes match this MeshGateway!\n";
 const NO_BACKENDS: &str = "The matching rule of this MeshGateway has no backends.\n";
 
-/// The virtual hosts of one filter chain. Without any, one that answers every request with 404.
+/// The virtual hosts of one filter chain.
 pub(super) fn virtual_hosts<'a>(
     proxy: &ProxyView<'a>,
     backends: &mut Backends<'a>,
     port: &Port<'_>,
     hosts: &[Host<'_>],
 ) -> Result<Vec<VirtualHost>, Refusal> {
-    let is_secure = port.protocol == Protocol::Https || port.is_cross_mesh();
     let mut builder = Routes { proxy, backends, sender: headers::option(SENDER, &sender(proxy.dataplane), HeaderAppendAction::default()) };
     let mut all = Vec::with_capacity(hosts.len());
     for host in hosts {
         let routes = ordered(&host.rules).iter().map(|entry| builder.route(host.listener, entry)).collect::<Result<_, _>>()?;
-        all.push(virtual_host(&host.name, is_secure, routes));
-    }
-    if all.is_empty() {
-        all.push(virtual_host(hostname::ANY, is_secure, Vec::new()));
+        all.push(virtual_host(&host.name, port, host.listener, routes));
     }
     Ok(all)
 }
 
-fn virtual_host(name: &str, is_secure: bool, mut routes: Vec<Route>) -> VirtualHost {
+/// Without routes, it answers every request with 404.
+pub(super) fn virtual_host(name: &str, port: &Port<'_>, listener: &Listener<'_>, mut routes: Vec<Route>) -> VirtualHost {
     budget::bytes(size_of::<VirtualHost>() + size_of::<Route>() + 2 * name.len());
     if routes.is_empty() {
-        let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
-        routes.push(Route { r#match: Some(everything), action: Some(answer(404, NO_ROUTES)), ..Default::default() });
+        routes.push(answer_all(404, NO_ROUTES));
     }
     let mut host = VirtualHost { name: name.to_owned(), domains: vec![name.to_owned()], routes, ..Default::default() };
-    if is_secure {
+    if port.protocol == Protocol::Https || port.is_cross_mesh() {
         host.require_tls = TlsRequirementType::All as i32;
-        let header = headers::option("Strict-Transport-Security", "max-age=31536000; includeSubDomains", HeaderAppendAction::OverwriteIfExistsOrAdd);
-        host.response_headers_to_add.extend(header);
+        let header = |value: String| headers::option("Strict-Transport-Security", &value, HeaderAppendAction::OverwriteIfExistsOrAdd);
+        host.response_headers_to_add.extend(listener.spec.hsts.unwrap_or_default().header().and_then(header));
     }
     host
+}
+
+pub(super) fn answer_all(status: u32, text: &str) -> Route {
+    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
+    Route { r#match: Some(everything), action: Some(answer(status, text)), ..Default::default() }
 }
 
 fn answer(status: u32, text: &str) -> Action {
@@ -133,7 +137,12 @@ impl Routes<'_, '_> {
                     let runtime_fraction = Some(RuntimeFractionalPercent { default_value, ..Default::default() });
                     action.request_mirror_policies.push(RequestMirrorPolicy { cluster: mirror.cluster, runtime_fraction, ..Default::default() });
                 }
-                (FilterType::RequestRedirect | FilterType::UrlRewrite | FilterType::RequestMirror, _) => {}
+                (FilterType::Cors, Some(_)) => filter.cors.iter().for_each(|conf| cors::edit_route(&mut route, conf)),
+                (FilterType::WebSocket, Some(action)) => {
+                    let enabled = boolv(filter.web_socket.is_some_and(|conf| conf.enabled));
+                    action.upgrade_configs = vec![UpgradeConfig { upgrade_type: "websocket".to_owned(), enabled, ..Default::default() }];
+                }
+                (FilterType::RequestRedirect, _) | (_, None) => {}
             }
         }
         Ok(route)
@@ -244,12 +253,20 @@ fn rewrite(action: &mut RouteAction, conf: &UrlRewrite, entry: &Entry<'_>) {
 }
 
 fn redirect_action(conf: &RequestRedirect, listener: &Listener<'_>, entry: &Entry<'_>) -> RedirectAction {
+    let default_port = match conf.scheme.as_deref() {
+        None => listener.spec.port,
+        // Envoy writes no port after a new host. After the request's host it would keep the request's port.
+        Some(_) if conf.hostname.is_some() => 0,
+        Some(scheme) if scheme.eq_ignore_ascii_case("https") => 443,
+        Some(scheme) if scheme.eq_ignore_ascii_case("http") => 80,
+        Some(_) => listener.spec.port,
+    };
     RedirectAction {
         scheme_rewrite_specifier: conf.scheme.clone().map(SchemeRewriteSpecifier::SchemeRedirect),
         host_redirect: conf.hostname.clone().unwrap_or_default(),
-        port_redirect: conf.port.unwrap_or(listener.spec.port),
+        port_redirect: conf.port.unwrap_or(default_port),
         path_rewrite_specifier: conf.path.as_ref().map(|path| new_path(path, entry)),
         response_code: redirect_code(conf.status_code) as i32,
-        strip_query: true,
+        strip_query: conf.keep_query != Some(true),
     }
 }

@@ -4,9 +4,9 @@ use super::mesh_routes;
 use ikada_model::{Kind, Resource};
 use ikada_policy::{
     Matched, budget,
-    gateway::{Host, Listener, Port, hosts_of_gateway_routes},
+    gateway::{Host, Listener, Port, hostname, hosts_of_gateway_routes},
 };
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 /// MeshHTTPRoute or MeshTCPRoute if the gateway has any for the protocol of this port, and otherwise MeshGatewayRoute.
 pub fn route_kind(port: &Port<'_>, matched: &Matched) -> Kind {
@@ -19,6 +19,14 @@ pub fn virtual_hosts<'l>(kind: Kind, port: &Port<'_>, listeners: &'l [Listener<'
     budget::for_kind(kind, || match kind {
         Kind::MeshHTTPRoute => mesh_routes::http_hosts(&port.listeners, listeners, matched.of(kind)),
         Kind::MeshTCPRoute => mesh_routes::tcp_hosts(listeners, matched.of(kind)),
-        _ => hosts_of_gateway_routes(listeners, port.is_http(), older),
+        _ => {
+            let mut hosts = hosts_of_gateway_routes(listeners, port.is_http(), older);
+            // A listener without a host name gets the names of its routes, even those for which a client is sent to another filter chain.
+            if port.has_server_names() && hosts.len() > 1 {
+                let others: HashSet<&str> = port.listeners.iter().map(|l| l.key.hostname.as_str()).filter(|name| *name != hostname::ANY).collect();
+                hosts.retain(|host| !hostname::containing(&host.name).any(|wider| others.contains(wider.as_str())));
+            }
+            hosts
+        }
     })
 }

@@ -7,7 +7,7 @@ use crate::{
 };
 use ikada_model::{BackendRef, Dataplane, Key, Kind, Kri, Resource, dataplane::Tags, labels::TAG_SERVICE};
 use ikada_policy::{Backend, backend::is_real, find_by_kri, resolve_backend_ref};
-use ikada_world::{Change, World};
+use ikada_world::{Change, NamespacedTag, World};
 use serde_json::Value;
 use std::{
     cell::RefCell,
@@ -32,6 +32,8 @@ pub(crate) enum Input {
     Service(Arc<str>, Arc<str>),
     /// The dataplanes of a mesh that have this label with this value.
     Label(Arc<str>, Arc<str>, Arc<str>),
+    /// The dataplanes of a mesh that have this label or tag in a namespace.
+    Tag(Arc<str>, NamespacedTag),
     /// What the control plane resolved a DNS name to.
     Host(Arc<str>),
     /// What there is of a legacy service of a mesh in other zones and outside of the mesh.
@@ -46,7 +48,7 @@ impl Input {
         match self {
             Input::Resource(key) => key.kind == Kind::Dataplane,
             Input::All(kind, _) => *kind == Kind::Dataplane,
-            Input::Service(..) | Input::Label(..) => true,
+            Input::Service(..) | Input::Label(..) | Input::Tag(..) => true,
             Input::Status(_) | Input::Host(_) | Input::Offered(..) | Input::ZoneProxies => false,
         }
     }
@@ -85,6 +87,7 @@ impl Input {
             for r in [&change.before, &change.after].into_iter().flatten() {
                 let services = r.view::<Dataplane>().map(Dataplane::services).unwrap_or_default();
                 out.extend(services.into_iter().map(|s| Input::Service(key.mesh.clone(), s.into())));
+                out.extend(NamespacedTag::of(r).into_iter().map(|tag| Input::Tag(key.mesh.clone(), tag)));
                 out.extend(r.labels.iter().map(|(k, v)| Input::Label(key.mesh.clone(), k.as_str().into(), v.as_str().into())));
             }
         }
@@ -253,11 +256,21 @@ impl<'a> Tracked<'a> {
         self.note(Input::Service(mesh.into(), service.into()));
         self.world.dataplanes_of_service(mesh, service)
     }
+    /// The Dataplanes whose inbounds may have these tags, ordered by name.
+    pub(crate) fn dataplanes_for_tags(&self, mesh: &str, wanted: &Tags) -> Vec<&'a Arc<Resource>> {
+        if let Some(service) = wanted.get(TAG_SERVICE) {
+            return self.dataplanes_of_service(mesh, service).collect();
+        }
+        let Some(tag) = self.world.rarest_tag(mesh, wanted) else { return self.list_in(Kind::Dataplane, mesh).collect() };
+        self.note(Input::Tag(mesh.into(), tag));
+        self.world.dataplanes_with_tag(mesh, tag).collect()
+    }
     /// Dataplanes that have all these labels, ordered by name.
     pub(crate) fn dataplanes_with_labels<'b>(&self, mesh: &str, wanted: &'b Tags) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'b> {
-        self.note(match wanted.iter().next() {
-            Some((k, v)) => Input::Label(mesh.into(), k.as_str().into(), v.as_str().into()),
-            None => Input::All(Kind::Dataplane, mesh.into()),
+        self.note(match (self.world.rarest_tag(mesh, wanted), wanted.iter().next()) {
+            (Some(tag), _) => Input::Tag(mesh.into(), tag),
+            (None, Some((k, v))) => Input::Label(mesh.into(), k.as_str().into(), v.as_str().into()),
+            (None, None) => Input::All(Kind::Dataplane, mesh.into()),
         });
         self.world.dataplanes_with_labels(mesh, wanted)
     }

@@ -1,6 +1,7 @@
 //! The parts that proxies are made of, before policies edit them. Nothing here knows a policy or the type of its proxy.
 
 pub(crate) mod admin;
+pub(crate) mod api_server;
 pub(crate) mod direct_access;
 pub(crate) mod dynamic_config;
 pub(crate) mod identity;

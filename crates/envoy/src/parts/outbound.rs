@@ -1,15 +1,16 @@
 //! An outbound: an address of the proxy, and the destination that it leads to.
 
 use crate::{
-    destination::Destination,
+    destination::{Destination, Target},
     memo::inputs::Trace,
     view::MeshView,
     wire::proto::{boolv, socket, tags_metadata, unified_name_metadata},
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
-use ikada_model::{Kri, Tags};
+use ikada_model::{Kri, MeshService, Tags};
 use std::{
     hash::{Hash, Hasher},
+    net::SocketAddr,
     sync::Arc,
 };
 
@@ -30,6 +31,15 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
+    /// Its address, if that is the ClusterIP of a Service. A headless Service has the addresses of its Pods instead.
+    pub(crate) fn cluster_ip(&self) -> Option<SocketAddr> {
+        let Target::Resource { resource, .. } = &self.destination.target else { return None };
+        if self.bind || !resource.is_derived_from_kubernetes() || resource.view::<MeshService>()?.selector.dataplane_ref.is_some() {
+            return None;
+        }
+        Some(SocketAddr::new(self.address.parse().ok()?, self.port.try_into().ok()?))
+    }
+
     /// All that its resources are made from.
     fn identity(&self) -> (&str, u32, *const Destination, bool, &Arc<Tags>) {
         (&self.address, self.port, Arc::as_ptr(&self.destination), self.bind, &self.tags)

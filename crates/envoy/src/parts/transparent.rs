@@ -42,7 +42,7 @@ use ikada_model::{
 use ikada_policy::{budget, legacy::addresses};
 use serde::Serialize;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
@@ -139,11 +139,18 @@ pub(crate) fn original_dst(name: &str) -> ClusterItem {
     item
 }
 
-fn to(cluster: &str) -> Chain {
+pub(crate) fn to(cluster: &str) -> Chain {
     Chain { filters: vec![NetworkFilter::TcpProxy(Box::new(tcp_proxy(cluster, cluster)))], ..Default::default() }
 }
 
-fn passthrough(proxy: &ProxyView<'_>, name: &str, address: &str, port: u32, direction: TrafficDirection, chains: Vec<Chain>) -> ListenerItem {
+pub(crate) fn passthrough(
+    proxy: &ProxyView<'_>,
+    name: &str,
+    address: &str,
+    port: u32,
+    direction: TrafficDirection,
+    chains: Vec<Chain>,
+) -> ListenerItem {
     ListenerItem {
         listener: Listener {
             name: name.to_owned(),
@@ -228,6 +235,8 @@ pub(crate) fn virtual_outbounds(mesh_view: &MeshView<'_>, key: &VirtualKey, perm
     let (reach, binds) = (&key.lists, key.binds);
     let permitted = permissions.map(Permissions::services);
     let reads_each = read_virtual(mesh_view, reach, permitted.as_ref());
+    // Two headless Services have the address of a Pod that both select, and a ClusterIP can also lead to a legacy service. The first one wins.
+    let mut used = HashSet::new();
     let mut add = |ip: IpAddr, address: &str, port: u32, (destination, protocol): (Arc<Destination>, _), tags: Arc<Tags>, names: &[String]| {
         if port == 0 || port > 65535 || key.taken.contains(&(ip, port)) {
             return;
@@ -237,11 +246,17 @@ pub(crate) fn virtual_outbounds(mesh_view: &MeshView<'_>, key: &VirtualKey, perm
         for name in names {
             domains.entry(name.clone()).or_default().insert(ip);
         }
-        out.push(Outbound { address: address.to_owned(), port, destination, bind: binds, tags, protocol });
+        if used.insert((ip, port)) {
+            out.push(Outbound { address: address.to_owned(), port, destination, bind: binds, tags, protocol });
+        }
     };
     let no_tags = Arc::<Tags>::default();
     for service in virtual_services::of_mesh(mesh_view).named(resource_names(reach, permitted.as_ref())) {
         if permitted.as_ref().is_some_and(|permitted| !permitted.keeps(&service.resource)) {
+            continue;
+        }
+        // The addresses of a cluster are not the machine's own, so Envoy would reject a listener that binds one.
+        if binds && service.resource.is_derived_from_kubernetes() {
             continue;
         }
         for (ip, address, port, destination) in &service.ports {

@@ -67,7 +67,7 @@ pub(crate) fn edit_destination(proxy: &ProxyView<'_>, destination: &Arc<Destinat
     proxy.world.note(Input::All(Kind::MeshExternalService, proxy.mesh_name.into()));
     let mut all = Matched::default();
     for kind in POLICIES.iter().map(|p| p.kind).filter(|kind| kind.on_egress() == Some(Client)) {
-        let policies = proxy.world.list_in(kind, proxy.mesh_name).cloned().collect();
+        let policies = proxy.world.list_in(kind, proxy.mesh_name).filter(|policy| !ikada_policy::is_of_tenant(policy)).cloned().collect();
         all.insert(kind, TypedMatch { policies, ..matched(proxy, kind, &Tags::new()) });
     }
     let rules = OutboundPolicies::of(proxy, &all).effective(proxy, destination);

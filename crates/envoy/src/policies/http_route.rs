@@ -405,6 +405,8 @@ fn apply_filter(
                 needed.push(d);
             }
         }
+        // Validation allows these only on gateways.
+        FilterType::Cors | FilterType::WebSocket => {}
     }
     Ok(())
 }

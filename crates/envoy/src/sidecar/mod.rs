@@ -10,7 +10,7 @@ use crate::{
     first_use::{self, FirstUse},
     gateway,
     parts::{
-        admin, direct_access,
+        admin, api_server, direct_access,
         dynamic_config::DynamicConfig,
         identity,
         outbound::Outbound,
@@ -63,7 +63,7 @@ pub(crate) fn generate(
     if !context.metadata.has_feature(ikada_first_use::FEATURE) {
         return proxy_patch::patch(proxy, patches, &outbounds.all, set);
     }
-    let (resources, summary) = first_use::finish(proxy, patches, &outbounds.all, set)?;
+    let (resources, summary) = first_use::finish(proxy, patches, (&outbounds.all[..], &outbounds.cluster_ips), set)?;
     *deferred = Some(summary);
     Ok(resources)
 }
@@ -100,6 +100,7 @@ fn base(proxy: &ProxyView<'_>) -> Result<Base, GenerateError> {
         Some(t) => {
             let Virtual { outbounds, domains, .. } = Virtual::of(proxy, false);
             t.generate(proxy, &mut set);
+            api_server::add_bypass(proxy, &mut set);
             direct_access::generate(proxy, &mut set, &outbounds.all);
             legacy::log::pass_through(proxy, &mut set);
             t.dns(proxy, &mut set, &mut dynamic, &domains);

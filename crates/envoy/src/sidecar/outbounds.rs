@@ -22,7 +22,11 @@ use crate::{
     },
 };
 use ikada_model::{dataplane, labels::TAG_SERVICE};
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 /// Bytes that an outbound takes in a list, about.
 const OUTBOUND_WEIGHT: usize = 256;
@@ -33,6 +37,8 @@ pub(super) struct Outbounds {
     pub(super) all: Arc<[Outbound]>,
     /// Of the legacy ones; to be noted.
     pub(super) protocols: MadeList,
+    /// The addresses of those that are a ClusterIP.
+    pub(super) cluster_ips: Arc<BTreeSet<SocketAddr>>,
 }
 
 /// The outbounds that virtual addresses make.
@@ -133,7 +139,8 @@ impl Outbounds {
     /// These, which have just been found.
     fn of(mesh_view: &MeshView<'_>, all: Vec<Outbound>) -> Outbounds {
         let protocol = |o: &Outbound| Some(Made { destination: o.destination.clone(), spread: None, trace: o.protocol.clone()? });
-        Outbounds { protocols: MadeList::new(mesh_view.tick, all.iter().filter_map(protocol).collect()), all: all.into() }
+        let cluster_ips = Arc::new(all.iter().filter_map(Outbound::cluster_ip).collect());
+        Outbounds { protocols: MadeList::new(mesh_view.tick, all.iter().filter_map(protocol).collect()), cluster_ips, all: all.into() }
     }
 
     /// Those that the Dataplane lists.

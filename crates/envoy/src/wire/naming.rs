@@ -51,6 +51,10 @@ impl Naming {
     pub(crate) fn admin(self) -> String {
         self.pick("kuma:envoy:admin", "system_envoy_admin")
     }
+    /// Cluster and listener that lead to the API server of Kubernetes.
+    pub(crate) fn api_server_bypass(self) -> String {
+        self.pick("plugins:bootstrap:k8s:hooks:apiServerBypass", "system_kube_api_server_bypass")
+    }
     /// Cluster of the readiness reporter.
     pub(crate) fn readiness(self) -> String {
         self.pick("kuma:readiness", "system_probe_readiness")

@@ -91,6 +91,25 @@ fn clusters<const N: usize>(services: [&str; N]) -> Vec<String> {
 }
 
 #[test]
+fn each_cluster_ip_is_held_by_a_chain_of_its_own_and_the_address_of_a_pod_is_not() {
+    let (mut w, memo) = (four_services(), Memo::default());
+    let mut derived = |name: &str, ip: &str, selector: Value| {
+        let labels = json!({"kuma.io/managed-by": "k8s-controller", "ikada.io/kubernetes-uid": "1"});
+        w.put(&json!({"type": "MeshService", "mesh": "default", "name": name, "labels": labels, "status": {"vips": [{"ip": ip}]}, "spec": {
+            "selector": selector, "identities": [{"type": "ServiceTag", "value": name}], "ports": [{"port": 80, "targetPort": 80}]}}));
+        let marks = marks(&w, &memo);
+        let passthrough = marks.resources.iter().find(|r| r.type_url == type_urls::LISTENER && &*r.name == "outbound:passthrough:ipv4").unwrap();
+        (marks.listeners, json::to_value(passthrough.type_url, &passthrough.bytes).unwrap()["filterChains"].as_array().unwrap().clone())
+    };
+    let (_, before) = derived("x", "10.96.0.2", json!({"dataplaneTags": {"app": "x"}}));
+    derived("db-0", "10.1.0.9", json!({"dataplaneRef": {"name": "db-0"}}));
+    let (listeners, after) = derived("y", "10.96.0.1", json!({"dataplaneTags": {"app": "y"}}));
+    assert_eq!(Vec::from_iter(listeners.keys().filter(|address| address.starts_with("10."))), ["10.96.0.1:80", "10.96.0.2:80"]);
+    // Envoy drains only the chains that change.
+    assert!(after.len() == before.len() + 1 && before.iter().all(|chain| after.contains(chain)));
+}
+
+#[test]
 fn a_listener_needs_the_clusters_of_its_splits_and_mirrors() {
     let (mut w, memo) = (four_services(), Memo::default());
     let to = |name: &str| json!({"kind": "MeshService", "name": name, "port": 80});

@@ -62,6 +62,34 @@ fn a_listener_without_routes_answers_404_beside_one_with_routes() {
 }
 
 #[test]
+fn the_chains_of_many_listeners_do_not_name_each_other() {
+    let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "tls"}]});
+    let names = (0..200).map(|n| format!("h{n}.test")).chain(["*.h1.test".to_owned(), "a.h1.test".to_owned()]);
+    let mut w = mesh(names.map(|name| json!({"port": 443, "protocol": "HTTPS", "hostname": name, "tls": tls})).collect());
+    w.put(&secret("tls", &certificate().bundle()));
+    let xds = configured(&w).unwrap();
+    let misdirected = |name: &str| &xds[type_urls::ROUTE][format!("edge:HTTPS:443:{name}")]["virtualHosts"][1]["domains"];
+    assert_eq!((misdirected("h0.test"), misdirected("*.h1.test")), (&json!(["*"]), &json!(["a.h1.test", "*"])));
+}
+
+#[test]
+fn the_rule_of_one_among_many_host_names_has_only_its_own_origin() {
+    let mut w = mesh(json!([{"port": 80, "protocol": "HTTP"}]));
+    for n in 0..40 {
+        let mut item = rules("/", "web");
+        item["hostnames"] = json!([format!("r{n}")]);
+        w.put(&policy("MeshHTTPRoute", &format!("r{n}"), json!({}), item));
+    }
+    let matched = ikada_policy::match_policies(&w.world, w.world.find(Kind::Dataplane, "default", "edge").unwrap(), &Default::default());
+    let all = &matched.of(Kind::MeshHTTPRoute).to.subset;
+    assert_eq!(all.len(), 40);
+    for rule in all.iter() {
+        let origins: Vec<&str> = rule.origins.iter().chain(rule.origin_by_matches.values()).map(|route| route.name()).collect();
+        assert_eq!(origins, [rule.conf["hostnames"][0].as_str().unwrap(); 2]);
+    }
+}
+
+#[test]
 fn a_tcp_route_to_an_http_service_gets_no_http_options() {
     let mut w = mesh(json!([{"port": 80, "protocol": "TCP"}]));
     w.put(&policy("MeshTCPRoute", "a", json!({}), rules("/", "web")));

@@ -16,6 +16,7 @@ use crate::{
 use ikada_api_types::explain::TrafficChange;
 use ikada_envoy::type_urls;
 use ikada_model::labels::TAG_SERVICE;
+use ikada_policy::gateway::hostname;
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeSet, time::Instant};
 
@@ -147,8 +148,8 @@ impl Differences {
         let names: BTreeSet<&str> = tables.into_iter().flat_map(domains).map(|(name, _)| name).collect();
         for name in names {
             let hosts = tables.map(|table| {
-                let matching = domains(table).filter(|(domain, _)| ikada_policy::gateway::hostname::contains(domain, name));
-                matching.max_by_key(|(domain, _)| (*domain == name, domain.len())).map_or(&Value::Null, |(_, host)| host)
+                let matching = domains(table).filter(|(domain, _)| hostname::contains(domain, name));
+                matching.min_by_key(|&(domain, _)| hostname::exactness(domain)).map_or(&Value::Null, |(_, host)| host)
             });
             let matches = hosts.map(|host| items(&host["routes"]).map(|route| &route["match"]).collect::<Vec<_>>());
             for probe in probes::probes([&matches[0], &matches[1]], self.deadline)? {

@@ -291,11 +291,12 @@ impl<'c> Passage<'c> {
         if let Some((name, _)) = flight.request.headers.iter().find(|(name, _)| name.to_ascii_lowercase().starts_with("x-envoy-")) {
             return Err(Stop::unknown(&format!("The header {name}")));
         }
-        let rejects_underscores = manager["commonHttpProtocolOptions"]["headersWithUnderscoresAction"] == "REJECT_REQUEST";
-        if rejects_underscores && request.headers.iter().any(|(name, _)| name.contains('_')) {
+        let on_underscores = &manager["commonHttpProtocolOptions"]["headersWithUnderscoresAction"];
+        if on_underscores == "REJECT_REQUEST" && request.headers.iter().any(|(name, _)| name.contains('_')) {
             return Err(Stop::answer(400, "The name of a header has an underscore"));
         }
-        if manager["useRemoteAddress"] == true || request.header("x-forwarded-proto").is_none() {
+        request.headers.retain(|(name, _)| on_underscores != "DROP_HEADER" || !name.contains('_'));
+        if manager["useRemoteAddress"] == true && manager["xffNumTrustedHops"].is_null() || request.header("x-forwarded-proto").is_none() {
             request.set("x-forwarded-proto", if self.chain.get("transportSocket").is_some() { "https" } else { "http" });
         }
         match path::normalized(manager, &request.path) {
@@ -317,6 +318,9 @@ impl<'c> Passage<'c> {
         let request = self.received(manager, flight)?;
         let caller = Caller { request: Some(&request), ..self.caller(flight) };
         let host = route::virtual_host(routes, &request).unwrap_or(&Value::Null);
+        if host["requireTls"] == "ALL" && request.header("x-forwarded-proto") != Some("https") {
+            return Err(Stop::redirect(301, format!("https://{}{}", request.header("host").unwrap_or("HOST"), request.path)));
+        }
         let mut chosen = &Value::Null;
         for (at, candidate) in items(&host["routes"]).enumerate() {
             let holds = route::matches(&candidate["match"], &request, &|matcher| self.has_state(matcher, caller));
@@ -327,16 +331,29 @@ impl<'c> Passage<'c> {
                 break;
             }
         }
-        let is_accepted =
-            |protocol: &str| items(&manager["upgradeConfigs"]).any(|it| text(&it["upgradeType"]).is_some_and(|it| it.eq_ignore_ascii_case(protocol)));
+        let is_accepted = |protocol: &str| {
+            let mut all = items(&chosen["route"]["upgradeConfigs"]).chain(items(&manager["upgradeConfigs"]));
+            all.find(|it| text(&it["upgradeType"]).is_some_and(|it| it.eq_ignore_ascii_case(protocol))).is_some_and(|it| it["enabled"] != false)
+        };
         if let Some(protocol) = request.upgrade().filter(|protocol| !chosen.is_null() && !is_accepted(protocol)) {
-            return Err(Stop::answer(403, &format!("The proxy accepts no upgrade to {protocol} (see the Mesh's networking.webSockets)")));
+            let setting = if chosen["route"]["upgradeConfigs"].is_null() { "Mesh's networking.webSockets" } else { "route's WebSocket filter" };
+            return Err(Stop::answer(403, &format!("The proxy accepts no upgrade to {protocol} (see the {setting})")));
         }
         let mut edits = ikada_rego::Decision::default();
         for filter in items(&manager["httpFilters"]) {
             if opa::is_filter(&filter["typedConfig"]) {
                 let passed = opa::decide(configuration, &filter["typedConfig"], &request, caller.identities.first(), flight.is_http2)?;
                 (edits, self.remark) = (passed.decision, passed.remark);
+            } else if is(&filter["typedConfig"], ".cors.v3.Cors") {
+                let has = |name: &str| request.header(name).is_some_and(|value| !value.is_empty());
+                let has_policy = chosen["typedPerFilterConfig"].get(filter["name"].as_str().unwrap_or_default()).is_some();
+                if has_policy && request.method == "OPTIONS" && has("origin") && has("access-control-request-method") {
+                    return Err(Stop::answer(200, "The CORS filter of the route answers the preflight request"));
+                }
+            } else if is(&filter["typedConfig"], ".GrpcWeb") {
+                if request.header("content-type").is_some_and(|it| it.starts_with("application/grpc-web")) {
+                    return Err(Stop::unknown("The translation of a gRPC-Web request"));
+                }
             } else {
                 self.filter(filter, caller, flight)?;
             }

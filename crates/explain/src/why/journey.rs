@@ -4,6 +4,7 @@ use super::{
     Inquiry,
     chain::{Flight, Onward, Passage, Stop, Tls},
     site::{Configuration, Port, Site},
+    sources,
 };
 use crate::{
     matchers::{items, string},
@@ -220,7 +221,8 @@ impl Hop<'_> {
         let end = if sent.is_http { CallEnd { path, host, timeout, ..CallEnd::default() } } else { CallEnd::default() };
         let direct = || plain(self.proxy, Verdict::Allowed, "The client's proxy connects to the endpoint directly.".to_owned());
         let decision = if self.number == 0 { direct() } else { self.permission(received, passage) };
-        PermissionDecision { end, reason: format!("{}{}", decision.reason, passage.remark), ..decision }
+        let limits = self.inbound.map(|inbound| sources::rate_limits(self.site, self.proxy, inbound, passage)).unwrap_or_default();
+        PermissionDecision { end, reason: format!("{}{}{limits}", decision.reason, passage.remark), ..decision }
     }
 
     /// Finds the proxy behind an endpoint. That of another zone is its ingress, which only a global knows.

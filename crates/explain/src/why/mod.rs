@@ -100,6 +100,20 @@ pub enum WhyError {
     Generation(#[from] GenerateError),
 }
 
+impl WhyError {
+    /// The end of the message, which names a client or a service with a similar name. It may be empty.
+    pub fn suggestion(&self, world: &World) -> String {
+        let (mesh, name, kinds) = match self {
+            WhyError::NoClient { mesh, name } => (mesh, name, &[Kind::Dataplane][..]),
+            WhyError::NoService { mesh, name, .. } => (mesh, name, &DESTINATION_KINDS[..]),
+            WhyError::Generation(_) => return String::new(),
+        };
+        let named = kinds.iter().flat_map(|kind| world.list_in(*kind, mesh)).map(|r| r.display_name().to_owned());
+        let services = world.list_in(Kind::Dataplane, mesh).filter_map(|r| Some(r.view::<Dataplane>()?.identities(&r.labels))).flatten();
+        ikada_model::spelling::suggestion(name, services.chain(named))
+    }
+}
+
 /// What an outbound of the client leads to.
 struct Outbound {
     /// The destination, unless it is known only by its `kuma.io/service` tag.
@@ -270,9 +284,18 @@ impl Investigation<'_> {
             (route.policy, policies) = sources::policies(site, proxy, (listener, self.outbound(listener).as_ref()), &passage);
             inquiry.tracer(site).complete(site, route, proxy, listener, flight);
         }
+        let cas = &passage.chain["transportSocket"]["typedConfig"]["commonTlsContext"]["validationContextSdsSecretConfig"]["name"];
+        let needs_certificate = cas.as_str().is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
         // A gateway that passes the client's TLS through sends it inside its own.
-        let (backends, permissions) = self.hop.leave(&Flight { tls: None, ..flight.clone() }, passage, onward);
+        let (backends, mut permissions) = self.hop.leave(&Flight { tls: None, ..flight.clone() }, passage, onward);
+        for decision in permissions.iter_mut().filter(|decision| needs_certificate && decision.verdict != Verdict::Unknown) {
+            let reason = format!("The listener requires a client certificate, which is not known. With a valid one: {}", decision.reason);
+            (decision.verdict, decision.reason) = (Verdict::Unknown, reason);
+        }
         let (verdict, mut reason) = conclusion(&permissions);
+        if crate::matchers::items(&listener["listenerFilters"]).any(|filter| filter["name"] == "envoy.filters.listener.proxy_protocol") {
+            reason.push_str(" The listener closes a connection that does not begin with the PROXY protocol.");
+        }
         let never_connected = inquiry.never_connected.take();
         if matches!(verdict, Verdict::Allowed | Verdict::Depends) {
             reason.extend(note_about(&never_connected));

@@ -1,16 +1,16 @@
-//! Names the policies behind a client's route.
+//! Names the policies behind a client's route, and behind a server's rate limit.
 
 use super::{
     Outbound,
     chain::{Flight, Passage},
     site::Site,
 };
-use crate::{permission::port_of, route::seconds};
+use crate::{matchers::items, permission::port_of, route::seconds};
 use ikada_api_types::{batch::ResourceId, explain::CallRoute};
 use ikada_envoy::{match_shared, route_kind, type_urls, virtual_hosts};
-use ikada_model::{Dataplane, Json, Key, Kind, Kri, Resource, Tags, kinds::mesh_gateway::MeshGateway};
+use ikada_model::{Dataplane, Json, Key, Kind, Kri, Resource, Tags, dataplane::Inbound, kinds::mesh_gateway::MeshGateway};
 use ikada_policy::{
-    Matched, ToRules,
+    InboundKey, Matched, ToRules,
     gateway::{ordered, ports},
     http_route::RULE_MATCHES_HASH_TAG,
     legacy,
@@ -178,4 +178,18 @@ fn of_gateway(site: &Site, client: &Resource, matched: &Matched, listener: &Valu
     let rules = others.filter_map(|(_, of_kind)| of_kind.gateway.by_listener.get(&port.key)?.for_tags(&of_route));
     let all = route.iter().cloned().chain(rules.flat_map(|rule| rule.origins.iter().cloned())).collect();
     Some((route, all))
+}
+
+/// A sentence about the MeshGlobalRateLimits that count the requests of an inbound, or nothing if its chain asks no rate limit service.
+pub(super) fn rate_limits(site: &Site, server: &Resource, inbound: &Inbound, passage: &Passage<'_>) -> String {
+    let mut filters = items(&passage.chain["filters"]).flat_map(|filter| items(&filter["typedConfig"]["httpFilters"]));
+    let sentence = filters.find(|filter| filter["name"] == "envoy.filters.http.ratelimit").and_then(|filter| {
+        let key = InboundKey { address: server.view::<Dataplane>()?.networking.inbound_address(inbound).to_owned(), port: inbound.port };
+        let matched = site.zone.with_context(server, match_shared).ok()?;
+        let rules = matched.of(Kind::MeshGlobalRateLimit).inbound.get(&key)?;
+        let names = BTreeSet::from_iter(rules.iter().map(|rule| rule.origin.policy.display_name()));
+        let effect = if filter["typedConfig"]["filterEnforced"].is_null() { "limits" } else { "only counts" };
+        Some(format!(" MeshGlobalRateLimit {} {effect} the requests.", Vec::from_iter(names).join(" with ")))
+    });
+    sentence.unwrap_or_default()
 }

@@ -1,6 +1,6 @@
 // The kinds of resources. They are loaded before the first page renders.
 
-import type { Schemas } from "./client";
+import { getJson, type List, type Query, type Schemas } from "./client";
 
 export type Kind = Schemas["KindInfo"];
 
@@ -26,6 +26,20 @@ export function listPath(type: string, mesh?: string | null): string {
   const kind = kindByName(type);
   const path = `/${kind?.path ?? encodeURIComponent(type)}`;
   return mesh && kind?.scope === "Mesh" ? `/meshes/${encodeURIComponent(mesh)}${path}` : path;
+}
+
+/** The pages of 1,000 items that `listAll` reads at most. */
+const MAX_PAGES = 10;
+
+/** All resources of a kind, up to 10,000. */
+export async function listAll<T>(type: string, mesh: string, query?: Query, signal?: AbortSignal): Promise<T[]> {
+  const all: T[] = [];
+  for (let page = 0; page < MAX_PAGES; page++) {
+    const { items, total } = await getJson<List<T>>(listPath(type, mesh), { ...query, size: 1000, offset: page * 1000 }, signal);
+    all.push(...items);
+    if (total <= (page + 1) * 1000) break;
+  }
+  return all;
 }
 
 /** The API's path of a resource. */

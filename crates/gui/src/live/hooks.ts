@@ -35,7 +35,7 @@ export function useLive<T>(key: readonly unknown[], read: (signal: AbortSignal) 
   return useQuery<T>({
     queryKey: key,
     queryFn: ({ signal }) => read(signal),
-    meta: { watch: live.watch, mesh: live.mesh },
+    meta: { watch: live.watch, mesh: live.mesh, poll: live.poll },
     refetchInterval: live.poll,
     // Several components of a page may ask for the same.
     staleTime: live.poll ?? 1000,
@@ -44,6 +44,12 @@ export function useLive<T>(key: readonly unknown[], read: (signal: AbortSignal) 
   });
 }
 
+/** Reads of one URL share their request and their result, whichever hook makes them. */
+const keyOf = (path: string, query: Query = {}) => [
+  path,
+  Object.fromEntries(Object.entries(query).filter(([, value]) => value !== undefined && value !== "")),
+];
+
 type GetPath = ClientPathsWithMethod<typeof api, "get">;
 type Body<P extends GetPath> = Exclude<MethodResponse<typeof api, "get", P>, { apiVersion: string }>;
 type Params<P extends GetPath> = NonNullable<FetchOptions<paths[P]["get"]>["params"]>;
@@ -51,12 +57,14 @@ type AnyGet = (path: string, init: { params: unknown; signal: AbortSignal }) => 
 
 /** A typed GET: `useGet("/meshes/{mesh}/dataplanes/_overview", { path: { mesh } }, { watch: ["Dataplane"], mesh })`. */
 export function useGet<P extends GetPath>(path: P, params: Params<P>, live?: Live): UseQueryResult<Body<P>> {
-  return useLive([path, params], (signal) => ok((api.GET as AnyGet)(path, { params, signal })) as Promise<Body<P>>, live);
+  const { path: parts = {}, query } = params as { path?: Record<string, string>; query?: Query };
+  const filled = path.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(parts[name] ?? ""));
+  return useLive(keyOf(filled, query), (signal) => ok((api.GET as AnyGet)(path, { params, signal })) as Promise<Body<P>>, live);
 }
 
 /** A GET of a path that depends on a kind: `useJson<List<Resource>>(listPath(type, mesh), list.query, { watch: [type], mesh })`. */
 export function useJson<T>(path: string, query?: Query, live?: Live): UseQueryResult<T> {
-  return useLive([path, query], (signal) => getJson<T>(path, query, signal), live);
+  return useLive(keyOf(path, query), (signal) => getJson<T>(path, query, signal), live);
 }
 
 /** Repeats all reads of the open page, as after a write. */

@@ -32,9 +32,10 @@ export class Refresher {
   }
 
   /** Without a list, anything may have changed. */
-  changed(changes?: readonly Change[]) {
+  changed(changes?: readonly Change[], only: (live: Live) => boolean = () => true) {
     for (const query of this.cache.getAll()) {
       const live: Live = query.meta ?? {};
+      if (!only(live)) continue;
       if (changes ? changes.some((change) => affects(live, change)) : live.watch || query.state.error) this.schedule(query);
     }
   }

@@ -18,7 +18,9 @@ function handle({ name, data }: ServerEvent) {
     expectChange();
     refresher.changed((data as { changes: Change[] }).changes);
   }
-  if (name === "synced" || name === "resync") refresher.changed();
+  // The pages wait for the first stream. Only the permissions are read before it, and they are polled.
+  if (name === "synced" && connection.get().state === "connecting") refresher.changed(undefined, ({ poll }) => !poll);
+  else if (name === "synced" || name === "resync") refresher.changed();
   if (name === "status") {
     const [before, now] = [connection.get().state, (data as { quorum: boolean }).quorum ? "live" : "no-quorum"] as const;
     connection.set(now);

@@ -1,10 +1,11 @@
 import { Ban, Split } from "lucide-react";
-import { useMemo, useState } from "react";
+import { useCallback, useMemo, useState } from "react";
 import { Link } from "react-router";
 import { plural } from "../format";
 import type { Shape } from "./cells";
 import { CARD, directPath, layOut } from "./layout";
-import { amount, bytesOf, errorShare, type Index, isBusy, isProblem, millis, percent, rateOf } from "./model";
+import { amount, errorShare, type Index, isBusy, isProblem, millis, percent } from "./model";
+import { load, ranked, useChoice } from "./ranking";
 import { ServiceCard } from "./ServiceCard";
 import type { Card, Line, Scene } from "./scene";
 import { useSelectionLink } from "./selection";
@@ -19,6 +20,8 @@ interface Props {
   figure: string;
   /** The id of the selected card or line. */
   selected?: string;
+  /** A panel takes some of the room. */
+  hasPanel: boolean;
   onCard(card: Card): void;
   onLine(line: Line): void;
   onBackground(): void;
@@ -34,7 +37,7 @@ function labelOf({ traffic, health, isDenied }: Line, figure: string): string {
 
 /** The width grows with the logarithm of the rate. */
 function thickness({ traffic }: Line): number {
-  return isBusy(traffic) ? Math.min(4, 1.4 + 0.6 * Math.log10(1 + Math.max(rateOf(traffic), traffic.http ? 0 : bytesOf(traffic) / 1e4))) : 1.2;
+  return isBusy(traffic) ? Math.min(4, 1.4 + 0.6 * Math.log10(1 + load(traffic))) : 1.2;
 }
 
 const classes = (all: Record<string, unknown>) =>
@@ -42,13 +45,34 @@ const classes = (all: Record<string, unknown>) =>
     .filter((name) => all[name])
     .join(" ");
 
-export function MapCanvas({ index, scene, figure, selected, onCard, onLine, onBackground }: Props) {
-  const { cards, lines } = scene;
-  const shape = JSON.stringify({
+const shapeOf = (cards: readonly Card[], lines: readonly Line[]) =>
+  JSON.stringify({
     cards: cards.map(({ id, zone }) => ({ id, zone })),
     lines: lines.map(({ id, from, to, hasLabel }) => ({ id, from, to, hasLabel })),
   } satisfies Shape);
-  const layout = useMemo(() => layOut(JSON.parse(shape)), [shape]);
+
+/** The lines that are drawn of a graph that has too many. */
+const TOP_LINES = 16;
+
+function useLayout({ cards, lines }: Scene) {
+  const whole = shapeOf(cards, lines);
+  const first = useMemo(() => layOut(JSON.parse(whole)), [whole]);
+  const isDense = !first.routes && lines.length > 0;
+  const choose = useCallback(
+    (drawn: ReadonlySet<string>) => {
+      const top = isDense ? ranked(lines, drawn).slice(0, Math.min(TOP_LINES, cards.length + 2)) : lines;
+      return { value: lines.filter((line) => top.includes(line)), ids: top.map(({ id }) => id) };
+    },
+    [cards.length, lines, isDense],
+  );
+  const routed = useChoice(choose);
+  const thinned = isDense ? shapeOf(cards, routed) : undefined;
+  return { layout: useMemo(() => (thinned ? layOut(JSON.parse(thinned), true) : first), [thinned, first]), routed };
+}
+
+export function MapCanvas({ index, scene, figure, selected, hasPanel, onCard, onLine, onBackground }: Props) {
+  const { cards, lines } = scene;
+  const { layout, routed } = useLayout(scene);
   const [pointed, setPointed] = useState<string>();
 
   const titles = new Map(cards.map((card) => [card.id, card.title]));
@@ -69,7 +93,7 @@ export function MapCanvas({ index, scene, figure, selected, onCard, onLine, onBa
 
   return (
     <>
-      <Viewport width={layout.width} height={layout.height} selected={selected} onBackground={onBackground}>
+      <Viewport width={layout.width} height={layout.height} selected={selected} isNarrow={hasPanel} onBackground={onBackground}>
         {[...layout.zones].map(([name, { x, y, width, height }]) => (
           <div key={name} className={classes({ "map-zone": true, offline: cutOff.includes(name) })} style={{ left: x, top: y, width, height }}>
             <span>
@@ -100,7 +124,7 @@ export function MapCanvas({ index, scene, figure, selected, onCard, onLine, onBa
               key={line.id}
               className={`map-line ${state} ${classes({ denied: line.isDenied, quiet: !isBusy(line.traffic), member: !line.calls.length })}`}
             >
-              <path d={path} strokeWidth={layout.routes ? thickness(line) : 1.2} markerEnd={`url(#map-arrow-${line.health.tone})`} />
+              <path d={path} strokeWidth={thickness(line)} markerEnd={`url(#map-arrow-${line.health.tone})`} />
               {label && <path className="map-hit" d={path} onPointerUp={() => onLine(line)} />}
             </g>
           ))}
@@ -138,8 +162,8 @@ export function MapCanvas({ index, scene, figure, selected, onCard, onLine, onBa
         )}
       </Viewport>
       <div className="map-legend">
-        {(layout.routes || !lines.length) && <Legend />}
-        <Omissions scene={scene} isTiled={!layout.routes} />
+        <Legend />
+        <Omissions scene={scene} drawn={routed} />
       </div>
     </>
   );
@@ -166,14 +190,24 @@ function Legend() {
 }
 
 /** Says which calls are not drawn, and how to see them. */
-function Omissions({ scene: { cards, lines, hiddenCalls, problems }, isTiled }: { scene: Scene; isTiled: boolean }) {
+function Omissions({
+  scene: { cards, lines, hiddenCalls, groupedCalls, hiddenServices, problems },
+  drawn,
+}: {
+  scene: Scene;
+  drawn: readonly Line[];
+}) {
   const link = useSelectionLink();
-  const hasUndrawnLines = isTiled && lines.length > 0;
-  if (!hasUndrawnLines && !hiddenCalls && !(problems && cards.some((card) => card.isGroup))) return null;
+  const undrawn = lines.filter((line) => !drawn.includes(line)).reduce((sum, { calls }) => sum + calls.length, 0);
+  const calls = undrawn + hiddenCalls + groupedCalls;
+  if (!calls && !hiddenServices && !(problems && cards.some((card) => card.isGroup))) return null;
+  const hidden = [plural(calls, "call"), hiddenServices > 0 && plural(hiddenServices, "service")].filter(Boolean).join(" and ");
   return (
     <p>
-      {hasUndrawnLines && "The calls between these cards are too many to draw. Point at a card to see its own. "}
-      {hiddenCalls > 0 && `The map leaves out ${plural(hiddenCalls, "call")} to and from other services. Focus on a service to see all of its own. `}
+      {(undrawn > 0 || hiddenServices > 0) && "The map draws the failing calls first, and then the heaviest. "}
+      {calls + hiddenServices > 0 && `It hides ${hidden}. `}
+      {undrawn > 0 ? "Point at a card to see all its lines. " : hiddenCalls > 0 && "Focus on a service to see all its calls. "}
+      {groupedCalls > 0 && "Open a group to see the calls within it. "}
       {problems > 0 && <Link to={link({ show: "problems", view: "calls" })}>List the {plural(problems, "call")} with problems</Link>}
     </p>
   );

@@ -7,9 +7,10 @@ import { CoverageNotice, CoverageStatus } from "./Coverage";
 import { MapCanvas } from "./MapCanvas";
 import { CallsTable, ORDERS, ServicesTable } from "./MapTables";
 import { callId, type Index } from "./model";
+import { topScope, useChoice } from "./ranking";
 import { SelectionPanel } from "./SelectionPanel";
 import { type Card, sceneOf } from "./scene";
-import { type Filters, scopeOf, sortKey } from "./scope";
+import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
 import { NOTHING, type Selection, useSelectionLink } from "./selection";
 import { useServiceMap } from "./useServiceMap";
 import "./map.css";
@@ -28,6 +29,10 @@ const FIGURES = [
   ["rate", "Rate"],
   ["errors", "Errors"],
   ["latency", "Latency"],
+] as const;
+const LARGE = [
+  ["top", "Top calls"],
+  ["groups", "Groups"],
 ] as const;
 const DEPTHS = [
   ["1", "1 hop"],
@@ -49,7 +54,7 @@ function filtersOf(params: URLSearchParams): Filters {
   };
 }
 
-function Toolbar({ index, filters: { focus, range, zone }, view }: { index: Index; filters: Filters; view: string }) {
+function Toolbar({ index, filters: { focus, range, zone }, view, hasTop }: { index: Index; filters: Filters; view: string; hasTop: boolean }) {
   const setParams = useSetParams();
   const zones = [...new Set([zone, ...index.map.nodes.map((node) => node.zone)])].filter(Boolean).sort();
   const chip = (text: string, cleared: Record<string, string>) => (
@@ -71,6 +76,7 @@ function Toolbar({ index, filters: { focus, range, zone }, view }: { index: Inde
       {focus && <SelectFilter label="Distance" param="depth" options={DEPTHS} />}
       {range && chip(`${range[0]} … ${range[1]}`, NO_GROUP)}
       <span className="grow" />
+      {view === "map" && hasTop && <Segmented label="What a large map draws" param="large" options={LARGE} />}
       {view === "map" ? (
         <Segmented label="Figure on the lines" param="figure" options={FIGURES} />
       ) : (
@@ -104,7 +110,17 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
   const setParams = useSetParams();
   const filters = useMemo(() => filtersOf(params), [params]);
   const scope = useMemo(() => scopeOf(index, filters), [index, filters]);
-  const scene = useMemo(() => sceneOf(index, scope), [index, scope]);
+  const top = useChoice(
+    useCallback(
+      (drawn: ReadonlySet<string>) => {
+        const value = scope.services.length > MAX_CARDS ? topScope(scope, drawn) : undefined;
+        return { value, ids: value?.calls.map(callId) ?? [] };
+      },
+      [scope],
+    ),
+  );
+  const drawn = (params.get("large") !== "groups" && top) || scope;
+  const scene = useMemo(() => sceneOf(index, drawn, scope), [index, drawn, scope]);
   const view = VIEWS.find(([name]) => name === params.get("view"))?.[0] ?? "map";
   const [from, to] = [params.get("from"), params.get("to")];
   const selected = from && to ? callId({ from, to }) : (params.get("node") ?? undefined);
@@ -117,7 +133,7 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
   const tables = { index, scope, selected, onSelect: select };
   return (
     <>
-      <Toolbar index={index} filters={filters} view={view} />
+      <Toolbar index={index} filters={filters} view={view} hasTop={!!top} />
       <CoverageNotice map={index.map} />
       <div className="map-body grow">
         <div className="card map-main">
@@ -129,8 +145,9 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
             <ServicesTable {...tables} />
           ) : (
             <MapCanvas
-              key={JSON.stringify(filters)}
+              key={JSON.stringify([filters, drawn === scope])}
               {...{ index, scene, selected, onCard }}
+              hasPanel={!!(selected ?? params.get("panel"))}
               figure={params.get("figure") ?? "rate"}
               onLine={({ from, to }) => select({ from, to })}
               onBackground={() => selected && close()}

@@ -1,7 +1,10 @@
-import { Crosshair } from "lucide-react";
+import { Crosshair, ShieldCheck } from "lucide-react";
+import { lazy, Suspense, useState } from "react";
 import { Link, useSearchParams } from "react-router";
 import { count, plural } from "../format";
-import { Badge, Empty, LinkButton, ResourceLink } from "../ui";
+import { useAccess } from "../policies/ownership";
+import type { CallEnds } from "../policies/permissions/AllowDialog";
+import { Badge, Button, Empty, LinkButton, ResourceLink } from "../ui";
 import { CallList, CallState } from "./CallList";
 import { CoveragePanel } from "./Coverage";
 import { serviceLink } from "./links";
@@ -83,6 +86,25 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
   );
 }
 
+const AllowDialog = lazy(async () => ({ default: (await import("../policies/permissions/AllowDialog")).AllowDialog }));
+
+/** The dialog stays open when the map learns of the permission before the write has returned. */
+function AllowButton({ isDenied, ...props }: { mesh: string; isDenied: boolean; title: string; call: CallEnds }) {
+  const [isOpen, setOpen] = useState(false);
+  if (useAccess(props.mesh).whyNot("create", { type: "MeshTrafficPermission", mesh: props.mesh, name: "" })) return null;
+  return (
+    <>
+      {isDenied && (
+        <Button variant="primary" onClick={() => setOpen(true)}>
+          <ShieldCheck />
+          Allow this call
+        </Button>
+      )}
+      <Suspense>{isOpen && <AllowDialog {...props} onClose={() => setOpen(false)} />}</Suspense>
+    </>
+  );
+}
+
 function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
   const link = useSelectionLink();
   const [from, to] = [index.services.get(call.from), index.services.get(call.to)];
@@ -104,6 +126,14 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
       }
       onClose={onClose}
     >
+      {client && (
+        <AllowButton
+          mesh={mesh}
+          isDenied={call.verdict === "denied"}
+          title={`Allow ${from.name} to call ${to.name}?`}
+          call={{ client, service: to.id }}
+        />
+      )}
       {traffic && <Figures traffic={traffic} />}
       {call.state === "declared" && <p className="muted">The client lists this outbound, but no call was seen.</p>}
       {traffic && <Estimate service={from} />}

@@ -4,14 +4,15 @@ import { Button } from "../ui";
 
 const MIN_SCALE = 0.2;
 const MAX_SCALE = 2;
-/** A fitted drawing is neither blown up, nor shrunk until its text cannot be read. It scrolls instead. */
-const FIT = { min: 0.7, max: 1.1 };
+/** A fitted drawing is neither blown up, nor shrunk until its text cannot be read. It scrolls instead, but less readily beside a panel. */
+const FIT = { min: 0.7, narrow: 0.5, max: 1.1 };
 
 interface Props {
   width: number;
   height: number;
   /** When this changes, the pressed button is scrolled into view. */
   selected?: string;
+  isNarrow: boolean;
   onBackground(): void;
   children: ReactNode;
 }
@@ -19,11 +20,11 @@ interface Props {
 const clamp = (value: number, min: number, max: number) => Math.min(max, Math.max(min, value));
 
 /** Shows a drawing in a scroll area, so that the keyboard, touch and scroll bars work as usual. Dragging pans, and Ctrl with the wheel zooms. */
-export function Viewport({ width, height, selected, onBackground, children }: Props) {
+export function Viewport({ width, height, selected, isNarrow, onBackground, children }: Props) {
   const area = useRef<HTMLElement>(null);
   const [room, setRoom] = useState({ width, height });
   const [chosen, setChosen] = useState<number>();
-  const scale = chosen ?? clamp(Math.min((room.width - 2) / width, (room.height - 2) / height), FIT.min, FIT.max);
+  const scale = chosen ?? clamp(Math.min((room.width - 2) / width, (room.height - 2) / height), isNarrow ? FIT.narrow : FIT.min, FIT.max);
   const shownScale = useRef(scale);
   const dragged = useRef<number>(undefined);
 

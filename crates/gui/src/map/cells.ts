@@ -166,8 +166,8 @@ function improve(slots: readonly Slot[], links: readonly Link[]) {
   restore(best.cells);
 }
 
-/** The cells begin at column and row 0. The result is undefined if too many lines would pass behind cards. */
-export function cellsOf(shape: Shape): Map<string, Cell> | undefined {
+/** The cells begin at column and row 0. The result is undefined if too many lines would pass behind cards, unless it `mustDraw`. */
+export function cellsOf(shape: Shape, mustDraw = false): Map<string, Cell> | undefined {
   const byId = lanes(shape);
   const slots = [...byId.values()];
   const links = shape.lines.flatMap(({ from, to }): Link[] => {
@@ -175,7 +175,7 @@ export function cellsOf(shape: Shape): Map<string, Cell> | undefined {
     return start && end && start !== end ? [[start, end]] : [];
   });
   improve(slots, links);
-  if (links.filter((link) => slots.some((slot) => isBehind(link, slot))).length > Math.max(3, links.length / 3)) return undefined;
+  if (!mustDraw && links.filter((link) => slots.some((slot) => isBehind(link, slot))).length > Math.max(3, links.length / 3)) return undefined;
   const usedRows = [...new Set(slots.map(({ row }) => row))];
   const { left } = bounds(slots);
   return new Map([...byId].map(([id, { column, row }]) => [id, { column: column - left, row: usedRows.filter((used) => used < row).length }]));

@@ -77,7 +77,7 @@ function pointOn([a, b, c, d]: Curve, t: number): Point {
   return { x: along("x"), y: along("y") };
 }
 
-/** A line between two tiles. */
+/** A line that the layout has no route for. */
 export const directPath = (from: Point, to: Point) => pathOf(curveOf(from, to, false));
 
 /** Each label takes the place on its line that covers least, as near to the middle as it can. Short lines have less choice, and go first. */
@@ -152,9 +152,10 @@ function placeCells(shape: Shape, cells: ReadonlyMap<string, Cell>, lines: Shape
   };
 }
 
-export function layOut(shape: Shape): Layout {
+/** Without `mustDraw`, a graph with too many lines gets tiles and no routes. */
+export function layOut(shape: Shape, mustDraw = false): Layout {
   const isSparse = shape.lines.length > 0 && shape.lines.length <= Math.min(MAX_LINES, 2 * shape.cards.length + 10);
-  const cells = isSparse ? cellsOf(shape) : undefined;
+  const cells = isSparse ? cellsOf(shape, mustDraw) : undefined;
   if (!cells) return placeCells(shape, tiles(shape), []);
   const layout = placeCells(shape, cells, shape.lines);
   return { ...layout, routes: routesOf(shape, layout.cards) };

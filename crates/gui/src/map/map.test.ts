@@ -2,6 +2,7 @@ import { describe, expect, test } from "vitest";
 import { historyOf, record } from "./history";
 import { CARD, type Layout, layOut } from "./layout";
 import { type Call, callHealth, indexOf, problemsOf, type Service, type ServiceMap, type Traffic } from "./model";
+import { topScope } from "./ranking";
 import { type Scene, sceneOf } from "./scene";
 import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
 
@@ -110,6 +111,21 @@ describe("a large map", { timeout: 120_000 }, () => {
         });
     };
     expect(open({}, 0).sort()).toEqual(map.nodes.map((node) => node.id).sort());
+  });
+  test("draws the failing and the heaviest calls, keeps them while rates waver, and counts the others", () => {
+    const map = large((i) => `svc-${i}`);
+    const top = (rate: (i: number) => number, drawn: string[] = []) => {
+      const edges = map.edges.map((edge, i) => ({ ...edge, traffic: i === 7 ? http(1, 1) : http(rate(i)) }));
+      const index = indexOf({ ...map, edges });
+      const whole = scopeOf(index, ALL);
+      const scene = sceneOf(index, topScope(whole, new Set(drawn)) ?? whole, whole);
+      return { ...scene, ids: scene.lines.map((line) => line.id) };
+    };
+    const first = top((i) => (i === 2000 ? 900 : 10 + (i % 7)));
+    expect(first.ids).toEqual(expect.arrayContaining([7, 2000].map((i) => `${map.edges[i]?.from}>${map.edges[i]?.to}`)));
+    expect([first.lines.length + first.hiddenCalls, first.cards.length + first.hiddenServices]).toEqual([3000, 1000]);
+    expect(layOut(first, true).routes?.size).toBe(first.lines.length);
+    expect(top((i) => (i === 2000 ? 900 : 10 + (i % 5)), first.ids).ids).toEqual(expect.arrayContaining(first.ids));
   });
   test("says how many calls leave an opened group", () => {
     const map = large((i) => `svc-${String(i).padStart(4, "0")}`);

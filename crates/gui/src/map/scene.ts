@@ -35,6 +35,10 @@ export interface Scene {
   lines: Line[];
   /** The calls to and from services that are too many to have cards. */
   hiddenCalls: number;
+  /** The calls within a group. */
+  groupedCalls: number;
+  /** The services that have neither a card nor a group. */
+  hiddenServices: number;
   /** The calls with problems, including the hidden ones and those within a group. */
   problems: number;
 }
@@ -115,8 +119,8 @@ function lineOf(from: string, to: string, calls: Call[], isBetweenServices: bool
   return { id, from, to, calls, traffic: sum(calls.map((call) => call.traffic)), health, isDenied: false };
 }
 
-/** The order of cards and lines depends only on names, so that the same mesh always gets the same layout. */
-export function sceneOf({ services }: Index, scope: Scope): Scene {
+/** The order of cards and lines depends only on names, so that the same mesh always gets the same layout. `scope` may be a part of `whole`. */
+export function sceneOf({ services }: Index, scope: Scope, whole = scope): Scene {
   const cards = cardsOf(scope);
   const cardOf = new Map(cards.flatMap((card) => card.services.map(({ id }) => [id, card] as const)));
   const pairs = new Map<string, { from: Card; to: Card; calls: Call[] }>();
@@ -133,6 +137,15 @@ export function sceneOf({ services }: Index, scope: Scope): Scene {
     ...lineOf(from.id, to.id, calls, !from.isGroup && !to.isGroup),
     hasLabel: calls.length > 0,
   }));
-  const hiddenCalls = scope.calls.filter(({ from, to }) => !cardOf.has(from) || !cardOf.has(to)).length;
-  return { cards, lines: lines.sort((a, b) => byText(a.id, b.id)), hiddenCalls, problems: scope.calls.map(callHealth).filter(isProblem).length };
+  const hiddenCalls = whole.calls.length - scope.calls.filter(({ from, to }) => cardOf.has(from) && cardOf.has(to)).length;
+  const groupedCalls = scope.calls.filter(({ from, to }) => cardOf.get(from)?.isGroup && cardOf.get(from) === cardOf.get(to)).length;
+  const hiddenServices = whole.services.length - scope.services.length;
+  return {
+    cards,
+    lines: lines.sort((a, b) => byText(a.id, b.id)),
+    hiddenCalls,
+    groupedCalls,
+    hiddenServices,
+    problems: whole.calls.map(callHealth).filter(isProblem).length,
+  };
 }

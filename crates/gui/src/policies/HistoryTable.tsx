@@ -1,6 +1,7 @@
 import { History } from "lucide-react";
 import { Link, useNavigate } from "react-router";
 import type { Schemas } from "../api/client";
+import { count } from "../format";
 import { useGet } from "../live/hooks";
 import { Badge, Button, Empty, Loaded, ResourceLink, Table, Time, type Tone } from "../ui";
 import { useParam } from "../url";
@@ -23,14 +24,20 @@ export function ChangeBadge({ change }: { change: keyof typeof CHANGES }) {
 
 export const authorOf = ({ author, source }: Entry) => author || (source === "controlPlane" ? "The control plane" : "Unknown");
 
+/** With `others`, an entry stands for a whole revision. */
+type Row = Entry & { others?: number };
+
 /** `mesh` is that of the page, which the links then stay in. */
-export function HistoryTable({ entries, mesh, isOneResource }: { entries: readonly Entry[]; mesh?: string; isOneResource?: boolean }) {
+export function HistoryTable({ entries, mesh, isOneResource }: { entries: readonly Row[]; mesh?: string; isOneResource?: boolean }) {
   const navigate = useNavigate();
   const link = (entry: Entry) => revisionLink(entry.revision, mesh);
-  const resource = (entry: Entry) => (
+  const resource = (entry: Row) => (
     <>
       {entry.change === "deleted" ? entry.name : <ResourceLink to={entry} />}
-      <div className="muted">{mesh || !entry.mesh ? entry.type : `${entry.type} in ${entry.mesh}`}</div>
+      <div className="muted">
+        {mesh || !entry.mesh ? entry.type : `${entry.type} in ${entry.mesh}`}
+        {!!entry.others && `, and ${count(entry.others)} more`}
+      </div>
     </>
   );
   return (

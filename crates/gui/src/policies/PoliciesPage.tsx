@@ -1,10 +1,11 @@
 import "./policies.css";
-import { CircleCheck } from "lucide-react";
+import { CircleCheck, Plus } from "lucide-react";
 import { Link, NavLink } from "react-router";
 import type { List } from "../api/client";
 import { allKinds, type Kind, kindByPath, listPath } from "../api/kinds";
 import { config } from "../config";
 import { count, plural } from "../format";
+import { namespaceColumn } from "../inventory/common/names";
 import { listLink, meshLink } from "../links";
 import { useGet, useJson } from "../live/hooks";
 import { useCan } from "../session/permissions";
@@ -14,8 +15,9 @@ import { useListParams, usePathParam } from "../url";
 import { EFFECT_SOURCES, EffectReasons, EffectStatus, HealthText, usePolicyHealth } from "./Effect";
 import { HistoryTable } from "./HistoryTable";
 import { historyLink } from "./links";
-import { displayName } from "./ownership";
+import { displayName, useAccess } from "./ownership";
 import { CreateButton } from "./ResourceActions";
+import { useRecentWrites } from "./recent";
 import { appliesTo, type Policy, PURPOSES, sentence, traffic } from "./summary";
 
 function useEffects(mesh: string, type?: string) {
@@ -38,7 +40,7 @@ function KindMenu({ mesh, current }: { mesh: string; current?: Kind }) {
   return (
     <nav className="card policy-kinds" aria-label="Kinds of policies">
       <NavLink to={meshLink(mesh, "policies")} end>
-        Summary
+        All kinds
       </NavLink>
       <hr />
       {readable.filter((kind) => kind.policy?.isTargetRef).map(item)}
@@ -78,12 +80,13 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
       query={query}
       rowKey={(policy) => policy.name}
       columns={[
-        { header: "Name", cell: (policy) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink> },
+        { header: "Name", cell: (policy) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink>, sort: "name" },
+        namespaceColumn(query.data?.items),
         { header: "Applies to", cell: (policy) => <Lines lines={appliesTo(policy)} /> },
         { header: "Traffic", cell: (policy) => <Lines lines={traffic(policy)} otherwise="All" /> },
-        { header: "Written in", cell: origin, hidden: config.mode !== "global" },
+        { header: "Written in", cell: origin, hidden: config.mode !== "global", sort: "labels.kuma.io/zone" },
         { header: "Effect", cell: effect, hidden: !effects.enabled },
-        { header: "Changed", cell: (policy) => <Time value={policy.modificationTime} /> },
+        { header: "Changed", sort: "modified", cell: (policy) => <Time value={policy.modificationTime} /> },
       ]}
       empty={
         <Empty title={`This mesh has no ${kind.name}`} command="ikadactl apply -f policy.yaml">
@@ -123,7 +126,7 @@ function WithoutEffect({ mesh }: { mesh: string }) {
                   title={checked ? `Nothing found in ${plural(checked, "policy", "policies")}` : "This mesh has no policies"}
                   icon={<CircleCheck />}
                 >
-                  Choose a kind on the left to see its policies, or to create one.
+                  Choose a kind on the left to see its policies.
                 </Empty>
               }
             />
@@ -164,15 +167,32 @@ function NotApplied({ mesh }: { mesh: string }) {
 }
 
 function Summary({ mesh }: { mesh: string }) {
-  const changes = useGet("/_history", { query: { mesh, size: 8 } }, { watch: ["*"], mesh });
+  const changes = useRecentWrites(8, mesh);
   return (
     <div className="stack">
       <NotApplied mesh={mesh} />
       <WithoutEffect mesh={mesh} />
       <Card flush title="Recent changes" actions={<Link to={historyLink({ mesh })}>All changes</Link>}>
-        <Loaded query={changes}>{({ items }) => <HistoryTable entries={items.slice(0, 8)} mesh={mesh} />}</Loaded>
+        <Loaded query={changes}>
+          {(writes) => <HistoryTable entries={writes.map(({ entry, others }) => ({ ...entry, others }))} mesh={mesh} />}
+        </Loaded>
       </Card>
     </div>
+  );
+}
+
+function Actions({ mesh }: { mesh: string }) {
+  const { whyNot } = useAccess(mesh);
+  return (
+    <>
+      <LinkButton to={historyLink({ mesh })}>History</LinkButton>
+      {Object.keys(PURPOSES).some((type) => !whyNot("create", { type, mesh, name: "" })) && (
+        <LinkButton variant="primary" to={meshLink(mesh, "new")}>
+          <Plus />
+          New policy
+        </LinkButton>
+      )}
+    </>
   );
 }
 
@@ -186,7 +206,7 @@ export function PoliciesPage() {
       title={kind?.name ?? "Policies"}
       crumbs={kind && [{ label: "Policies", to: meshLink(mesh, "policies") }]}
       description={kind ? (PURPOSES[kind.name] ?? legacy) : "What the proxies of this mesh allow, route, retry and report."}
-      actions={kind ? <CreateButton type={kind.name} mesh={mesh} /> : <LinkButton to={historyLink({ mesh })}>History</LinkButton>}
+      actions={kind ? <CreateButton type={kind.name} mesh={mesh} /> : <Actions mesh={mesh} />}
     >
       <div className="policy-layout">
         <KindMenu mesh={mesh} current={kind} />

@@ -11,6 +11,8 @@ import { useParam, usePathParam } from "../url";
 import { ChangeDialog } from "./change/ChangeDialog";
 import { ResourceDiff } from "./change/Diff";
 import { Rollout } from "./change/Rollout";
+import { WatchReport } from "./change/WatchReport";
+import { useWatched } from "./change/watch";
 import { authorOf, ChangeBadge, type Entry } from "./HistoryTable";
 import { historyLink } from "./links";
 import { displayName, type Labelled, useAccess } from "./ownership";
@@ -107,6 +109,7 @@ function MeshRollback({ mesh, revision, entries }: { mesh: string; revision: num
 function Revision({ revision }: { revision: number }) {
   const history = useGet("/_history", { query: { before: revision + 1, size: 1, content: true } });
   const newest = useGet("/_history", { query: { size: 1 } }, { watch: ["*"] }).data?.items[0]?.revision;
+  const wasRolledBack = !!useWatched(revision)?.rollback;
   const [limit, setLimit] = useState(SHOWN);
   const entries = history.data?.items.filter((entry) => entry.revision === revision) ?? [];
   const [first] = entries;
@@ -128,7 +131,8 @@ function Revision({ revision }: { revision: number }) {
       <Loaded query={history}>
         {() => (
           <>
-            <Rollout revision={revision} mesh={only || undefined} />
+            <WatchReport revision={revision} mesh={only || undefined} />
+            {!wasRolledBack && <Rollout revision={revision} mesh={only || undefined} />}
             {entries.slice(0, limit).map((entry) => (
               <Change key={`${entry.type} ${entry.mesh} ${entry.name}`} entry={entry} isLatest={newest === undefined || newest === revision} />
             ))}

@@ -16,6 +16,9 @@ export const editLink = ({ type, mesh, name }: ResourceRef) => `${ofKind("edit",
 /** With `from`, the new resource begins as a copy of the one with that name. */
 export const createLink = (type: string, mesh?: string | null, from?: string) => ofKind("new", type, mesh) + queryString({ from });
 
+/** The form of a task. `service` is chosen at first. */
+export const formLink = (mesh: string, task: string, service?: string) => meshLink(mesh, "forms", task) + queryString({ service });
+
 /** The changes of one resource, or of all. */
 export const historyLink = (resource?: Partial<ResourceRef>) =>
   `/history${queryString({ mesh: resource?.mesh ?? undefined, type: resource?.type, name: resource?.name })}`;

@@ -9,11 +9,19 @@ export type Labelled = Pick<Resource, "type" | "name" | "mesh" | "labels">;
 /** A resource from another control plane has a suffix in its name. This is the name that its author gave it. */
 export const displayName = ({ name, labels }: Pick<Resource, "name" | "labels">) => labels?.["kuma.io/display-name"] ?? name;
 
+/** A resource has this label if it comes from an object of Kubernetes. */
+export const KUBERNETES_UID = "ikada.io/kubernetes-uid";
+
 /** Why a stored resource cannot be changed on this control plane, whoever asks. */
-export function foreignReason({ labels = {} }: Labelled): string | undefined {
+export function foreignReason({ type, labels = {} }: Labelled): string | undefined {
   const [origin, zone] = [labels["kuma.io/origin"], labels["kuma.io/zone"]];
   if (config.mode === "global" && origin === "zone")
     return `It comes from ${zone ? `zone ${zone}` : "a zone"}. Change it on that zone's control plane.`;
+  if (labels[KUBERNETES_UID]) {
+    const namespace = labels["k8s.kuma.io/namespace"];
+    const source = labels["kuma.io/managed-by"] || type === "Dataplane" ? "the Pods or the Service that it comes from" : "its object";
+    return `Kubernetes owns it. Change ${source}${namespace ? ` in the namespace ${namespace}` : ""} with kubectl.`;
+  }
   if (labels["kuma.io/managed-by"])
     return "The control plane generates it from the proxies, and would undo a change. Change their Dataplanes instead.";
   return undefined;

@@ -5,6 +5,7 @@ import type { Resource } from "../api/client";
 export interface TargetRef {
   kind?: string;
   name?: string;
+  namespace?: string;
   labels?: Record<string, string>;
   tags?: Record<string, string>;
   sectionName?: string;
@@ -31,6 +32,18 @@ export function describeTarget({ kind = "Mesh", name, labels = {}, tags, section
   const { "kuma.io/display-name": shown, ...others } = labels;
   const types = proxyTypes?.length ? `(${proxyTypes.join(", ")})` : "";
   return [kind, name ?? shown, pairs({ ...others, ...tags }), sectionName && `section ${sectionName}`, types].filter(Boolean).join(" ");
+}
+
+/** Whether a reference of a policy names a service. One that is known only by its tag has the type ServiceInsight. */
+export function names({ kind, name, namespace, labels }: TargetRef, service: Resource, policy: Resource): boolean {
+  const own = service.labels ?? {};
+  if (kind !== (service.type === "ServiceInsight" ? "MeshService" : service.type)) return false;
+  if (!name) return !!labels && Object.entries(labels).every(([key, value]) => own[key] === value);
+  if (service.type === "ServiceInsight") return name === service.name;
+  // A name is looked up in the policy's own namespace, and a zone's policy reaches only that zone.
+  const [space, zone] = [namespace ?? policy.labels?.["k8s.kuma.io/namespace"], policy.labels?.["kuma.io/zone"]];
+  const isNear = space === own["k8s.kuma.io/namespace"] && (!zone || !own["kuma.io/zone"] || zone === own["kuma.io/zone"]);
+  return name === service.name || (name === own["kuma.io/display-name"] && isNear);
 }
 
 const matches = (selectors: Selectors = []) => selectors.map(({ match }) => pairs(match));

@@ -1,12 +1,17 @@
 import { useMutation } from "@tanstack/react-query";
 import { type FormEvent, useEffect, useState } from "react";
-import { api, ok, queryString } from "../api/client";
+import { ApiError, api, ok, queryString } from "../api/client";
 import { apiUrl } from "../config";
 import { Button, Command, Notice } from "../ui";
 import { browserPath, restartAt, type Session } from "./session";
+import { bareToken, expiryOf } from "./token";
 
 async function logIn(token: string) {
-  const { name } = await ok(api.POST("/auth/session", { params: { header: { "X-Requested-With": "ikada-gui" } }, body: { token } }));
+  const started = ok(api.POST("/auth/session", { params: { header: { "X-Requested-With": "ikada-gui" } }, body: { token } }));
+  const { name } = await started.catch((error: unknown) => {
+    const expiry = error instanceof ApiError && error.status === 401 ? expiryOf(token) : undefined;
+    throw expiry && expiry.getTime() < Date.now() ? new Error(`This token expired on ${expiry.toLocaleString()}. Ask for a new one.`) : error;
+  });
   if ((await ok(api.GET("/who-am-i"))).name !== name) {
     throw new Error(`The token is valid, but the session cookie had no effect. Allow cookies, and open the GUI on the API's host, ${apiUrl}.`);
   }
@@ -21,7 +26,7 @@ export function Login({ session: { methods, user, hasEnded }, next }: { session:
   }, []);
   const submit = (event: FormEvent) => {
     event.preventDefault();
-    login.mutate(token.trim());
+    login.mutate(bareToken(token));
   };
   return (
     <main className="login">

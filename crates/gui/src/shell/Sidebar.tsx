@@ -6,6 +6,7 @@ import {
   Gauge,
   Globe,
   History,
+  KeyRound,
   Layers,
   LayoutDashboard,
   type LucideIcon,
@@ -57,13 +58,14 @@ export function useDestinations() {
       ["History", "/history", History, can.readable !== ""],
     ]),
     inMesh: permitted([
-      ["Summary", at("overview"), LayoutDashboard, reads(here, "Mesh")],
+      ["Mesh status", at("overview"), LayoutDashboard, reads(here, "Mesh")],
       ["Service map", at("map"), Waypoints, here.action("INSPECT")],
       ["Services", at("services"), Workflow, reads(here, "MeshService", "ServiceInsight", "MeshExternalService")],
       ["Workloads", at("workloads"), Boxes, reads(here, "Workload")],
       ["Proxies", at("data-planes"), Box, reads(here, "Dataplane")],
       ["Gateways", at("gateways"), DoorOpen, reads(here, "MeshGateway")],
       ["Policies", at("policies"), ShieldCheck, reads(here, ...policies)],
+      ["Permissions", at("permissions"), KeyRound, here.action("INSPECT") && here.action("VIEW_STATS") && reads(here, "MeshTrafficPermission")],
       ["Resources", at("resources"), Files, true],
     ]).filter(() => mesh),
     system: permitted([

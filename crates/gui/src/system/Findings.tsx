@@ -1,10 +1,13 @@
 import type { UseQueryResult } from "@tanstack/react-query";
-import { Check, CircleAlert, TriangleAlert } from "lucide-react";
-import type { Schemas } from "../api/client";
-import { kindByName } from "../api/kinds";
+import { Check, CircleAlert, TriangleAlert, X } from "lucide-react";
+import type { Resource, Schemas } from "../api/client";
+import { kindByName, type ResourceRef, resourcePath } from "../api/kinds";
 import { config } from "../config";
 import { plural } from "../format";
-import { Badge, Card, Loaded, ResourceLink, Time, type Tone } from "../ui";
+import { displayName, zoneOf } from "../inventory/common/names";
+import { useJson } from "../live/hooks";
+import { Badge, Button, Card, Loaded, ResourceLink, Time, type Tone } from "../ui";
+import type { Dismissed } from "./dismissed";
 import { subjectResource } from "./subject";
 
 type Report = Schemas["CheckReport"];
@@ -17,7 +20,18 @@ export function Sentence({ text }: { text: string }) {
   return parts.map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
 }
 
-function Finding({ finding: { severity, subject, message, fix } }: { finding: Schemas["Finding"] }) {
+/** A resource from another control plane is stored under a name with a hash. Lists show the name that its author gave it, and so does this. */
+function Subject({ resource }: { resource: ResourceRef }) {
+  const { data } = useJson<Resource>(resourcePath(resource), undefined, { enabled: /-[b-df-hj-np-tv-z2-9]{16}(\.|$)/.test(resource.name) });
+  return (
+    <ResourceLink to={resource}>
+      {resource.type} {data ? displayName(data) : resource.name}
+      {data && zoneOf(data) && ` of zone ${zoneOf(data)}`}
+    </ResourceLink>
+  );
+}
+
+function Finding({ finding: { severity, subject, message, fix }, onDismiss }: { finding: Schemas["Finding"]; onDismiss: () => void }) {
   const resource = subjectResource(subject);
   const hasPage = resource && kindByName(resource.type) && (resource.type !== "Zone" || config.mode === "global");
   return (
@@ -26,9 +40,7 @@ function Finding({ finding: { severity, subject, message, fix } }: { finding: Sc
       <div className="grow">
         <span className="sr-only">{severity}: </span>
         {hasPage ? (
-          <ResourceLink to={resource}>
-            {resource.type} {resource.name}
-          </ResourceLink>
+          <Subject resource={resource} />
         ) : (
           <strong>
             <Sentence text={subject} />
@@ -39,13 +51,18 @@ function Finding({ finding: { severity, subject, message, fix } }: { finding: Sc
           <Sentence text={fix} />
         </div>
       </div>
+      {severity === "warning" && (
+        <Button variant="quiet" aria-label={`Dismiss the warning about ${subject}`} title="Dismiss in this browser" onClick={onDismiss}>
+          <X />
+        </Button>
+      )}
     </li>
   );
 }
 
 /** The result of all checks in a few words. */
-export function Verdict({ report }: { report: Report }) {
-  const all = report.checks.flatMap(({ findings }) => findings);
+export function Verdict({ report, dismissed }: { report: Report; dismissed: Dismissed }) {
+  const all = report.checks.flatMap(({ findings }) => findings).filter((finding) => !dismissed.has(finding));
   const number = (severity: string) => all.filter((finding) => finding.severity === severity).length;
   const more = report.checks.some(({ omitted }) => omitted) ? " or more" : "";
   if (report.status === "ok") return <Badge tone="ok">All checks pass</Badge>;
@@ -57,7 +74,7 @@ export function Verdict({ report }: { report: Report }) {
   );
 }
 
-export function Findings({ query }: { query: UseQueryResult<Report> }) {
+export function Findings({ query, dismissed }: { query: UseQueryResult<Report>; dismissed: Dismissed }) {
   const checked = query.data && (
     <span className="muted">
       Checked <Time value={query.dataUpdatedAt} />
@@ -67,7 +84,8 @@ export function Findings({ query }: { query: UseQueryResult<Report> }) {
     <Card title="Checks" actions={checked} flush>
       <Loaded query={query}>
         {({ checks }) => {
-          const all = checks.flatMap(({ findings }) => findings);
+          const found = checks.flatMap(({ findings }) => findings);
+          const all = found.filter((finding) => !dismissed.has(finding));
           const worstFirst = [...all.filter(({ severity }) => severity === "critical"), ...all.filter(({ severity }) => severity !== "critical")];
           const omitted = checks.reduce((sum, check) => sum + check.omitted, 0);
           return (
@@ -76,7 +94,7 @@ export function Findings({ query }: { query: UseQueryResult<Report> }) {
                 // biome-ignore lint/a11y/noNoninteractiveTabindex: a long list must scroll by keyboard.
                 <ul className="system-list system-findings" aria-label="Findings" tabIndex={0}>
                   {worstFirst.map((finding) => (
-                    <Finding key={`${finding.subject} ${finding.message}`} finding={finding} />
+                    <Finding key={`${finding.subject} ${finding.message}`} finding={finding} onDismiss={() => dismissed.add(finding)} />
                   ))}
                   {omitted > 0 && <li className="system-more">The list leaves out {plural(omitted, "further finding")}.</li>}
                 </ul>
@@ -88,6 +106,11 @@ export function Findings({ query }: { query: UseQueryResult<Report> }) {
                     {topic === "api" ? "API" : <Sentence text={topic} />}
                   </Badge>
                 ))}
+                {found.length > all.length && (
+                  <Button variant="quiet" onClick={dismissed.clear}>
+                    Show {plural(found.length - all.length, "dismissed warning")}
+                  </Button>
+                )}
               </div>
             </>
           );

@@ -7,11 +7,12 @@ import { meshLink } from "../links";
 import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
 import { Badge, Card, type Column, Empty, Forbidden, Loaded, Page, ResourceLink, Stat, Status, Table, Time } from "../ui";
+import { useDismissed } from "./dismissed";
 import { Findings, Verdict } from "./Findings";
 import { type Link as KdsLink, linksOf } from "./kds";
 import { Meter } from "./Meter";
 import { RecentChanges } from "./RecentChanges";
-import { useChecks, useCluster, useZones } from "./reads";
+import { paceOf, useChecks, useCluster, useZones } from "./reads";
 import { ServiceProblems, useServiceProblems } from "./Services";
 import "./system.css";
 
@@ -26,16 +27,18 @@ export function OverviewPage() {
   const links = linksOf(zones.query.data?.items ?? []);
   const totals = useGet("/global-insight", {}, { watch: COUNTED, enabled: can.action("INSPECT") });
   const states = JSON.stringify([cluster.data?.health.summary, links.map(({ name, state }) => name + state)]);
-  const report = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading);
+  const pace = paceOf(totals.data ? proxiesOf(totals.data).total : 0);
+  const report = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading, pace);
+  const dismissed = useDismissed();
   const seesMeshes = can.type("read", "Mesh");
   const seesChanges = can.readable !== "";
   const meshes = useMeshes(seesMeshes);
   const mapped = can.action("INSPECT") ? (meshes.data?.items ?? []).filter(({ dataplanes }) => dataplanes?.total).map(({ name }) => name) : [];
-  const problems = useServiceProblems(mapped);
+  const problems = useServiceProblems(mapped, pace);
   const [worst] = problems.rows;
   const badges = (
     <>
-      {report.data && !(worst && report.data.status === "ok") && <Verdict report={report.data} />}
+      {report.data && !(worst && report.data.status === "ok") && <Verdict report={report.data} dismissed={dismissed} />}
       {worst && <Badge tone={worst.health.tone}>{plural(problems.rows.length, "service with problems", "services with problems")}</Badge>}
     </>
   );
@@ -58,7 +61,7 @@ export function OverviewPage() {
       <div className="columns">
         {(isAdmin || zones.enabled || seesMeshes) && (
           <div className="stack">
-            {isAdmin && <Findings query={report} />}
+            {isAdmin && <Findings query={report} dismissed={dismissed} />}
             {mapped.length > 0 && <ServiceProblems problems={problems} otherMeshes={(meshes.data?.total ?? 0) - SHOWN} />}
             {zones.enabled && links.length > 0 && (
               <Card title="Zones" actions={<Link to="/zones">All zones</Link>} flush>

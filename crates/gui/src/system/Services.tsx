@@ -6,7 +6,7 @@ import { api, ok } from "../api/client";
 import { plural } from "../format";
 import { mapLink } from "../map/links";
 import { indexOf, problemsOf, type ServiceProblem, severity } from "../map/model";
-import { Card, type Column, Status, Table } from "../ui";
+import { Card, type Column, Status, Table, Time } from "../ui";
 
 const SHOWN = 8;
 /** The control plane stops measuring 30 seconds after the last request. */
@@ -14,7 +14,7 @@ const POLL = 15_000;
 
 type Row = ServiceProblem & { mesh: string };
 
-export function useServiceProblems(meshes: readonly string[]) {
+export function useServiceProblems(meshes: readonly string[], pace: number) {
   const queries = useQueries({
     queries: meshes.map((mesh) => ({
       queryKey: ["service-problems", mesh],
@@ -23,11 +23,15 @@ export function useServiceProblems(meshes: readonly string[]) {
         const isMeasured = map.statistics === "live" && map.zones.every(({ online, read }) => read > 0 || online === 0);
         return { rows: problemsOf(indexOf(map)).map((problem) => ({ ...problem, mesh })), isMeasured, isStarting: map.statistics === "starting" };
       },
-      refetchInterval: ({ state }: { state: { data?: { isStarting: boolean } } }) => (state.data?.isStarting ? 2000 : POLL),
+      refetchInterval: ({ state }: { state: { data?: { isStarting: boolean } } }) => (state.data?.isStarting ? 2000 : POLL * pace),
     })),
   });
   const rows = queries.flatMap(({ data }) => data?.rows ?? []).sort((a, b) => severity(b.health) - severity(a.health));
-  return { rows, unmeasured: meshes.filter((_, index) => queries[index]?.isError || !queries[index]?.data?.isMeasured) };
+  return {
+    rows,
+    oldest: Math.min(...queries.map(({ dataUpdatedAt }) => dataUpdatedAt)),
+    unmeasured: meshes.filter((_, index) => queries[index]?.isError || !queries[index]?.data?.isMeasured),
+  };
 }
 
 const COLUMNS: Column<Row>[] = [
@@ -38,7 +42,7 @@ const COLUMNS: Column<Row>[] = [
 ];
 
 export function ServiceProblems({
-  problems: { rows, unmeasured },
+  problems: { rows, oldest, unmeasured },
   otherMeshes,
 }: {
   problems: ReturnType<typeof useServiceProblems>;
@@ -51,7 +55,17 @@ export function ServiceProblems({
     otherMeshes > 0 && `This leaves out ${plural(otherMeshes, "further mesh", "further meshes")}.`,
   ].filter(Boolean);
   return (
-    <Card title="Services with problems" flush>
+    <Card
+      title="Services with problems"
+      actions={
+        oldest > 0 && (
+          <span className="muted">
+            Measured <Time value={oldest} />
+          </span>
+        )
+      }
+      flush
+    >
       {rows.length > 0 && (
         <Table label="Services with problems" columns={COLUMNS} rows={rows.slice(0, SHOWN)} rowKey={({ mesh, service }) => `${mesh} ${service.id}`} />
       )}

@@ -1,8 +1,8 @@
 import type { UseQueryResult } from "@tanstack/react-query";
-import { ChevronLeft, ChevronRight, SearchX } from "lucide-react";
+import { ArrowDown, ArrowUp, ChevronLeft, ChevronRight, ChevronsUpDown, SearchX } from "lucide-react";
 import type { MouseEvent, ReactNode } from "react";
 import { count } from "../format";
-import { type ListParams, useSetParams } from "../url";
+import { type ListParams, useParam, useSetParams } from "../url";
 import { Button } from "./Button";
 import { Card } from "./Card";
 import { SearchBox } from "./Filters";
@@ -14,6 +14,8 @@ export interface Column<T> {
   /** A number: it is aligned to the right. */
   numeric?: boolean;
   hidden?: boolean;
+  /** The API's name of the order by this column. */
+  sort?: string;
 }
 
 interface TableProps<T> {
@@ -27,9 +29,30 @@ interface TableProps<T> {
   selected?: string;
   /** What to show instead of a table without rows. */
   empty?: ReactNode;
+  /** Whether the headers offer the orders of the columns. The default is true only in a PagedTable. */
+  isSortable?: boolean;
 }
 
-export function Table<T>({ label, columns, rows, rowKey, onSelect, selected, empty }: TableProps<T> & { rows: readonly T[] }) {
+/** A name may have 253 characters and no place to break. Only such a cell breaks anywhere, or narrow tables would split every word. */
+const UNBROKEN = /[^\s-]{32}/;
+
+function SortableHeader({ header, sort }: { header: string; sort: string }) {
+  const [current] = useParam("sort");
+  const setParams = useSetParams();
+  const order = current === sort ? "ascending" : current === `-${sort}` ? "descending" : undefined;
+  const Icon = order === "ascending" ? ArrowUp : order ? ArrowDown : ChevronsUpDown;
+  return (
+    <th scope="col" aria-sort={order}>
+      <button type="button" onClick={() => setParams({ sort: order === "ascending" ? `-${sort}` : sort, page: "" }, { replace: true })}>
+        {header}
+        <Icon />
+      </button>
+    </th>
+  );
+}
+
+export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
+  const { label, columns, rows, rowKey, onSelect, selected, empty, isSortable } = props;
   if (!rows.length && empty) return empty;
   const shown = columns.filter((column) => !column.hidden);
   const isPlainClick = ({ target }: MouseEvent) => !(target as Element).closest("a, button, input") && !window.getSelection()?.toString();
@@ -39,11 +62,15 @@ export function Table<T>({ label, columns, rows, rowKey, onSelect, selected, emp
       <table className="table" aria-label={label}>
         <thead>
           <tr>
-            {shown.map(({ header, numeric }) => (
-              <th key={header} scope="col" className={numeric ? "numeric" : undefined}>
-                {header || <span className="sr-only">Actions</span>}
-              </th>
-            ))}
+            {shown.map(({ header, numeric, sort }) =>
+              isSortable && sort ? (
+                <SortableHeader key={header} header={header} sort={sort} />
+              ) : (
+                <th key={header} scope="col" className={numeric ? "numeric" : undefined}>
+                  {header || <span className="sr-only">Actions</span>}
+                </th>
+              ),
+            )}
           </tr>
         </thead>
         <tbody>
@@ -56,7 +83,11 @@ export function Table<T>({ label, columns, rows, rowKey, onSelect, selected, emp
               onKeyDown={onSelect && ((event) => event.key === "Enter" && event.target === event.currentTarget && onSelect(row))}
             >
               {shown.map(({ header, cell, numeric }) => (
-                <td key={header} className={numeric ? "numeric" : undefined}>
+                <td
+                  key={header}
+                  ref={(td) => void td?.toggleAttribute("data-long", UNBROKEN.test(td.textContent))}
+                  className={numeric ? "numeric" : undefined}
+                >
                   {cell(row)}
                 </td>
               ))}
@@ -119,7 +150,12 @@ export function PagedTable<T>({ list, query, filters, searchLabel, empty, ...tab
       <Loaded query={query}>
         {({ items, total }) => (
           <>
-            <Table {...table} rows={items} empty={list.search || total ? noMatch : (empty ?? <Empty title="There is nothing here yet" />)} />
+            <Table
+              isSortable
+              {...table}
+              rows={items}
+              empty={list.search || total ? noMatch : (empty ?? <Empty title="There is nothing here yet" />)}
+            />
             <Pager list={list} total={total} />
           </>
         )}

@@ -29,8 +29,16 @@ export function Tabs({ label, tabs }: { label: string; tabs: readonly (Tab & { t
   );
 }
 
+interface ParamTabsProps {
+  label: string;
+  param: string;
+  tabs: readonly (Tab & { value: string })[];
+  /** The parameters that belong to one tab. */
+  clears?: readonly string[];
+}
+
 /** Tabs that set a query parameter, as in a drawer. The first is the default. Read the choice with `useParam`. */
-export function ParamTabs({ label, param, tabs }: { label: string; param: string; tabs: readonly (Tab & { value: string })[] }) {
+export function ParamTabs({ label, param, tabs, clears = [] }: ParamTabsProps) {
   const [params] = useSearchParams();
   const shown = tabs.filter((tab) => !tab.hidden);
   const current = params.get(param) ?? shown[0]?.value;
@@ -39,6 +47,7 @@ export function ParamTabs({ label, param, tabs }: { label: string; param: string
       {shown.map((tab) => {
         const next = new URLSearchParams(params);
         next.set(param, tab.value);
+        for (const name of clears) next.delete(name);
         return (
           <Link key={tab.value} to={{ search: next.toString() }} aria-current={tab.value === current ? "page" : undefined} replace preventScrollReset>
             <Text {...tab} />

@@ -20,12 +20,12 @@ pub fn is_host_header(name: &str) -> bool {
     name == ":authority" || name.eq_ignore_ascii_case("host")
 }
 
-/// Checks a host name of a gateway's route.
+/// Checks a host name of a gateway's route. It may begin or end with `*`.
 ///
 /// # Errors
 /// It cannot be the domain of a virtual host.
 pub fn domain(name: &str) -> Result<(), String> {
-    let rest = name.strip_prefix("*.").unwrap_or(name);
+    let rest = name.strip_prefix('*').or_else(|| name.strip_suffix('*')).unwrap_or(name);
     let is_name = (1..=253).contains(&rest.len()) && rest.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.:[]".contains(&b));
     if name == "*" || is_name { Ok(()) } else { Err("must be a host name such as \"www.example.com\" or \"*.example.com\"".to_owned()) }
 }

@@ -142,7 +142,7 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 fn warnings(ctx: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
     let spec = common::read::<MeshMultiZoneService>(spec, &mut Violations::new()).unwrap_or_default();
-    ident::service_warnings(Kind::MeshMultiZoneService, ctx.display_name(), spec.ports().iter().map(Port::section))
+    ident::service_warnings(Kind::MeshMultiZoneService, ctx, spec.ports().iter().map(Port::section))
 }
 
 #[cfg(test)]

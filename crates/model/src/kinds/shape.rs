@@ -103,7 +103,7 @@ impl KindSpec {
     }
 
     /// The fields of a body that the kind does not have.
-    pub(crate) fn unknown(&self, body: &Value) -> Unknown {
+    pub fn unknown(&self, body: &Value) -> Unknown {
         let mut unknown = Unknown::default();
         let root = Path::root();
         match (self.shape, body) {

@@ -153,6 +153,7 @@ fn filter(filter: &legacy::Filter) -> Option<Filter> {
             path: redirect.path.as_ref().and_then(path_rewrite),
             port: Some(redirect.port).filter(|port| *port > 0),
             status_code: Some(redirect.status_code),
+            keep_query: redirect.keep_query.then_some(true),
         }),
         url_rewrite: filter.rewrite.as_ref().map(|rewrite| UrlRewrite {
             hostname: None,
@@ -163,6 +164,8 @@ fn filter(filter: &legacy::Filter) -> Option<Filter> {
             let percentage = Some(IntOrString::Text(mirror.percentage.unwrap_or_default().to_string()));
             Some(RequestMirror { percentage, backend_ref: backend(mirror.backend.as_ref()?) })
         }),
+        cors: None,
+        web_socket: None,
     })
 }
 

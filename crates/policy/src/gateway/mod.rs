@@ -103,6 +103,11 @@ impl<'a> Port<'a> {
         self.listeners.chunks(if self.has_server_names() { 1 } else { self.listeners.len().max(1) })
     }
 
+    /// Whether its connections begin with a header of the PROXY protocol.
+    pub fn has_proxy_protocol(&self) -> bool {
+        self.listeners.iter().any(|l| l.spec.proxy_protocol)
+    }
+
     /// The most connections that it accepts at a time.
     pub fn connection_limit(&self) -> Option<u32> {
         self.listeners.iter().filter_map(|l| l.spec.resources).map(|r| r.connection_limit).find(|limit| *limit > 0)

@@ -14,6 +14,7 @@ use ikada_model::{
     },
     labels::{self, TAG_SERVICE},
 };
+use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};
 
 pub(super) fn is_http(listener: &Listener<'_>) -> bool {
@@ -105,8 +106,16 @@ pub(super) fn gateway(check: &Check<'_>) {
     }
 }
 
+/// Warns of the host names in a list that no listener could accept.
+fn hostnames(check: &Check<'_>, path: &str, names: &Value) {
+    for (i, name) in names.as_array().into_iter().flatten().enumerate() {
+        name.as_str().and_then(hostname::flaw).iter().for_each(|why| check.warn(&format!("{path}[{i}]"), why));
+    }
+}
+
 /// Checks a MeshGatewayRoute.
 pub(super) fn gateway_route(check: &Check<'_>) {
+    hostnames(check, "conf.http.hostnames", &check.resource.spec.value()["conf"]["http"]["hostnames"]);
     if !check.gateways().iter().flat_map(listeners_of).any(|listener| routes(check.resource, &listener)) {
         check.warn("selectors", "no gateway has a listener with these tags and the route's protocol");
     }
@@ -118,6 +127,7 @@ pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
     if spec.target_ref.kind != TargetRefKind::MeshGateway || !matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute | Kind::MeshRetry) {
         return;
     }
+    spec.to.iter().enumerate().for_each(|(i, item)| hostnames(check, &format!("spec.to[{i}].hostnames"), &item.conf["hostnames"]));
     let mut selected: Vec<Listener<'_>> = Vec::new();
     for proxy in check.gateways() {
         let keys = proxy.select(check.world, check.resource, spec).unwrap_or_default().gateway_listeners;
@@ -136,7 +146,8 @@ pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
         }
         for (j, name) in item.conf["hostnames"].as_array().into_iter().flatten().filter_map(|name| name.as_str()).enumerate() {
             let name = name.to_ascii_lowercase();
-            if !check.bounded(selected.iter()).any(|listener| is_http(listener) && hostname::intersection(&name, &listener.key.hostname).is_some()) {
+            let accepts = |listener: &Listener<'_>| is_http(listener) && hostname::intersection(&name, &listener.key.hostname).is_some();
+            if hostname::flaw(&name).is_none() && !check.bounded(selected.iter()).any(accepts) {
                 check.warn(&format!("spec.to[{i}].hostnames[{j}]"), &format!("no selected listener accepts the host name {name:?}"));
             }
         }

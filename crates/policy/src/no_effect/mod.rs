@@ -181,7 +181,10 @@ impl<'a> Check<'a> {
     fn dataplanes_for_selector(&self, selector: &ikada_model::mesh_service::Selector) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
         self.note(Kind::Dataplane);
         match (&selector.dataplane_tags, &selector.dataplane_ref, &selector.dataplane_labels) {
-            (Some(tags), ..) => self.dataplanes_for(tags),
+            (Some(tags), ..) => match self.world.rarest_tag(self.mesh_name, tags) {
+                Some(tag) => Box::new(self.world.dataplanes_with_tag(self.mesh_name, tag).take_while(|r| self.pay_for(r))),
+                None => self.dataplanes_for(tags),
+            },
             (None, Some(named), _) => Box::new(self.find(Kind::Dataplane, &named.name).into_iter()),
             (None, None, Some(labels)) => {
                 Box::new(self.world.dataplane_candidates(self.mesh_name, &labels.match_labels).take_while(|r| self.pay_for(r)))

@@ -12,7 +12,7 @@ use crate::{
     select::labels_match,
 };
 use ikada_model::{
-    BackendRef, Kind, Resource, TargetRef, TargetRefKind,
+    BackendRef, Kind, Resource, TargetRef, TargetRefKind, ident,
     kinds::{
         mesh_external_service::MeshExternalService,
         mesh_http_route::{FilterType, MeshHTTPRoute, Rule},
@@ -52,7 +52,8 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
     let answered = "the rule answers with a redirect, so this has no effect";
     match redirect {
         Some(_) if !refs.is_empty() => check.warn(&format!("{path}.default.backendRefs"), answered),
-        _ => backends(check, &format!("{path}.default.backendRefs"), refs, true),
+        // Only a gateway's items target the mesh, and a gateway speaks HTTP to a backend of any protocol.
+        _ => backends(check, &format!("{path}.default.backendRefs"), refs, destination.kind != TargetRefKind::Mesh),
     }
     for (i, filter) in filters.iter().enumerate() {
         let path = format!("{path}.default.filters[{i}]");
@@ -62,6 +63,11 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
             && let Err(why) = resolve(check, &mirror.backend_ref, false)
         {
             check.warn(&format!("{path}.requestMirror.backendRef"), &format!("{why}, so no request is mirrored"));
+        } else if filter.web_socket.is_some_and(|conf| conf.enabled)
+            && !check.mesh.networking.as_ref().is_some_and(|networking| networking.web_sockets)
+            && refs.iter().any(|r| !is_direct(check, &r.target_ref))
+        {
+            check.warn(&format!("{path}.webSocket"), "the proxy of an HTTP backend rejects WebSockets unless the Mesh has networking.webSockets");
         } else if filter.filter_type == FilterType::UrlRewrite && filter.url_rewrite.as_ref().is_some_and(|rewrite| rewrite.hostname.is_some()) {
             let mut targets = refs.iter().map(|r| &r.target_ref).chain(refs.is_empty().then_some(destination));
             if targets.any(|target| is_external_by_dns(check, target)) {
@@ -71,12 +77,19 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
     }
 }
 
-/// The reference means a MeshExternalService that has an endpoint with a DNS name.
-fn is_external_by_dns(check: &Check<'_>, target: &TargetRef) -> bool {
+/// Whether the reference means a MeshExternalService for which `holds` is true.
+fn is_external(check: &Check<'_>, target: &TargetRef, holds: impl Fn(&MeshExternalService) -> bool) -> bool {
     let is_meant = |r: &Resource| if target.labels.is_empty() { r.display_name() == target.name } else { labels_match(&target.labels, &r.labels) };
-    let services = check.all(Kind::MeshExternalService).filter(|r| is_meant(r)).filter_map(|r| r.view::<MeshExternalService>());
-    target.kind == TargetRefKind::MeshExternalService
-        && services.flat_map(|service| service.endpoints.iter().flatten()).any(|endpoint| endpoint.address.parse::<IpAddr>().is_err())
+    let mut services = check.all(Kind::MeshExternalService).filter(|r| is_meant(r)).filter_map(|r| r.view::<MeshExternalService>());
+    target.kind == TargetRefKind::MeshExternalService && services.any(holds)
+}
+
+fn is_external_by_dns(check: &Check<'_>, target: &TargetRef) -> bool {
+    is_external(check, target, |service| service.endpoints.iter().flatten().any(|endpoint| endpoint.address.parse::<IpAddr>().is_err()))
+}
+
+fn is_direct(check: &Check<'_>, target: &TargetRef) -> bool {
+    is_external(check, target, |service| service.direct == Some(true))
 }
 
 fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool) {
@@ -121,6 +134,11 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
                 let is_service = tags.len() == 1 && check.all(kind).any(|service| service.display_name() == target.name);
                 let hint = if is_service { ". To refer to the MeshService of this name, add `port`" } else { "" };
                 return Err(format!("no proxy has the tags {}{hint}", pairs(&tags)));
+            }
+            // Only a MeshService tells a client the identities of the instances, and none is generated for such a name.
+            let has_only_identities = || !check.mesh.mtls_enabled() && check.all(Kind::MeshIdentity).next().is_some();
+            if !ident::dns1035_errors(&target.name).is_empty() && has_only_identities() && check.find(kind, &target.name).is_none() {
+                return Err(format!("under a MeshIdentity, {:?} can be called only through a MeshService: name one, with `port`", target.name));
             }
             protocols.into_iter().collect()
         }

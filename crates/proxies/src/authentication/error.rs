@@ -32,6 +32,8 @@ pub enum AuthError {
          the Dataplane through the API"
     )]
     KubernetesLabel { label: &'static str, value: String },
+    #[error("the dataplane has the tag k8s.kuma.io/namespace={0:?}, by which it could join a Service: give its token that tag too")]
+    NamespaceTag(String),
     #[error("the dataplane is a {actual}, and its token is for a {bound}")]
     ProxyType { actual: &'static str, bound: &'static str },
     #[error("the dataplane needs the label {label:?} with one of the values {values:?}, because its token binds that label")]
@@ -47,6 +49,18 @@ pub enum AuthError {
     StoredKeyDisabled(Arc<str>),
     #[error("the signing key {0:?} of the token was deleted or replaced")]
     KeyReplaced(Arc<str>),
+    #[error("invalid service account token: {0}")]
+    ServiceAccount(String),
+    #[error("could not call Kubernetes API Server to verify dataplane token: {0}")]
+    ApiServer(String),
+    #[error("Pod {:?} has no {} yet; see the Pod's Events if this lasts", .0.name, .0.kind.resource())]
+    PodPending(ProxyId),
+    #[error("{} is not that of the Pod to which the token was issued", .0.key())]
+    OtherPod(ProxyId),
+    #[error("{} belongs to a Pod, and needs the token of that Pod's service account", .0.key())]
+    PodTokenRequired(ProxyId),
+    #[error("the proxy of a Pod cannot bring its own resource")]
+    PodResource,
     #[error("too many credentials are being verified; try again")]
     Overloaded,
     #[error("the credential could not be verified in time; try again")]
@@ -56,7 +70,7 @@ pub enum AuthError {
 impl From<AuthError> for Status {
     fn from(error: AuthError) -> Status {
         match error {
-            AuthError::Overloaded | AuthError::Timeout => Status::unavailable(error.to_string()),
+            AuthError::Overloaded | AuthError::Timeout | AuthError::ApiServer(_) | AuthError::PodPending(_) => Status::unavailable(error.to_string()),
             _ => unauthenticated(error),
         }
     }

@@ -40,12 +40,19 @@ pub struct Grant {
     is_specific: bool,
     /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
     pub is_bound: bool,
+    /// The uid of the Pod whose token it is.
+    pub pod: Option<Box<str>>,
 }
 
 impl Grant {
     /// For a Dataplane that needs no token.
     pub fn unrestricted() -> Grant {
-        Grant { token_id: None, signing_key: None, role: Role::Egress, is_gateway: None, is_specific: true, is_bound: true }
+        Grant { token_id: None, signing_key: None, role: Role::Egress, is_gateway: None, is_specific: true, is_bound: true, pod: None }
+    }
+
+    /// For the token of a Pod. The cluster decides the role and the labels of its proxy.
+    pub fn of_pod(uid: &str) -> Grant {
+        Grant { pod: Some(uid.into()), ..Grant::unrestricted() }
     }
 
     /// For a dataplane token.
@@ -57,12 +64,28 @@ impl Grant {
         };
         let is_gateway = matches!(claims.proxy_type.as_str(), "sidecar" | "gateway").then(|| claims.proxy_type == "gateway");
         let is_bound = !claims.workload.is_empty();
-        Grant { token_id: Some(token_id.into()), signing_key, role, is_gateway, is_specific: is_bound || !claims.name.is_empty(), is_bound }
+        Grant {
+            token_id: Some(token_id.into()),
+            signing_key,
+            role,
+            is_gateway,
+            is_specific: is_bound || !claims.name.is_empty(),
+            is_bound,
+            pod: None,
+        }
     }
 
     /// For a ZoneIngress or ZoneEgress. It cannot change its type, so the scope of its token is checked only when the stream opens.
     pub fn of_zone_proxy(token_id: Option<&str>, signing_key: Option<Arc<Resource>>) -> Grant {
-        Grant { token_id: token_id.map(Box::from), signing_key, role: Role::Sidecar, is_gateway: None, is_specific: false, is_bound: false }
+        Grant {
+            token_id: token_id.map(Box::from),
+            signing_key,
+            role: Role::Sidecar,
+            is_gateway: None,
+            is_specific: false,
+            is_bound: false,
+            pod: None,
+        }
     }
 
     /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under its name.
@@ -82,7 +105,7 @@ impl Grant {
 
     /// Whether the stream would still be accepted after another node of the cluster has stricter settings.
     pub fn check_settings(&self, requires_token: bool, uses_secrets: bool) -> Result<(), AuthError> {
-        if requires_token && self.token_id.is_none() {
+        if requires_token && self.token_id.is_none() && self.pod.is_none() {
             return Err(AuthError::TokenRequired);
         }
         match &self.signing_key {
@@ -112,6 +135,17 @@ pub fn check_kubernetes_labels(claims: &DataplaneClaims, dataplane: &Resource, s
         }
     }
     Ok(())
+}
+
+/// The MeshService of a Kubernetes Service selects inbounds by the tag of their namespace. So a proxy may send that tag only as it may the label.
+pub fn check_namespace_tags(claims: &DataplaneClaims, sent: &Resource, stored: Option<&Resource>) -> Result<(), AuthError> {
+    let namespaces =
+        |dataplane: &Resource| dataplane.view::<Dataplane>().and_then(|spec| spec.tag_set().remove(labels::NAMESPACE)).unwrap_or_default();
+    let (known, listed) = (stored.map(namespaces).unwrap_or_default(), claims.tags.get(labels::NAMESPACE));
+    match namespaces(sent).into_iter().find(|value| !known.contains(value) && !listed.is_some_and(|values| has(values, value))) {
+        Some(value) => Err(AuthError::NamespaceTag(value)),
+        None => Ok(()),
+    }
 }
 
 fn has(values: &[String], value: &str) -> bool {

@@ -10,9 +10,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The start and the end of a token's life. It is `None` for the token of a login, because its proxy has a newer one before it expires.
+/// The start and the end of a token's life. It is `None` for the token of a login or a Pod, because its proxy has a newer one before it expires.
 pub(crate) fn validity(token: &str) -> Option<(i64, i64)> {
-    unverified_validity(token).filter(|_| unverified_claims(token).is_some_and(|claims| claims.get(PRINCIPAL).is_none()))
+    let is_of_login = unverified_claims(token).is_none_or(|claims| claims.get(PRINCIPAL).is_some());
+    unverified_validity(token).filter(|_| !is_of_login && !super::pods::is_of_service_account(token))
 }
 
 impl Proxies {

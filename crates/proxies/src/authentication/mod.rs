@@ -9,6 +9,7 @@ mod enrollment;
 mod error;
 mod grant;
 mod login;
+mod pods;
 mod required;
 mod token_cache;
 mod tokens;
@@ -21,6 +22,8 @@ pub use error::AuthError;
 pub(crate) use error::unauthenticated;
 pub(crate) use grant::Grant;
 pub(crate) use login::validity;
+pub(crate) use pods::is_of_service_account;
+pub use pods::{Pod, PodAuthenticator};
 pub use required::Required;
 pub(crate) use zone_proxy_keys::is_zone_proxy_key;
 
@@ -90,7 +93,10 @@ pub(crate) struct Authentication {
     /// It also has the revocation lists, and only its tokens are renewed.
     tokens: Arc<TokenAuthenticator>,
     authenticator: Arc<dyn Authenticator>,
+    pods: OnceLock<Arc<dyn PodAuthenticator>>,
     pending: Semaphore,
+    /// Limits the requests that wait for the resource of their Pod.
+    waiting: Semaphore,
     audit: OnceLock<Arc<Audit>>,
 }
 
@@ -108,7 +114,9 @@ impl Authentication {
             required: Mutex::new(Required::of(options)),
             authenticator: wrap(tokens.clone()),
             tokens,
+            pods: OnceLock::new(),
             pending: Semaphore::new(MAX_PENDING),
+            waiting: Semaphore::new(pods::MAX_WAITING),
             audit: OnceLock::new(),
         }
     }
@@ -126,7 +134,7 @@ impl Authentication {
     pub async fn check_credential(&self, world: &World, credential: Option<&str>) -> Result<(), AuthError> {
         let attempt = self.attempt(world, credential);
         // Anybody can claim to be of a type that needs no token.
-        if !attempt.required.dataplane_token || !attempt.required.zone_token {
+        if !attempt.required.dataplane_token || !attempt.required.zone_token || self.pod(attempt.credential).await?.is_some() {
             return Ok(());
         }
         self.limited(self.authenticator.any_proxy(&attempt)).await
@@ -135,6 +143,13 @@ impl Authentication {
     /// Verifies a credential for the proxy's type, mesh and zone. It reads none of the proxy's resources.
     pub async fn authenticate(&self, world: &World, id: &ProxyId, credential: Option<&str>) -> Result<Principal, AuthError> {
         let attempt = self.attempt(world, credential);
+        let is_required = if id.kind == ProxyKind::Dataplane { attempt.required.dataplane_token } else { attempt.required.zone_token };
+        if is_required && let Some(Pod { name, uid }) = self.pod(attempt.credential).await? {
+            if *name != *id.name {
+                return Err(AuthError::OtherName { requested: id.name.clone(), bound: name });
+            }
+            return Ok(Principal { grant: Grant::of_pod(&uid), dataplane_token: None });
+        }
         let grant = match id.kind {
             ProxyKind::Dataplane if attempt.required.dataplane_token => {
                 let Verified { token, signing_key } = self.limited(self.authenticator.dataplane(&attempt, id)).await?;
@@ -154,6 +169,12 @@ impl Authentication {
     /// Checks a principal against the resource that the proxy has `sent`. Unlike Kuma, it also checks the resource that is stored under the
     /// proxy's name, so that a token cannot take over another proxy.
     pub fn authorize(&self, world: &World, id: &ProxyId, principal: &Principal, sent: Option<&Resource>) -> Result<(), AuthError> {
+        if principal.grant.pod.is_some() {
+            if sent.is_some() {
+                return Err(AuthError::PodResource);
+            }
+            world.get(&id.key()).ok_or_else(|| AuthError::PodPending(id.clone()))?;
+        }
         check_exists(world, id, sent)?;
         self.check_token(world, id, &principal.grant)?;
         let stored = world.get(&id.key()).map(|stored| &**stored);
@@ -167,6 +188,7 @@ impl Authentication {
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
         sent.map_or(Ok(()), check)?;
+        sent.filter(|_| self.pods.get().is_some()).map_or(Ok(()), |sent| grant::check_namespace_tags(&token.claims, sent, stored))?;
         sent.map_or(Ok(()), |sent| grant::check_labels(&token.claims, sent, &self.zone))?;
         let check_stored = |stored| check(stored).and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()));
         stored.map_or(Ok(()), check_stored).map_err(|error| if sent.is_some() { AuthError::Override(Box::new(error)) } else { error })
@@ -186,6 +208,9 @@ impl Authentication {
             ProxyKind::Ingress | ProxyKind::Egress => (KeyScope::Zone, required.zone_token, required.zone_token_secrets),
         };
         grant.check_settings(requires_token, uses_secrets)?;
+        if requires_token {
+            self.check_pod(world, id, grant.pod.as_deref())?;
+        }
         grant.check_token(world, &self.tokens.revocations(world, &scope))
     }
 

@@ -33,6 +33,6 @@ impl Absences {
             self.0.insert(id, (insight.version, since));
         }
         let late = self.0.iter().filter(|(_, (_, since))| now.duration_since(*since) >= timeout);
-        late.filter_map(|(id, _)| Some((id.clone(), world.get(&id.key())?.version))).collect()
+        late.filter_map(|(id, _)| Some((id.clone(), world.get(&id.key()).filter(|r| r.kubernetes_uid().is_none())?.version))).collect()
     }
 }

@@ -32,7 +32,7 @@ fn offline(world: &World, kind: ProxyKind, age: Duration) -> Vec<(ProxyId, u64)>
     let limit = Timestamp(ikada_model::now().0.saturating_sub(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX)));
     let since = |insight: &Resource| Timestamp::parse(last_subscription(insight)?.disconnect_time.as_deref()?).ok();
     let old = world.list(kind.insight()).filter(|i| since(i).is_some_and(|t| t < limit)).filter_map(|i| ProxyId::of(&i.key));
-    old.filter_map(|id| world.get(&id.key()).map(|r| (id, r.version))).collect()
+    old.filter_map(|id| world.get(&id.key()).filter(|r| r.kubernetes_uid().is_none()).map(|r| (id, r.version))).collect()
 }
 
 impl Proxies {
@@ -104,7 +104,7 @@ impl Proxies {
                 continue;
             }
             let world = self.store.world();
-            let Some(dataplane) = world.get(&id.key()) else { return };
+            let Some(dataplane) = world.get(&id.key()).filter(|r| r.kubernetes_uid().is_none()) else { return };
             if self.is_elsewhere(&world, id) {
                 return;
             }

@@ -3,7 +3,7 @@
 use crate::structs::struct_to_json;
 use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
-    authentication::{Grant, check_exists},
+    authentication::{Grant, check_exists, is_of_service_account},
     certificates::Holder,
     connect::{disconnect::deregistered, name_conflict, session::ProxySession},
     health,
@@ -82,11 +82,16 @@ impl Source for ProxySource {
             }
             None => None,
         };
-        check_exists(&self.0.store.world(), &id, sent.as_ref()).map_err(Status::from).inspect_err(refused)?;
+        if !credential.is_some_and(is_of_service_account) {
+            check_exists(&self.0.store.world(), &id, sent.as_ref()).map_err(Status::from).inspect_err(refused)?;
+        }
         let principal = match principal {
             Some(principal) => principal,
             None => self.0.authenticate(&id, credential).await.inspect_err(refused)?,
         };
+        if let Some(uid) = principal.grant.pod.as_deref().filter(|_| sent.is_none()) {
+            self.0.await_pod(&id, Some(uid)).await;
+        }
         self.0.authorize(&id, &principal, sent.as_ref()).inspect_err(refused)?;
         if let Some(text) = metadata.dataplane_resource.as_deref().filter(|_| open.returns) {
             self.0.check_name(&id, text, open.peer).inspect_err(refused)?;

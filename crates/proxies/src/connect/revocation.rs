@@ -31,7 +31,7 @@ impl Proxies {
         if keys().any(|key| matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-") || is_zone_proxy_key(key)) {
             return self.enforce_all_grants();
         }
-        let changed = keys().filter(|key| key.kind == Kind::Dataplane).filter_map(ProxyId::of);
+        let changed = keys().filter(|key| matches!(key.kind, Kind::Dataplane | Kind::ZoneIngress | Kind::ZoneEgress)).filter_map(ProxyId::of);
         changed.filter_map(|id| self.connected(&id)).for_each(|proxy| self.enforce_grant(&proxy));
     }
 

@@ -230,7 +230,8 @@ impl Proxies {
 }
 
 fn state_put(world: &World, id: &ProxyId, report: &Report) -> Option<Put> {
-    let stored = world.get(&id.key())?;
+    // The health of a Pod comes from its status.
+    let stored = world.get(&id.key()).filter(|stored| stored.kubernetes_uid().is_none())?;
     let spec = report.apply(stored.view::<Dataplane>()?, &stored.spec.parsed())?;
     Some(Put { expect: Expect::Version(stored.version), ..Put::new(stored.key.clone(), stored.labels.clone(), Json::from_value(&spec)) })
 }

@@ -1,6 +1,8 @@
 //! Statistics in the form that Envoy 1.40 prints, and maps of small meshes. The browser tests check the map against real Envoys.
 
+mod comparison;
 mod graph;
+mod permissions;
 mod stats;
 
 use ikada_model::{Json, Key, Kind, Timestamp, decode};

@@ -66,7 +66,7 @@ fn the_settings_page_is_up_to_date() {
     }
     body +=
         "\n## Accepted without effect\n\nThese keys are accepted so that Kuma's files keep working. A value other than the default logs a warning.\n";
-    body += "`store.kubernetes` and `runtime.kubernetes` are ignored too.\n\n| Key | Variable | Default |\n|---|---|---|\n";
+    body += "Kuma's other keys in `store.kubernetes` and `runtime.kubernetes` are ignored too.\n\n| Key | Variable | Default |\n|---|---|---|\n";
     body.extend(SETTINGS.iter().filter(|setting| !setting.effective).map(|setting| row(setting) + "\n"));
     check("docs/reference/settings.md", "Settings", &body);
 }

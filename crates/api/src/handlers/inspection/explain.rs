@@ -46,6 +46,12 @@ pub(crate) async fn compute<T: Send + 'static>(call: Call, answer: impl FnOnce(&
     QUEUE.run(call.caller.queue_name(), move |_| answer(&call, &explainer(&call.state))).await
 }
 
+/// The same for a handler that still needs its call afterwards.
+pub(crate) async fn queued<T: Send + 'static>(call: &Call, work: impl FnOnce(&Explainer) -> T + Send + 'static) -> Result<T, ApiError> {
+    let explainer = explainer(&call.state);
+    QUEUE.run(call.caller.queue_name(), move |_| work(&explainer)).await
+}
+
 /// `POST /_preview`
 pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result<Json<Preview>, ApiError> {
     let (state, bytes) = (call.state.clone(), body.0.clone());
@@ -53,7 +59,7 @@ pub async fn preview(call: Call, body: Unparsed<Json<PreviewRequest>>) -> Result
         let before = call.fresh_world().await?;
         let Json(PreviewRequest { batch, rollback, proxy, skip_impact }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
         let checked = match (batch, rollback) {
-            (Some(request), None) => batch::check(&call, &before, &request).await?,
+            (Some(request), None) => batch::check(&call, &before, &request, true).await?,
             (None, Some(request)) => rollback::check(&call, &before, &request).await?,
             _ => return Err(ApiError::bad_request("bad request: a preview needs exactly one of batch and rollback")),
         };
@@ -113,9 +119,10 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
     let (world, question) = (call.world(), question(&call)?);
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
     let vantage = Some(health::survey(&call).await?.vantage.clone());
-    compute(call, move |_, explainer| Explainer { vantage, ..explainer.clone() }.why(&world, &question)).await?.map(Json).map_err(|e| {
+    let why = move |explainer: &Explainer| Explainer { vantage, ..explainer.clone() }.why(&world, &question).map_err(|e| (e.suggestion(&world), e));
+    compute(call, move |_, explainer| why(explainer)).await?.map(Json).map_err(|(suggestion, e)| {
         let status = if matches!(e, WhyError::Generation(_)) { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
-        ApiError::new(status, "Could not explain the call", e.to_string())
+        ApiError::new(status, "Could not explain the call", format!("{e}{suggestion}"))
     })
 }
 

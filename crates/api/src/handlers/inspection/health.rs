@@ -27,7 +27,7 @@ const LIST_TIME: Duration = Duration::from_secs(3);
 
 static QUEUE: FairQueue = FairQueue::new(1, 64);
 
-pub(super) async fn survey(call: &Call) -> Result<Arc<Survey>, ApiError> {
+pub(crate) async fn survey(call: &Call) -> Result<Arc<Survey>, ApiError> {
     call.state.survey().await.ok_or_else(|| ApiError::internal(title::GET, "computing the health has panicked"))
 }
 

@@ -10,6 +10,7 @@ pub mod gateway_policies;
 pub mod health;
 pub mod inspect;
 pub mod loaded;
+pub mod permissions;
 pub mod proxy_config;
 pub mod rules;
 pub mod service_map;

@@ -8,6 +8,7 @@ use crate::{
         error::{ApiError, Parameter, title},
         headers::etag,
         list::{Filter, Page, Query},
+        order::Order,
         reply::Prepared,
         require::require_mesh,
         state::ApiState,
@@ -59,7 +60,9 @@ pub fn formatted(call: &Call, kind: Kind, resource: Ordered) -> Result<Response,
     if !wants_kubernetes(&call.query)? {
         return Ok(body::json(StatusCode::OK, &resource));
     }
-    Ok(body::json(StatusCode::OK, &kubernetes::object(kind, resource.0, call.query.get("namespace").unwrap_or(""))))
+    let system = ikada_k8s_resources::Zone::of_config(&call.state.options.config).system_namespace;
+    let namespace = call.query.get("namespace").filter(|namespace| !namespace.is_empty()).unwrap_or(&system);
+    Ok(body::json(StatusCode::OK, &kubernetes::object(kind, resource.0, namespace)))
 }
 
 fn find<'w>(call: &Call, world: &'w World, (kind, mesh, name): (Kind, &str, &str)) -> Result<&'w Resource, ApiError> {
@@ -96,6 +99,7 @@ pub fn check_one(call: &Call) -> Result<(), ApiError> {
 /// Checks the query of a request for a list.
 pub fn check_list(call: &Call) -> Result<(), ApiError> {
     Page::parse(&call.query)?;
+    Order::parse(&call.query)?;
     Filter::parse(call.target.kind, &call.query, &call.template()).map(drop)
 }
 
@@ -147,11 +151,20 @@ fn page_of(
     let filter = Filter::parse(kind, &call.query, &call.template())?;
     let reads_all = call.caller.reads_all(kind, mesh);
     let is_shown = |r: &Resource| filter.accepts(r) && proxies.accepts(world, r) && (reads_all || call.caller.sees(r));
-    let (total, shown) = match (earlier, mesh) {
-        (Some(earlier), _) => page.of(earlier.iter().filter(|r| is_shown(r))),
-        (None, mesh) if filter.is_empty() && proxies.is_empty() && reads_all => world.page(kind, mesh, page.offset, page.size),
-        (None, Some(mesh)) => page.of(world.list_in(kind, mesh).filter(|r| is_shown(r))),
-        (None, None) => page.of(world.list(kind).filter(|r| is_shown(r))),
+    let order = Order::parse(&call.query)?;
+    let (total, shown) = if earlier.is_none() && order.is_none() && filter.is_empty() && proxies.is_empty() && reads_all {
+        world.page(kind, mesh, page.offset, page.size)
+    } else {
+        let all: Box<dyn Iterator<Item = &Arc<Resource>> + '_> = match (earlier, mesh) {
+            (Some(earlier), _) => Box::new(earlier.iter()),
+            (None, Some(mesh)) => Box::new(world.list_in(kind, mesh)),
+            (None, None) => Box::new(world.list(kind)),
+        };
+        let matching = all.filter(|r| is_shown(r));
+        match order {
+            Some(order) => page.of(order.sorted(matching).into_iter()),
+            None => page.of(matching),
+        }
     };
     let items = shown.into_iter().map(|r| show(world, r)).collect();
     let next = page.next(total).map(|offset| call.query.link(&call.url(), offset));

@@ -68,6 +68,14 @@ pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<J
     check_writable(state, Kind::Mesh)?;
     let request: RotationRequest = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
     let world = state.replicator.linearizable().await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    // A rotation edits the Mesh, which Kubernetes would change back.
+    if world.mesh(call.target.mesh()).is_some_and(|mesh| mesh.kubernetes_uid().is_some()) {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            ROTATE,
+            "Kubernetes owns this Mesh, and only a Mesh that the API has written can be rotated",
+        ));
+    }
     if let Some((external, stored)) = request.external.as_ref().zip(world.mesh(call.target.mesh())) {
         // The trial sends credentials to the CA, so the caller needs the rights to write a Mesh with it.
         let mut spec = stored.spec.parsed();

@@ -29,12 +29,12 @@ pub const MAX_BODY: usize = 4 << 20;
 /// The limit of a message, in bytes.
 const MAX_MESSAGE: usize = 500;
 
-/// Checks access and validity of a request against a world. Nothing is proposed.
+/// Checks access and validity of a request against a world. Nothing is proposed, and the result of a preview must never be.
 ///
 /// # Errors
 /// The caller may not write one of the resources, or some of them are not valid.
-pub async fn check(call: &Call, world: &World, request: &BatchRequest) -> Result<Checked, ApiError> {
-    let checked = check_plan(call, world, Plan::of(call, world, request)?).await?;
+pub async fn check(call: &Call, world: &World, request: &BatchRequest, is_preview: bool) -> Result<Checked, ApiError> {
+    let checked = check_plan(call, world, Plan { is_preview, ..Plan::of(call, world, request)? }).await?;
     check_preconditions(world, request, &checked.result)?;
     Ok(checked)
 }
@@ -60,14 +60,20 @@ fn check_preconditions(world: &World, request: &BatchRequest, result: &BatchResu
     Ok(())
 }
 
+/// Checks the length of a reason for the history.
+pub fn check_message(message: &str) -> Result<(), ApiError> {
+    if message.len() > MAX_MESSAGE {
+        return Err(ApiError::bad_request(format!("bad request: the message has {} bytes, the limit is {MAX_MESSAGE}", message.len())));
+    }
+    Ok(())
+}
+
 /// Commits what `checked` makes of the newest world, and starts over if another write came first.
 pub async fn commit<F>(call: &Call, dry_run: bool, message: &str, checked: impl Fn(World) -> F) -> Result<BatchResult, ApiError>
 where
     F: Future<Output = Result<Checked, ApiError>>,
 {
-    if message.len() > MAX_MESSAGE {
-        return Err(ApiError::bad_request(format!("bad request: the message has {} bytes, the limit is {MAX_MESSAGE}", message.len())));
-    }
+    check_message(message)?;
     let mut attempt = 0;
     loop {
         let world = World::clone(&*call.fresh_world().await?);
@@ -100,7 +106,7 @@ pub async fn post(call: Call, body: Unparsed<Json<BatchRequest>>) -> Result<Json
     let work = Box::pin(async move {
         let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
         let (call, request) = (&call, &request);
-        commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request).await }).await
+        commit(call, request.dry_run, &request.message, |world| async move { check(call, &world, request, false).await }).await
     });
     state.load.work(&bytes, work).await.map_err(ApiError::busy)?.map(Json)
 }

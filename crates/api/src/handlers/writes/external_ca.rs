@@ -2,7 +2,7 @@
 
 use ikada_admission::{AdmissionError, Settings};
 use ikada_ca::external::External;
-use ikada_model::{Key, Kind, Mesh, Mode, Resource, Violation, kinds::mesh_identity::MeshIdentity, labels};
+use ikada_model::{Key, Kind, Mesh, Mode, Resource, Violation, kinds::mesh_identity::MeshIdentity, labels, mesh::external_ca::CERT_MANAGER};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 
 /// The external CA that issues for a resource, and the field of its configuration.
@@ -59,8 +59,12 @@ pub async fn try_out(world: &World, settings: &Settings, put: &Put) -> Result<()
     if skips_validation(mesh) || stored.is_some_and(|(stored, _)| stored.configuration() == external.configuration()) {
         return Ok(());
     }
+    // Only the zones can call cert-manager. With `caCert` the global knows the root all the same.
+    let has_root = external.backend.conf.as_ref().is_some_and(|conf| conf["caCert"].is_object());
+    let is_left_to_zones = settings.mode == Mode::Global && external.backend.kind == CERT_MANAGER && has_root;
     let why = match external.secret_keys().into_iter().find(|key| world.get(key).is_none()) {
         Some(key) => format!("{key} does not exist. Write it first, or write both with `ikadactl apply --atomic`"),
+        None if is_left_to_zones => return Ok(()),
         None => match ikada_issuers::trial(world, &external).await {
             Ok(_) => return Ok(()),
             Err(why) => format!("the CA cannot issue a trial certificate: {why}"),

@@ -5,4 +5,5 @@ mod external_ca;
 pub mod import;
 pub mod rollback;
 pub mod rollout;
+pub mod watched;
 pub mod write;

@@ -56,7 +56,8 @@ fn of_mesh(call: &Call, world: &World, mesh: &str, revision: u64, keep_mesh: boo
     Ok(targets)
 }
 
-fn as_request(version: &Resource) -> Decoded {
+/// A stored resource as the request that writes it.
+pub(super) fn as_request(version: &Resource) -> Decoded {
     Decoded {
         type_name: version.kind().name().to_owned(),
         name: version.name().to_owned(),
@@ -85,7 +86,9 @@ pub async fn check(call: &Call, world: &World, request: &RollbackRequest) -> Res
         }
         if !target.iter().chain(&current).all(|r| is_local(&call.state, r)) {
             if request.resource.is_some() {
-                return Err(refused(format!("{id} belongs to another control plane: roll it back there")));
+                let is_of_kubernetes = target.iter().chain(&current).any(|r| r.kubernetes_uid().is_some());
+                let owner = if is_of_kubernetes { "Kubernetes" } else { "another control plane" };
+                return Err(refused(format!("{id} belongs to {owner}: roll it back there")));
             }
             skipped.extend(call.caller.reads(&key).then(|| BatchItem { id, outcome: ItemOutcome::Skipped, warnings: Vec::new() }));
             continue;

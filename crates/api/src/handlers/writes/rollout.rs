@@ -3,6 +3,7 @@
 use crate::{
     base::{
         call::Call,
+        caller::Caller,
         error::{ApiError, title},
         reply::Json,
     },
@@ -23,14 +24,19 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
     }
     let source = call.state.rollouts.as_ref().ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
     let mut rollout = source.rollout(revision, meshes.split(',').filter(|mesh| !mesh.is_empty()).map(str::to_owned).collect()).await;
+    hide_unreadable(&call.caller, &mut rollout);
+    Ok(Json(rollout))
+}
+
+/// Hides the names and errors of the proxies and zones that a caller may not read.
+pub(super) fn hide_unreadable(caller: &Caller, rollout: &mut Rollout) {
     for proxy in &mut rollout.proxies {
         let kinds: &[Kind] = if proxy.mesh.is_empty() { &[Kind::ZoneIngress, Kind::ZoneEgress] } else { &[Kind::Dataplane] };
-        if !kinds.iter().all(|kind| call.caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name))) {
+        if !kinds.iter().all(|kind| caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name))) {
             (proxy.mesh, proxy.name, proxy.reason) = (String::new(), "(hidden)".to_owned(), None);
         }
     }
-    for zone in rollout.zones.iter_mut().filter(|zone| !call.caller.reads(&Key::new(Kind::Zone, "", &zone.name))) {
+    for zone in rollout.zones.iter_mut().filter(|zone| !caller.reads(&Key::new(Kind::Zone, "", &zone.name))) {
         zone.reason = None;
     }
-    Ok(Json(rollout))
 }

@@ -195,6 +195,14 @@ fn gateway(dice: &mut Dice, ports: &Ports) -> (Value, Vec<(u16, bool)>) {
     for (at, hostname) in dice.one(&[&["*"][..], &["*"], &["*.shop.test", "*"], &["www.shop.test", "*.shop.test"]]).iter().enumerate() {
         listeners.push(json!({"port": http, "protocol": "HTTP", "hostname": hostname, "tags": {"listener": format!("http-{at}")}}));
     }
+    if dice.percent(30) {
+        let slashes = dice.one(&["KEEP_UNCHANGED", "UNESCAPE_AND_FORWARD", "REJECT_REQUEST"]);
+        let underscores = dice.one(&["ALLOW", "DROP_HEADER"]);
+        for listener in &mut listeners {
+            (listener["escapedSlashesAction"], listener["headersWithUnderscoresAction"]) = (slashes.into(), underscores.into());
+            listener["grpcWeb"] = true.into();
+        }
+    }
     if dice.percent(20) {
         let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "gateway"}]});
         for (at, hostname) in dice.one(&[&["*"][..], &["www.shop.test", "*.shop.test"]]).iter().enumerate() {

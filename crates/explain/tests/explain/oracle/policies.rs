@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 const PATHS: [&str; 6] = ["/", "/a", "/a/b", "/admin", "/items", "/v2"];
 const EXPRESSIONS: [&str; 3] = ["/items/[0-9]+", "/a.*", "/(admin|v2)/[a-z]+"];
 const REPLACEMENTS: [&str; 4] = ["/", "/admin", "/a", "/new/"];
-const HOSTNAMES: [&str; 4] = ["www.shop.test", "*.shop.test", "api.shop.test", "other.test"];
+const HOSTNAMES: [&str; 6] = ["*w.shop.test", "shop.*", "www.shop.test", "*.shop.test", "api.shop.test", "other.test"];
 
 pub struct Policies<'a> {
     pub dice: Dice,
@@ -284,12 +284,17 @@ impl Policies<'_> {
                 self.maybe(40, &mut redirect, "hostname", |_| "moved.test".into());
                 self.maybe(30, &mut redirect, "port", |_| 8443.into());
                 self.maybe(60, &mut redirect, "path", new_path);
+                self.maybe(40, &mut redirect, "keepQuery", |_| true.into());
                 return json!({"matches": [one], "default": {"filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]}});
             }
             1..=3 => {
                 let mut rewrite = json!({"path": new_path(self)});
                 self.maybe(30, &mut rewrite, "hostname", |_| "inner.test".into());
                 default["filters"] = json!([{"type": "URLRewrite", "urlRewrite": rewrite}]);
+            }
+            4 if at_gateway => {
+                let cors = json!({"type": "CORS", "cors": {"allowOrigins": ["https://app.test"]}});
+                default["filters"] = json!([cors, {"type": "WebSocket", "webSocket": {"enabled": false}}]);
             }
             _ => {}
         }

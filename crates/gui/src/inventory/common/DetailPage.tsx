@@ -10,7 +10,7 @@ import { useCan } from "../../session/permissions";
 import { Badge, type Crumb, Loaded, Notice, Page, ResourceLink, Time } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
 import { usePathParam } from "../../url";
-import { displayName, labelsFact, type Named, zoneOf } from "./names";
+import { displayName, labelsFact, type Named, namespaceOf, zoneOf } from "./names";
 import { OfflineZones } from "./OfflineZones";
 import { type PageTab, TabbedPage } from "./TabbedPage";
 
@@ -53,6 +53,7 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
     <>
       {badges}
       {zone}
+      {namespaceOf(data) && <Badge>Namespace {namespaceOf(data)}</Badge>}
     </>
   );
   const allActions = (
@@ -83,6 +84,7 @@ export function metaFacts(resource: Named): [string, ReactNode][] {
   const zone = zoneOf(resource);
   return [
     ["Zone", zone && <ZoneLink key="zone" zone={zone} />],
+    ["Namespace", namespaceOf(resource)],
     ["Stored as", resource.name !== displayName(resource) && <code key="name">{resource.name}</code>],
     ["Labels", labelsFact(resource.labels)],
     ["Created", resource.creationTime && <Time key="created" value={resource.creationTime} />],

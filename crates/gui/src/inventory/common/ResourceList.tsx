@@ -10,7 +10,7 @@ import { useCan } from "../../session/permissions";
 import { type Column, Drawer, Empty, Facts, LinkButton, PagedTable, SelectFilter } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
 import { useListParams, useParam } from "../../url";
-import { displayName, labelsFact, type Named, None, ZONE, zoneOf } from "./names";
+import { displayName, labelsFact, type Named, None, namespaceColumn, namespaceOf, ZONE, zoneOf } from "./names";
 import { OfflineZones } from "./OfflineZones";
 
 interface Props<T> {
@@ -35,8 +35,9 @@ interface Props<T> {
   summary?: (row: T) => ReactNode;
   /** Warnings at the top of the drawer. */
   notices?: (row: T) => ReactNode;
-  searchLabel?: string;
 }
+
+const HAS_ADDRESS = ["Dataplane", "ExternalService", "ZoneIngress", "ZoneEgress"];
 
 function ZoneFilter() {
   const enabled = useCan().type("read", "Zone");
@@ -50,16 +51,20 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
   const list = useListParams();
   const [zone] = useParam("zone");
   const [shown, show] = useParam("show");
+  // The API finds insights only by their names, and does not sort them.
+  const isInsight = type.endsWith("Insight");
+  const paging = isInsight ? { size: list.size, offset: list.query.offset, name: list.search.trim() } : list.query;
   const query = useJson<List<T>>(
     listPath(type, mesh) + (overview ? "/_overview" : ""),
-    { ...list.query, ...(byZone && zone && { [`filter[labels.${ZONE}]`]: zone }), ...props.query },
+    { ...paging, ...(byZone && zone && { [`filter[labels.${ZONE}]`]: zone }), ...props.query },
     { watch: [type, ...(overview ? [`${type}Insight`] : []), ...watch], mesh, keepPrevious: true },
   );
   const key = (row: T) => (row.mesh && !mesh ? `${row.mesh}/${row.name}` : row.name);
   const reference = (row: T) => ({ type, mesh: row.mesh, name: row.name });
   const link = props.link ?? ((row: T) => resourceLink(reference(row)));
   const details: Column<T>[] = [
-    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf) },
+    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf), sort: "labels.kuma.io/zone" },
+    namespaceColumn(query.data?.items),
     ...props.columns,
   ];
   const selected = query.data?.items.find((row) => key(row) === shown);
@@ -75,11 +80,12 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
         label={kindByName(type)?.pluralDisplayName ?? type}
         list={list}
         query={query}
-        columns={[{ header: "Name", cell: (row) => <Link to={link(row)}>{displayName(row)}</Link> }, ...details]}
+        columns={[{ header: "Name", cell: (row) => <Link to={link(row)}>{displayName(row)}</Link>, sort: "name" }, ...details]}
         rowKey={key}
         selected={shown}
         onSelect={(row) => show(key(row))}
-        searchLabel={props.searchLabel}
+        isSortable={!isInsight}
+        searchLabel={isInsight ? "Filter by name" : HAS_ADDRESS.includes(type) ? "Filter by name, label, tag or address" : undefined}
         filters={
           <>
             {props.filters}
@@ -93,7 +99,9 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
           {props.notices?.(selected)}
           <Facts
             items={[
-              ...details.slice(zoneOf(selected) ? 0 : 1).map(({ header, cell }) => [header, cell(selected)] as const),
+              ["Zone", zoneOf(selected)],
+              ["Namespace", namespaceOf(selected)],
+              ...props.columns.map(({ header, cell }) => [header, cell(selected)] as const),
               ["All labels", labelsFact(selected.labels)],
             ]}
           />

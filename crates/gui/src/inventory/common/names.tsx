@@ -1,9 +1,10 @@
 // A global stores the resources of a zone under names with a hash. People know them by their display names.
 
 import { Link } from "react-router";
-import type { Schemas } from "../../api/client";
+import { queryString, type Schemas } from "../../api/client";
 import { resourceLink } from "../../links";
-import { Labels } from "../../ui";
+import { KUBERNETES_UID } from "../../policies/ownership";
+import { type Column, Labels } from "../../ui";
 
 export interface Named {
   name: string;
@@ -16,10 +17,24 @@ export interface Named {
 
 export const ZONE = "kuma.io/zone";
 export const WORKLOAD = "kuma.io/workload";
+export const NAMESPACE = "k8s.kuma.io/namespace";
 export const SERVICE = "kuma.io/service";
 
 export const displayName = ({ name, labels }: Named) => labels?.["kuma.io/display-name"] || name;
 export const zoneOf = ({ labels }: Named) => labels?.[ZONE] ?? "";
+
+export const namespaceOf = ({ labels }: Named) => labels?.[NAMESPACE] ?? "";
+
+/** It is shown if a row has a namespace. Each links to the list of that namespace. */
+export function namespaceColumn<T extends Named>(rows: readonly T[] = []): Column<T> {
+  const link = (namespace: string) => <Link to={{ search: queryString({ q: `namespace:${namespace}` }) }}>{namespace}</Link>;
+  return {
+    header: "Namespace",
+    cell: (row) => (namespaceOf(row) ? link(namespaceOf(row)) : <None />),
+    hidden: !rows.some(namespaceOf),
+    sort: `labels.${NAMESPACE}`,
+  };
+}
 
 export const None = () => <span className="muted">–</span>;
 
@@ -28,7 +43,11 @@ export function NamedLink({ to }: { to: Schemas["NamedResource"] }) {
 }
 
 /** The labels that the control plane sets on everything, and that a page shows in other ways. */
-const ROUTINE = new Set(["display-name", "mesh", "zone", "origin", "env", "proxy-type", "managed-by", "workload"].map((name) => `kuma.io/${name}`));
+const ROUTINE = new Set([
+  ...["display-name", "mesh", "zone", "origin", "env", "proxy-type", "managed-by", "workload"].map((name) => `kuma.io/${name}`),
+  NAMESPACE,
+  KUBERNETES_UID,
+]);
 
 export const ownLabels = (labels?: Record<string, string>) => Object.fromEntries(Object.entries(labels ?? {}).filter(([key]) => !ROUTINE.has(key)));
 

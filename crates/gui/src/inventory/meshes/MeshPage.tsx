@@ -161,7 +161,7 @@ export function MeshPage() {
       title={name}
       actions={<ResourceActions resource={query.data} />}
       base={meshLink(name, "overview")}
-      tabs={[{ path: "", label: "Summary", content }, yamlTab({ type: "Mesh", name })]}
+      tabs={[{ path: "", label: "Overview", content }, yamlTab({ type: "Mesh", name })]}
     />
   );
 }

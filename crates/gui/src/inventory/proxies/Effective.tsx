@@ -82,51 +82,58 @@ function SettingRows({ setting: { path, value, source, overrides = [] } }: { set
   );
 }
 
+export function SettingsTable({ kind, sections }: { kind: string; sections: readonly Section[] }) {
+  const hasConditions =
+    sections.some(({ when }) => condition(when)) || (kind === "MeshTrafficPermission" && sections.some(({ settings }) => settings.length));
+  return (
+    <table className="table inv-settings" aria-label={kind}>
+      <thead className="sr-only">
+        <tr>
+          <th scope="col">Field</th>
+          <th scope="col">Value</th>
+          <th scope="col">Source</th>
+        </tr>
+      </thead>
+      {sections.map(({ when, note, settings, sources }, index) => (
+        <tbody key={index}>
+          {(hasConditions || note) && (
+            <tr className="inv-condition">
+              <td colSpan={3}>
+                {hasConditions && (
+                  <strong>
+                    {condition(when) ??
+                      (kind !== "MeshTrafficPermission"
+                        ? "All traffic"
+                        : settings.some(({ path }) => path === "/action")
+                          ? `All ${sections.length > 1 ? "other " : ""}clients`
+                          : "Clients by identity")}
+                  </strong>
+                )}
+                {note && <div className="muted">{note}</div>}
+              </td>
+            </tr>
+          )}
+          {settings.map((setting) => (
+            <SettingRows key={setting.path} setting={setting} />
+          ))}
+          {kind === "MeshHTTPRoute" && !settings.length && (
+            <tr>
+              <td colSpan={2}>The requests go to the destination itself.</td>
+              <td>
+                <Source source={sources.at(-1)} />
+              </td>
+            </tr>
+          )}
+        </tbody>
+      ))}
+    </table>
+  );
+}
+
 function KindCard({ kind, sections }: { kind: string; sections: readonly Section[] }) {
-  const hasConditions = sections.some(({ when }) => condition(when)) || (kind === "MeshTrafficPermission" && sections.length > 1);
   return (
     <Card flush title={kind} actions={sections.every(({ sources }) => !sources.length) && <Badge>No policy</Badge>}>
-      <table className="table inv-settings" aria-label={kind}>
-        <thead className="sr-only">
-          <tr>
-            <th scope="col">Field</th>
-            <th scope="col">Value</th>
-            <th scope="col">Source</th>
-          </tr>
-        </thead>
-        {sections.map(({ when, note, settings, sources }, index) => (
-          <tbody key={index}>
-            {(hasConditions || note) && (
-              <tr className="inv-condition">
-                <td colSpan={3}>
-                  {hasConditions && (
-                    <strong>
-                      {condition(when) ??
-                        (kind !== "MeshTrafficPermission"
-                          ? "All traffic"
-                          : settings.some(({ path }) => path === "/action")
-                            ? "All other clients"
-                            : "Clients by identity")}
-                    </strong>
-                  )}
-                  {note && <div className="muted">{note}</div>}
-                </td>
-              </tr>
-            )}
-            {settings.map((setting) => (
-              <SettingRows key={setting.path} setting={setting} />
-            ))}
-            {kind === "MeshHTTPRoute" && !settings.length && (
-              <tr>
-                <td colSpan={2}>The requests go to the destination itself.</td>
-                <td>
-                  <Source source={sources.at(-1)} />
-                </td>
-              </tr>
-            )}
-          </tbody>
-        ))}
-      </table>
+      <SettingsTable kind={kind} sections={sections} />
     </Card>
   );
 }

@@ -35,12 +35,12 @@ interface Props {
 export function ProxyList({ mesh, query, empty }: Props) {
   const [[status], [type]] = [useParam("status"), useParam("type")];
   const columns: Column<Dataplane>[] = [
-    { header: "Mesh", cell: (proxy) => proxy.mesh, hidden: mesh !== undefined },
+    { header: "Mesh", cell: (proxy) => proxy.mesh, hidden: mesh !== undefined, sort: "mesh" },
     { header: "Status", cell: (proxy) => <ProxyStatus proxy={proxy} /> },
     { header: "Type", cell: (proxy) => <span className="nowrap">{proxyType(proxy)}</span> },
     { header: "Services", cell: (proxy) => <Chips values={servicesOf(proxy)} max={2} />, hidden: query !== undefined },
     { header: "Labels", cell: ({ labels }) => <Labels labels={ownLabels(labels)} max={2} />, hidden: query === undefined },
-    { header: "Address", cell: ({ dataplane }) => <code>{dataplane.networking?.address}</code> },
+    { header: "Address", cell: ({ dataplane }) => <code>{dataplane.networking?.address}</code>, sort: "address" },
     { header: "Certificate expires", cell: ({ dataplaneInsight }) => <Time value={dataplaneInsight?.mTLS?.certificateExpirationTime} /> },
     { header: "Version", cell: ({ dataplaneInsight }) => <span className="nowrap">{sidecarVersion(dataplaneInsight) || <None />}</span> },
   ];

@@ -6,6 +6,7 @@ import { envoyTabs } from "../envoy/EnvoyViews";
 import { OfflineNotice, ProblemNotices, ProxyBadge } from "./Problems";
 import { ProxyOverview } from "./ProxyOverview";
 import { ProxyPolicies } from "./ProxyPolicies";
+import { Suspects } from "./Suspects";
 import { BundleButton, connectionsTab } from "./shared";
 import { isConnected, proxyProblems, proxyType } from "./status";
 
@@ -28,6 +29,7 @@ export function ProxyPage() {
           <>
             <OfflineNotice insight={proxy.dataplaneInsight} />
             <ProblemNotices problems={proxyProblems(proxy)} />
+            {proxy.dataplaneInsight?.lastError && isConnected(proxy.dataplaneInsight) && <Suspects mesh={mesh} insight={proxy.dataplaneInsight} />}
             <EffectNotices resource={resource} />
           </>
         ),

@@ -27,7 +27,7 @@ export function connectionFacts(insight?: Insight): [string, ReactNode][] {
   const [isOpen, rejected] = [isConnected(insight), Number(last.status?.total?.responsesRejected ?? 0)];
   return [
     [isOpen ? "Connected" : "Disconnected", <Time key="time" value={isOpen ? last.connectTime : last.disconnectTime} />],
-    ["Node", last.controlPlaneInstanceId],
+    ["Instance ID of the node", last.controlPlaneInstanceId],
     ["Last configured", last.status?.lastUpdateTime && <Time key="updated" value={last.status.lastUpdateTime} />],
     [
       "Rejected responses",

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { type Dataplane, healthIn, type Insight, proxyProblems, proxyState, stateOf } from "./status";
+import { type Dataplane, healthIn, type Insight, plainError, proxyProblems, proxyState, stateOf } from "./status";
 
 const open = { connectTime: "2026-01-01T00:00:00Z" };
 const closed = { ...open, disconnectTime: "2026-01-01T01:00:00Z" };
@@ -54,4 +54,9 @@ test("only a connected proxy has a current error", () => {
   const titles = (stream: typeof open) =>
     proxyProblems(proxy([true], { subscriptions: [stream], lastError: "cannot bind" })).map(({ detail }) => detail);
   expect([titles(open), titles(closed)]).toEqual([["cannot bind"], []]);
+});
+
+test("a NACK is worded without its type URL", () => {
+  const nack = 'type.googleapis.com/envoy.config.listener.v3.Listener ["inbound:[::1]:80", "b"] rejected: cannot bind';
+  expect([nack, "no CA"].map(plainError)).toEqual(["Envoy rejected the Listener inbound:[::1]:80 and 1 more: cannot bind", "no CA"]);
 });

@@ -94,6 +94,15 @@ function certificateProblem({ mTLS }: Insight, now: number): Problem[] {
   return [];
 }
 
+/** Words a NACK, which begins with a type URL and the names of the resources. */
+export function plainError(error: string): string {
+  const [, type = "", list = "", reason] = /^type\.googleapis\.com\/[\w.]+\.(\w+) \[(.*?)\] rejected: (.*)$/s.exec(error) ?? [];
+  if (reason === undefined) return error;
+  const [first, ...others] = [...list.matchAll(/"([^"]*)"/g)].map(([, name]) => name);
+  const what = first === undefined ? `a ${type}` : `the ${type} ${first}${others.length ? ` and ${others.length} more` : ""}`;
+  return `Envoy rejected ${what}: ${reason}`;
+}
+
 /** What is wrong with a connected proxy of any kind. The insight of one that has gone describes the past. */
 export function insightProblems(insight: Insight | undefined, now = Date.now()): Problem[] {
   if (!insight || !isConnected(insight)) return [];
@@ -101,7 +110,7 @@ export function insightProblems(insight: Insight | undefined, now = Date.now()):
   const problems = certificateProblem(insight, now);
   if (insight.lastError) {
     const title = insight.lastError.startsWith("two proxies are called") ? "Duplicate name" : "Configuration not applied";
-    problems.unshift({ tone: "bad", title, detail: insight.lastError });
+    problems.unshift({ tone: "bad", title, detail: plainError(insight.lastError) });
   }
   if (insight.staleAddress) {
     const detail = `It now connects from another address, but its clients are sent to ${insight.staleAddress}. Correct its address, and restart it.`;

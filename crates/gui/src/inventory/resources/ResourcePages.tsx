@@ -49,9 +49,9 @@ export function ResourcesPage() {
   const type = kind.name;
   const labels: Column<Named> = { header: "Labels", cell: (row) => <Labels labels={ownLabels(row.labels)} max={3} /> };
   const columns: Column<Named>[] = [
-    ...(kind.scope === "Mesh" && !mesh ? [{ header: "Mesh", cell: (row: Named) => row.mesh }] : []),
+    ...(kind.scope === "Mesh" && !mesh ? [{ header: "Mesh", sort: "mesh", cell: (row: Named) => row.mesh }] : []),
     ...(columnsOf(type) ?? [labels]),
-    { header: "Changed", cell: ({ modificationTime }) => <Time value={modificationTime} /> },
+    { header: "Changed", sort: "modified", cell: ({ modificationTime }) => <Time value={modificationTime} /> },
   ];
   const empty = (
     <Empty title={`There is no ${type}`} command={kind.readOnly ? undefined : "ikadactl apply -f FILE"}>

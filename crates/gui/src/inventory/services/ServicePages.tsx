@@ -1,16 +1,18 @@
 // The page of one service, for each kind of service.
 
+import { ExternalLink } from "lucide-react";
 import type { ReactNode } from "react";
 import { Link } from "react-router";
-import type { List, Schemas } from "../../api/client";
+import type { List, Query, Resource, Schemas } from "../../api/client";
 import { listPath, type ResourceRef, resourcePath } from "../../api/kinds";
+import { config } from "../../config";
 import { meshLink, resourceLink } from "../../links";
 import { useJson } from "../../live/hooks";
 import { ServiceCalls } from "../../map/ServiceCalls";
 import { useCan } from "../../session/permissions";
 import { Badge, Card, type Column, Empty, Facts, Labels, Loaded, Notice, Table } from "../../ui";
 import { DetailPage, EffectNotices, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
-import { Chips, displayName, labelsFact, type Named, None, ownLabels, zoneOf } from "../common/names";
+import { Chips, displayName, labelsFact, type Named, None, namespaceOf, ownLabels, zoneOf } from "../common/names";
 import { ProxyList } from "../proxies/ProxyList";
 import {
   COUNTED_FROM,
@@ -26,6 +28,8 @@ import {
   type TagService,
 } from "./columns";
 import { ServiceBadge } from "./Health";
+import { linksFor } from "./links";
+import { PermittedCallers, ServicePolicies } from "./ServicePolicies";
 
 function useService<T>(type: string, watch = [type]) {
   const resource = useRouteResource(type);
@@ -50,6 +54,22 @@ function About({ service, facts }: { service: Named; facts: readonly Fact[] }) {
 const Calls = ({ service }: { service: Named }) => (
   <ServiceCalls mesh={service.mesh ?? ""} service={displayName(service)} zone={zoneOf(service) || undefined} />
 );
+
+function Links({ service }: { service: Named }) {
+  const names = { service: displayName(service), mesh: service.mesh ?? "", zone: zoneOf(service), namespace: namespaceOf(service) };
+  return linksFor(config.serviceLinks, names).map(({ title, url }) => (
+    <a key={title + url} className="button" href={url} target="_blank" rel="noreferrer">
+      <ExternalLink />
+      {title}
+    </a>
+  ));
+}
+
+const policiesTab = (service: Resource, proxies?: Query) => ({
+  path: "policies",
+  label: "Policies",
+  content: <ServicePolicies service={service} proxies={proxies} />,
+});
 
 interface ServicePort {
   port: number;
@@ -129,14 +149,16 @@ export function MeshServicePage() {
               </div>
             </div>
             <Calls service={service} />
+            <PermittedCallers service={service} proxies={{ meshService: service.name }} />
             <h2>Proxies</h2>
             <ProxyList mesh={service.mesh} query={{ meshService: service.name }} empty={noProxies} />
           </>
         );
         return {
           badges: <ServiceBadge service={service} />,
+          actions: <Links service={service} />,
           notices: <EffectNotices resource={resource} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, yamlTab(resource)],
+          tabs: [{ path: "", label: "Overview", content: overview }, policiesTab(service, { meshService: service.name }), yamlTab(resource)],
         };
       }}
     </DetailPage>
@@ -184,8 +206,9 @@ export function MultiZoneServicePage() {
         );
         return {
           badges: <Badge>Multi-zone</Badge>,
+          actions: <Links service={service} />,
           notices: <EffectNotices resource={resource} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, yamlTab(resource)],
+          tabs: [{ path: "", label: "Overview", content: overview }, policiesTab(service), yamlTab(resource)],
         };
       }}
     </DetailPage>
@@ -215,8 +238,9 @@ export function MeshExternalServicePage() {
         );
         return {
           badges: <Badge>External</Badge>,
+          actions: <Links service={service} />,
           notices: <EffectNotices resource={resource} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, yamlTab(resource)],
+          tabs: [{ path: "", label: "Overview", content: overview }, policiesTab(service), yamlTab(resource)],
         };
       }}
     </DetailPage>
@@ -247,6 +271,7 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
   return (
     <DetailPage resource={resource} query={query} {...place}>
       {(service) => {
+        const proxies = service.serviceType === "external" ? undefined : { service: service.name };
         const issuers = Object.keys(service.issuedBackends ?? {});
         const overview = (
           <>
@@ -254,6 +279,7 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
               <Facts items={[...factsOf(TAG_SERVICE, service), ["Certificates from", issuers.join(", ")]]} />
             </Card>
             <Calls service={service} />
+            {!isGateway && <PermittedCallers service={service} proxies={proxies} />}
             <h2>Proxies</h2>
             <ProxyList
               mesh={service.mesh}
@@ -265,7 +291,8 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
         return {
           badges: <ServiceBadge service={service} />,
           notices: service.serviceType === "external" && <Notice>An ExternalService defines this service, so it has no proxies.</Notice>,
-          tabs: [{ path: "", label: "Overview", content: overview }],
+          actions: <Links service={service} />,
+          tabs: [{ path: "", label: "Overview", content: overview }, ...(isGateway ? [] : [policiesTab(service, proxies)])],
         };
       }}
     </DetailPage>

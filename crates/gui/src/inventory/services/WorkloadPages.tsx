@@ -25,7 +25,7 @@ export function WorkloadsPage() {
         type="Workload"
         mesh={mesh}
         byZone={config.mode === "global"}
-        columns={[...COUNTS, { header: "Created", cell: ({ creationTime }) => <Time value={creationTime} /> }]}
+        columns={[...COUNTS, { header: "Created", sort: "created", cell: ({ creationTime }) => <Time value={creationTime} /> }]}
         empty={<Empty title="This mesh has no workloads">One is generated for each value of the label {WORKLOAD} on a Dataplane.</Empty>}
       />
     </Page>

@@ -55,7 +55,7 @@ export const TAG_SERVICE: Column<TagService>[] = [
 
 export const EXTERNAL_SERVICE: Column<ExternalService>[] = [
   { header: "Service", cell: ({ tags }) => tags?.[SERVICE] },
-  { header: "Address", cell: ({ networking }) => <code>{networking?.address}</code> },
+  { header: "Address", sort: "address", cell: ({ networking }) => <code>{networking?.address}</code> },
   { header: "Protocol", cell: ({ tags }) => (tags?.["kuma.io/protocol"] ?? "tcp").toUpperCase() },
   { header: "TLS", cell: ({ networking }) => (networking?.tls?.enabled ? "On" : "Off") },
 ];

@@ -19,7 +19,7 @@ export function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: stri
   };
   const columns: Column<ZoneProxy>[] = [
     { header: "Status", cell: (proxy) => <StateWithProblems state={zoneProxyState(proxy)} problems={insightProblems(insightOf(proxy))} /> },
-    { header: "Address", cell: (proxy) => address(socket(specOf(proxy).networking?.address, specOf(proxy).networking?.port)) },
+    { header: "Address", sort: "address", cell: (proxy) => address(socket(specOf(proxy).networking?.address, specOf(proxy).networking?.port)) },
     ...(isIngress ? [advertised] : []),
     { header: "Version", cell: (proxy) => sidecarVersion(insightOf(proxy)) || <None /> },
   ];

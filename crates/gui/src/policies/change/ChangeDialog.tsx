@@ -1,9 +1,9 @@
 import "../policies.css";
-import { useState } from "react";
+import { type ReactNode, useState } from "react";
 import { useNavigate } from "react-router";
 import { Button, Dialog } from "../../ui";
 import { revisionLink } from "../links";
-import { Comparing, Failure, MessageField } from "./Feedback";
+import { Comparing, Failure, Measuring, MessageField, WatchField } from "./Feedback";
 import { changesSomething, ImpactView } from "./Impact";
 import { type Change, usePreview, useWrite } from "./write";
 
@@ -14,43 +14,61 @@ interface Props {
   verb: string;
   /** What the user has to type first. */
   confirmation?: string;
-  change: Change;
+  /** It is undefined while the control plane works it out, or if there is none. */
+  change?: Change;
+  /** The user has yet to agree to something in `children`. */
+  isBlocked?: boolean;
+  children?: ReactNode;
+  /** It closes the dialog after the write. Without it, the page of the revision opens. */
+  onSaved?: (revision: number) => void;
   /** The mesh in which the rollout is shown. */
   mesh?: string;
   onClose: () => void;
 }
 
-/** Shows the impact of a deletion or a rollback, makes it, and goes to its rollout. */
-export function ChangeDialog({ title, subtitle, verb, confirmation = "", change, mesh, onClose }: Props) {
+/** Shows the impact of a change, makes it, and goes to its rollout. */
+export function ChangeDialog({ title, subtitle, verb, confirmation = "", change, isBlocked, children, mesh, onSaved, onClose }: Props) {
   const navigate = useNavigate();
   const [message, setMessage] = useState("");
   const [typed, setTyped] = useState("");
   const [keepMesh, setKeepMesh] = useState(false);
-  const isOfMesh = "rollback" in change && !!change.rollback.mesh;
-  const request = "rollback" in change && isOfMesh ? { rollback: { ...change.rollback, keepMesh } } : change;
+  const [watch, setWatch] = useState(0);
+  const rollback = change && "rollback" in change ? change.rollback : undefined;
+  const isOfMesh = !!rollback?.mesh;
+  const request = isOfMesh ? { rollback: { ...rollback, keepMesh } } : change;
   const preview = usePreview(request);
   const write = useWrite(({ revision }) => {
+    if (onSaved) return onSaved(revision);
     // The Back button must not open the dialog again.
     onClose();
     navigate(revisionLink(revision, mesh));
   });
-  const isReady = preview.data && changesSomething(preview.data) && typed === confirmation && !write.isPending;
+  const isReady = preview.data && changesSomething(preview.data) && typed === confirmation && !isBlocked && !write.isPending;
   return (
     <Dialog
       title={title}
       subtitle={subtitle}
       onClose={onClose}
       actions={
-        <Button variant={verb === "Delete" ? "danger" : "primary"} disabled={!isReady} onClick={() => write.mutate({ change: request, message })}>
+        <Button
+          variant={verb === "Delete" ? "danger" : "primary"}
+          disabled={!isReady}
+          onClick={() => request && write.mutate({ change: request, message, watch })}
+        >
           {verb}
         </Button>
       }
     >
       <div className="policy-dialog stack">
         {write.error && <Failure error={write.error} isWrite />}
-        <div className="row">
-          <MessageField value={message} onChange={setMessage} />
-        </div>
+        <Measuring text={write.measuring} />
+        {children}
+        {change && (
+          <div className="row">
+            <MessageField value={message} onChange={setMessage} />
+            {!rollback && <WatchField mesh={mesh} value={watch} onChange={setWatch} />}
+          </div>
+        )}
         {confirmation && (
           <label className="field">
             Type {confirmation} to confirm
@@ -64,7 +82,7 @@ export function ChangeDialog({ title, subtitle, verb, confirmation = "", change,
           </label>
         )}
         {preview.error && <Failure error={preview.error} action={<Button onClick={() => preview.refetch()}>Try again</Button>} />}
-        {preview.isPending && <Comparing />}
+        {change && preview.isPending && <Comparing />}
         {preview.data && <ImpactView preview={preview.data} />}
       </div>
     </Dialog>

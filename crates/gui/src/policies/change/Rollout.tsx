@@ -2,6 +2,7 @@ import { useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, ok, type Schemas } from "../../api/client";
 import { count } from "../../format";
+import { plainError } from "../../inventory/proxies/status";
 import { useCan } from "../../session/permissions";
 import { Card, Loaded, Notice, ResourceLink, Status, Table, type Tone } from "../../ui";
 import { sentence } from "../summary";
@@ -67,7 +68,7 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
             { header: pending > proxies.length ? `The first ${proxies.length} pending proxies` : "Pending proxy", cell: ({ name }) => name },
             { header: "Connected to", cell: ({ node, zone }) => (zone ? `${node} in ${zone}` : node) },
             { header: "State", cell: ({ state }) => <State state={PROXY_STATES[state]} /> },
-            { header: "Reason", cell: ({ reason }) => <code>{reason}</code>, hidden: proxies.every(({ reason }) => !reason) },
+            { header: "Reason", cell: ({ reason }) => <code>{plainError(reason ?? "")}</code>, hidden: proxies.every(({ reason }) => !reason) },
           ]}
         />
       )}

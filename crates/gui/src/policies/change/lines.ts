@@ -52,14 +52,15 @@ export function diffRows(before: string, after: string, context: number): Row[] 
 
 export const CONFLICT = /^(<{7} your text|={7}|>{7} saved meanwhile)$/m;
 
-/** Combines two changes of `base`. Where they differ on the same or adjacent lines, the result has both between markers. */
+/** Combines two changes of `base`. Where they differ on the same lines, or one inserts lines beside the other, the result has both between markers. */
 export function merge(base: string, mine: string, theirs: string): string {
   const old = linesOf(base);
   const sides = [mine, theirs].map((text) => edits(old, linesOf(text)));
   const regions: { start: number; end: number }[] = [];
+  const insertions = new Set(sides.flat().flatMap(({ start, end }) => (start === end ? [start] : [])));
   for (const { start, end } of sides.flat().sort((a, b) => a.start - b.start)) {
     const last = regions.at(-1);
-    if (last && start <= last.end) last.end = Math.max(last.end, end);
+    if (last && (start < last.end || (start === last.end && insertions.has(start)))) last.end = Math.max(last.end, end);
     else regions.push({ start, end });
   }
   const merged = regions.flatMap(({ start, end }, index) => {

@@ -11,6 +11,7 @@ import { type Ref, useEffect, useEffectEvent, useImperativeHandle, useRef } from
 import { cspNonce } from "../../config";
 import { completions, hoverHelp } from "./assist";
 import type { Problem } from "./document";
+import { useKnown } from "./known";
 import type { Schema } from "./schema";
 
 const colours = HighlightStyle.define([
@@ -59,6 +60,8 @@ interface Props {
   /** The text at the start. */
   initial: string;
   schema: Schema;
+  /** The mesh whose services and labels are completed. */
+  mesh?: string;
   problems: readonly Problem[];
   isReadOnly: boolean;
   /** The text is being saved, so anything that is typed now would be lost. */
@@ -68,9 +71,10 @@ interface Props {
   onSubmit: () => void;
 }
 
-export function CodeEditor({ ref, initial, schema, problems, isReadOnly, isLocked, onChange, onSubmit }: Props) {
+export function CodeEditor({ ref, initial, schema, mesh, problems, isReadOnly, isLocked, onChange, onSubmit }: Props) {
   const frame = useRef<HTMLDivElement>(null);
   const view = useRef<EditorView>(null);
+  const known = useKnown(mesh);
   const changed = useEffectEvent(onChange);
   const submit = useEffectEvent(onSubmit);
   const create = useEffectEvent((parent: Element) => {
@@ -86,7 +90,7 @@ export function CodeEditor({ ref, initial, schema, problems, isReadOnly, isLocke
       EditorState.readOnly.of(isReadOnly),
       [lineNumbers(), lintGutter(), highlightActiveLine(), highlightSpecialChars(), bracketMatching(), history(), search({ top: true })],
       [yaml(), syntaxHighlighting(colours), theme, typeOverSelection],
-      [autocompletion({ override: [completions(schema)], icons: false }), hoverHelp(schema)],
+      [autocompletion({ override: [completions(schema, known)], icons: false }), hoverHelp(schema)],
       keymap.of([...keys, ...defaultKeymap, ...historyKeymap, ...searchKeymap, ...lintKeymap]),
     ];
     return new EditorView({ parent, doc: initial, extensions });

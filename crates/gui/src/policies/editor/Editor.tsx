@@ -3,7 +3,7 @@ import { useNavigate } from "react-router";
 import { ApiError } from "../../api/client";
 import { Badge, Button, Card, CopyButton, Notice, Status } from "../../ui";
 import { Diff } from "../change/Diff";
-import { Comparing, Failure, MessageField } from "../change/Feedback";
+import { Comparing, Failure, Measuring, MessageField, WatchField } from "../change/Feedback";
 import { changesSomething, ImpactView, Resources } from "../change/Impact";
 import { merge } from "../change/lines";
 import { type Change, usePreview, useWrite } from "../change/write";
@@ -53,12 +53,12 @@ interface Props {
 export function Editor({ identity, schema, initial, stored, reload, draftKey, isReadOnly }: Props) {
   const navigate = useNavigate();
   const editor = useRef<EditorHandle>(null);
-  const { base, text, isDirty, wasRestored, setDraft, forget } = useDraft(draftKey, initial);
-  const [message, setMessage] = useState("");
+  const { base, text, message, isDirty, wasRestored, update, forget } = useDraft(draftKey, initial);
+  const [watch, setWatch] = useState(0);
   const [reviewed, setReviewed] = useState<string>();
   const rebase = (base: string, text: string) => {
     editor.current?.replace(text);
-    setDraft({ base, text });
+    update({ base, text });
   };
 
   const isDeleted = !!stored && !stored.resource;
@@ -138,10 +138,11 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
           ref={editor}
           initial={text}
           schema={schema}
+          mesh={identity.mesh}
           problems={problems}
           isReadOnly={isReadOnly}
           isLocked={write.isPending || write.isSuccess}
-          onChange={(text) => setDraft(({ base }) => ({ base, text }))}
+          onChange={(text) => update({ text })}
           onSubmit={review}
         />
       </Card>
@@ -153,18 +154,20 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
               Saving creates it again.
             </Notice>
           )}
+          <Measuring text={write.measuring} />
           {write.error && isReviewing && <Failure error={write.error} isWrite />}
           {failed?.error && <Failure error={failed.error} action={<Button onClick={() => failed.refetch()}>Try again</Button>} />}
           {conflict || (showsImpact ? impact.data ? <ImpactView preview={impact.data} /> : !impact.error && <Comparing /> : checks)}
         </div>
         {!isReadOnly && (
           <div className="panel-footer">
-            <MessageField value={message} onChange={setMessage} />
+            <MessageField value={message} onChange={(message) => update({ message })} />
+            <WatchField mesh={identity.mesh} value={watch} onChange={setWatch} />
             <Button
               variant="primary"
               disabled={showsImpact ? !maySave : !change || isRejected}
               // The second click of a double click must not save.
-              onClick={showsImpact ? ({ detail }) => detail < 2 && change && write.mutate({ change, message }) : review}
+              onClick={showsImpact ? ({ detail }) => detail < 2 && change && write.mutate({ change, message, watch }) : review}
             >
               {showsImpact ? "Save" : "Review impact"}
             </Button>
@@ -178,7 +181,7 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
 
 function Introduction({ schema, isReadOnly }: { schema: Schema; isReadOnly: boolean }) {
   const keys = [
-    ["Ctrl+Space", "Complete a field or a value"],
+    ["Ctrl+Space", "Complete a field, a service, a label or another value"],
     ["Ctrl+Enter", "Review the impact"],
     ["Ctrl+F", "Search and replace"],
     ["Esc, Tab", "Leave the editor"],

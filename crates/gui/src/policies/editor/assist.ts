@@ -1,7 +1,9 @@
-// Completion and help from a schema.
+// Completion and help from a schema and from what the mesh has.
 
 import { type Completion, type CompletionContext, type CompletionResult, insertCompletionText, startCompletion } from "@codemirror/autocomplete";
 import { hoverTooltip } from "@codemirror/view";
+import { toYaml } from "../../ui/YamlView";
+import { type Known, valuesAt } from "./known";
 import { type Position, positionAt } from "./position";
 import { describeType, type Schema, schemaAt, typesOf } from "./schema";
 
@@ -43,16 +45,20 @@ export function optionsAt(root: Schema, { path, field, siblings, column }: Posit
 }
 
 export const completions =
-  (root: Schema) =>
-  (context: CompletionContext): CompletionResult | null => {
+  (root: Schema, known: Known) =>
+  async (context: CompletionContext): Promise<CompletionResult | null> => {
     const { state, pos, explicit } = context;
-    const from = context.matchBefore(/\w[\w./-]*/)?.from ?? pos;
+    const from = context.matchBefore(/\w(?:[\w./-]|:\/)*/)?.from ?? pos;
     const before = state.sliceDoc(state.doc.lineAt(pos).from, from);
     const position = positionAt(state.doc.toString(), from);
     // A list that opens by itself after every Enter would take the next Enter.
     if (!/(^|[\s{[,])$/.test(before) || /(^|\s)#/.test(before) || (from === pos && !explicit && !before.endsWith(": "))) return null;
     const hasColon = state.sliceDoc(pos, pos + 1) === ":";
-    const options = optionsAt(root, position).map(
+    const isKey = position.field === undefined;
+    const real = (await valuesAt(known, state.doc.toString(), from)).map(
+      (label): Option => ({ label, text: isKey ? `${label}: ` : toYaml(label).trimEnd(), isField: isKey }),
+    );
+    const options = (real.length ? real : optionsAt(root, position)).map(
       ({ label, text, description, isField, isRequired }): Completion => ({
         label,
         info: description,
@@ -64,7 +70,7 @@ export const completions =
         },
       }),
     );
-    return options.length ? { from, options, validFor: /^[\w./-]*$/ } : null;
+    return options.length ? { from, options, validFor: /^(?:[\w./-]|:\/)*$/ } : null;
   };
 
 /** The lines of the help for a field. */

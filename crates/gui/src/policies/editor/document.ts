@@ -1,6 +1,7 @@
 // Turns a resource into the text of the editor, and that text back into a resource.
 
 import { type Document, isMap, isNode, isScalar, isSeq, parseDocument } from "yaml";
+import { toYaml } from "../../ui/YamlView";
 import type { Path } from "./schema";
 
 export type Fields = Record<string, unknown>;
@@ -32,6 +33,9 @@ function ordered(value: unknown): unknown {
 /** The fields that a user writes, always in the same order. */
 export const editable = (resource: object) =>
   ordered(Object.fromEntries(Object.entries(resource).filter(([key]) => !COMPUTED.includes(key)))) as Fields;
+
+/** Resources as one YAML stream. */
+export const yamlOf = (resources: readonly unknown[]) => resources.flatMap((one) => (isFields(one) ? toYaml(editable(one)) : [])).join("---\n");
 
 export interface Parsed {
   document: Document;

@@ -34,12 +34,14 @@ export function useStored(resource: ResourceRef | undefined) {
 export interface Draft {
   base: string;
   text: string;
+  /** The message for the history. */
+  message: string;
 }
 
 function restore(key: string | undefined): Draft | undefined {
   try {
-    const { base, text } = JSON.parse((key && sessionStorage.getItem(key)) || "{}");
-    return typeof base === "string" && typeof text === "string" ? { base, text } : undefined;
+    const { base, text, message } = JSON.parse((key && sessionStorage.getItem(key)) || "{}");
+    return typeof base === "string" && typeof text === "string" ? { base, text, message: typeof message === "string" ? message : "" } : undefined;
   } catch {
     return undefined;
   }
@@ -57,8 +59,9 @@ function keep(key: string | undefined, draft: Draft | undefined) {
 /** With a key, the tab keeps unsaved text through a reload or a new login. */
 export function useDraft(key: string | undefined, initial: string) {
   const [restored] = useState(() => restore(key));
-  const [draft, setDraft] = useState(restored ?? { base: initial, text: initial });
+  const [draft, setDraft] = useState(restored ?? { base: initial, text: initial, message: "" });
+  const update = (changes: Partial<Draft>) => setDraft((old) => ({ ...old, ...changes }));
   const isDirty = draft.text !== draft.base;
   useEffect(() => keep(key, isDirty ? draft : undefined), [key, draft, isDirty]);
-  return { ...draft, isDirty, wasRestored: !!restored, setDraft, forget: () => keep(key, undefined) };
+  return { ...draft, isDirty, wasRestored: !!restored, update, forget: () => keep(key, undefined) };
 }

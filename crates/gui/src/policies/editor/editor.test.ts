@@ -2,6 +2,7 @@ import { expect, test, vi } from "vitest";
 import { diffRows, linesOf, merge } from "../change/lines";
 import { progressOf } from "../change/progress";
 import { optionsAt } from "./assist";
+import { valuesAt } from "./known";
 import { positionAt } from "./position";
 import type { Schema } from "./schema";
 import { check, withVerdict } from "./validate";
@@ -77,6 +78,28 @@ test("the control plane's findings are placed, and its acceptance overrules the 
     withVerdict(check(text, schema, identity), { errors, warnings }).map(({ from, to, severity }) => `${severity} ${text.slice(from, to)}`);
   expect(shown([{ field: "resources[0]: spec.to[0].default.idleTimeout", reason: "is zero" }], [])).toEqual(["error Other", "error 0s"]);
   expect(shown([], ["spec.to: names nothing"])).toEqual(["warning to", "warning Other"]);
+  expect(shown([], ["it has no effect: its `to` items name no service"])[0]).toBe("warning to");
+  expect(shown([], ["it may drop spec.to[0].default.idleTimeout."])).toContain("warning 0s");
+});
+
+test.each([
+  ["spec:\n  to:\n  - targetRef:\n      kind: MeshService\n      name: |", ["web"]],
+  ["spec:\n  to:\n  - targetRef:\n      name: |\n      kind: MeshExternalService", ["bank"]],
+  ["spec:\n  targetRef: {kind: Dataplane, labels: {|", ["app"]],
+  ["spec:\n  targetRef:\n    kind: Dataplane\n    labels:\n      app: |", ["shop", "till"]],
+  ["spec:\n  x:\n    backendRefs:\n    - kind: MeshService\n    - kind: MeshExternalService\n      labels:\n        team: |", ["money"]],
+  ["spec:\n  targetRef: {kind: MeshSubset, tags: {version: |", ["v1"]],
+  ["spec:\n  allow:\n  - spiffeID:\n      value: |", ["spiffe://m/web"]],
+  ["name: |", []],
+])("completes what the mesh has in %j", async (text, expected) => {
+  const proxy = (app: string) => ({ name: app, labels: { app }, tags: [{ "kuma.io/service": "web", version: "v1" }] });
+  const all: Record<string, { name: string; labels: Record<string, string>; tags: Record<string, string>[] }[]> = {
+    MeshService: [{ name: "web", labels: {}, tags: [] }],
+    MeshExternalService: [{ name: "bank", labels: { team: "money" }, tags: [] }],
+    Dataplane: [proxy("till"), proxy("shop")],
+  };
+  const known = { mesh: "m", of: async (type: string) => all[type] ?? [] };
+  expect(await valuesAt(known, text.replace("|", ""), text.indexOf("|"))).toEqual(expected);
 });
 
 test("no text makes the checks or the completion throw", () => {
@@ -113,6 +136,7 @@ test("no text makes the checks or the completion throw", () => {
 test("a merge keeps both changes, and marks those that collide", () => {
   const base = "a: 1\nb: 1\nc: 1\n";
   expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 1\nb: 1\nc: 3\n")).toBe("a: 2\nb: 1\nc: 3\n");
+  expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 1\nb: 3\nc: 1\n")).toBe("a: 2\nb: 3\nc: 1\n");
   expect(merge(base, "a: 2\nb: 1\nc: 1\n", "a: 3\nb: 1\nc: 1\n")).toBe(
     "<<<<<<< your text\na: 2\n=======\na: 3\n>>>>>>> saved meanwhile\nb: 1\nc: 1\n",
   );

@@ -1,6 +1,7 @@
 // What the editor begins with for a new resource. The policies select a label that is unlikely to exist, so saving one unchanged does no harm.
 
 import { toYaml } from "../../ui/YamlView";
+import { KUBERNETES_UID } from "../ownership";
 import { editable, type Fields, isFields } from "./document";
 import type { Schema } from "./schema";
 
@@ -62,7 +63,9 @@ function contentOf({ type, mesh, schema }: Start): Fields {
 export function startingText(start: Start): string {
   const { type, mesh, original } = start;
   // The control plane sets the others, and they name the original's place.
-  const own = Object.entries(isFields(original?.labels) ? original.labels : {}).filter(([key]) => !/kuma\.io\/(?!effect$)/.test(key));
+  const own = Object.entries(isFields(original?.labels) ? original.labels : {}).filter(
+    ([key]) => key !== KUBERNETES_UID && !/kuma\.io\/(?!effect$)/.test(key),
+  );
   const resource = { ...(original ?? contentOf(start)), type, mesh, name: null, labels: own.length ? Object.fromEntries(own) : undefined };
   return toYaml(editable(resource)).replace(/^([ -]*[\w-]+:) null$/gm, "$1 ");
 }

@@ -114,6 +114,12 @@ export interface Verdict {
   warnings: string[];
 }
 
+/** The field of a warning that does not begin with one. A warning about the whole resource is put on `spec`. */
+function fieldIn(warning: string): string {
+  const [, path, name] = /\b(spec(?:\.\w+|\[\d+\])+)|\b(targetRef|(?<=[`'])(?:to|from|rules)(?=[`']))/.exec(warning) ?? [];
+  return path ?? (name ? `spec.${name}` : "spec");
+}
+
 /** Adds the control plane's findings to those of the schema. If it accepts the text, the others are only warnings. */
 export function withVerdict({ document, problems }: Parsed, { errors, warnings }: Verdict): Problem[] {
   const at = (field: string, severity: Problem["severity"], message: string) => ({ ...locate(document, parsePath(field)), severity, message, field });
@@ -121,7 +127,7 @@ export function withVerdict({ document, problems }: Parsed, { errors, warnings }
     // A batch names the resource before the field.
     ...errors.map(({ field, reason }) => at(/: (.*)$/.exec(field)?.[1] ?? "", "error", reason)),
     ...warnings.map((text) => {
-      const [, field = "", message = text] = /^([\w.[\]"/-]+): (.*)$/s.exec(text) ?? [];
+      const [, field = fieldIn(text), message = text] = /^([a-z][\w.[\]"/-]*): (.*)$/s.exec(text) ?? [];
       return at(field, "warning", message);
     }),
   ];

@@ -132,7 +132,7 @@ mod tests {
             ["mtls.backends[0].conf.mtls.backends.name: Backend name is too long. Max length: 255"]
         );
         assert_eq!(
-            errors("m", &mesh(json!({"name": "b", "type": "certmanager"}))),
+            errors("m", &mesh(json!({"name": "b", "type": "unknown"}))),
             ["mtls.backends[0].type: could not find installed plugin for this type"]
         );
         let with = |cert: Value| mesh(json!({"name": "b", "type": "builtin", "conf": {"caCert": cert}}));

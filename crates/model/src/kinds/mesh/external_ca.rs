@@ -1,4 +1,4 @@
-//! The `conf` of the CA backends `vault` and `acmpca`, which is also the `config` of the MeshIdentity extensions of these names.
+//! The `conf` of the CA backends `vault`, `acmpca` and `certmanager`, which is also the `config` of the MeshIdentity extensions of these names.
 //!
 //! Every field with a credential is a data source, under a name that [`crate::hidden`] takes for secret. No message quotes a value.
 
@@ -17,7 +17,10 @@ use std::{
 };
 
 /// The types of backends whose key is outside the control plane.
-pub const TYPES: [&str; 2] = ["vault", "acmpca"];
+pub const TYPES: [&str; 3] = ["vault", "acmpca", CERT_MANAGER];
+/// The type that only a zone on Kubernetes can call.
+pub const CERT_MANAGER: &str = "certmanager";
+const MAX_DNS_NAMES: usize = 32;
 const DEFAULT_INTERMEDIATE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 const DEFINED: &str = "has to be defined";
 const FUNCTIONS: &[&str] = &["tag", "replace"];
@@ -26,6 +29,7 @@ const FUNCTIONS: &[&str] = &["tag", "replace"];
 pub enum ExternalConf {
     Vault(Box<Vault>),
     AcmPca(Box<AcmPca>),
+    CertManager(Box<CertManager>),
 }
 
 /// `conf` of the type `vault`.
@@ -148,6 +152,31 @@ pub struct AwsKeys {
     pub access_key_secret: DataSource,
 }
 
+/// `conf` of the type `certmanager`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct CertManager {
+    pub issuer_ref: IssuerRef,
+    /// The CA's chain. Without it, the `status.ca` of a CertificateRequest is the root.
+    pub ca_cert: Option<DataSource>,
+    /// See [`common_name`].
+    pub common_name: String,
+    /// The DNS names of every proxy's certificate.
+    pub dns_names: Vec<String>,
+    pub intermediate: Option<Intermediate>,
+}
+
+/// `conf.issuerRef`. An Issuer is in the system namespace.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct IssuerRef {
+    pub name: String,
+    /// The default is `Issuer`.
+    pub kind: String,
+    /// The default is `cert-manager.io`.
+    pub group: String,
+}
+
 impl ExternalConf {
     /// Reads and validates the `conf` of one of the [`TYPES`]. It returns `None` if it has added a violation.
     pub fn read(kind: &str, conf: &Value, at: &Path, out: &mut Violations) -> Option<Self> {
@@ -162,6 +191,7 @@ impl ExternalConf {
         match kind {
             "vault" => decode(conf, at, out).map(Self::Vault),
             "acmpca" => decode(conf, at, out).map(Self::AcmPca),
+            CERT_MANAGER => decode(conf, at, out).map(Self::CertManager),
             _ => {
                 out.add(at, "does not belong to an external CA");
                 None
@@ -174,6 +204,7 @@ impl ExternalConf {
         let intermediate = match self {
             Self::Vault(vault) => &vault.intermediate,
             Self::AcmPca(pca) => &pca.intermediate,
+            Self::CertManager(manager) => &manager.intermediate,
         };
         intermediate
             .as_ref()
@@ -207,6 +238,7 @@ impl ExternalConf {
                     ]);
                 }
             }
+            Self::CertManager(manager) => all.extend(manager.ca_cert.iter().map(|source| ("caCert", source))),
         }
         all
     }
@@ -216,6 +248,7 @@ impl ExternalConf {
         let is_ambient = match self {
             Self::Vault(vault) => matches!(vault.from_cp.auth, None | Some(VaultAuth::Aws { .. } | VaultAuth::Kubernetes { token: None, .. })),
             Self::AcmPca(pca) => pca.auth.aws_credentials.is_none(),
+            Self::CertManager(_) => true,
         };
         is_ambient || self.sources().iter().any(|(_, source)| source.file.is_some())
     }
@@ -244,6 +277,10 @@ impl ExternalConf {
                 }
                 check_address(&pca.endpoint, &at.field("endpoint"), out);
                 (&pca.common_name, at.field("commonName"))
+            }
+            Self::CertManager(manager) => {
+                manager.validate(is_direct, at, out);
+                (&manager.common_name, at.field("commonName"))
             }
         };
         match Template::parse(template, FUNCTIONS) {
@@ -285,6 +322,20 @@ impl VaultServer {
     }
 }
 
+impl CertManager {
+    fn validate(&self, is_direct: bool, at: &Path, out: &mut Violations) {
+        if self.issuer_ref.name.is_empty() {
+            out.add(at.field("issuerRef.name"), DEFINED);
+        }
+        let is_dns_name = |name: &String| name.len() <= 253 && is_name(name.strip_prefix("*.").unwrap_or(name));
+        if self.dns_names.len() > MAX_DNS_NAMES || !self.dns_names.iter().all(is_dns_name) {
+            out.add(at.field("dnsNames"), format!("has to be at most {MAX_DNS_NAMES} DNS names"));
+        } else if !is_direct && !self.dns_names.is_empty() {
+            out.add(at.field("dnsNames"), "cannot be used with an intermediate, whose certificates have no DNS names");
+        }
+    }
+}
+
 fn is_name(text: &str) -> bool {
     !text.trim_matches('.').is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
@@ -300,7 +351,7 @@ fn check_address(address: &str, at: &Path, out: &mut Violations) {
 fn decode<T: DeserializeOwned>(conf: &Value, at: &Path, out: &mut Violations) -> Option<T> {
     // Serde would take a list for the fields of a struct, and a credential in it would have no secret name.
     fn has_list(value: &Value) -> bool {
-        value.is_array() || value.as_object().is_some_and(|fields| fields.values().any(has_list))
+        value.is_array() || value.as_object().is_some_and(|fields| fields.iter().any(|(name, field)| name != "dnsNames" && has_list(field)))
     }
     if !conf.is_object() || has_list(conf) {
         out.add(at, if conf.is_null() { DEFINED } else { "has to be an object without lists" });
@@ -367,6 +418,16 @@ mod tests {
             assert_eq!(errors(kind, &conf), [""; 0]);
             assert!(!hidden::masked(&conf.to_string()).contains("hunter2"), "{conf}");
         }
+    }
+
+    #[test]
+    fn cert_manager_needs_an_issuer_and_plain_dns_names() {
+        let with = |name: &str, dns: &str| json!({"issuerRef": {"name": name, "kind": "ClusterIssuer"}, "dnsNames": [dns]});
+        assert_eq!(errors(CERT_MANAGER, &with("mesh", "*.example.org")), [""; 0]);
+        assert_eq!(
+            errors(CERT_MANAGER, &with("", "a b")),
+            ["conf.issuerRef.name: has to be defined", "conf.dnsNames: has to be at most 32 DNS names"]
+        );
     }
 
     #[test]

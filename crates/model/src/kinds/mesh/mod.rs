@@ -93,7 +93,7 @@ pub struct CaBackend {
     /// The name of the CA.
     #[proto(1)]
     pub name: String,
-    /// The type of CA, `builtin`, `provided`, `vault` or `acmpca`.
+    /// The type of CA, `builtin`, `provided`, `vault`, `acmpca` or `certmanager`.
     #[serde(rename = "type")]
     #[proto(2)]
     pub kind: String,

@@ -66,7 +66,7 @@ fn source(source: &DataSource, at: &Path, out: &mut Violations) {
 
 pub fn warnings(ctx: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
     let spec = common::read::<MeshExternalService>(spec, &mut Violations::new()).unwrap_or_default();
-    ident::service_warnings(Kind::MeshExternalService, ctx.display_name(), std::iter::once(spec.traffic.port.to_string()))
+    ident::service_warnings(Kind::MeshExternalService, ctx, std::iter::once(spec.traffic.port.to_string()))
 }
 
 #[cfg(test)]

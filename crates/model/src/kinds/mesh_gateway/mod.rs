@@ -1,5 +1,6 @@
 //! MeshGateway: what is known of it, and the typed view of its canonical spec.
 
+mod edge_rules;
 mod rules;
 pub(super) mod selectors;
 
@@ -7,6 +8,7 @@ pub use super::data_source::DataSource;
 
 use super::{KindSpec, dataplane::Tags};
 use crate::{
+    duration::GoDuration,
     kind::Kind,
     protobuf::{Proto, Unread},
     resource::View,
@@ -92,6 +94,86 @@ pub struct Listener {
     /// The limits of the listener.
     #[proto(7)]
     pub resources: Option<Resources>,
+    /// Requires the PROXY protocol, version 1 or 2, and takes the client's address from it. Only Ikada has this field.
+    #[proto(1000)]
+    pub proxy_protocol: bool,
+    /// The number of proxies in front of the gateway whose `X-Forwarded-For` and `X-Forwarded-Proto` are trusted. Only Ikada has this field.
+    #[proto(1001)]
+    pub num_trusted_hops: u32,
+    /// The networks whose clients may set retries and timeouts with `x-envoy-` headers. The default is none. Only Ikada has this field.
+    #[proto(1002)]
+    pub internal_cidrs: Vec<String>,
+    /// What happens to a path with `%2F` or `%5C`. Only Ikada has this field.
+    #[proto(1003)]
+    pub escaped_slashes_action: EscapedSlashesAction,
+    /// What happens to a header with an underscore in its name. Only Ikada has this field.
+    #[proto(1004)]
+    pub headers_with_underscores_action: UnderscoresAction,
+    /// Translates gRPC-Web requests to gRPC. Only Ikada has this field.
+    #[proto(1005)]
+    pub grpc_web: bool,
+    /// The `Strict-Transport-Security` header of an HTTPS listener. Only Ikada has this field.
+    #[proto(1006)]
+    pub hsts: Option<Hsts>,
+}
+
+/// What happens to a path with an escaped slash or backslash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Proto)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[proto("ikada.MeshGateway.EscapedSlashesAction")]
+pub enum EscapedSlashesAction {
+    /// The client is redirected to the unescaped path with status 307.
+    #[default]
+    UnescapeAndRedirect,
+    /// The unescaped path is routed.
+    UnescapeAndForward,
+    /// The path is routed as it is.
+    KeepUnchanged,
+    /// The request gets status 400.
+    RejectRequest,
+}
+
+/// What happens to a header with an underscore in its name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Proto)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[proto("ikada.MeshGateway.HeadersWithUnderscoresAction")]
+pub enum UnderscoresAction {
+    /// The request gets status 400.
+    #[default]
+    RejectRequest,
+    /// The header is removed.
+    DropHeader,
+    /// The header is forwarded.
+    Allow,
+}
+
+/// `conf.listeners[].hsts`
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Proto)]
+#[serde(default, rename_all = "camelCase")]
+#[proto("ikada.MeshGateway.Hsts")]
+pub struct Hsts {
+    /// Leaves the header to the backends.
+    #[proto(1)]
+    pub disabled: bool,
+    /// How long browsers use only HTTPS. The default is 365 days, and zero makes them forget the host.
+    #[proto(2)]
+    pub max_age: Option<GoDuration>,
+    /// Whether that also holds for subdomains. The default is true.
+    #[proto(3)]
+    pub include_sub_domains: Option<bool>,
+    /// Consents to the preload lists of browsers.
+    #[proto(4)]
+    pub preload: bool,
+}
+
+/// `conf.listeners[].tls.frontendValidation`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
+#[serde(default, rename_all = "camelCase")]
+#[proto("ikada.MeshGateway.FrontendValidation")]
+pub struct FrontendValidation {
+    /// The CAs, in PEM, of which one must have issued the client's certificate.
+    #[proto(1)]
+    pub ca_certificate_refs: Vec<DataSource>,
 }
 
 /// Where TLS ends.
@@ -110,7 +192,7 @@ pub enum TlsMode {
 
 /// `conf.listeners[].tls`
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.MeshGateway.TLS.Conf")]
 pub struct Tls {
     /// Whether the gateway terminates TLS or passes it through.
@@ -122,6 +204,9 @@ pub struct Tls {
     /// This field is reserved.
     #[proto(3)]
     pub options: Unread<Option<TlsOptions>>,
+    /// Requires a certificate of each client. Only Ikada has this field.
+    #[proto(1000)]
+    pub frontend_validation: Option<FrontendValidation>,
 }
 
 /// `conf.listeners[].resources`
@@ -157,6 +242,29 @@ impl Protocol {
             Protocol::Http => "HTTP",
             Protocol::Https => "HTTPS",
         }
+    }
+}
+
+impl Hsts {
+    const YEAR: GoDuration = GoDuration::from_secs(365 * 86_400);
+
+    /// The value of the header, unless it is disabled.
+    pub fn header(&self) -> Option<String> {
+        let subdomains = if self.include_sub_domains == Some(false) { "" } else { "; includeSubDomains" };
+        let preload = if self.preload { "; preload" } else { "" };
+        (!self.disabled).then(|| format!("max-age={}{subdomains}{preload}", self.max_age.unwrap_or(Self::YEAR).secs()))
+    }
+}
+
+impl Listener {
+    /// Whether it presents certificates of its own.
+    pub fn terminates_tls(&self) -> bool {
+        self.protocol == Protocol::Https || self.protocol == Protocol::Tls && self.tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Terminate)
+    }
+
+    /// `tls.frontendValidation`
+    pub fn frontend_validation(&self) -> Option<&FrontendValidation> {
+        self.tls.as_ref()?.frontend_validation.as_ref()
     }
 }
 

@@ -1,6 +1,6 @@
 //! MeshGateway as it is written.
 
-use super::{Listener, MeshGateway, Protocol, TlsMode, selectors};
+use super::{Listener, MeshGateway, Protocol, TlsMode, edge_rules, selectors};
 use crate::{
     checks::{self, EMPTY},
     ident,
@@ -87,6 +87,7 @@ fn check_hostname(hostname: &str) -> Result<(), &'static str> {
 /// The listeners of one port, which have to agree.
 #[derive(Default)]
 struct Port<'a> {
+    first: Option<&'a Listener>,
     protocols: HashSet<Protocol>,
     /// How often each is there.
     hostnames: HashMap<&'a str, usize>,
@@ -99,6 +100,7 @@ fn limit(l: &Listener) -> Option<u32> {
 
 impl<'a> Port<'a> {
     fn add(&mut self, l: &'a Listener) {
+        self.first.get_or_insert(l);
         self.protocols.insert(l.protocol);
         *self.hostnames.entry(&l.hostname).or_default() += 1;
         self.limits.extend(limit(l));
@@ -114,6 +116,7 @@ impl<'a> Port<'a> {
         if limit(l).is_some() && self.limits.len() > 1 {
             out.add(at.field("resources").field("connectionLimit"), "conflicting values for this port");
         }
+        edge_rules::validate(l, self.first.unwrap_or(l), at, out);
     }
 }
 
@@ -175,6 +178,36 @@ mod tests {
         );
         assert_eq!(with(json!({"protocol": "HTTP", "crossMesh": true, "tls": {"mode": "TERMINATE"}})), ["[0].tls: must be empty with crossMesh"]);
         assert_eq!(with(json!({"protocol": "TLS", "tls": {"mode": "PASSTHROUGH"}})), Vec::<String>::new());
+    }
+
+    #[test]
+    fn fields_that_kuma_lacks() {
+        let tls = |mode: &str, cas: Value| json!({"mode": mode, "certificates": [{"secret": "s"}], "frontendValidation": {"caCertificateRefs": cas}});
+        let ca = json!([{"secret": "ca"}]);
+        for (protocol, mut listener, field) in [
+            ("HTTP", json!({"numTrustedHops": 17}), "numTrustedHops"),
+            ("HTTP", json!({"internalCidrs": ["10.0.0.0/8", "10.0.0.1"]}), "internalCidrs[1]"),
+            ("HTTP", json!({"crossMesh": true, "proxyProtocol": true}), "proxyProtocol"),
+            ("HTTP", json!({"hsts": {}}), "hsts"),
+            ("HTTP", json!({"tls": tls("TERMINATE", ca.clone())}), "tls.frontendValidation"),
+            ("TCP", json!({"grpcWeb": true, "proxyProtocol": true}), "grpcWeb"),
+            ("TLS", json!({"tls": tls("PASSTHROUGH", ca.clone())}), "tls.frontendValidation"),
+            ("TLS", json!({"tls": tls("TERMINATE", json!([]))}), "tls.frontendValidation.caCertificateRefs"),
+            ("HTTPS", json!({"tls": tls("TERMINATE", json!([{"file": "/ca"}]))}), "tls.frontendValidation.caCertificateRefs[0]"),
+            ("HTTPS", json!({"tls": tls("TERMINATE", ca.clone()), "hsts": {"preload": true, "maxAge": "24h"}}), "hsts.preload"),
+            ("HTTPS", json!({"tls": tls("TERMINATE", ca.clone()), "hsts": {"disabled": true, "maxAge": "0s"}}), "hsts.disabled"),
+        ] {
+            (listener["port"], listener["protocol"]) = (json!(1), json!(protocol));
+            let found = with(json!([listener]));
+            assert!(found.len() == 1 && found[0].starts_with(&format!("[0].{field}: ")), "{field}: {found:?}");
+        }
+        let pair = |protocol: &str| {
+            let plain = json!({"port": 1, "protocol": protocol, "tls": {"mode": "TERMINATE", "certificates": [{"secret": "s"}]}});
+            let mut other = plain.clone();
+            (other["hostname"], other["proxyProtocol"], other["escapedSlashesAction"]) = (json!("a"), json!(true), json!("KEEP_UNCHANGED"));
+            with(json!([plain, other])).len()
+        };
+        assert_eq!((pair("HTTP"), pair("HTTPS")), (2, 1));
     }
 
     #[test]

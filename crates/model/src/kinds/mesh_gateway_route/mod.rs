@@ -273,7 +273,7 @@ pub struct Redirect {
     /// The host of the new location.
     #[proto(2)]
     pub hostname: String,
-    /// The port of the new location. The default is the listener's.
+    /// The port of the new location. The default is that of `scheme`, or else the listener's.
     #[proto(3)]
     pub port: u32,
     /// The status code, from 300 to 308.
@@ -282,6 +282,9 @@ pub struct Redirect {
     /// The path of the new location.
     #[proto(5)]
     pub path: Option<Rewrite>,
+    /// Keeps the query of the request. Only Ikada has this field.
+    #[proto(1000)]
+    pub keep_query: bool,
 }
 
 /// `rewrite`: at most one of the paths.

@@ -1,6 +1,9 @@
 //! MeshHTTPRoute.
 
+mod cors;
 mod validate;
+
+pub use cors::{Cors, Origin};
 
 use super::KindSpec;
 use crate::{
@@ -149,6 +152,9 @@ pub enum FilterType {
     #[serde(rename = "URLRewrite")]
     UrlRewrite,
     RequestMirror,
+    #[serde(rename = "CORS")]
+    Cors,
+    WebSocket,
 }
 
 /// A filter; the object of its type is set in every valid spec.
@@ -173,6 +179,19 @@ pub struct Filter {
     /// Sends a copy of the request to another destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_mirror: Option<RequestMirror>,
+    /// Lets the pages of other origins call a gateway. Only Ikada has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cors: Option<Cors>,
+    /// Allows or rejects WebSockets on a gateway. Only Ikada has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub web_socket: Option<WebSocket>,
+}
+
+/// `webSocket`
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
+pub struct WebSocket {
+    /// Whether the gateway accepts an upgrade. Without the filter, the Mesh's `networking.webSockets` decides.
+    pub enabled: bool,
 }
 
 /// A header with its value.
@@ -241,7 +260,7 @@ pub struct RequestRedirect {
     /// The path of the new location.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathRewrite>,
-    /// The port of the new location.
+    /// The port of the new location. On a gateway the default is that of `scheme`, or else the listener's.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(signed, at_least(1), at_most(65535))]
     pub port: Option<u32>,
@@ -249,6 +268,9 @@ pub struct RequestRedirect {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(signed, one_of(&[301, 302, 303, 307, 308]), or(302))]
     pub status_code: Option<u32>,
+    /// Makes a gateway keep the query of the request, as a sidecar always does. Only Ikada has this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_query: Option<bool>,
 }
 
 /// `urlRewrite`
@@ -306,5 +328,8 @@ pub static KIND: KindSpec = KindSpec { validate: validate::validate, warnings, .
 
 fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
     let Some(spec) = common::read::<MeshHTTPRoute>(spec, &mut Violations::new()) else { return Vec::new() };
-    target_ref::top_level_warning(spec.target_ref.as_ref()).into_iter().collect()
+    let mut filters = spec.to().iter().flat_map(|to| &to.rules).flat_map(|rule| rule.default.filters.iter().flatten());
+    let is_open = filters.any(|filter| filter.cors.as_ref().is_some_and(Cors::shares_credentials_with_all));
+    let open = is_open.then(|| "cors has allowCredentials and allows every origin, so any site can act as a user who is logged in".to_owned());
+    target_ref::top_level_warning(spec.target_ref.as_ref()).into_iter().chain(open).collect()
 }

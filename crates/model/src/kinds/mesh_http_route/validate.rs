@@ -43,6 +43,11 @@ fn validate_rule(rule: &Rule, gateway: bool, at: &Path, out: &mut Violations) {
     for (i, filter) in filters.iter().enumerate() {
         validate_filter(filter, gateway, prefixes, &at.field("filters").index(i), out);
     }
+    for kind in [FilterType::Cors, FilterType::WebSocket] {
+        if let Some((i, _)) = filters.iter().enumerate().filter(|(_, filter)| filter.filter_type == kind).nth(1) {
+            out.add(at.field("filters").index(i), "a rule can have only one filter of this type");
+        }
+    }
     let at = at.field("backendRefs");
     let backends = rule.default.backend_refs.as_deref().unwrap_or_default();
     let kinds = &[K::MeshService, K::MeshServiceSubset, K::MeshExternalService, K::MeshMultiZoneService];
@@ -81,7 +86,19 @@ fn validate_match(m: &Match, at: &Path, out: &mut Violations) {
 }
 
 fn validate_filter(filter: &Filter, gateway: bool, prefixes: bool, at: &Path, out: &mut Violations) {
+    for (kind, field, is_set) in
+        [(FilterType::Cors, "cors", filter.cors.is_some()), (FilterType::WebSocket, "webSocket", filter.web_socket.is_some())]
+    {
+        match (filter.filter_type == kind, is_set) {
+            (true, false) => out.add(at.field(field), "must be defined"),
+            (false, true) => out.add(at.field(field), "must not be defined in a filter of another type"),
+            (true, true) if !gateway => out.add(at.field(field), "can only be set with MeshGateway"),
+            _ => {}
+        }
+    }
     match filter.filter_type {
+        FilterType::Cors => filter.cors.iter().for_each(|cors| cors.validate(&at.field("cors"), out)),
+        FilterType::WebSocket => {}
         FilterType::RequestHeaderModifier => {
             validate_modifier(filter.request_header_modifier.as_ref(), &at.field("requestHeaderModifier"), out);
         }
@@ -93,6 +110,9 @@ fn validate_filter(filter: &Filter, gateway: bool, prefixes: bool, at: &Path, ou
             let Some(redirect) = &filter.request_redirect else { return out.add(&at, "must be defined") };
             validate_hostname(redirect.hostname.as_deref(), &at.field("hostname"), out);
             validate_path_rewrite(redirect.path.as_ref(), prefixes, &at.field("path"), out);
+            if redirect.keep_query == Some(false) && !gateway {
+                out.add(at.field("keepQuery"), "can only be false with MeshGateway");
+            }
         }
         FilterType::UrlRewrite => {
             let at = at.field("urlRewrite");

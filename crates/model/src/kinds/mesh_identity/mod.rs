@@ -52,7 +52,7 @@ pub struct SpiffeId {
     /// A Go template for the trust domain. The default is `{{ .Mesh }}.{{ .Zone }}.mesh.local`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_domain: Option<String>,
-    /// A Go template for the path. The default is `/workload/{{ .Workload }}`.
+    /// A Go template for the path. The default is `/workload/{{ .Workload }}`, and for a Pod `/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }
@@ -83,7 +83,7 @@ pub struct Provider {
     /// A SPIRE agent beside the proxy provides the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spire: Option<Spire>,
-    /// The extension `vault` or `acmpca`, or one of another control plane, issues the certificates.
+    /// The extension `vault`, `acmpca` or `certmanager`, or one of another control plane, issues the certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub extension: Option<ProviderExtension>,
 }
@@ -343,7 +343,7 @@ impl MeshIdentity {
         let sources = bundled.ca.iter().flat_map(|ca| [&ca.certificate, &ca.private_key]).flatten();
         sources.filter(|s| s.kind == SourceType::Secret).filter_map(|s| Some(s.secret_ref.as_ref()?.name.clone())).collect()
     }
-    /// The extension `vault` or `acmpca` as a backend. Its `config` is the backend's `conf`, with the certificates' lifetime in `expiry`.
+    /// The extension of an external CA as a backend. Its `config` is the backend's `conf`, with the certificates' lifetime in `expiry`.
     pub fn external(&self) -> Option<CaBackend> {
         let ProviderExtension { name, config } = self.provider.as_ref().filter(|p| p.kind == ProviderType::Extension)?.extension.as_ref()?;
         let mut conf = config.clone();

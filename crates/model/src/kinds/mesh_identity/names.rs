@@ -13,8 +13,8 @@ use std::{cell::RefCell, collections::BTreeSet};
 
 const TRUST_DOMAIN: &str = "{{ .Mesh }}.{{ .Zone }}.mesh.local";
 const PATH: &str = "/workload/{{ .Workload }}";
-/// Label with the name of a workload's service account on Kubernetes.
-const SERVICE_ACCOUNT: &str = "k8s.kuma.io/service-account";
+/// The default path of a Pod.
+const POD_PATH: &str = "/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}";
 
 /// What the templates are filled with, and which labels they looked for in vain.
 struct Facts<'a> {
@@ -42,7 +42,7 @@ fn label_of(field: &str) -> Option<&'static str> {
     match field {
         "Workload" => Some(labels::WORKLOAD),
         "Namespace" => Some(labels::NAMESPACE),
-        "ServiceAccount" => Some(SERVICE_ACCOUNT),
+        "ServiceAccount" => Some(labels::SERVICE_ACCOUNT),
         _ => None,
     }
 }
@@ -83,8 +83,12 @@ fn render(template: &str, check: fn(&Template) -> Result<(), &'static str>, mesh
 }
 
 impl MeshIdentity {
+    fn own_path(&self) -> Option<&str> {
+        self.spiffe_id.as_ref().and_then(|s| s.path.as_deref())
+    }
+
     fn path(&self) -> &str {
-        self.spiffe_id.as_ref().and_then(|s| s.path.as_deref()).unwrap_or(PATH)
+        self.own_path().unwrap_or(PATH)
     }
 
     fn domain(&self) -> &str {
@@ -113,7 +117,9 @@ impl MeshIdentity {
     /// The Dataplane lacks a label that a template needs, or the templates do not give a SPIFFE id; a text for people.
     pub fn spiffe_id(&self, identity: &Resource, dataplane: &Resource, zone: &str) -> Result<String, String> {
         let domain = self.trust_domain(identity, zone)?;
-        let path = render(self.path(), |_| Ok(()), identity.mesh(), zone, &dataplane.labels)?;
+        let is_pod = dataplane.label(labels::ENV) == Some("kubernetes") && dataplane.label(labels::SERVICE_ACCOUNT).is_some();
+        let template = self.own_path().unwrap_or(if is_pod { POD_PATH } else { PATH });
+        let path = render(template, |_| Ok(()), identity.mesh(), zone, &dataplane.labels)?;
         if !path.starts_with('/') {
             return Err(format!("the path {path:?} does not begin with a slash"));
         }
@@ -145,6 +151,8 @@ mod tests {
     #[test]
     fn templates() {
         assert_eq!(name(json!(null), &[("kuma.io/workload", "cart")]).unwrap(), "spiffe://shop.east.mesh.local/workload/cart");
+        let pod = [(labels::ENV, "kubernetes"), (labels::NAMESPACE, "front"), (labels::SERVICE_ACCOUNT, "web"), (labels::WORKLOAD, "cart")];
+        assert_eq!(name(json!(null), &pod).unwrap(), "spiffe://shop.east.mesh.local/ns/front/sa/web");
         let path = json!({"trustDomain": "{{ .Mesh }}.example", "path": "/app/{{ label \"app\" }}"});
         assert_eq!(name(path.clone(), &[("app", "a-1")]).unwrap(), "spiffe://shop.example/app/a-1");
         // Nobody gets another one's name by a label.

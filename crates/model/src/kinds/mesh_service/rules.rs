@@ -21,7 +21,7 @@ pub fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 pub fn warnings(ctx: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
     let ports = common::read::<MeshService>(spec, &mut Violations::new()).map(|s| s.ports).unwrap_or_default();
-    ident::service_warnings(Kind::MeshService, ctx.display_name(), ports.iter().map(Port::section))
+    ident::service_warnings(Kind::MeshService, ctx, ports.iter().map(Port::section))
 }
 
 #[cfg(test)]

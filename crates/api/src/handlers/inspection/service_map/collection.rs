@@ -1,7 +1,10 @@
 //! The tasks that compute the maps of the meshes that somebody is looking at.
 
 use super::{readings::Readings, verdicts::Verdicts};
-use crate::base::{error::ApiError, state::ApiState};
+use crate::{
+    base::{error::ApiError, state::ApiState},
+    handlers::inspection::permissions,
+};
 use http::StatusCode;
 use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCoverage};
 use ikada_health::{Survey, zone::ZoneHealth};
@@ -204,7 +207,7 @@ impl Collection {
         let (world, options) = (&self.world, &self.state.options);
         let is_global = options.mode == Mode::Global;
         if self.revision.replace(world.revision()) != Some(world.revision()) {
-            self.directory = Arc::new(Directory::of(world, &self.mesh, (!is_global).then_some(options.zone.as_str())));
+            self.directory = Arc::new(permissions::directory(&self.state, world, &self.mesh));
         }
         let is_online = |proxy: &Proxy| self.survey.as_ref().is_some_and(|survey| survey.vantage.last_report(world, &proxy.resource).is_connected());
         self.is_online = self.directory.proxies.iter().map(is_online).collect();

@@ -41,13 +41,6 @@ fn key(directory: &Directory, route: &Route) -> RouteKey {
     (directory.proxies[route.client].resource.key.clone(), route.destination.clone())
 }
 
-fn name(destination: &Destination) -> &str {
-    match destination {
-        Destination::Service(name) => name,
-        Destination::Resource { kri, .. } => &kri.name,
-    }
-}
-
 fn combined(verdicts: impl Iterator<Item = Verdict>) -> Option<Verdict> {
     verdicts.reduce(|a, b| match (a, b) {
         (Verdict::Unknown, other) | (other, Verdict::Unknown) => other,
@@ -60,7 +53,7 @@ fn evaluate(permissions: &mut Permissions<'_>, directory: &Directory, route: &Ro
     let Some(target) = directory.target(&route.destination) else { return Verdict::Unknown };
     let (client, node) = (&directory.proxies[route.client].resource, &directory.nodes[target.node]);
     if node.kind == NodeKind::External {
-        return permissions.of_call(client, name(&route.destination));
+        return permissions.of_call(client, route.destination.name());
     }
     let verdicts = target.servers.iter().map(|(server, inbound)| permissions.of_inbound(client, &directory.proxies[*server].resource, *inbound));
     combined(verdicts).unwrap_or(if node.remote || !node.members.is_empty() { Verdict::Unknown } else { Verdict::Unreachable })
@@ -126,7 +119,7 @@ impl Verdicts {
         for (edge, routes) in &mut graph.edges {
             edge.verdict = combined(routes.iter().filter_map(&verdict));
             let Some(route) = routes.iter().min_by_key(|route| verdict(route) != Some(Verdict::Denied)) else { continue };
-            let (service, called) = (name(&route.destination), directory.target(&route.destination).map(|target| &directory.nodes[target.node]));
+            let (service, called) = (route.destination.name(), directory.target(&route.destination).map(|target| &directory.nodes[target.node]));
             edge.client = Some(directory.proxies[route.client].resource.name().to_owned());
             edge.service = called.filter(|node| node.name != service).map(|_| service.to_owned());
         }

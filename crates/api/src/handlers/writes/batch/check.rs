@@ -11,9 +11,9 @@ use crate::base::{
     error::{ApiError, title},
 };
 use http::StatusCode;
-use ikada_admission::{Origin, Settings, Warning, WriteRequest, admit, admit_deletion};
+use ikada_admission::{Origin, Settings, Warning, WriteRequest, admit, admit_deletion, owned_by_kubernetes};
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId};
-use ikada_model::{Decoded, Key, Kind, Resource, now};
+use ikada_model::{Decoded, Key, Kind, Resource, labels, now};
 use ikada_world::{
     Command, EntryMeta, Expect, Op, ProposeError, Put, World,
     versions::{is_same_spec, is_versioned_kind},
@@ -57,6 +57,11 @@ fn advance(world: &mut World, ops: Vec<Op>, call: &Call) -> Result<Vec<Op>, ApiE
     outcome.map(|_| command.ops).map_err(|rejection| ApiError::from_store(TITLE, &ProposeError::Rejected(rejection)))
 }
 
+/// The stored resource, if Kubernetes owns it and the plan only shows what kubectl would do to it.
+fn previewed_object<'w>(world: &'w World, plan: &Plan, key: &Key) -> Option<&'w Resource> {
+    world.get(key).map(|stored| &**stored).filter(|stored| plan.is_preview && stored.kubernetes_uid().is_some())
+}
+
 impl Draft<'_> {
     /// Adds operations. Admission has built their preconditions from the copy, whose versions the store will never have. So the first
     /// operation on a key demands the stored version, and later ones demand nothing.
@@ -82,7 +87,13 @@ impl Draft<'_> {
 
     async fn put(&mut self, key: &Key, decoded: &Decoded, plan: &Plan) -> Result<ItemOutcome, ApiError> {
         let world = if key.kind == Kind::Mesh { self.with_secrets(&key.name, plan)? } else { self.world.clone() };
-        let admitted = admit(self.admission.context(&world), WriteRequest::decoded(Origin::Batch, key, decoded)).await;
+        let of_kubernetes = previewed_object(self.base, plan, key).and_then(Resource::kubernetes_uid).map(|uid| {
+            let mut decoded = decoded.clone();
+            decoded.labels.insert(labels::KUBERNETES_UID.to_owned(), uid.to_owned());
+            decoded
+        });
+        let (origin, decoded) = of_kubernetes.as_ref().map_or((Origin::Batch, decoded), |decoded| (Origin::Kubernetes, decoded));
+        let admitted = admit(self.admission.context(&world), WriteRequest::decoded(origin, key, decoded)).await;
         let title = put_title(world.get(key).map(|r| &**r));
         let admitted = admitted.map_err(|e| rejected(title, e))?;
         Box::pin(crate::handlers::writes::external_ca::try_out(&world, &self.admission.settings, &admitted.put))
@@ -111,10 +122,11 @@ impl Draft<'_> {
         Ok(outcome)
     }
 
-    fn delete(&mut self, key: &Key) -> Result<(ItemOutcome, Vec<Warning>), ApiError> {
+    fn delete(&mut self, key: &Key, plan: &Plan) -> Result<(ItemOutcome, Vec<Warning>), ApiError> {
         let mut warnings = Vec::new();
         if let Some(current) = self.world.get(key) {
-            let deletion = admit_deletion(self.admission.context(&self.world), Origin::Batch, current);
+            let origin = previewed_object(self.base, plan, key).map_or(Origin::Batch, |_| Origin::Kubernetes);
+            let deletion = admit_deletion(self.admission.context(&self.world), origin, current);
             let deletion = deletion.map_err(|e| rejected(title::DELETE, e))?;
             self.add(deletion.ops)?;
             warnings = deletion.warnings;
@@ -181,7 +193,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         tokio::task::yield_now().await;
     }
     for key in deletes {
-        match draft.delete(key) {
+        match draft.delete(key, &plan) {
             Ok((outcome, warnings)) => outcomes.push((key, outcome, warnings)),
             Err(e) => mistakes.add(ResourceId::from(key), e)?,
         }
@@ -204,7 +216,9 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
             let origin = if start.elapsed() < IDLE_SEARCH_TIME { Origin::Batch } else { Origin::Rest };
             warnings = ikada_admission::warnings(admission.context(world), WriteRequest::decoded(origin, key, decoded), Some(&after));
         }
-        items.push(BatchItem { id: ResourceId::from(key), outcome, warnings: WarningTexts::of(&call.caller, key.kind, warnings).all() });
+        let mut warnings = WarningTexts::of(&call.caller, key.kind, warnings).all();
+        warnings.extend(previewed_object(world, &plan, key).filter(|_| outcome != ItemOutcome::Unchanged).map(owned_by_kubernetes));
+        items.push(BatchItem { id: ResourceId::from(key), outcome, warnings });
         tokio::task::yield_now().await;
     }
     let revision = latest_change(world, &plan);

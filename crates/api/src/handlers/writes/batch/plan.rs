@@ -34,6 +34,8 @@ pub struct Plan {
     pub deletes: BTreeSet<Key>,
     /// For a rollback, the revision that it returns to.
     pub to_revision: Option<u64>,
+    /// Whether it is only shown. It may then change what Kubernetes owns, as kubectl would.
+    pub is_preview: bool,
 }
 
 /// The mistakes of a batch, so that one answer names all of them.
@@ -81,7 +83,7 @@ fn decode_resource(body: &Value) -> Result<(Key, Decoded), ApiError> {
     Ok((key_of(&id)?, decoded))
 }
 
-/// Whether this control plane owns a resource, as opposed to holding a copy that KDS keeps up to date.
+/// Whether this control plane owns a resource, as opposed to holding a copy that KDS or Kubernetes keeps up to date.
 pub fn is_local(state: &ApiState, resource: &Resource) -> bool {
     let (origin, zone) = (resource.label(labels::ORIGIN), resource.label(labels::ZONE));
     let is_copy = match state.options.mode {
@@ -89,7 +91,7 @@ pub fn is_local(state: &ApiState, resource: &Resource) -> bool {
         Mode::Zone { federated: true } => origin == Some("global") || zone.is_some_and(|zone| zone != state.options.zone),
         Mode::Zone { federated: false } => false,
     };
-    !is_copy && !ikada_model::access::is_read_only(state.options.mode, resource.kind(), false)
+    !is_copy && resource.kubernetes_uid().is_none() && !ikada_model::access::is_read_only(state.options.mode, resource.kind(), false)
 }
 
 /// The stored resources that a selector prunes, as far as the caller can see them.

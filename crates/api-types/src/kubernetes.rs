@@ -1,0 +1,41 @@
+//! What a node knows about its Kubernetes cluster, from which the findings of `GET /_check` follow.
+
+/// The facts of one node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct KubernetesFacts {
+    /// Why this node's last call to the API server has failed.
+    pub unreachable: Option<String>,
+    /// Only the leader watches the cluster.
+    pub source: Option<SourceFacts>,
+}
+
+/// What the leader has read of the cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SourceFacts {
+    /// The kinds whose list is not complete or whose watch fails, each with the error.
+    pub incomplete: Vec<String>,
+    /// Why nothing is taken in or deleted.
+    pub held: Option<String>,
+    pub refused: Vec<Refused>,
+    pub pods: Vec<PodProblem>,
+}
+
+/// A custom resource that was not admitted, or a Pod or a Service that could not be converted.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Refused {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    pub reason: String,
+}
+
+/// A Pod that lacks its sidecar, or has an outdated one.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PodProblem {
+    pub namespace: String,
+    /// Its controller, such as `deployment/web`, or else `pod/NAME`.
+    pub workload: String,
+    pub pod: String,
+    /// How its sidecar differs from the one that it would get now. `None` if it has none.
+    pub outdated: Option<String>,
+}

@@ -1,0 +1,146 @@
+//! Finds the calls that a write affects, and reads them from a sample of the proxies.
+
+use crate::{
+    base::{backends::Envoys, call::Call, error::ApiError, proxy_stats, state::ApiState},
+    handlers::{
+        inspection::{explain, health, permissions},
+        writes::batch::Checked,
+    },
+};
+use futures::StreamExt;
+use ikada_api_types::watched_write::WatchedCall;
+use ikada_explain::{Explainer, Scope};
+use ikada_model::{Kind, Mode};
+use ikada_traffic::{Comparison, Proxy, sample};
+use ikada_world::{World, versions::mesh_of};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+/// The proxies that one round reads. A mesh with more services has one of each read, up to the limit.
+const SAMPLE: usize = 500;
+const MAX_SAMPLE: usize = 2000;
+const ROUND_TIME: Duration = Duration::from_secs(10);
+/// The meshes that a question about a rollout names. With more, it asks about all.
+const MAX_MESHES: usize = 16;
+
+struct Mesh {
+    comparison: Comparison,
+    /// The proxies that are read.
+    sample: Vec<usize>,
+    /// The proxies that are connected.
+    connected: usize,
+    /// The proxies of the sample that the last round could not read.
+    unread: usize,
+}
+
+/// The affected calls of all meshes.
+pub(super) struct Calls {
+    envoys: Arc<dyn Envoys>,
+    meshes: BTreeMap<String, Mesh>,
+    /// The meshes of the written resources. A resource outside of meshes has an empty name.
+    written: BTreeSet<String>,
+    /// Whether the preview has compared all proxies and permissions.
+    is_preview_complete: bool,
+}
+
+impl Calls {
+    /// Previews a write. The error is a 403 if the caller may not see the calls of an affected mesh.
+    pub(super) async fn of(call: &Call, envoys: Arc<dyn Envoys>, before: Arc<World>, checked: Checked) -> Result<Calls, ApiError> {
+        let Checked { after, result, .. } = checked;
+        let written = result.items.into_iter().map(|item| if item.id.kind == Kind::Mesh.name() { item.id.name } else { item.id.mesh });
+        let (written, state, survey) = (written.collect::<BTreeSet<String>>(), call.state.clone(), health::survey(call).await?);
+        let preview = move |explainer: &Explainer| {
+            let impact = explainer.impact(&before, &after, &Scope { includes: &|_| true, shows_content: &|_| false });
+            let mut names: BTreeSet<&str> = impact.proxies.iter().map(|proxy| proxy.id.mesh.as_str()).collect();
+            if names.remove("") {
+                // An ingress or an egress serves every mesh, but a policy changes only what it does for the policy's mesh.
+                let is_written = |mesh: &&str| written.contains("") || written.contains(*mesh);
+                names.extend(after.list(Kind::Mesh).map(|mesh| mesh.name()).filter(is_written));
+            }
+            let of_mesh = |name: &&str| {
+                let directory = permissions::directory(&state, &after, name);
+                let affected = explainer.affected([&before, &after], &impact, name, &directory);
+                let is_online: Vec<bool> =
+                    directory.proxies.iter().map(|proxy| survey.vantage.last_report(&after, &proxy.resource).is_connected()).collect();
+                let changed: HashSet<_> = affected.clients.keys().map(|index| &directory.proxies[*index].resource.key).collect();
+                let rank = |proxy: &Proxy| u8::from(!changed.contains(&proxy.resource.key));
+                let sample = sample(&directory, &is_online, rank, SAMPLE / names.len(), MAX_SAMPLE);
+                let connected = is_online.iter().filter(|is_online| **is_online).count();
+                ((*name).to_owned(), Mesh { comparison: Comparison::new(directory, affected), sample, connected, unread: 0 })
+            };
+            let meshes = names.iter().map(of_mesh).collect();
+            Calls { envoys, meshes, written, is_preview_complete: impact.incomplete.is_empty() }
+        };
+        let calls = explain::queued(call, preview).await?;
+        for mesh in calls.meshes.keys() {
+            permissions::observing(mesh).into_iter().try_for_each(|action| call.caller.require(action))?;
+        }
+        Ok(calls)
+    }
+
+    /// Whether the preview has found no proxy whose configuration changes.
+    pub(super) fn is_empty(&self) -> bool {
+        self.meshes.is_empty()
+    }
+
+    pub(super) fn is_preview_complete(&self) -> bool {
+        self.is_preview_complete
+    }
+
+    /// The meshes to ask about the rollout. None stand for all.
+    pub(super) fn rollout_meshes(&self) -> Vec<String> {
+        let all: BTreeSet<&String> = self.written.iter().chain(self.meshes.keys()).collect();
+        if self.written.contains("") || all.len() > MAX_MESHES { Vec::new() } else { all.into_iter().cloned().collect() }
+    }
+
+    /// Reads one round.
+    pub(super) async fn read(&mut self) {
+        for mesh in self.meshes.values_mut() {
+            let mut readings = proxy_stats::read(&self.envoys, mesh.comparison.directory(), &mesh.sample, ROUND_TIME);
+            mesh.unread = mesh.sample.len();
+            while let Some((proxy, stats)) = readings.next().await {
+                let Ok(stats) = stats else { continue };
+                mesh.comparison.add(proxy, &stats);
+                mesh.unread -= 1;
+            }
+        }
+    }
+
+    pub(super) fn mark_change(&mut self) {
+        self.meshes.values_mut().for_each(|mesh| mesh.comparison.mark_change());
+    }
+
+    pub(super) fn mark_acknowledged(&mut self) {
+        self.meshes.values_mut().for_each(|mesh| mesh.comparison.mark_acknowledged());
+    }
+
+    /// The calls in the order of their verdicts.
+    pub(super) fn compared(&self) -> Vec<WatchedCall> {
+        let mut all: Vec<WatchedCall> = self.meshes.iter().flat_map(|(name, mesh)| mesh.comparison.calls(name)).collect();
+        all.sort_by_key(|call| call.verdict);
+        all
+    }
+
+    /// What the comparison does not cover.
+    pub(super) fn notes(&self, state: &ApiState, revision: u64) -> Vec<String> {
+        let sum = |count: fn(&Mesh) -> usize| self.meshes.values().map(count).sum::<usize>();
+        let (sampled, connected) = (sum(|mesh| mesh.sample.len()), sum(|mesh| mesh.connected));
+        let (unread, restarted) = (sum(|mesh| mesh.unread), sum(|mesh| mesh.comparison.restarted()));
+        let world = state.replicator.world();
+        let later = world.versions().edits_after(revision).filter(|edit| self.meshes.contains_key(mesh_of(&edit.key))).last();
+        let notes = [
+            (sampled < connected).then(|| format!("The calls were read from {sampled} of {connected} connected proxies.")),
+            (unread > 0).then(|| format!("{unread} of {sampled} proxies could not be read at the end.")),
+            (restarted > 0).then(|| format!("{restarted} of {sampled} proxies were restarted, and their later calls were left out.")),
+            (state.options.mode == Mode::Zone { federated: true } && !self.is_empty())
+                .then(|| "The clients in other zones were not watched.".to_owned()),
+            later.map(|edit| format!("Revision {} changed the mesh during the watch, and may have affected the calls too.", edit.revision)),
+            (!self.is_preview_complete())
+                .then(|| "The preview of the write is incomplete, so calls may be missing. `ikadactl diff` says why.".to_owned()),
+        ];
+        notes.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,348 @@
+//! `POST /_batch/watch`: an atomic write whose effect on traffic is watched, and which is undone if it does harm.
+//!
+//! A task of this node does the work, and the response only reports it. Once the write is stored, the task continues without its client.
+//! It does not survive the node.
+
+mod calls;
+mod undo;
+
+use crate::{
+    base::{
+        body,
+        call::Call,
+        error::{ApiError, title},
+        reply::{Content, Describe, Json, Prepared, RequestBody, Schemas, Unparsed},
+    },
+    handlers::writes::{
+        batch::{self, TITLE},
+        rollout,
+    },
+};
+use bytes::Bytes;
+use calls::Calls;
+use http::{HeaderValue, StatusCode, header};
+use ikada_api_types::{
+    batch::{BatchRequest, PendingProxy, ProxyState, Rollout, ZoneRolloutState},
+    watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
+};
+use ikada_traffic::MIN_CALLS;
+use ikada_world::World;
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Instant, sleep, sleep_until},
+};
+use undo::Undo;
+
+const MAX_SECONDS: u64 = 3600;
+const TIMEOUT_SECONDS: u64 = 120;
+/// The watches of one node. Each reads up to 500 proxies in a round.
+const MAX_WATCHES: usize = 8;
+/// The calls that an event lists.
+const MAX_CALLS: usize = 100;
+/// The pause between two questions about a rollout.
+const ROLLOUT_PAUSE: Duration = Duration::from_millis(250);
+/// How long the last event waits for the proxies to acknowledge a rollback.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
+
+struct Slots(Arc<Semaphore>);
+
+impl Default for Slots {
+    fn default() -> Self {
+        Slots(Arc::new(Semaphore::new(MAX_WATCHES)))
+    }
+}
+
+/// Server-sent events, each of which has a [`WatchedWrite`].
+pub struct States;
+
+impl Describe for States {
+    fn describe(schemas: &mut Schemas) -> Vec<Content> {
+        vec![Content { schema: schemas.of::<WatchedWrite>(), ..Content::other("text/event-stream") }]
+    }
+}
+
+/// Why a write is harmful.
+enum Harm {
+    Rejected(Box<PendingProxy>),
+    Worse(Box<WatchedCall>),
+}
+
+fn percent(failures: u64, counts: CallCounts) -> String {
+    format!("{}% of {}", failures.min(counts.calls).saturating_mul(100) / counts.calls.max(1), counts.calls)
+}
+
+impl std::fmt::Display for Harm {
+    /// The history keeps this text, so it does not quote Envoy's error, which may quote a configuration.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Harm::Rejected(proxy) if proxy.state == ProxyState::Rejected => write!(f, "the proxy {} rejected it", proxy.name),
+            Harm::Rejected(proxy) => write!(f, "the configuration of the proxy {} cannot be generated", proxy.name),
+            Harm::Worse(call) => {
+                let WatchedCall { client, service, before, after, .. } = &**call;
+                let [before, after] = [before, after].map(|counts| percent(counts.errors.saturating_add(counts.denials), *counts));
+                write!(f, "the failed calls from {client} to {service} rose from {before} to {after}")
+            }
+        }
+    }
+}
+
+struct Watch {
+    call: Call,
+    calls: Calls,
+    duration: Duration,
+    timeout: Duration,
+    rolls_back: bool,
+    /// The proxies that did not have their configuration before the write. It is `None` if there were too many to list.
+    broken: Option<BTreeSet<(String, String, String)>>,
+    state: watch::Sender<WatchedWrite>,
+}
+
+fn id_of(proxy: &PendingProxy) -> (String, String, String) {
+    (proxy.zone.clone(), proxy.mesh.clone(), proxy.name.clone())
+}
+
+fn is_broken(proxy: &PendingProxy) -> bool {
+    matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)
+}
+
+/// Whether calls that cannot be judged look so bad that the write must not pass because of healthy ones. A route that answers in place of
+/// the service, for example, makes busy calls vanish from the statistics.
+fn is_doubtful(WatchedCall { before, after, verdict, .. }: &WatchedCall) -> bool {
+    let failed = |counts: &CallCounts| counts.errors.saturating_add(counts.denials);
+    let has_begun_to_fail = before.calls > 0 && failed(before) == 0 && failed(after) > after.calls / 2;
+    *verdict == CallVerdict::TooLittleTraffic && (before.calls.max(after.calls) >= MIN_CALLS || has_begun_to_fail)
+}
+
+impl Watch {
+    fn publish(&self, state: WatchState, summary: String, end: Option<Instant>) {
+        let seconds_left = end.map_or(0, |end| end.saturating_duration_since(Instant::now()).as_secs_f64().ceil() as u64);
+        let mut calls = if state == WatchState::Measuring { Vec::new() } else { self.calls.compared() };
+        calls.truncate(MAX_CALLS);
+        self.state.send_modify(|all| (all.state, all.summary, all.seconds_left, all.calls) = (state, summary, seconds_left, calls));
+    }
+
+    fn note(&self, notes: impl IntoIterator<Item = String>) {
+        self.state.send_modify(|all| all.notes.extend(notes));
+    }
+
+    fn interval(&self) -> Duration {
+        (self.duration / 10).clamp(Duration::from_secs(1), Duration::from_secs(5))
+    }
+
+    async fn rollout(&self, revision: u64) -> Rollout {
+        match &self.call.state.rollouts {
+            Some(source) => source.rollout(revision, self.calls.rollout_meshes()).await,
+            None => Rollout::default(),
+        }
+    }
+
+    /// Whether the proxies that can be expected to acknowledge a revision have done so.
+    fn is_acknowledged(&self, rollout: &Rollout) -> bool {
+        let was_broken = |proxy: &&PendingProxy| is_broken(proxy) && self.broken.as_ref().is_some_and(|broken| broken.contains(&id_of(proxy)));
+        rollout.pending <= rollout.proxies.iter().filter(was_broken).count()
+            && rollout.zones.iter().all(|zone| matches!(zone.state, ZoneRolloutState::Applied | ZoneRolloutState::Unsupported))
+    }
+
+    /// Measures the calls before the write, and finds the proxies that fail already.
+    async fn measure(&mut self) {
+        if !self.calls.is_empty() {
+            let duration = (self.duration / 4).clamp(Duration::from_secs(2), Duration::from_secs(15));
+            let summary = format!("Measuring the affected calls for {} s before the write.", duration.as_secs());
+            self.publish(WatchState::Measuring, summary, Some(Instant::now() + duration));
+            self.calls.read().await;
+            sleep(duration).await;
+            self.calls.read().await;
+            self.calls.mark_change();
+        }
+        let rollout = self.rollout(self.call.state.replicator.world().revision()).await;
+        let broken: BTreeSet<_> = rollout.proxies.iter().filter(|proxy| is_broken(proxy)).map(id_of).collect();
+        // The list begins with the broken proxies, so it has all of them unless they fill it.
+        let is_whole = broken.len() < rollout.proxies.len() || rollout.pending <= rollout.proxies.len();
+        let count = if is_whole { broken.len().to_string() } else { format!("At least {}", broken.len()) };
+        self.note(
+            (!broken.is_empty()).then(|| {
+                format!("{count} of the proxies rejected their configuration before the write, so rejections are not held against it there.")
+            }),
+        );
+        let kuma = rollout.zones.iter().filter(|zone| zone.state == ZoneRolloutState::Unsupported);
+        self.note(kuma.map(|zone| format!("Zone {} runs Kuma, which does not report whether its proxies accept a change.", zone.name)));
+        self.broken = is_whole.then_some(broken);
+    }
+
+    /// Follows the rollout for a while. Returns whether it is complete.
+    async fn follow(&self, revision: u64, end: Instant) -> Result<bool, Harm> {
+        loop {
+            let mut rollout = self.rollout(revision).await;
+            let is_new = |proxy: &PendingProxy| is_broken(proxy) && self.broken.as_ref().is_some_and(|broken| !broken.contains(&id_of(proxy)));
+            let (rejecting, is_complete) = (rollout.proxies.iter().position(is_new), self.is_acknowledged(&rollout));
+            rollout::hide_unreadable(&self.call.caller, &mut rollout);
+            let rejecting = rejecting.map(|at| rollout.proxies[at].clone());
+            self.state.send_if_modified(|all| all.rollout.replace(rollout).is_none());
+            match rejecting {
+                Some(proxy) => return Err(Harm::Rejected(proxy.into())),
+                None if is_complete || Instant::now() >= end => return Ok(is_complete),
+                None => sleep(ROLLOUT_PAUSE).await,
+            }
+        }
+    }
+
+    async fn compare(&mut self) -> Result<(), Harm> {
+        self.calls.read().await;
+        self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call.into())))
+    }
+
+    /// Watches a stored write to the end. Returns whether the proxies have acknowledged it.
+    async fn watch(&mut self, revision: u64) -> Result<bool, Harm> {
+        let (deadline, mut is_complete) = (Instant::now() + self.timeout, false);
+        // Calls are compared from the start, because one slow proxy must not prolong an outage.
+        while !is_complete && Instant::now() < deadline {
+            self.publish(WatchState::Waiting, format!("Waiting for the proxies to acknowledge revision {revision}."), None);
+            is_complete = self.follow(revision, deadline.min(Instant::now() + self.interval())).await?;
+            self.compare().await?;
+        }
+        self.calls.mark_acknowledged();
+        let end = Instant::now() + self.duration;
+        while !self.calls.is_empty() && Instant::now() < end {
+            self.publish(WatchState::Watching, format!("Watching the affected calls for {} s.", self.duration.as_secs()), Some(end));
+            sleep_until(end.min(Instant::now() + self.interval())).await;
+            is_complete = is_complete || self.follow(revision, Instant::now()).await?;
+            self.compare().await?;
+        }
+        Ok(is_complete)
+    }
+
+    fn conclusion(&self, revision: u64, is_complete: bool) -> (WatchState, String) {
+        let calls = self.calls.compared();
+        let quiet = calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic).count();
+        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(|call| is_doubtful(call)) {
+            let reason = format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged.");
+            return (WatchState::Inconclusive, format!("Revision {revision} stays. {reason}"));
+        }
+        let (state, reason) = match calls.len() - quiet {
+            _ if !is_complete => (WatchState::Inconclusive, "Some proxies have not acknowledged it.".to_owned()),
+            _ if self.calls.is_empty() && self.calls.is_preview_complete() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
+            0 => (WatchState::Inconclusive, "There was too little traffic to judge it.".to_owned()),
+            _ if quiet == 0 => (WatchState::Passed, "No affected call fails more often.".to_owned()),
+            judged => {
+                let rest = format!("{quiet} of {} had too little traffic to judge", judged + quiet);
+                (WatchState::Passed, format!("No busy pair of services has more failures, but {rest}."))
+            }
+        };
+        (state, format!("Revision {revision} stays. {reason}"))
+    }
+
+    async fn react(&self, revision: u64, harm: &Harm, undo: &Undo) -> (WatchState, String) {
+        if !self.rolls_back {
+            return (WatchState::Failed, format!("Revision {revision} stays, but {harm}."));
+        }
+        let result = match undo.commit(&self.call, revision, &format!("revision {revision} was undone, because {harm}")).await {
+            Ok(result) => result,
+            Err(error) => return (WatchState::Failed, format!("Revision {revision} does harm: {harm}. It was not rolled back: {}.", error.detail)),
+        };
+        let (undone_by, end) = (result.revision, Instant::now() + ROLLBACK_TIMEOUT);
+        self.state.send_modify(|all| all.rollback = Some(result));
+        while !self.is_acknowledged(&self.rollout(undone_by).await) {
+            if Instant::now() >= end {
+                self.note([format!("After {ROLLBACK_TIMEOUT:?}, some proxies had not acknowledged the rollback.")]);
+                break;
+            }
+            sleep(ROLLOUT_PAUSE).await;
+        }
+        (WatchState::RolledBack, format!("Revision {undone_by} undid revision {revision}, because {harm}."))
+    }
+
+    async fn run(&mut self, request: BatchRequest) -> (WatchState, String) {
+        let client = self.state.clone();
+        tokio::select! {
+            () = self.measure() => {}
+            () = client.closed() => return (WatchState::WriteFailed, "The client left before the write.".to_owned()),
+        }
+        let (call, request, undo) = (&self.call, &request, &Mutex::new(Undo::default()));
+        let check = |world: World| async move {
+            let checked = batch::check(call, &world, request, false).await?;
+            *undo.lock() = Undo::of(&world, &checked);
+            Ok(checked)
+        };
+        let result = match batch::commit(call, false, &request.message, check).await {
+            Ok(result) => result,
+            Err(error) => return (WatchState::WriteFailed, format!("{}: {}", error.title, error.detail.trim_end())),
+        };
+        let (revision, is_written, undo) = (result.revision, result.written, std::mem::take(&mut *undo.lock()));
+        self.state.send_modify(|all| all.result = Some(result));
+        if !is_written {
+            return (WatchState::Passed, "Nothing had to change, so nothing was watched.".to_owned());
+        }
+        let outcome = self.watch(revision).await;
+        self.note(self.calls.notes(&self.call.state, revision));
+        match outcome {
+            Ok(is_complete) => self.conclusion(revision, is_complete),
+            Err(harm) => self.react(revision, &harm, &undo).await,
+        }
+    }
+}
+
+fn check_limits(request: &WatchRequest) -> Result<(), ApiError> {
+    let problem = match request {
+        _ if request.batch.dry_run => "a dry run cannot be watched".to_owned(),
+        _ if !(1..=MAX_SECONDS).contains(&request.seconds) => format!("the watch must last from 1 to {MAX_SECONDS} seconds"),
+        _ if request.timeout_seconds.is_some_and(|seconds| !(1..=MAX_SECONDS).contains(&seconds)) => {
+            format!("the timeout must be from 1 to {MAX_SECONDS} seconds")
+        }
+        _ => return batch::check_message(&request.batch.message),
+    };
+    Err(ApiError::bad_request(format!("bad request: {problem}")))
+}
+
+/// `POST /_batch/watch`
+pub async fn post(call: Call, body: Unparsed<Json<WatchRequest>>) -> Result<Prepared<States>, ApiError> {
+    let (state, bytes) = (call.state.clone(), body.0.clone());
+    let check = Box::pin(async move {
+        let Json(request) = Json::<WatchRequest>::read(body.0, title::PROCESS)?;
+        let before = call.fresh_world().await?;
+        let checked = batch::check(&call, &before, &request.batch, false).await?;
+        check_limits(&request)?;
+        if request.rollback_on_error {
+            Undo::of(&before, &checked).check(&call, &checked.after).await?;
+        }
+        Ok::<_, ApiError>((call, request, before, checked))
+    });
+    let (call, request, before, checked) = state.load.work(&bytes, check).await.map_err(ApiError::busy)??;
+    let envoys = state.envoys.clone().filter(|_| state.rollouts.is_some()).ok_or_else(|| ApiError::not_implemented(TITLE, "a watch"))?;
+    let busy = |_| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, TITLE, format!("this node watches {MAX_WATCHES} other writes; try again later"));
+    let slot = state.handler_state::<Slots>().0.clone().try_acquire_owned().map_err(busy)?;
+    let calls = Calls::of(&call, envoys, before, checked).await?;
+    let (sender, receiver) = watch::channel(WatchedWrite::default());
+    let mut watch = Watch {
+        call,
+        calls,
+        duration: Duration::from_secs(request.seconds),
+        timeout: Duration::from_secs(request.timeout_seconds.unwrap_or(TIMEOUT_SECONDS)),
+        rolls_back: request.rollback_on_error,
+        broken: None,
+        state: sender,
+    };
+    tokio::spawn(async move {
+        let outcome = state.stop.run_until_cancelled(Box::pin(watch.run(request.batch))).await;
+        let stopped = || (WatchState::Inconclusive, "The node is stopping, so the watch has ended. Whatever was written stays.".to_owned());
+        let (end, summary) = outcome.unwrap_or_else(stopped);
+        tracing::info!(user = watch.call.caller.user.name, state = ?end, summary, "watched write ended");
+        watch.publish(end, summary, None);
+        drop(slot);
+    });
+    Ok(events(receiver).into())
+}
+
+/// A slow client skips states, but always gets the last one.
+fn events(receiver: watch::Receiver<WatchedWrite>) -> axum::response::Response {
+    let next = |mut receiver: watch::Receiver<WatchedWrite>| async move {
+        receiver.changed().await.ok()?;
+        let data = serde_json::to_string(&*receiver.borrow_and_update()).ok()?;
+        Some((Ok::<_, Infallible>(Bytes::from(format!("event: state\ndata: {data}\n\n"))), receiver))
+    };
+    let mut response = body::with_type(StatusCode::OK, "text/event-stream", axum::body::Body::from_stream(futures::stream::unfold(receiver, next)));
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}

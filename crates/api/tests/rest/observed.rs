@@ -1,0 +1,162 @@
+//! Permissions from observed calls in meshes of many forms. The statistics are simulated here, and real in `tests/first_use/observed.py`.
+
+use crate::common::App;
+use async_trait::async_trait;
+use ikada_api::{ApiOptions, EnvoyError, EnvoyQuestion, Envoys};
+use ikada_api_types::observed_permissions::{CallPermission, PermissionPlan, PermissionStage};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Resource};
+use ikada_world::{Op, Put, Replicator};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const ZONE: Mode = Mode::Zone { federated: false };
+
+/// `web` and `bad` have called `api`, and somebody unknown has called `db`.
+struct Proxies;
+
+#[async_trait]
+impl Envoys for Proxies {
+    async fn ask(&self, proxy: &Resource, _: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
+        let cluster = if ["web", "bad"].contains(&proxy.display_name()) { "api" } else { "localhost_8080" };
+        Ok(format!("server.concurrency: 1\nserver.uptime: 7200\ncluster.{cluster}.upstream_rq_completed: 9\n").into_bytes())
+    }
+}
+
+/// On a global, `web` runs in another zone than the others.
+async fn start(mode: Mode, permissions: Vec<Value>) -> App {
+    let app = App::of(ApiOptions { mode, ..ApiOptions::default() }, |state| state.with_envoys(Arc::new(Proxies)));
+    let put = |kind: Kind, name: &str, labels: Labels, spec: Value| {
+        Op::Put(Put::new(Key::new(kind, if kind.is_mesh_scoped() { "default" } else { "" }, name), labels, Json::from_value(&spec)))
+    };
+    let connected = json!({"subscriptions": [{"id": "1", "connectTime": "2024-01-01T00:00:00Z"}]});
+    let mtls = json!({"mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}});
+    let mut ops = vec![put(Kind::Mesh, "default", Labels::new(), mtls)];
+    for (name, zone) in [("api", "east"), ("bad", "east"), ("db", "east"), ("web", "west")] {
+        let labels = [("kuma.io/zone", zone), ("kuma.io/origin", "zone")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let inbound = json!({"port": 8080, "tags": {"kuma.io/service": name, "kuma.io/protocol": "http"}});
+        let labels = if mode == Mode::Global { labels.into() } else { Labels::new() };
+        ops.push(put(Kind::Dataplane, name, labels, json!({"networking": {"address": "10.0.0.1", "inbound": [inbound]}})));
+        ops.push(put(Kind::DataplaneInsight, name, Labels::new(), connected.clone()));
+    }
+    for zone in ["east", "west"].into_iter().filter(|_| mode == Mode::Global) {
+        ops.extend([put(Kind::Zone, zone, Labels::new(), json!({})), put(Kind::ZoneInsight, zone, Labels::new(), connected.clone())]);
+    }
+    app.store.apply(ops);
+    assert_eq!(write(&app, &json!({"resources": permissions})).await, 200);
+    app
+}
+
+async fn write(app: &App, batch: &Value) -> u16 {
+    app.send("POST", "/_batch", Some(batch.to_string().as_bytes())).await.status
+}
+
+async fn plan(app: &App, query: &str) -> PermissionPlan {
+    let answer = app.get(&format!("/meshes/default/_permissions?{query}")).await;
+    assert_eq!(answer.status, 200, "{}", answer.text);
+    serde_json::from_value(answer.json()).unwrap()
+}
+
+async fn step(app: &App, query: &str) {
+    let plan = plan(app, query).await;
+    assert_eq!(write(app, &json!(plan.batch)).await, 200, "{plan:#?}");
+}
+
+async fn allow(app: &App, client: &str, service: &str) -> CallPermission {
+    serde_json::from_value(app.get(&format!("/meshes/default/_allow?client={client}&service={service}")).await.json()).unwrap()
+}
+
+async fn is_allowed(app: &App, client: &str, service: &str) -> bool {
+    allow(app, client, service).await.refusal.is_some_and(|refusal| refusal.contains("allowed already"))
+}
+
+fn permission(name: &str, spec: Value) -> Value {
+    json!({"type": "MeshTrafficPermission", "mesh": "default", "name": name, "spec": spec})
+}
+
+fn rules(list: &str, kind: &str, id: &str) -> Value {
+    json!({"rules": [{"default": {list: [{"spiffeID": {"type": kind, "value": id}}]}}]})
+}
+
+fn from(service: Option<&str>, action: &str) -> Value {
+    let target = service.map_or(json!({"kind": "Mesh"}), |service| json!({"kind": "MeshSubset", "tags": {"kuma.io/service": service}}));
+    json!({"targetRef": target, "default": {"action": action}})
+}
+
+fn legacy(source: &str) -> Value {
+    let selector = |service: &str| json!([{"match": {"kuma.io/service": service}}]);
+    json!({"type": "TrafficPermission", "mesh": "default", "name": "old", "sources": selector(source), "destinations": selector("*")})
+}
+
+#[tokio::test]
+async fn every_form_of_allow_all_is_replaced_and_denials_stay() {
+    let by_rules =
+        vec![permission("all", rules("allow", "Prefix", "spiffe://default")), permission("no", rules("deny", "Exact", "spiffe://default/bad"))];
+    let by_from = vec![permission("all", json!({"from": [from(None, "Allow"), from(Some("bad"), "Deny")]}))];
+    for (mode, permissions, allows_bad) in
+        [(ZONE, by_rules.clone(), false), (Mode::Global, by_rules, false), (ZONE, by_from, false), (ZONE, vec![legacy("*")], true)]
+    {
+        let app = start(mode, permissions).await;
+        let proposal = plan(&app, "").await;
+        let calls: Vec<String> = proposal.calls.iter().map(|call| format!("{} {:?} {}", call.client, call.status, call.proposed)).collect();
+        assert_eq!(calls, [if allows_bad { "bad Allowed true" } else { "bad Denied false" }, "web Allowed true"], "{proposal:#?}");
+        assert_eq!(proposal.risks, ["These services have served calls whose client was not observed: db."]);
+        step(&app, "step=shadow").await;
+        assert!(is_allowed(&app, "db", "api").await && plan(&app, "step=enforce").await.batch.is_none());
+        step(&app, "step=enforce&acceptRisks=true").await;
+        assert_eq!(plan(&app, "").await.stage, PermissionStage::Enforced);
+        let verdicts = [is_allowed(&app, "web", "api").await, is_allowed(&app, "bad", "api").await, is_allowed(&app, "db", "api").await];
+        assert_eq!(verdicts, [true, allows_bad, false]);
+        step(&app, "step=rollback").await;
+        assert!(is_allowed(&app, "db", "api").await && plan(&app, "step=rollback").await.batch.is_none());
+    }
+}
+
+#[tokio::test]
+async fn a_zone_of_several_says_what_it_cannot_see_and_labels_its_policies() {
+    let mut all = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    all["labels"] = json!({"kuma.io/origin": "zone"});
+    let app = start(Mode::Zone { federated: true }, vec![all]).await;
+    step(&app, "step=shadow").await;
+    assert!(plan(&app, "").await.risks[0].contains("other zones"));
+}
+
+#[tokio::test]
+async fn a_proposal_never_widens_a_narrower_permission() {
+    let mut health = rules("allow", "Prefix", "spiffe://default");
+    health["rules"][0]["default"]["allow"][0]["method"] = "GET".into();
+    // The rule displaces what `from` allows.
+    let app = start(ZONE, vec![permission("all", json!({"from": [from(None, "Allow")]})), permission("health", health)]).await;
+    let proposal = plan(&app, "").await;
+    assert!(proposal.batch.is_none() && proposal.calls.iter().all(|call| !call.proposed), "{proposal:#?}");
+}
+
+#[tokio::test]
+async fn no_step_overwrites_a_later_change() {
+    let all = |service: &str| permission("all", json!({"from": [from(None, "Allow"), from(Some(service), "Deny")]}));
+    let app = start(ZONE, vec![all("bad")]).await;
+    step(&app, "step=shadow").await;
+    let stale = plan(&app, "step=enforce&acceptRisks=true").await.batch;
+    assert_eq!((write(&app, &json!({"resources": [all("db")]})).await, write(&app, &json!(stale)).await), (200, 412));
+    step(&app, "step=enforce&acceptRisks=true").await;
+    write(&app, &json!({"resources": [permission("all", json!({"from": [from(Some("other"), "Deny")]}))]})).await;
+    assert!(plan(&app, "step=rollback").await.refusal.unwrap().contains("default/all has changed since"));
+    assert_eq!(app.get("/meshes/default/_permissions?keep=misspelt").await.status, 400);
+}
+
+#[tokio::test]
+async fn allowing_one_call_locks_nobody_else_out() {
+    let by_rules = permission("web", rules("allow", "Exact", "spiffe://default/web"));
+    for existing in [by_rules, permission("web", json!({"from": [from(Some("web"), "Allow")]}))] {
+        let app = start(ZONE, vec![existing]).await;
+        assert_eq!(write(&app, &json!(allow(&app, "db", "api").await.batch)).await, 200);
+        assert!(app.store.world().find(Kind::MeshTrafficPermission, "default", "allow-db-to-api").is_some());
+        for (client, service, wanted) in [("db", "api", true), ("web", "api", true), ("bad", "api", false), ("db", "web", false)] {
+            assert_eq!(is_allowed(&app, client, service).await, wanted, "{client} to {service}");
+        }
+    }
+    for (existing, reason) in [(legacy("web"), "ikadactl convert"), (permission("no", rules("deny", "Exact", "spiffe://default/db")), "denies")] {
+        let app = start(ZONE, vec![existing]).await;
+        assert!(allow(&app, "db", "api").await.refusal.unwrap().contains(reason));
+        assert_eq!(app.get("/meshes/default/_allow?client=db&service=misspelt").await.status, 404);
+    }
+}

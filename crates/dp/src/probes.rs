@@ -1,0 +1,259 @@
+//! Makes the probes of a Pod's containers for the kubelet, which cannot speak mTLS.
+//!
+//! Anybody who reaches the Pod can call it. So it connects only to the Pod's own address, makes only the probes that injection has listed,
+//! and tells nothing but whether they have passed.
+
+use crate::{
+    host::Family,
+    logging::ThrottledWarning,
+    net::{accept_all, collect, serve_http, within},
+};
+use anyhow::{Context, ensure};
+use bytes::{BufMut, Bytes};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header, request::Parts};
+use http_body_util::{Empty, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_pki::tls::{Trust, client_config};
+use percent_encoding::percent_decode_str;
+use prost::Message;
+use reqwest::Url;
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    net::{TcpListener, TcpSocket, TcpStream},
+    task::JoinSet,
+};
+
+const PREFIX: &str = "x-kuma-probes-";
+const MAX_TIMEOUT: Duration = Duration::from_secs(600);
+const MAX_REDIRECTS: usize = 10;
+const MAX_HEALTH_RESPONSE: usize = 4096;
+/// `grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING`
+const SERVING: i32 = 1;
+
+#[derive(Clone, PartialEq, Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+pub struct Prober {
+    address: IpAddr,
+    /// If it is empty, as under Kuma's injector, every path is served.
+    allowed: Vec<String>,
+    warning: ThrottledWarning,
+}
+
+enum Probe<'a> {
+    Http { path: &'a str },
+    Tcp,
+    Grpc,
+}
+
+/// `/PORT/PATH`, `/tcp/PORT` or `/grpc/PORT`
+fn parse(path: &str) -> Option<(Probe<'_>, u16)> {
+    let path = path.strip_prefix('/')?;
+    let (probe, port) = match path.split_at(path.find('/').unwrap_or(path.len())) {
+        ("tcp", port) => (Probe::Tcp, port.strip_prefix('/')?),
+        ("grpc", port) => (Probe::Grpc, port.strip_prefix('/')?),
+        (port, path) => (Probe::Http { path }, port),
+    };
+    Some((probe, port.parse().ok()?))
+}
+
+fn option<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(format!("{PREFIX}{name}"))?.to_str().ok()
+}
+
+impl Prober {
+    pub fn new(address: IpAddr, allowed: Vec<String>) -> Arc<Prober> {
+        Arc::new(Prober { address, allowed, warning: ThrottledWarning::default() })
+    }
+
+    /// Serves until dropped.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let serve = |stream| {
+            let prober = self.clone();
+            serve_http(stream, move |request| prober.clone().answer(request.into_parts().0))
+        };
+        accept_all(|| listener.accept(), serve).await;
+    }
+
+    async fn answer(self: Arc<Self>, request: Parts) -> Response<Full<Bytes>> {
+        let path = request.uri.path();
+        // The kubelet escapes what the Pod's probe has not.
+        let is_listed = self.allowed.iter().any(|allowed| percent_decode_str(allowed).eq(percent_decode_str(path)));
+        let (status, text) = match parse(path).filter(|_| request.method == Method::GET && (is_listed || self.allowed.is_empty())) {
+            None => (StatusCode::NOT_FOUND, "the Pod has no such probe"),
+            Some((probe, port)) => {
+                let seconds = option(&request.headers, "timeout").and_then(|seconds| seconds.parse().ok()).unwrap_or(1);
+                match within(Duration::from_secs(seconds).clamp(Duration::from_secs(1), MAX_TIMEOUT), self.probe(probe, port, &request)).await {
+                    Ok(()) => (StatusCode::OK, "HEALTHY"),
+                    Err(e) => {
+                        // The kubelet's Event has only the status.
+                        self.warning.log(format_args!("the probe {path} has failed: {e:#}"));
+                        (StatusCode::SERVICE_UNAVAILABLE, "UNHEALTHY")
+                    }
+                }
+            }
+        };
+        let mut response = Response::new(Full::from(text));
+        *response.status_mut() = status;
+        response
+    }
+
+    async fn probe(&self, probe: Probe<'_>, port: u16, request: &Parts) -> anyhow::Result<()> {
+        match probe {
+            Probe::Tcp => self.connect(port).await.map(drop),
+            Probe::Grpc => self.check_health(port, option(&request.headers, "grpc-service").unwrap_or_default()).await,
+            Probe::Http { path } => {
+                let scheme =
+                    if option(&request.headers, "scheme").is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) { "https" } else { "http" };
+                let mut url = Url::parse(&format!("{scheme}://{}/", SocketAddr::new(self.address, port)))?;
+                url.set_path(path);
+                url.set_query(request.uri.query());
+                self.get(url, &request.headers).await
+            }
+        }
+    }
+
+    /// The rules do not redirect connections from the passing source. Where IPv6 is not redirected, the Pod lacks that address.
+    async fn connect(&self, port: u16) -> anyhow::Result<TcpStream> {
+        let socket = if self.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        let _ = socket.bind(SocketAddr::new(Family::of(self.address).passing_source(), 0));
+        socket.connect(SocketAddr::new(self.address, port)).await.with_context(|| format!("cannot connect to port {port}"))
+    }
+
+    /// As the kubelet does, it verifies no certificate, follows the redirects that stay on the Pod, and takes the others for a success.
+    async fn get(&self, mut url: Url, given: &HeaderMap) -> anyhow::Result<()> {
+        let is_own = |name: &header::HeaderName| {
+            !name.as_str().starts_with(PREFIX) && ![header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING].contains(name)
+        };
+        let mut host = option(given, "host");
+        for _ in 0..=MAX_REDIRECTS {
+            let target = url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path()));
+            let request = Request::get(target).header(header::HOST, host.unwrap_or(url.authority()));
+            let request = given.iter().filter(|(name, _)| is_own(name)).fold(request, |request, (name, value)| request.header(name, value));
+            let stream = self.connect(url.port_or_known_default().unwrap_or_default()).await?;
+            let head = if url.scheme() == "https" {
+                let connector = tokio_rustls::TlsConnector::from(Arc::new(client_config(Trust::Anything)?));
+                head(connector.connect(self.address.into(), stream).await?, request).await?
+            } else {
+                head(stream, request).await?
+            };
+            ensure!((200..400).contains(&head.status.as_u16()), "the application returned {}", head.status);
+            let location = head.headers.get(header::LOCATION).filter(|_| head.status.is_redirection()).and_then(|location| location.to_str().ok());
+            match location.and_then(|location| url.join(location).ok()) {
+                Some(next) if next.host() == url.host() && ["http", "https"].contains(&next.scheme()) => {
+                    host = host.filter(|_| next.origin() == url.origin());
+                    url = next;
+                }
+                _ => return Ok(()),
+            }
+        }
+        anyhow::bail!("there are more than {MAX_REDIRECTS} redirects")
+    }
+
+    /// Calls gRPC's standard health service.
+    async fn check_health(&self, port: u16, service: &str) -> anyhow::Result<()> {
+        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(self.connect(port).await?)).await?;
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        let (message, mut frame) = (HealthCheckRequest { service: service.to_owned() }.encode_to_vec(), vec![0]);
+        frame.put_u32(message.len().try_into()?);
+        frame.extend(message);
+        let request = Request::post(format!("http://{}/grpc.health.v1.Health/Check", SocketAddr::new(self.address, port)));
+        let request = request.header("content-type", "application/grpc").header("te", "trailers").body(Full::<Bytes>::from(frame))?;
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = collect(body, MAX_HEALTH_RESPONSE).await?;
+        let code = body.trailers().unwrap_or(&head.headers).get("grpc-status").and_then(|code| code.to_str().ok()).unwrap_or("none");
+        ensure!(code == "0", "the application returned the gRPC status {code}");
+        let status = HealthCheckResponse::decode(body.to_bytes().get(5..).unwrap_or_default())?.status;
+        ensure!(status == SERVING, "the application is not serving: its status is {status}");
+        Ok(())
+    }
+}
+
+/// Sends a request, and does not wait for the body of the response.
+async fn head(stream: impl crate::net::Stream, request: http::request::Builder) -> anyhow::Result<http::response::Parts> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let mut driver = JoinSet::new();
+    driver.spawn(connection);
+    Ok(sender.send_request(request.body(Empty::<Bytes>::new())?).await?.into_parts().0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::{AdminAddress, fetch};
+    use futures::stream;
+    use http_body_util::StreamBody;
+    use hyper::body::{Frame, Incoming};
+    use std::{convert::Infallible, net::Ipv4Addr};
+
+    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    async fn listen() -> (TcpListener, u16) {
+        let listener = TcpListener::bind((HERE, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        (listener, port)
+    }
+
+    /// Answers HTTP by the path, and gRPC's health checks by the name of the service.
+    async fn application(request: Request<Incoming>) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible> {
+        let (head, body) = request.into_parts();
+        let (mut response, mut frames) = (Response::builder(), Vec::new());
+        match head.uri.path() {
+            "/grpc.health.v1.Health/Check" => {
+                let asked = HealthCheckRequest::decode(&collect(body, 100).await.unwrap().to_bytes()[5..]).unwrap();
+                frames.push(Frame::data(Bytes::from(vec![0, 0, 0, 0, 2, 8, if asked.service == "up" { 1 } else { 2 }])));
+                frames.push(Frame::trailers(HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())])));
+            }
+            "/up" if head.uri.query() == Some("deep=1") && head.headers["host"] == "app.test" && head.headers["x-own"] == "1" => {}
+            "/near" => response = response.status(302).header("location", "/down"),
+            "/far" => response = response.status(302).header("location", "//elsewhere.invalid/down"),
+            _ => response = response.status(500),
+        }
+        Ok(response.body(StreamBody::new(stream::iter(frames.into_iter().map(Ok)))).unwrap())
+    }
+
+    #[tokio::test]
+    async fn it_makes_the_listed_probes_and_no_others() {
+        let ((app, port), (proxy, proxy_port), (_silent, silent)) = (listen().await, listen().await, listen().await);
+        tokio::spawn(async move {
+            while let Ok((stream, from)) = app.accept().await {
+                assert_eq!(from.ip(), Family::V4.passing_source());
+                let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+                tokio::spawn(async move { server.serve_connection(TokioIo::new(stream), hyper::service::service_fn(application)).await.is_ok() });
+            }
+        });
+        let cases = [
+            (format!("/{port}/u%70"), "", "", 503),
+            (format!("/{port}/up?deep=1"), "host", "app.test", 200),
+            (format!("/{port}/near"), "", "", 503),
+            (format!("/{port}/far"), "", "", 200),
+            (format!("/{port}/far"), "scheme", "HTTPS", 503),
+            (format!("/tcp/{port}"), "timeout", "18446744073709551615", 200),
+            (format!("/grpc/{port}"), "grpc-service", "up", 200),
+            (format!("/grpc/{port}"), "", "", 503),
+            (format!("/{silent}/"), "", "", 503),
+        ];
+        let allowed = cases.iter().map(|(path, ..)| path.replace("?deep=1", "")).collect();
+        tokio::spawn(Prober::new(HERE, allowed).serve(proxy));
+        let others = [format!("/{port}/admin"), format!("/{port}/up/../admin"), format!("/tcp/{silent}")].map(|path| (path, "", "", 404));
+        for (path, name, value, expected) in cases.into_iter().chain(others) {
+            let request = Request::get(&path).header("x-own", "1").header(format!("{PREFIX}{name}"), value);
+            let response = fetch(&AdminAddress::Tcp(HERE, proxy_port), request, Duration::from_secs(60)).await.unwrap();
+            assert_eq!(response.status(), expected, "{path} {value}");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The CAs by which a gateway's listeners verify their clients.
+
+use super::certificates::{MOST_CHECKED, STEPS_OF_CHECK, read_pem};
+use crate::{
+    CredentialsFlaw, Read,
+    context::{Generated, type_urls},
+    view::ProxyView,
+    wire::{proto::inline, resources::encoded},
+};
+use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{CertificateValidationContext, Secret, secret};
+use ikada_model::{
+    Kind, Resource,
+    kinds::mesh_gateway::{DataSource, FrontendValidation, MeshGateway},
+};
+use ikada_pki::{certificate_pem, certificates_der, check_bundle};
+use ikada_policy::{ListenerKey, budget};
+use ikada_world::World;
+use std::sync::Arc;
+
+/// The start of the names of these secrets.
+pub const CLIENT_CA_PREFIX: &str = "client_ca:";
+
+/// The certificates of a source, without any key that is stored beside them.
+fn load<'w>(source: &DataSource, find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>) -> Result<String, String> {
+    let pem = read_pem(source, find_secret)?;
+    let all = check_bundle(&pem).and_then(|()| certificates_der(&pem)).map_err(|e| e.to_string())?;
+    Ok(all.iter().map(|der| certificate_pem(der)).collect())
+}
+
+/// The secret with the usable CAs of a listener. Without any, no client is accepted: the gateway's last configuration may have accepted all.
+pub(super) fn secret(proxy: &ProxyView<'_>, listener: &ListenerKey, conf: &FrontendValidation) -> Generated {
+    let usable = conf.ca_certificate_refs.iter().filter_map(|source| {
+        let found = load(source, |name| {
+            proxy.world.reader.read(Read::Secret(name.into()));
+            proxy.world.find(Kind::Secret, proxy.mesh_name, name)
+        });
+        budget::for_kind(Kind::MeshGateway, || budget::steps(STEPS_OF_CHECK));
+        found.ok().inspect(|pem| budget::bytes(2 * pem.len()))
+    });
+    let context = match usable.collect::<String>().as_str() {
+        "" => CertificateValidationContext { verify_certificate_hash: vec!["0".repeat(64)], ..Default::default() },
+        pem => CertificateValidationContext { trusted_ca: inline(pem), ..Default::default() },
+    };
+    let name = format!("{CLIENT_CA_PREFIX}{}:{}", listener.listener.port, listener.hostname);
+    encoded(type_urls::SECRET, &name, &Secret { name: name.clone(), r#type: Some(secret::Type::ValidationContext(context)) })
+}
+
+/// Why a MeshGateway's listeners reject the clients of a CA that it names.
+pub fn client_ca_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFlaw> {
+    let find_secret = |name: &str| world.find(Kind::Secret, gateway.mesh(), name);
+    let listeners = gateway.view::<MeshGateway>()?.listeners().iter().enumerate();
+    let confs = listeners.filter_map(|(at, listener)| Some((at, listener.frontend_validation()?)));
+    let sources = confs.flat_map(|(at, conf)| conf.ca_certificate_refs.iter().enumerate().map(move |(i, source)| (at, i, source)));
+    sources.take(MOST_CHECKED).find_map(|(at, i, source)| {
+        let why = load(source, find_secret).err()?;
+        let lacks_secret = source.secret.as_ref().is_some_and(|name| find_secret(name).is_none());
+        Some(CredentialsFlaw { why: format!("conf.listeners[{at}].tls.frontendValidation.caCertificateRefs[{i}]: {why}"), lacks_secret })
+    })
+}

@@ -1,0 +1,44 @@
+import { useQuery } from "@tanstack/react-query";
+import { api, ok } from "../../api/client";
+import { Loading, Notice } from "../../ui";
+import { ChangeDialog } from "../change/ChangeDialog";
+import { Failure } from "../change/Feedback";
+import { ONCE } from "../change/write";
+
+export interface CallEnds {
+  /** The name of a Dataplane or of a service. */
+  client: string;
+  /** The id of a node of the map, or the name of a service. */
+  service: string;
+}
+
+/** The write that allows one call, as the control plane works it out. */
+export function useAllow(mesh: string, query?: CallEnds) {
+  return useQuery({
+    queryKey: ["allow", mesh, query],
+    queryFn: ({ signal }) =>
+      ok(api.GET("/meshes/{mesh}/_allow", { params: { path: { mesh }, query: query ?? { client: "", service: "" } }, signal })),
+    enabled: query !== undefined,
+    ...ONCE,
+  });
+}
+
+interface Props {
+  mesh: string;
+  call: CallEnds;
+  title: string;
+  onSaved?: (revision: number) => void;
+  onClose: () => void;
+}
+
+export function AllowDialog({ call, ...dialog }: Props) {
+  const { data, error, isPending } = useAllow(dialog.mesh, call);
+  const change = data?.batch ? { batch: data.batch } : undefined;
+  return (
+    <ChangeDialog {...dialog} subtitle="A MeshTrafficPermission will allow all of its requests." verb="Allow" change={change}>
+      {isPending && <Loading />}
+      {error && <Failure error={error} />}
+      {data?.refusal && <Notice tone="warn">{data.refusal}</Notice>}
+    </ChangeDialog>
+  );
+}

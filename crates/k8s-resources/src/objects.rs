@@ -1,0 +1,175 @@
+//! The shape of an object, and its name as a resource.
+
+use crate::{
+    API_VERSION, MIRROR, Scope, Zone, is_source, kind_of,
+    kinds::{has_mesh_label, secret_type},
+    labels::{LONG, Place},
+    scope,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use ikada_model::{
+    Key, Kind, Labels, Resource,
+    checks::{list, text},
+    decode::DEFAULT_MESH,
+    labels::{self, MESH, ORIGIN},
+    meta::META_KEYS,
+    rest,
+};
+use serde_json::{Map, Value, json};
+
+/// The name of the resource for an object in a namespace.
+pub fn join(name: &str, namespace: &str) -> String {
+    if namespace.is_empty() { name.to_owned() } else { format!("{name}.{namespace}") }
+}
+
+/// The name and the namespace in the name of such a resource. A namespace has no dots.
+pub fn split(name: &str) -> Option<(&str, &str)> {
+    name.rsplit_once('.').filter(|(name, namespace)| !name.is_empty() && !namespace.is_empty())
+}
+
+pub(crate) fn label<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
+    object["metadata"]["labels"][name].as_str()
+}
+
+/// The mesh of a Pod, a Service or a gateway: by its label or annotation, or else by its Namespace's.
+pub fn mesh_of(object: &Value, namespace: Option<&Value>) -> String {
+    let places = std::iter::once(object).chain(namespace).flat_map(|object| ["labels", "annotations"].map(|field| &object["metadata"][field]));
+    places.map(|place| text(place, MESH)).find(|mesh| !mesh.is_empty()).unwrap_or(DEFAULT_MESH).to_owned()
+}
+
+/// The mesh that an object of this kind names. It is empty if it names none.
+pub(crate) fn named_mesh(kind: Kind, object: &Value) -> &str {
+    if has_mesh_label(kind) { label(object, MESH).unwrap_or_default() } else { text(object, "mesh") }
+}
+
+impl<'a> Place<'a> {
+    pub(crate) fn of(kind: Kind, object: &'a Value) -> Self {
+        let has_namespace = scope(kind) != Scope::Cluster && secret_type(kind).is_none();
+        let mesh = match named_mesh(kind, object) {
+            "" if has_mesh_label(kind) => DEFAULT_MESH,
+            mesh => mesh,
+        };
+        let metadata = &object["metadata"];
+        Place { kind, mesh, name: text(metadata, "name"), namespace: if has_namespace { text(metadata, "namespace") } else { "" } }
+    }
+
+    pub(crate) fn key(self) -> Key {
+        Key::new(self.kind, self.mesh, &join(self.name, self.namespace))
+    }
+}
+
+/// The key of the resource that an object stands for, whether or not it is valid.
+pub fn key_of(object: &Value) -> Option<Key> {
+    Some(Place::of(kind_of(object)?, object).key())
+}
+
+/// Whether an object is not to be taken in, because its resource has another writer. Ikada's mirror or a Kuma before it has written it.
+pub fn is_copy(zone: &Zone, object: &Value) -> bool {
+    let Some(kind) = kind_of(object).filter(|kind| is_source(*kind)) else { return true };
+    let metadata = &object["metadata"];
+    let is_in_system = scope(kind) == Scope::Cluster || text(metadata, "namespace") == zone.system_namespace;
+    let is_owned_by = |kinds: &[&str]| list(metadata, "ownerReferences").iter().any(|owner| kinds.contains(&text(owner, "kind")));
+    let has_other_writer = match kind {
+        Kind::MeshService | Kind::Workload | Kind::MeshZoneAddress => {
+            label(object, labels::MANAGED_BY) == Some("k8s-controller") || is_owned_by(&["Pod", "Service"])
+        }
+        Kind::MeshTrust => is_owned_by(&["MeshIdentity"]),
+        Kind::Secret | Kind::GlobalSecret => !is_in_system,
+        _ => false,
+    };
+    let is_of_global = zone.admission.mode.is_federated() && is_in_system && label(object, ORIGIN) == Some("global");
+    has_other_writer || is_of_global || label(object, MIRROR).is_some()
+}
+
+/// What a resource has as its spec. A Secret in a file may have `stringData`, which the API server would encode.
+pub(crate) fn spec_of(kind: Kind, object: &Value) -> Value {
+    match &object[if kind == Kind::DataplaneInsight { "status" } else { "spec" }] {
+        _ if secret_type(kind).is_some() => match object["stringData"]["value"].as_str() {
+            Some(value) => json!({"data": STANDARD.encode(value)}),
+            None => json!({"data": object["data"]["value"]}),
+        },
+        Value::Null => json!({}),
+        spec => spec.clone(),
+    }
+}
+
+/// The REST form of a resource, without labels. It is `None` if the spec is not a JSON object.
+pub(crate) fn body(key: &Key, spec: Value) -> Option<Value> {
+    let mut fields = match spec {
+        Value::Object(_) if key.kind.descriptor().is_plugin() => Map::from_iter([("spec".to_owned(), spec)]),
+        Value::Object(fields) => fields,
+        _ => return None,
+    };
+    fields.retain(|name, _| !META_KEYS.contains(&name.as_str()));
+    fields.extend([("type", key.kind.name()), ("name", &*key.name)].map(|(field, value)| (field.to_owned(), value.into())));
+    fields.extend((!key.mesh.is_empty()).then(|| ("mesh".to_owned(), Value::from(&*key.mesh))));
+    Some(Value::Object(fields))
+}
+
+/// Puts labels into the metadata of an object, and the long ones among its annotations.
+pub(crate) fn set_labels(metadata: &mut Map<String, Value>, all: Labels) {
+    let (long, short): (Labels, Labels) = all.into_iter().partition(|(name, _)| LONG.contains(&name.as_str()));
+    let mut annotations = metadata.get("annotations").and_then(Value::as_object).cloned().unwrap_or_default();
+    annotations.extend(long.into_iter().map(|(name, value)| (name, value.into())));
+    if !annotations.is_empty() {
+        metadata.insert("annotations".to_owned(), annotations.into());
+    }
+    if !short.is_empty() || metadata.contains_key("labels") {
+        metadata.insert("labels".to_owned(), json!(short));
+    }
+}
+
+/// The object for a resource in REST form. A resource whose name does not end in its namespace keeps its name, and goes to `namespace`.
+pub fn from_rest(kind: Kind, resource: Value, namespace: &str) -> Value {
+    let mut fields = if let Value::Object(fields) = resource { fields } else { Map::new() };
+    let mut take = |field: &str| fields.remove(field).unwrap_or_default();
+    let (name, mesh, mut all) = (take("name"), take("mesh"), serde_json::from_value::<Labels>(take("labels")).unwrap_or_default());
+    fields.retain(|field, _| !META_KEYS.contains(&field.as_str()));
+
+    let (name, mesh) = (name.as_str().unwrap_or_default(), mesh.as_str().filter(|_| kind.is_mesh_scoped()));
+    let is_own = |own: &str| all.get(labels::NAMESPACE).is_some_and(|label| label == own) && all.get(ORIGIN).is_none_or(|origin| origin != "global");
+    let is_named_by_namespace = scope(kind) != Scope::Cluster && secret_type(kind).is_none();
+    let (name, namespace) = split(name).filter(|(_, own)| is_named_by_namespace && is_own(own)).unwrap_or((name, namespace));
+    let mut metadata = Map::from_iter([("name".to_owned(), name.into())]);
+    metadata.extend((scope(kind) != Scope::Cluster).then(|| ("namespace".to_owned(), namespace.into())));
+    // A proxy can bring labels that the API server would reject.
+    let is_valid = |name: &str, value: &str| labels::qualified_name_errors(name).is_empty() && labels::value_errors(value).is_empty();
+    all.retain(|name, value| name != labels::KUBERNETES_UID && (LONG.contains(&name.as_str()) || is_valid(name, value)));
+    all.extend(mesh.filter(|_| has_mesh_label(kind)).map(|mesh| (MESH.to_owned(), mesh.to_owned())));
+    set_labels(&mut metadata, all);
+
+    let mut object = match secret_type(kind) {
+        Some(secret) => {
+            json!({"apiVersion": "v1", "kind": "Secret", "type": secret, "data": {"value": fields.remove("data").unwrap_or_else(|| "".into())}})
+        }
+        None => {
+            let mut object = match kind {
+                _ if kind.descriptor().is_plugin() => Value::Object(fields),
+                Kind::DataplaneInsight => json!({"status": fields}),
+                _ => json!({"spec": fields}),
+            };
+            (object["apiVersion"], object["kind"]) = (API_VERSION.into(), kind.name().into());
+            object
+        }
+    };
+    object["metadata"] = metadata.into();
+    if let Some(mesh) = mesh.filter(|_| !has_mesh_label(kind)) {
+        object["mesh"] = mesh.into();
+    }
+    object
+}
+
+/// The object for a stored resource. What a machine or the global has written keeps its whole name, in the system namespace.
+pub fn write(system_namespace: &str, resource: &Resource, status: &Value) -> Value {
+    from_rest(resource.kind(), rest::to_value(resource, status), system_namespace)
+}
+
+/// The objects for the default policies of a Mesh, which is an object too.
+pub fn default_policies(zone: &Zone, mesh: &Value) -> Vec<Value> {
+    let name = text(&mesh["metadata"], "name");
+    let skipped = list(&mesh["spec"], "skipCreatingInitialPolicies");
+    let all = ikada_admission::default_policies(name, zone.admission.create_mesh_routing_resources).into_iter();
+    all.filter(|(kind, ..)| !skipped.iter().any(|skipped| skipped == "*" || skipped == kind.name()))
+        .filter_map(|(kind, policy, spec)| Some(from_rest(kind, body(&Key::new(kind, name, &policy), spec)?, &zone.system_namespace)))
+        .collect()
+}

@@ -1,0 +1,418 @@
+//! Holds the objects of a cluster and what is derived from them. A change marks the Pods and Services that it affects.
+
+use crate::{
+    Draft, Event, Present, Settings,
+    annotations::is_on,
+    dataplane, failure_reason,
+    objects::{self, EndpointSlice, Meta, Node, Owner, Pod, Service, ZONE_PROXY_TYPE},
+    services,
+};
+use ikada_k8s_resources::join;
+use ikada_model::{Key, Kind, Labels, Mesh, ProxyKind, labels, mesh::MeshServicesMode};
+use ikada_world::World;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+};
+
+/// The kinds of the objects that the cache reads.
+pub const KINDS: [&str; 7] = ["Namespace", "Node", "Pod", "Service", "EndpointSlice", "ReplicaSet", "Job"];
+
+/// What should be stored under a key.
+#[derive(Debug)]
+pub enum Target {
+    Absent,
+    /// The conversion fails, so the last good version stays.
+    Keep,
+    Present(Box<Present>),
+}
+
+/// What has changed since the last look.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The keys whose [`Target`] may differ.
+    pub keys: Vec<Key>,
+    /// The new warnings.
+    pub events: Vec<Event>,
+}
+
+/// A namespace and a name in it.
+type Name = (String, String);
+
+/// What resources are derived from. Workloads come last, because they follow from the Dataplanes of Pods.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Pod(Name),
+    Service(Name),
+    Workload(Name),
+}
+
+/// The last conversion of a source.
+#[derive(Default)]
+struct Outcome {
+    keys: Vec<Key>,
+    events: Vec<Event>,
+}
+
+#[derive(Default)]
+struct Namespace {
+    /// The Namespace itself. Its objects can arrive before it.
+    meta: Option<Meta>,
+    pods: BTreeMap<String, Pod>,
+    services: BTreeMap<String, Service>,
+    slices: BTreeMap<String, EndpointSlice>,
+    /// The owners of ReplicaSets and Jobs.
+    owners: BTreeMap<Owner, Owner>,
+}
+
+impl Namespace {
+    fn is_empty(&self) -> bool {
+        self.meta.is_none() && self.pods.is_empty() && self.services.is_empty() && self.slices.is_empty() && self.owners.is_empty()
+    }
+
+    fn mesh_of<'a>(&'a self, object: &'a Meta) -> &'a str {
+        object.mesh().or_else(|| self.meta.as_ref()?.mesh()).unwrap_or("default")
+    }
+
+    fn slices_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a EndpointSlice> {
+        self.slices.values().filter(move |slice| slice.service == service.meta.name)
+    }
+
+    /// Whether the Pod gets inbounds for the Service.
+    fn selects(&self, service: &Service, pod: &Pod, settings: &Settings) -> bool {
+        let is_selected = if service.selector.is_empty() {
+            self.slices_of(service).flat_map(|slice| slice.pods()).any(|(name, uid)| *name == pod.meta.name && *uid == pod.meta.uid)
+        } else {
+            service.matches(pod, &settings.ignored_service_selector_labels)
+        };
+        is_selected && service.kind != "ExternalName" && !is_on(service.meta.annotation("kuma.io/ignore"))
+    }
+
+    fn owner_of(&self, pod: &Pod) -> Owner {
+        let Some(owner) = &pod.owner else { return ("Pod".to_owned(), pod.meta.name.clone()) };
+        let is_controller = |above: &&Owner| matches!((owner.0.as_str(), above.0.as_str()), ("ReplicaSet", "Deployment") | ("Job", "CronJob"));
+        self.owners.get(owner).filter(is_controller).unwrap_or(owner).clone()
+    }
+}
+
+/// Stores or removes a value. If that changes anything, it returns the earlier value.
+fn update<K: Ord + Clone, V: PartialEq>(map: &mut BTreeMap<K, V>, key: &K, value: Option<V>) -> Option<Option<V>> {
+    if map.get(key) == value.as_ref() {
+        return None;
+    }
+    Some(match value {
+        Some(value) => map.insert(key.clone(), value),
+        None => map.remove(key),
+    })
+}
+
+/// Lets the replicas of a workload share their labels and annotations.
+#[derive(Default)]
+struct SharedMaps {
+    all: HashSet<Arc<Labels>>,
+    /// Unused maps are dropped when there are this many.
+    limit: usize,
+}
+
+impl SharedMaps {
+    fn share(&mut self, map: &mut Arc<Labels>) {
+        if let Some(known) = self.all.get(&*map) {
+            *map = known.clone();
+            return;
+        }
+        if self.all.len() >= self.limit {
+            self.all.retain(|known| Arc::strong_count(known) > 1);
+            self.limit = 64 + 2 * self.all.len();
+        }
+        self.all.insert(map.clone());
+    }
+}
+
+/// The objects of a cluster, and the resources that follow from them.
+#[derive(Default)]
+pub struct Cache {
+    settings: Settings,
+    namespaces: BTreeMap<String, Namespace>,
+    nodes: BTreeMap<String, Node>,
+    meshes: BTreeMap<Arc<str>, MeshServicesMode>,
+    shared: SharedMaps,
+    dirty: BTreeSet<Source>,
+    outcomes: BTreeMap<Source, Outcome>,
+    /// A failed conversion has no draft. A Service can have the name of a headless Service's MeshService, and then the first source wins.
+    drafts: BTreeMap<(Key, Source), Option<Box<Draft>>>,
+    /// The number of each workload's Dataplanes in each mesh.
+    workloads: BTreeMap<Name, BTreeMap<Arc<str>, usize>>,
+}
+
+fn name_of(object: &Value) -> Name {
+    (objects::text(&object["metadata"]["namespace"]), objects::text(&object["metadata"]["name"]))
+}
+
+fn pod_source(pod: &Pod) -> Source {
+    Source::Pod((pod.meta.namespace.clone(), pod.meta.name.clone()))
+}
+
+fn service_source(service: &Service) -> Source {
+    Source::Service((service.meta.namespace.clone(), service.meta.name.clone()))
+}
+
+fn sources(namespace: &Namespace) -> impl Iterator<Item = Source> {
+    namespace.pods.values().map(pod_source).chain(namespace.services.values().map(service_source))
+}
+
+impl Cache {
+    pub fn new(settings: Settings) -> Cache {
+        Cache { settings, ..Cache::default() }
+    }
+
+    /// Adds or replaces an object of one of the [`KINDS`].
+    pub fn apply(&mut self, kind: &str, object: &Value) {
+        self.set(kind, &name_of(object), Some(object));
+    }
+
+    /// Removes the object that has the name and the namespace of this one.
+    pub fn delete(&mut self, kind: &str, object: &Value) {
+        self.set(kind, &name_of(object), None);
+    }
+
+    /// Replaces all objects of a kind.
+    pub fn replace(&mut self, kind: &str, objects: &[Value]) {
+        let mut gone: BTreeSet<Name> = self.nodes.keys().filter(|_| kind == "Node").map(|node| (String::new(), node.clone())).collect();
+        for (name, namespace) in &self.namespaces {
+            let within = |object: &String| (name.clone(), object.clone());
+            match kind {
+                "Namespace" => gone.extend([(String::new(), name.clone())]),
+                "Pod" => gone.extend(namespace.pods.keys().map(within)),
+                "Service" => gone.extend(namespace.services.keys().map(within)),
+                "EndpointSlice" => gone.extend(namespace.slices.keys().map(within)),
+                _ => gone.extend(namespace.owners.keys().filter(|owned| owned.0 == kind).map(|owned| within(&owned.1))),
+            }
+        }
+        for object in objects {
+            gone.remove(&name_of(object));
+            self.apply(kind, object);
+        }
+        gone.iter().for_each(|name| self.set(kind, name, None));
+    }
+
+    fn set(&mut self, kind: &str, (within, name): &Name, object: Option<&Value>) {
+        if kind == "Node" {
+            return self.set_node(name, object);
+        }
+        let within = if kind == "Namespace" { name } else { within };
+        let (namespace, dirty) = (self.namespaces.entry(within.clone()).or_default(), &mut self.dirty);
+        let named = |name: &String| (within.clone(), name.clone());
+        match kind {
+            "Namespace" => {
+                let meta = object.map(Meta::read);
+                if namespace.meta != meta {
+                    namespace.meta = meta;
+                    dirty.extend(sources(namespace));
+                }
+            }
+            "Pod" => {
+                let mut pod = object.map(Pod::read);
+                if let Some(pod) = &mut pod {
+                    self.shared.share(&mut pod.meta.labels);
+                    self.shared.share(&mut pod.meta.annotations);
+                }
+                if let Some(before) = update(&mut namespace.pods, name, pod) {
+                    dirty.insert(Source::Pod(named(name)));
+                    let [before, after] = [before.as_ref(), namespace.pods.get(name)].map(|pod| pod.map(Pod::as_endpoint).unwrap_or_default());
+                    if before != after {
+                        let slices = namespace.slices.values().filter(|slice| slice.pods().any(|(pod, _)| pod == name));
+                        dirty.extend(slices.map(|slice| Source::Service(named(&slice.service))));
+                    }
+                }
+            }
+            "Service" => {
+                if let Some(before) = update(&mut namespace.services, name, object.map(Service::read)) {
+                    dirty.insert(Source::Service(named(name)));
+                    for service in before.iter().chain(namespace.services.get(name)) {
+                        if service.selector.is_empty() {
+                            dirty.extend(namespace.slices_of(service).flat_map(|slice| slice.pods()).map(|(pod, _)| Source::Pod(named(pod))));
+                        } else {
+                            let ignored = &self.settings.ignored_service_selector_labels;
+                            dirty.extend(namespace.pods.values().filter(|pod| service.matches(pod, ignored)).map(pod_source));
+                        }
+                    }
+                }
+            }
+            "EndpointSlice" => {
+                if let Some(before) = update(&mut namespace.slices, name, object.map(EndpointSlice::read)) {
+                    for slice in before.iter().chain(namespace.slices.get(name)) {
+                        dirty.insert(Source::Service(named(&slice.service)));
+                        if namespace.services.get(&slice.service).is_some_and(|service| service.selector.is_empty()) {
+                            dirty.extend(slice.pods().map(|(pod, _)| Source::Pod(named(pod))));
+                        }
+                    }
+                }
+            }
+            "ReplicaSet" | "Job" => {
+                let owned = (kind.to_owned(), name.clone());
+                if update(&mut namespace.owners, &owned, object.and_then(objects::owner)).is_some() {
+                    dirty.extend(namespace.pods.values().filter(|pod| pod.owner.as_ref() == Some(&owned)).map(pod_source));
+                }
+            }
+            _ => {}
+        }
+        if namespace.is_empty() {
+            self.namespaces.remove(within);
+        }
+    }
+
+    fn set_node(&mut self, name: &String, object: Option<&Value>) {
+        let address = self.node_address().map(str::to_owned);
+        if update(&mut self.nodes, name, object.map(|node| Node::read(node, &self.settings.node_labels_to_copy))).is_none() {
+            return;
+        }
+        let has_moved = address.as_deref() != self.node_address();
+        for namespace in self.namespaces.values() {
+            let pods = namespace.pods.values().filter(|pod| pod.node == *name || has_moved && pod.proxy_kind() == Some(ProxyKind::Ingress));
+            let services = namespace.services.values().filter(|service| has_moved && service.meta.label(ZONE_PROXY_TYPE).is_some());
+            self.dirty.extend(pods.map(pod_source).chain(services.map(service_source)));
+        }
+    }
+
+    /// The address at which other zones reach a NodePort.
+    fn node_address(&self) -> Option<&str> {
+        self.nodes.values().find_map(|node| node.address.as_deref())
+    }
+
+    /// Repeats the conversions that the changes of objects, and those of the Meshes in `world`, affect.
+    pub fn take_changes(&mut self, world: &World) -> Changes {
+        let meshes = world.list(Kind::Mesh).filter_map(|mesh| Some((mesh.key.name.clone(), mesh.view::<Mesh>()?.mesh_services.mode))).collect();
+        let (mut keys, mut events) = (BTreeSet::new(), Vec::new());
+        if self.meshes != meshes {
+            self.meshes = meshes;
+            self.dirty.extend(self.namespaces.values().flat_map(sources));
+            // A resource can be refused for want of its mesh, or be deleted with it, and still have the same draft.
+            keys.extend(self.keys().cloned());
+        }
+        while let Some(source) = self.dirty.pop_first() {
+            let mut outcome = Outcome::default();
+            let mut drafts = self.convert(&source, &mut outcome.events);
+            let before = self.outcomes.remove(&source).unwrap_or_default();
+            events.extend(outcome.events.iter().filter(|event| !before.events.contains(event)).cloned());
+            outcome.keys = drafts.keys().cloned().collect();
+            for key in before.keys.into_iter().chain(outcome.keys.iter().cloned()).collect::<BTreeSet<_>>() {
+                let (draft, place) = (drafts.remove(&key), (key, source.clone()));
+                let workload = draft.as_ref().and_then(|draft| workload_of(draft.as_deref()?));
+                if let Some(earlier) = update(&mut self.drafts, &place, draft) {
+                    self.move_dataplane(&place.0.mesh, earlier.flatten().and_then(|earlier| workload_of(&earlier)), workload);
+                    keys.insert(place.0);
+                }
+            }
+            if !outcome.keys.is_empty() || !outcome.events.is_empty() {
+                self.outcomes.insert(source, outcome);
+            }
+        }
+        Changes { keys: keys.into_iter().collect(), events }
+    }
+
+    /// Counts a Dataplane for another workload.
+    fn move_dataplane(&mut self, mesh: &Arc<str>, from: Option<Name>, to: Option<Name>) {
+        if from == to {
+            return;
+        }
+        for (workload, step) in [(from, -1), (to, 1)] {
+            let Some(workload) = workload else { continue };
+            let meshes = self.workloads.entry(workload.clone()).or_default();
+            let count = meshes.entry(mesh.clone()).or_default();
+            *count = count.saturating_add_signed(step);
+            meshes.retain(|_, count| *count > 0);
+            if meshes.is_empty() {
+                self.workloads.remove(&workload);
+            }
+            self.dirty.insert(Source::Workload(workload));
+        }
+    }
+
+    fn convert(&self, source: &Source, events: &mut Vec<Event>) -> BTreeMap<Key, Option<Box<Draft>>> {
+        let (Source::Pod(full) | Source::Service(full) | Source::Workload(full)) = source;
+        let Some(namespace) = self.namespaces.get(&full.0) else { return BTreeMap::new() };
+        let drafts = match source {
+            Source::Pod((_, name)) => {
+                let Some((pod, kind)) = namespace.pods.get(name).and_then(|pod| Some((pod, pod.proxy_kind()?))) else { return BTreeMap::new() };
+                let services = namespace.services.values().filter(|service| namespace.selects(service, pod, &self.settings)).collect();
+                let subject = self.pod_subject(namespace, pod, services);
+                match subject.convert(kind, events) {
+                    Ok(draft) => vec![draft],
+                    Err(message) => {
+                        events.push(Event { object: pod.meta.reference("Pod"), reason: failure_reason(kind.resource()), message });
+                        return BTreeMap::from([(Key::new(kind.resource(), subject.mesh, &join(name, &full.0)), None)]);
+                    }
+                }
+            }
+            Source::Service((_, name)) => {
+                namespace.services.get(name).map(|service| self.service_subject(namespace, service).convert(events)).unwrap_or_default()
+            }
+            Source::Workload(workload) => {
+                let meshes = self.workloads.get(workload).into_iter().flat_map(|meshes| meshes.keys()).map(|mesh| &**mesh);
+                Vec::from_iter(Draft::workload(&workload.0, &workload.1, meshes))
+            }
+        };
+        drafts.into_iter().map(|draft| (draft.key.clone(), Some(Box::new(draft)))).collect()
+    }
+
+    fn pod_subject<'a>(&'a self, namespace: &'a Namespace, pod: &'a Pod, services: Vec<&'a Service>) -> dataplane::Subject<'a> {
+        let mesh = namespace.mesh_of(&pod.meta);
+        dataplane::Subject {
+            settings: &self.settings,
+            pod,
+            services,
+            owner: namespace.owner_of(pod),
+            node_labels: self.nodes.get(&pod.node).map(|node| &node.labels),
+            node_address: self.node_address(),
+            mesh,
+            mode: self.meshes.get(mesh).copied(),
+        }
+    }
+
+    fn service_subject<'a>(&'a self, namespace: &'a Namespace, service: &'a Service) -> services::Subject<'a> {
+        let (mesh, mut slices) = (namespace.mesh_of(&service.meta), Vec::from_iter(namespace.slices_of(service)));
+        slices.sort_by_key(|slice| slice.is_ipv6);
+        services::Subject {
+            settings: &self.settings,
+            service,
+            slices,
+            pods: &namespace.pods,
+            namespace_is_injected: namespace.meta.as_ref().is_some_and(|meta| is_on(meta.label("kuma.io/sidecar-injection"))),
+            node_address: self.node_address(),
+            mesh,
+            mode: self.meshes.get(mesh).copied(),
+        }
+    }
+
+    /// What should be stored under a key, as of the last [`Cache::take_changes`].
+    pub fn get(&self, key: &Key, world: &World) -> Target {
+        match self.drafts.range((key.clone(), Source::Pod(Name::default()))..).next().filter(|((first, _), _)| first == key) {
+            Some((_, Some(draft))) => Target::Present(Box::new(draft.over(&self.settings.zone, world.get(key).map(|stored| &**stored)))),
+            Some((_, None)) => Target::Keep,
+            None => Target::Absent,
+        }
+    }
+
+    /// The keys whose target is not [`Target::Absent`].
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.drafts.keys().map(|(key, _)| key)
+    }
+
+    /// Converts a Pod as if these were its Services, in this order.
+    pub fn convert_pod(&self, kind: ProxyKind, pod: &Value, services: &[Value]) -> Result<Draft, String> {
+        let (pod, services, empty) = (Pod::read(pod), Vec::from_iter(services.iter().map(Service::read)), Namespace::default());
+        let subject = self.pod_subject(self.namespaces.get(&pod.meta.namespace).unwrap_or(&empty), &pod, services.iter().collect());
+        subject.convert(kind, &mut Vec::new())
+    }
+
+    /// The kind and the name of what stands for a Pod that has no Service.
+    pub fn owner_of(&self, pod: &Value) -> (String, String) {
+        let pod = Pod::read(pod);
+        self.namespaces.get(&pod.meta.namespace).unwrap_or(&Namespace::default()).owner_of(&pod)
+    }
+}
+
+fn workload_of(draft: &Draft) -> Option<Name> {
+    draft.labels.get(labels::WORKLOAD).filter(|_| draft.key.kind == Kind::Dataplane).map(|name| (draft.namespace.clone(), name.clone()))
+}

@@ -1,0 +1,195 @@
+//! Deploys MeshGatewayInstances and serves Gateway API. It makes the cluster follow the plans of `ikada-k8s-gateway`.
+
+use crate::{
+    api::{ApiError, Collection},
+    guard::{Guard, Record},
+    leader::Leader,
+    object::{ObjectId, Reference, meta},
+    watch::{self, Update, Watch},
+};
+use futures::StreamExt;
+use ikada_k8s_gateway::{Id, Input, Objects, Plan, Type, plan};
+use ikada_k8s_resources::SECRET_TYPE;
+use ikada_model::{Json, Kind};
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
+
+/// Changes within this time share one plan.
+const BATCH: Duration = Duration::from_millis(100);
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+/// Two watches follow Secrets, so one has a kind of its own. Only the plural is sent to the API server.
+fn collection(of: Type) -> Collection {
+    let (api_version, kind, plural) = of.names();
+    Collection::new(api_version, if of == Type::Certificate { "Secret of type kubernetes.io/tls" } else { kind }, plural)
+}
+
+fn watch_of(of: Type, system_namespace: &str) -> Watch {
+    let (namespace, fields) = match of {
+        Type::Certificate => ("", "type=kubernetes.io/tls".to_owned()),
+        Type::MeshSecret => (system_namespace, format!("type={SECRET_TYPE}")),
+        Type::MeshRoute => (system_namespace, String::new()),
+        _ => ("", String::new()),
+    };
+    Watch { collection: collection(of), namespace: namespace.to_owned(), fields }
+}
+
+/// A value that changes whenever somebody changes what was applied.
+fn version(object: &Value) -> &Value {
+    object["metadata"].get("generation").unwrap_or(&object["metadata"]["resourceVersion"])
+}
+
+#[derive(Default)]
+struct Controller {
+    objects: Objects,
+    /// The cluster that each list came from, or `None` if it lacks the kind.
+    lists: BTreeMap<Type, Option<String>>,
+    /// What was last applied to each object, and the version that this gave it.
+    applied: BTreeMap<Id, (Value, Value)>,
+    /// The errors that were reported and have not ended.
+    errors: BTreeSet<String>,
+}
+
+impl Controller {
+    /// Returns whether a plan could differ now.
+    fn observe(&mut self, of: Type, update: Update) -> bool {
+        match update {
+            Update::Listed { objects, cluster } => {
+                self.objects.replace(of, objects.iter().map(Json::parsed));
+                self.lists.insert(of, Some(cluster));
+            }
+            Update::Applied(object) => return self.objects.apply(of, object),
+            Update::Deleted(object) => self.objects.remove(&Id::of(of, &object)),
+            Update::Missing if self.lists.contains_key(&of) => return false,
+            Update::Missing => drop(self.lists.insert(of, None)),
+            Update::Failed(error) => {
+                if self.errors.insert(error.clone()) {
+                    tracing::warn!(kind = collection(of).kind, "a watch for gateways has failed: {error}");
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns `None` unless every list has come, and from the zone's own cluster.
+    async fn plan(&mut self, leader: &Leader) -> Option<Plan> {
+        let (world, zone, injector) = (leader.runtime.store.world(), leader.zone.clone(), leader.runtime.injector()?);
+        let known = Record::of(&world)?.uid;
+        if self.lists.len() < Type::ALL.len() || self.lists.values().flatten().any(|cluster| *cluster != known) {
+            return None;
+        }
+        let objects = std::mem::take(&mut self.objects);
+        let planning = tokio::task::spawn_blocking(move || {
+            let container = |mesh: &str, annotations: &BTreeMap<String, String>| injector.proxy_container(mesh, annotations);
+            (plan(Input { zone: &zone, objects: &objects, world: &world, container: &container, now: ikada_model::now() }), objects)
+        });
+        // After a panic the objects are lost, and an empty cluster must not be planned for.
+        let (plan, objects) = planning.await.inspect_err(|_| self.lists.clear()).ok()?;
+        self.objects = objects;
+        Some(plan)
+    }
+
+    /// Writes what differs, and returns the failures. One object that is refused does not hold up the others.
+    async fn carry_out(&mut self, leader: &Leader, plan: Plan) -> Vec<(Id, ApiError)> {
+        let (api, mut failures) = (&leader.runtime.api, Vec::new());
+        self.applied.retain(|id, _| plan.wanted.contains_key(id));
+        for (id, wanted) in plan.wanted {
+            let stored = self.objects.get(&id).map(version);
+            if self.applied.get(&id).is_some_and(|(object, version)| *object == wanted && Some(version) == stored) {
+                continue;
+            }
+            match api.apply(collection(id.of), &id.namespace, &id.name, &wanted).await {
+                Ok(object) => {
+                    self.applied.insert(id.clone(), (wanted, version(&object).clone()));
+                    self.objects.apply(id.of, object);
+                }
+                Err(error @ ApiError::Unreachable(_)) => return vec![(id, error)],
+                Err(error) => failures.push((id, error)),
+            }
+        }
+        for id in plan.deleted {
+            match api.delete(collection(id.of), &id.namespace, &id.name).await {
+                Ok(()) => self.objects.remove(&id),
+                Err(error) => failures.push((id, error)),
+            }
+        }
+        let patch = |(id, status): (Id, Value)| {
+            // Other controllers have entries in the status of a route.
+            let patch =
+                json!({"metadata": {"resourceVersion": self.objects.get(&id).map(|object| meta(object, "resourceVersion"))}, "status": status});
+            (id, patch)
+        };
+        let patches: Vec<(Id, Value)> = plan.statuses.into_iter().map(patch).collect();
+        let write = |(id, patch): (Id, Value)| async move { (api.merge_status(collection(id.of), &id.namespace, &id.name, &patch).await, id) };
+        for (written, id) in futures::stream::iter(patches).map(write).buffer_unordered(8).collect::<Vec<_>>().await {
+            match written {
+                Ok(object) => drop(self.objects.apply(id.of, object)),
+                // The watch brings the newer object, or its deletion.
+                Err(error) if error.is(409) || error.is(404) => {}
+                Err(error) => failures.push((id, error)),
+            }
+        }
+        failures
+    }
+
+    /// Reports each failure once, as an Event of the MeshGatewayInstance if it is about that one's objects.
+    fn report(&mut self, leader: &Leader, failures: &[(Id, ApiError)]) {
+        let mut errors = BTreeSet::new();
+        for (id, error) in failures {
+            let message = format!("cannot write the {} {}/{}: {error}", collection(id.of).kind, id.namespace, id.name);
+            let instance = self.objects.get(&Id { of: Type::Instance, ..id.clone() });
+            match instance.filter(|_| matches!(id.of, Type::Service | Type::Deployment)) {
+                _ if self.errors.contains(&message) => {}
+                Some(object) => {
+                    let reference = Reference { id: ObjectId::of(collection(Type::Instance), object), uid: meta(object, "uid").to_owned() };
+                    leader.events.warn(&reference, "FailedToDeploy", &message);
+                }
+                None => tracing::warn!("{message}"),
+            }
+            errors.insert(message);
+        }
+        self.errors = errors;
+    }
+}
+
+pub async fn run(leader: &Leader) {
+    let runtime = &leader.runtime;
+    if runtime.effective["runtime"]["kubernetes"]["deployGateways"] != true {
+        return std::future::pending().await;
+    }
+    let mut updates = watch::start(&runtime.api, Type::ALL.map(|of| watch_of(of, &leader.zone.system_namespace)));
+    let (mut changes, mut controller) = (runtime.store.subscribe(), Controller::default());
+    let (mut due, mut backoff) = (None::<Instant>, FIRST_BACKOFF);
+    loop {
+        let is_changed = tokio::select! {
+            update = updates.recv() => {
+                let Some((from, update)) = update else { return };
+                Type::ALL.into_iter().find(|of| collection(*of) == from).is_some_and(|of| controller.observe(of, update))
+            }
+            set = changes.recv() => {
+                set.ok().is_none_or(|set| set.policy.iter().filter_map(|change| change.key()).any(|key| matches!(key.kind, Kind::Mesh | Kind::MeshGateway)))
+            }
+            () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
+                leader.until(Guard::is_open).await;
+                let mut is_done = false;
+                if let Some(plan) = controller.plan(leader).await {
+                    let failures = controller.carry_out(leader, plan).await;
+                    controller.report(leader, &failures);
+                    is_done = failures.is_empty();
+                }
+                (due, backoff) = if is_done { (None, FIRST_BACKOFF) } else { (Some(Instant::now() + backoff), MAX_BACKOFF.min(backoff * 2)) };
+                false
+            }
+        };
+        if is_changed {
+            let soon = Instant::now() + BATCH;
+            due = Some(due.map_or(soon, |due| due.min(soon)));
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! What a node does while it leads. All of it is dropped when the node stops leading, and the next leader lists the cluster again.
+
+use crate::{
+    Runtime, defaults,
+    events::Events,
+    gateway,
+    guard::{self, Guard},
+    mirror::{self, Mirror},
+    object::Reference,
+    sidecars::Sidecars,
+    source::{self, custom, pods},
+    watch,
+    webhooks::registration,
+};
+use ikada_api_types::kubernetes::{self as facts, SourceFacts};
+use ikada_k8s_resources::{Zone, split};
+use ikada_model::{Key, Kind};
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
+
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+
+/// Why a resource is not as the cluster has it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Refused {
+    pub object: Option<Reference>,
+    pub message: String,
+}
+
+/// What the leader's tasks share.
+pub struct Leader {
+    pub runtime: Arc<Runtime>,
+    pub zone: Zone,
+    pub guard: tokio::sync::watch::Sender<Guard>,
+    pub events: Events,
+    pub mirror: Mirror,
+    pub refused: Mutex<BTreeMap<Key, Refused>>,
+    pub sidecars: Mutex<Sidecars>,
+}
+
+/// Repeats a call until it succeeds, and logs each new error.
+pub async fn retry<E: Display, F: Future<Output = Result<(), E>>>(what: &str, call: impl Fn() -> F) {
+    let (mut backoff, mut logged) = (FIRST_BACKOFF, String::new());
+    while let Err(error) = call().await.map_err(|error| error.to_string()) {
+        if error != logged {
+            tracing::warn!("cannot {what}, trying again: {error}");
+        }
+        tokio::time::sleep(backoff).await;
+        (backoff, logged) = (MAX_BACKOFF.min(backoff * 2), error);
+    }
+}
+
+impl Leader {
+    pub async fn until(&self, condition: fn(&Guard) -> bool) {
+        self.guard.subscribe().wait_for(condition).await.ok();
+    }
+
+    pub fn facts(&self) -> SourceFacts {
+        let refused = |(key, Refused { object, message }): (&Key, &Refused)| {
+            let (kind, (name, namespace)) = match object {
+                Some(Reference { id, .. }) => (id.collection.kind, (id.name.as_str(), id.namespace.as_str())),
+                None if matches!(key.kind, Kind::Mesh | Kind::Secret) => (key.kind.name(), (&*key.name, "")),
+                None => (key.kind.name(), split(&key.name).unwrap_or((&key.name, ""))),
+            };
+            facts::Refused { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), reason: message.clone() }
+        };
+        let refused = self.refused.lock().iter().map(refused).collect();
+        let sidecars = self.sidecars.lock().clone();
+        let pods = self.runtime.injector().map(|injector| sidecars.problems(&injector)).unwrap_or_default();
+        let guard = self.guard.borrow();
+        SourceFacts { incomplete: guard.incomplete(), held: guard.held.clone(), refused, pods }
+    }
+
+    /// Returns when the zone has joined or left a global, which changes what the cluster may write.
+    async fn mode_changed(&self) {
+        let mut changes = self.runtime.store.subscribe();
+        while self.runtime.zone().admission.mode == self.zone.admission.mode {
+            while changes.recv().await.is_ok_and(|set| !set.policy.iter().filter_map(|c| c.key()).any(|key| key.kind == Kind::Config)) {}
+        }
+    }
+}
+
+/// Returns if the tasks have to start again.
+pub async fn lead(runtime: &Arc<Runtime>) {
+    let (of_users, of_pods) = (custom::watches(&runtime.settings.system_namespace), pods::watches(runtime));
+    let leader = Arc::new(Leader {
+        runtime: runtime.clone(),
+        zone: runtime.zone(),
+        guard: tokio::sync::watch::Sender::new(Guard::new(of_users.iter().chain(&of_pods).map(|watch| watch.collection))),
+        events: Events::start(runtime.api.clone()),
+        mirror: Mirror::default(),
+        refused: Mutex::default(),
+        sidecars: Mutex::default(),
+    });
+    *runtime.leader.lock() = Arc::downgrade(&leader);
+    let (users, pods) = (custom::CustomResources::new(leader.clone()), pods::Pods::new(leader.clone()));
+    tokio::select! {
+        () = source::run(leader.clone(), Box::new(users), watch::start(&runtime.api, of_users)) => {}
+        () = source::run(leader.clone(), Box::new(pods), watch::start(&runtime.api, of_pods)) => {}
+        () = guard::run(&leader) => {}
+        () = mirror::run(&leader) => {}
+        () = defaults::run(&leader) => {}
+        () = gateway::run(&leader) => {}
+        () = registration::run(&leader) => {}
+        () = leader.mode_changed() => {}
+    }
+}

@@ -1,0 +1,23 @@
+//! Connects a zone to a Kubernetes cluster, which is a source and a mirror of the replicated store.
+
+pub mod api;
+pub mod authentication;
+mod cert_manager;
+mod defaults;
+mod events;
+pub mod formation;
+mod gateway;
+mod guard;
+mod handover;
+mod leader;
+mod mirror;
+mod object;
+mod runtime;
+mod sidecars;
+mod source;
+mod watch;
+mod webhooks;
+
+pub use api::{Api, ApiError, Collection};
+pub use runtime::{Anchor, Options, Runtime};
+pub use webhooks::Webhook;

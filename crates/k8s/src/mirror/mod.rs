@@ -1,0 +1,306 @@
+//! Writes copies of stored resources, the status of users' objects and the annotations of Services to the API server.
+//!
+//! Nothing waits for the mirror, and no copy is read back into the store. Changes only mark an object, so the work that is pending is bounded by
+//! the number of objects, and changes in quick succession cost one write.
+
+mod objects;
+
+pub use objects::{DIGEST, digest};
+
+use crate::{
+    api::{Api, ApiError, Collection, SECRETS},
+    leader::Leader,
+    object::{ObjectId, meta},
+};
+use ikada_k8s_resources::MIRROR;
+use ikada_model::{Json, Key, Kind};
+use ikada_world::World;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, broadcast::error::RecvError},
+    time::{MissedTickBehavior, interval, sleep},
+};
+
+/// How long changes are collected.
+const LINGER: Duration = Duration::from_millis(500);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// The resources or objects that are compared before other tasks get their turn.
+const SLICE: usize = 32;
+
+/// What the mirror knows of an object in the cluster.
+enum Seen {
+    /// This control plane or Kuma has written it.
+    Copy { version: String, digest: String, is_ours: bool },
+    /// A user has written it.
+    Source { key: Key, uid: String, status: Json },
+    /// It has nothing to do with the mesh.
+    Other,
+}
+
+enum Call {
+    Create(Value),
+    Replace(Value),
+    Merge(Value),
+    Delete,
+}
+
+#[derive(Default)]
+struct State {
+    seen: HashMap<ObjectId, Seen>,
+    /// The object of each resource that has a user's.
+    sources: HashMap<Key, ObjectId>,
+    /// The object of each mirrored resource, and the reverse. Resources of several meshes can have one name, and then the first is mirrored.
+    places: HashMap<Key, ObjectId>,
+    copies: HashMap<ObjectId, BTreeSet<Key>>,
+    patches: HashMap<ObjectId, Json>,
+    /// The digest of the last call for an object that was answered. It is not repeated if the API server refuses it or drops a field.
+    answered: BTreeMap<ObjectId, String>,
+    changed: BTreeSet<Key>,
+    dirty: BTreeSet<ObjectId>,
+}
+
+#[derive(Default)]
+pub struct Mirror {
+    state: Mutex<State>,
+    wake: Notify,
+}
+
+fn seen_copy(object: &Value) -> Seen {
+    let digest = object["metadata"]["annotations"][DIGEST].as_str().unwrap_or_default().to_owned();
+    Seen::Copy { version: meta(object, "resourceVersion").to_owned(), digest, is_ours: object["metadata"]["labels"][MIRROR] == "true" }
+}
+
+/// A VM may have a name that Kubernetes does not allow, and a namespace may be going away before its Pods.
+fn is_final(error: &ApiError) -> bool {
+    match error {
+        ApiError::Status { code: 403, message } => message.contains("being terminated"),
+        ApiError::Status { code, .. } => matches!(code, 400 | 404 | 413 | 422),
+        ApiError::Unreachable(_) => false,
+    }
+}
+
+impl State {
+    fn set_seen(&mut self, id: &ObjectId, seen: Option<Seen>) {
+        if let Some(Seen::Source { key, .. }) = self.seen.remove(id) {
+            self.sources.remove(&key);
+        }
+        if let Some(Seen::Source { key, .. }) = &seen {
+            self.sources.insert(key.clone(), id.clone());
+        }
+        self.seen.extend(seen.map(|seen| (id.clone(), seen)));
+        self.dirty.insert(id.clone());
+    }
+
+    /// Marks the objects that a change of this resource affects. `place` is the object that now mirrors it.
+    fn mark(&mut self, key: Key, place: Option<ObjectId>) {
+        if let Some(former) = self.places.remove(&key) {
+            if self.copies.get_mut(&former).is_some_and(|keys| keys.remove(&key) && keys.is_empty()) {
+                self.copies.remove(&former);
+            }
+            self.dirty.insert(former);
+        }
+        self.dirty.extend(self.sources.get(&key).cloned());
+        if let Some(place) = place {
+            self.copies.entry(place.clone()).or_default().insert(key.clone());
+            self.dirty.insert(place.clone());
+            self.places.insert(key, place);
+        }
+    }
+
+    /// The call that the object needs, with a digest of its purpose.
+    fn plan(&self, leader: &Leader, world: &World, id: &ObjectId) -> Option<(Call, String)> {
+        if let Some(patch) = self.patches.get(id) {
+            return Some((Call::Merge(patch.parsed()), String::new()));
+        }
+        let copy = || self.copies.get(id)?.iter().find_map(|key| objects::copy(&leader.zone, world, world.get(key)?)).map(|(_, object)| object);
+        let digest_of = |object: &Value| object["metadata"]["annotations"][DIGEST].as_str().unwrap_or_default().to_owned();
+        match self.seen.get(id) {
+            None => copy().map(|object| (digest_of(&object), object)).map(|(digest, object)| (Call::Create(object), digest)),
+            Some(Seen::Copy { version, digest, is_ours }) => match copy() {
+                Some(mut object) => {
+                    let wanted = digest_of(&object);
+                    object["metadata"]["resourceVersion"] = version.as_str().into();
+                    (wanted != *digest).then_some((Call::Replace(object), wanted))
+                }
+                None => is_ours.then(|| (Call::Delete, "deleted".to_owned())),
+            },
+            Some(Seen::Source { key, uid, status }) if id.collection != SECRETS => {
+                let stored = world.get(key).filter(|stored| stored.kubernetes_uid() == Some(uid)).map(|stored| world.status_of(stored));
+                let wanted = objects::status(stored, leader.refused.lock().get(key).map(|refused| refused.message.as_str()));
+                let seen = status.parsed();
+                let patch = json!({"metadata": {"uid": uid}, "status": objects::merge_patch(&seen, &wanted)});
+                (wanted != seen).then(|| (digest(&patch), patch)).map(|(digest, patch)| (Call::Merge(patch), digest))
+            }
+            Some(_) => None,
+        }
+    }
+}
+
+impl Mirror {
+    fn edit(&self, edit: impl FnOnce(&mut State)) {
+        edit(&mut self.state.lock());
+        self.wake.notify_one();
+    }
+
+    /// The cluster has this object. `source` is its key if it is a user's.
+    pub fn seen(&self, id: &ObjectId, object: &Value, is_copy: bool, source: Option<&Key>) {
+        let status = || object.get("status").filter(|status| status.is_object()).map(Json::from_value).unwrap_or_default();
+        let seen = match source {
+            Some(key) => Seen::Source { key: key.clone(), uid: meta(object, "uid").to_owned(), status: status() },
+            None if is_copy => seen_copy(object),
+            None => Seen::Other,
+        };
+        self.edit(|state| state.set_seen(id, Some(seen)));
+    }
+
+    pub fn gone(&self, id: &ObjectId) {
+        self.edit(|state| {
+            state.set_seen(id, None);
+            state.answered.remove(id);
+        });
+    }
+
+    /// A new list has come, perhaps after its CustomResourceDefinition. What was refused is tried again.
+    pub fn listed(&self, collection: Collection) {
+        self.edit(|state| {
+            state.answered.retain(|id, _| id.collection != collection);
+            state.dirty.extend(state.copies.keys().filter(|id| id.collection == collection).cloned());
+        });
+    }
+
+    /// A resource or its refusal has changed.
+    pub fn changed(&self, key: &Key) {
+        self.edit(|state| _ = state.changed.insert(key.clone()));
+    }
+
+    /// Sets or withdraws a merge patch that an object needs.
+    pub fn patch(&self, id: &ObjectId, patch: Option<Value>) {
+        self.edit(|state| match patch {
+            Some(patch) => {
+                state.patches.insert(id.clone(), Json::from_value(&patch));
+                state.dirty.insert(id.clone());
+            }
+            None => {
+                state.patches.remove(id);
+                state.answered.remove(id);
+            }
+        });
+    }
+
+    /// Sends one call. An error means that it has to be tried again.
+    async fn send(&self, api: &Api, id: &ObjectId, call: Call, purpose: String) -> Result<(), ApiError> {
+        let ObjectId { collection, namespace, name } = id;
+        // It is recorded first, because the watch may report the object's deletion before this call returns.
+        self.state.lock().answered.insert(id.clone(), purpose);
+        let result = match &call {
+            Call::Create(object) => api.create(*collection, namespace, object).await.map(drop),
+            Call::Replace(object) => api.replace(*collection, namespace, name, object).await.map(drop),
+            Call::Merge(patch) => api.merge(*collection, namespace, name, patch).await.map(drop),
+            Call::Delete => api.delete(*collection, namespace, name).await,
+        };
+        match result {
+            Err(error) if is_final(&error) => {
+                tracing::info!(kind = collection.kind, namespace, name, %error, "an object is not mirrored");
+                Ok(())
+            }
+            other => other.inspect_err(|_| _ = self.state.lock().answered.remove(id)),
+        }
+    }
+}
+
+/// Marks what changes in the store.
+async fn follow_store(leader: &Leader) {
+    let (store, mirror) = (&leader.runtime.store, &leader.mirror);
+    let is_relevant = |kind: Kind| !kind.descriptor().insight && kind != Kind::Config;
+    loop {
+        let (mut changes, world) = (store.subscribe(), store.world());
+        mirror.edit(|state| {
+            let stored = Kind::all().filter(|&kind| is_relevant(kind)).flat_map(|kind| world.list(kind)).map(|r| &r.key);
+            state.changed.extend(stored.chain(state.places.keys()).cloned());
+        });
+        drop(world);
+        loop {
+            match changes.recv().await {
+                Ok(set) => set
+                    .policy
+                    .iter()
+                    .chain(&set.status)
+                    .filter_map(|c| c.key())
+                    .filter(|key| is_relevant(key.kind))
+                    .for_each(|key| mirror.changed(key)),
+                Err(RecvError::Lagged(_)) => break,
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+}
+
+async fn write(leader: &Leader) {
+    let (runtime, mirror) = (&leader.runtime, &leader.mirror);
+    let mut rate = interval((Duration::from_secs(1) / runtime.settings.mirror_rate).max(Duration::from_micros(1)));
+    rate.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut pause = LINGER;
+    loop {
+        mirror.wake.notified().await;
+        sleep(pause).await;
+        leader.until(|guard| guard.is_open() && guard.has_policies).await;
+        let changed = std::mem::take(&mut mirror.state.lock().changed);
+        for (i, key) in changed.into_iter().enumerate() {
+            let world = runtime.store.world();
+            let place = world.get(&key).and_then(|r| objects::copy(&leader.zone, &world, r)).map(|(id, _)| id);
+            mirror.state.lock().mark(key, place);
+            take_turns(i).await;
+        }
+        let (dirty, mut failure) = (std::mem::take(&mut mirror.state.lock().dirty), None);
+        for (i, id) in dirty.into_iter().enumerate() {
+            take_turns(i).await;
+            // While the API server is away, one call finds that out.
+            if matches!(failure, Some(ApiError::Unreachable(_))) || !leader.guard.borrow().is_open() {
+                mirror.edit(|state| _ = state.dirty.insert(id));
+                continue;
+            }
+            let planned = {
+                let mut state = mirror.state.lock();
+                let planned = state.plan(leader, &runtime.store.world(), &id);
+                if planned.is_none() {
+                    state.answered.remove(&id);
+                }
+                planned.filter(|(_, purpose)| state.answered.get(&id) != Some(purpose))
+            };
+            let Some((call, purpose)) = planned else { continue };
+            if let Err(error) = mirror.send(&runtime.api, &id, call, purpose).await {
+                mirror.edit(|state| _ = state.dirty.insert(id));
+                // After a conflict, the watch brings the newer version.
+                failure = Some(error).filter(|error| !error.is(409)).or(failure);
+            }
+            rate.tick().await;
+        }
+        pause = match failure {
+            Some(error) => {
+                if pause == LINGER {
+                    tracing::warn!(%error, "the custom resources that mirror the store are behind, trying again");
+                }
+                MAX_BACKOFF.min(pause * 2)
+            }
+            None => LINGER,
+        };
+    }
+}
+
+async fn take_turns(done: usize) {
+    if done.is_multiple_of(SLICE) {
+        tokio::task::yield_now().await;
+    }
+}
+
+pub async fn run(leader: &Leader) {
+    tokio::select! {
+        () = follow_store(leader) => {}
+        () = write(leader) => {}
+    }
+}

@@ -1,0 +1,116 @@
+//! One node's connection to its cluster.
+
+use crate::{
+    Api,
+    leader::{self, Leader},
+};
+use ikada_api_types::kubernetes::KubernetesFacts;
+use ikada_config::Config;
+use ikada_k8s_inject::Injector;
+use ikada_k8s_resources::Zone;
+use ikada_world::Replicator;
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+/// The pause before the leader's tasks start again.
+const RESTART: Duration = Duration::from_secs(1);
+
+/// Returns what the clients of a server must trust, as PEM, once the server has a certificate.
+pub type Anchor = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// What a node gives to its [`Runtime`].
+pub struct Options {
+    pub api: Api,
+    pub store: Arc<dyn Replicator>,
+    pub settings: ikada_config::Kubernetes,
+    pub admission: ikada_admission::Settings,
+    /// The CA of the webhook server.
+    pub webhook_ca: Anchor,
+    /// The CA of the DP server.
+    pub proxy_ca: Anchor,
+}
+
+/// Answers the webhooks, and while its node leads, keeps the store and the cluster in step.
+pub struct Runtime {
+    pub(crate) api: Api,
+    pub(crate) store: Arc<dyn Replicator>,
+    pub(crate) settings: ikada_config::Kubernetes,
+    /// All settings, as `GET /config` shows them.
+    pub(crate) effective: Value,
+    pub(crate) creates_default_mesh: bool,
+    pub(crate) webhook_ca: Anchor,
+    pub(crate) proxy_ca: Anchor,
+    pub(crate) leader: Mutex<Weak<Leader>>,
+    /// Why the last call of a webhook did not reach the API server, and when.
+    pub(crate) unreachable: Mutex<Option<(String, std::time::Instant)>>,
+    admission: ikada_admission::Settings,
+    injection: ikada_k8s_inject::Settings,
+}
+
+impl Runtime {
+    /// # Errors
+    /// A setting of the injector is wrong.
+    pub fn new(config: &Config, Options { api, store, settings, admission, webhook_ca, mut proxy_ca }: Options) -> Result<Arc<Runtime>, String> {
+        let effective = config.effective();
+        if let Some(path) = effective["runtime"]["kubernetes"]["injector"]["caCertFile"].as_str().filter(|path| !path.is_empty()) {
+            let pem = std::fs::read_to_string(path).map_err(|e| format!("runtime.kubernetes.injector.caCertFile: cannot read {path}: {e}"))?;
+            proxy_ca = Box::new(move || Some(pem.clone()));
+        }
+        crate::cert_manager::install(api.clone(), &settings.system_namespace);
+        Ok(Arc::new(Runtime {
+            injection: ikada_k8s_inject::Settings::read(&effective)?,
+            creates_default_mesh: !config.skip_mesh_creation && !config.skip_tenant_resources,
+            leader: Mutex::default(),
+            unreachable: Mutex::default(),
+            api,
+            store,
+            settings,
+            effective,
+            webhook_ca,
+            proxy_ca,
+            admission,
+        }))
+    }
+
+    pub(crate) fn zone(&self) -> Zone {
+        let mode = ikada_zone_state::zones::mode(self.admission.mode, &self.store.world());
+        Zone {
+            admission: ikada_admission::Settings { mode, ..self.admission.clone() },
+            system_namespace: self.settings.system_namespace.clone(),
+            allowed_users: self.settings.allowed_users.clone(),
+            disallow_multiple_meshes_per_namespace: self.settings.one_mesh_per_namespace,
+        }
+    }
+
+    /// Returns `None` until the DP server has a certificate.
+    pub(crate) fn injector(&self) -> Option<Injector> {
+        let (system_namespace, control_plane_url) = (self.settings.system_namespace.clone(), self.settings.control_plane_url.clone());
+        Some(Injector { settings: self.injection.clone(), system_namespace, control_plane_url, ca_pem: (self.proxy_ca)()? })
+    }
+
+    /// What `ikadactl check` reports. It examines every Pod, so call it on the blocking pool.
+    pub fn facts(&self) -> KubernetesFacts {
+        /// A node that gets no further request cannot learn that the API server is back.
+        const REMEMBERED: Duration = Duration::from_secs(60);
+        let unreachable = self.unreachable.lock().clone().filter(|(_, at)| at.elapsed() < REMEMBERED).map(|(error, _)| error);
+        let leader = self.leader.lock().upgrade();
+        let source = leader.map(|leader| leader.facts());
+        let of_watch = source.iter().flat_map(|source| &source.incomplete).find_map(|why| why.get(why.find(crate::api::UNREACHABLE)?..));
+        KubernetesFacts { unreachable: of_watch.map(str::to_owned).or(unreachable), source }
+    }
+
+    /// Runs the leader's tasks whenever this node leads.
+    pub async fn run(self: Arc<Self>) {
+        let mut leads = self.store.leadership();
+        while leads.wait_for(|leads| *leads).await.is_ok() {
+            tokio::select! {
+                () = leader::lead(&self) => tokio::time::sleep(RESTART).await,
+                () = async { _ = leads.wait_for(|leads| !leads).await } => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,33 @@
+{{- if and .Values.gateways.enabled (eq .Values.controlPlane.mode "zone") -}}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: ikada-gateways
+  labels: {app.kubernetes.io/part-of: ikada}
+rules:
+- {apiGroups: [apps], resources: [deployments], verbs: [list, watch, create, patch]}
+- {apiGroups: [""], resources: [services], verbs: [create, patch]}
+# A listener's certificate may be in any namespace. A role cannot be limited to one type of Secret.
+- {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses, gateways, httproutes, grpcroutes, referencegrants], verbs: [list, watch]}
+- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status, gateways/status, httproutes/status, grpcroutes/status], verbs: [patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: ikada-gateways
+  labels: {app.kubernetes.io/part-of: ikada}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ikada-gateways}
+subjects:
+- {kind: ServiceAccount, name: ikada-control-plane, namespace: {{ quote .Release.Namespace }} }
+{{- with .Values.gateways.className }}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata:
+  name: {{ quote . }}
+  labels: {app.kubernetes.io/part-of: ikada}
+spec:
+  controllerName: gateways.kuma.io/controller
+{{- end }}
+{{- end }}

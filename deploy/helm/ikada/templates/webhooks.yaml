@@ -1,0 +1,88 @@
+{{- if eq .Values.controlPlane.mode "zone" -}}
+{{- $system := printf "{key: kubernetes.io/metadata.name, operator: In, values: [%s]}" (quote .Release.Namespace) -}}
+{{- $notSystem := printf "{key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, %s]}" (quote .Release.Namespace) -}}
+{{- $newPods := `[{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]` -}}
+{{- $notOwn := printf `[{name: not-the-control-plane, expression: "request.userInfo.username != 'system:serviceaccount:%s:ikada-control-plane'"}]` .Release.Namespace -}}
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata:
+  name: ikada
+  labels: {app.kubernetes.io/part-of: ikada}
+webhooks:
+- name: defaults.ikada.io
+  {{ include "ikada.webhook" (list $ "/default-kuma-io-v1alpha1-mesh") }}
+  failurePolicy: Fail
+  rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [CREATE, UPDATE]}]
+  matchConditions: {{ $notOwn }}
+- name: inject-by-namespace.ikada.io
+  {{ include "ikada.webhook" (list $ "/inject-sidecar") }}
+  failurePolicy: Fail
+  rules: {{ $newPods }}
+  namespaceSelector:
+    matchExpressions:
+    - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}
+    - {{ $notSystem }}
+- name: inject-by-pod.ikada.io
+  {{ include "ikada.webhook" (list $ "/inject-sidecar") }}
+  failurePolicy: Fail
+  rules: {{ $newPods }}
+  namespaceSelector:
+    matchExpressions:
+    - {key: kuma.io/sidecar-injection, operator: Exists}
+    - {key: kuma.io/sidecar-injection, operator: NotIn, values: [enabled, "true"]}
+    - {{ $notSystem }}
+  objectSelector:
+    matchExpressions:
+    - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}
+- name: inject-zone-proxy.ikada.io
+  {{ include "ikada.webhook" (list $ "/inject-sidecar") }}
+  failurePolicy: Fail
+  rules: {{ $newPods }}
+  namespaceSelector:
+    matchExpressions:
+    - {{ $system }}
+  objectSelector:
+    matchExpressions:
+    - {key: kuma.io/sidecar-injection, operator: In, values: [enabled, "true"]}
+    - {key: kuma.io/mesh, operator: Exists}
+    - {key: k8s.kuma.io/zone-proxy-type, operator: Exists}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata:
+  name: ikada
+  labels: {app.kubernetes.io/part-of: ikada}
+webhooks:
+- name: resources.ikada.io
+  {{ include "ikada.webhook" (list $ "/validate-kuma-io-v1alpha1") }}
+  failurePolicy: Fail
+  rules: [{apiGroups: [kuma.io], apiVersions: [v1alpha1], resources: ["*"], operations: [CREATE, UPDATE, DELETE]}]
+  matchConditions: {{ $notOwn }}
+- name: pods.ikada.io
+  {{ include "ikada.webhook" (list $ "/validate-v1-pod") }}
+  failurePolicy: Fail
+  rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE, UPDATE]}]
+  namespaceSelector:
+    matchExpressions:
+    - {key: kuma.io/sidecar-injection, operator: Exists}
+    - {{ $notSystem }}
+  # Other updates, such as the removal of a finalizer, go on while the control plane is down.
+  matchConditions:
+  - name: new-labels
+    expression: >-
+      request.operation == 'CREATE' ||
+      has(object.metadata.labels) && (!has(oldObject.metadata.labels) || object.metadata.labels != oldObject.metadata.labels)
+- name: secrets.ikada.io
+  {{ include "ikada.webhook" (list $ "/validate-v1-secret") }}
+  failurePolicy: Fail
+  rules: [{apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [CREATE, UPDATE, DELETE]}]
+  namespaceSelector:
+    matchExpressions:
+    - {{ $system }}
+  # Helm and the nodes write other Secrets before the control plane runs.
+  matchConditions:
+  - name: of-the-mesh
+    expression: >-
+      request.userInfo.username != 'system:serviceaccount:{{ .Release.Namespace }}:ikada-control-plane' &&
+      (request.operation == 'DELETE' ? oldObject : object).type.startsWith('system.kuma.io/')
+{{- end }}

@@ -1,0 +1,70 @@
+{{- range $type := list "ingress" "egress" }}
+{{- $values := index $.Values $type }}
+{{- if $values.enabled }}
+{{- $name := printf "ikada-%s" $type }}
+{{- $metadata := include "ikada.metadata" (list $ $name) }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{ $metadata }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{ $metadata }}
+  annotations: {{ toJson $values.service.annotations }}
+spec:
+  type: {{ $values.service.type }}
+  selector: {app: {{ $name }} }
+  ports:
+  - port: {{ if eq $type "ingress" }}10001{{ else }}10002{{ end }}
+---
+{{ include "ikada.disruptionBudget" (list $ $name) }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{ $metadata }}
+spec:
+  replicas: {{ $values.replicas }}
+  strategy:
+    rollingUpdate: {maxUnavailable: 0}
+  selector:
+    matchLabels: {app: {{ $name }} }
+  template:
+    metadata:
+      labels: {app: {{ $name }}, app.kubernetes.io/part-of: ikada}
+      annotations:
+        kuma.io/{{ $type }}: enabled
+        {{- range $key, $value := $values.annotations }}
+        {{ quote $key }}: {{ quote $value }}
+        {{- end }}
+    spec:
+      {{ include "ikada.pod" (list $ $name 5678) }}
+      # The proxy drains for 30 seconds.
+      terminationGracePeriodSeconds: 40
+      containers:
+      - name: {{ $type }}
+        image: {{ include "ikada.image" (list $ "ikada-dp") | quote }}
+        args: [run]
+        {{ include "ikada.container" $ }}
+        resources: {{ toJson $values.resources }}
+        startupProbe: {httpGet: {path: /ready, port: 9902}, periodSeconds: 2, timeoutSeconds: 3, failureThreshold: 300}
+        readinessProbe: {httpGet: {path: /ready, port: 9902}, periodSeconds: 5, timeoutSeconds: 3}
+        env:
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name} } }
+        - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace} } }
+        - {name: KUMA_CONTROL_PLANE_URL, value: "https://{{ $.Values.controlPlane.service.name }}.{{ $.Release.Namespace }}:5678"}
+        - {name: KUMA_CONTROL_PLANE_CA_CERT_FILE, value: /etc/ikada/ca.crt}
+        - {name: KUMA_DATAPLANE_RUNTIME_TOKEN_PATH, value: /var/run/secrets/kubernetes.io/serviceaccount/token}
+        - {name: KUMA_DATAPLANE_PROXY_TYPE, value: {{ $type }} }
+        volumeMounts:
+        - {name: ca, mountPath: /etc/ikada, readOnly: true}
+        - {name: tmp, mountPath: /tmp}
+      volumes:
+      # The Pod starts when the control plane has written this key.
+      - {name: ca, configMap: {name: ikada-control-plane-ca, items: [{key: ca.crt, path: ca.crt}]} }
+      - {name: tmp, emptyDir: {} }
+{{- end }}
+{{- end }}

@@ -1,0 +1,110 @@
+# The release's namespace is the system namespace. A cluster can have one zone, and a global in another namespace.
+global:
+  image:
+    # The registry to which you pushed the images ikada-cp and ikada-dp of `make packages`. If empty, the nodes must have them already.
+    registry: ""
+    # If empty, it is the version of the chart.
+    tag: ""
+  # Names of Secrets, for the Pods of this chart. Pods with a sidecar need their own.
+  imagePullSecrets: []
+
+controlPlane:
+  # Either zone or global. A global has no custom resources and no webhooks, and you manage it with ikadactl.
+  mode: zone
+  # The name of this zone. It cannot change after the zone has joined a global.
+  zone: default
+  # The global's address, as grpcs://HOST:5685, and a Secret with the zone's token in `token` and the global's CA in `ca.crt`.
+  kdsGlobalAddress: ""
+  kdsSecret: ""
+  # Before you lower this, run `ikadactl cluster remove` for each node that goes. Delete its claim afterwards.
+  replicas: 3
+  service:
+    # Sidecars keep this name until their Pod is replaced.
+    name: ikada-control-plane
+  # A Service for VMs (port 5678) or zones (5685) outside the cluster.
+  externalService:
+    enabled: false
+    type: LoadBalancer
+    annotations: {}
+    # The DNS names and addresses at which they reach it. The control plane adds them to its certificate.
+    names: []
+  # Kubernetes does not allow you to change the volumes of an installed StatefulSet.
+  storage:
+    size: 10Gi
+    className: ""
+  # Each node writes backups to a second volume. They contain the keys of all meshes.
+  backups:
+    enabled: true
+    size: 10Gi
+    className: ""
+    # A claim that all nodes share, in place of a volume for each.
+    existingClaim: ""
+  # The configuration file of ikada-cp.
+  config:
+    apiServer:
+      http:
+        interface: 127.0.0.1
+      unixSocket: /run/ikada-cp/api.sock
+      authn:
+        anonymousAccess: none
+        localhostIsAdmin: false
+    multizone:
+      global:
+        kds:
+          auth:
+            type: zoneToken
+    runtime:
+      kubernetes:
+        injector:
+          # An application starts when its sidecar has passed these probes.
+          sidecarContainer:
+            startupProbe:
+              initialDelaySeconds: 0
+              periodSeconds: 1
+              failureThreshold: 120
+            readinessProbe:
+              initialDelaySeconds: 0
+  # Variables of ikada-cp. Write them as KUMA_…, since the chart sets some IKADA_… itself.
+  envVars: {}
+  # Names of Secrets that `config` refers to. Each is mounted at /etc/ikada-secrets/NAME.
+  secrets: []
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+gateways:
+  # Deploys MeshGatewayInstances and serves Gateway API. The control plane may then write Deployments and Services, and read Secrets, in all namespaces.
+  enabled: false
+  # The name of a GatewayClass to create, such as kuma. The cluster must have the CRDs of Gateway API for that.
+  className: ""
+
+# The zone ingress receives calls from other zones.
+ingress:
+  enabled: false
+  replicas: 2
+  service:
+    type: LoadBalancer
+    annotations: {}
+  # For the Pods, such as kuma.io/ingress-public-address and kuma.io/ingress-public-port.
+  annotations: {}
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi
+
+# The zone egress carries calls that leave the zone.
+egress:
+  enabled: false
+  replicas: 2
+  service:
+    type: ClusterIP
+    annotations: {}
+  annotations: {}
+  resources:
+    requests:
+      cpu: 50m
+      memory: 64Mi

@@ -1,0 +1,80 @@
+# A mesh with mTLS, and a namespace in which `client` may call `web` and `stranger` may not.
+apiVersion: kuma.io/v1alpha1
+kind: Mesh
+metadata:
+  name: default
+spec:
+  meshServices: {mode: Exclusive}
+  mtls:
+    enabledBackend: ca-1
+    backends: [{name: ca-1, type: builtin}]
+---
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: shop
+  labels: {kuma.io/sidecar-injection: enabled}
+---
+apiVersion: kuma.io/v1alpha1
+kind: MeshTrafficPermission
+metadata: {name: web, namespace: shop}
+spec:
+  targetRef: {kind: Dataplane, labels: {app: web}}
+  from:
+  - targetRef: {kind: MeshSubset, tags: {app: client}}
+    default: {action: Allow}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web, namespace: shop}
+spec:
+  selector: {app: web}
+  ports: [{port: 8080, appProtocol: http}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web, namespace: shop}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      containers:
+      - name: web
+        image: busybox:1.37
+        command:
+        - /bin/sh
+        - -c
+        - |
+          mkdir -p /www/cgi-bin
+          cat > /www/cgi-bin/index.cgi <<'END'
+          #!/bin/sh
+          caller=${HTTP_X_FORWARDED_CLIENT_CERT#*URI=}
+          printf 'Content-Type: text/plain\r\n\r\n%s answers %s\n' "$(hostname)" "${caller%%;*}"
+          END
+          chmod +x /www/cgi-bin/index.cgi
+          trap exit TERM
+          httpd -f -p 8080 -h /www & wait
+        readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 3, timeoutSeconds: 3}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: client, namespace: shop}
+spec:
+  selector: {matchLabels: {app: client}}
+  template:
+    metadata: {labels: {app: client}}
+    spec:
+      containers:
+      - {name: client, image: "busybox:1.37", command: [/bin/sh, -c, "trap exit TERM; sleep 2147483647 & wait"]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: stranger, namespace: shop}
+spec:
+  selector: {matchLabels: {app: stranger}}
+  template:
+    metadata: {labels: {app: stranger}}
+    spec:
+      containers:
+      - {name: stranger, image: "busybox:1.37", command: [/bin/sh, -c, "trap exit TERM; sleep 2147483647 & wait"]}

@@ -1,0 +1,120 @@
+//! The cases for what is derived from Pods and Services, and for the bypass to the API server.
+
+use super::Case;
+use anyhow::Context;
+use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, generate_base, json::to_value};
+use ikada_k8s_resources::write;
+use ikada_k8s_workloads::{Cache, Draft, Present, Settings, Target};
+use ikada_model::{Json, Key, Kind, Labels, ProxyKind, Resource, labels};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn cache<'a>(case: &Case, objects: impl IntoIterator<Item = &'a Value>) -> Cache {
+    let mut cache = Cache::new(Settings::read(case.zone(), &case.settings));
+    objects.into_iter().for_each(|object| cache.apply(text(&object["kind"]), object));
+    cache.take_changes(&case.world());
+    cache
+}
+
+fn object(case: &Case, present: Present) -> anyhow::Result<Value> {
+    let wanted = present.wanted.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
+    let mut object = write(&case.zone().system_namespace, &wanted.resource(), &Value::Null);
+    object["status"] = present.status.map(|status| status.parsed()).unwrap_or_default();
+    object["metadata"]["ownerReferences"] = present.owner.iter().map(|owner| json!({"kind": owner.kind, "name": owner.name})).collect();
+    // The cases show a MeshService before it gets the default of its schema.
+    if wanted.key.kind == Kind::MeshService {
+        object["spec"]["state"] = Value::Null;
+    }
+    Ok(object)
+}
+
+pub fn proxy(case: &Case) -> anyhow::Result<Value> {
+    let kind = match case.function.as_str() {
+        "zone-ingress" => ProxyKind::Ingress,
+        "zone-egress" => ProxyKind::Egress,
+        _ => ProxyKind::Dataplane,
+    };
+    let previous = case.input.get("previous").map(|previous| {
+        let all: Labels = serde_json::from_value(previous["metadata"]["labels"].clone()).unwrap_or_default();
+        Resource::new(Key::new(kind.resource(), "", ""), Json::from_value(&previous["spec"])).with_labels(all)
+    });
+    let services = case.input["services"].as_array().cloned().unwrap_or_default();
+    match cache(case, case.objects()).convert_pod(kind, &case.input["pod"], &services) {
+        // The cases show the result of the conversion, also where validation rejects it afterwards.
+        Ok(draft) => {
+            let resource = draft.unvalidated(&case.zone(), previous.as_ref()).map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
+            let mut of_kuma = Labels::clone(&resource.labels);
+            of_kuma.retain(|key, _| !key.starts_with(labels::CLUSTER_IP_PREFIX));
+            Ok(write(&case.zone().system_namespace, &resource.with_labels(of_kuma), &Value::Null))
+        }
+        Err(error) => Ok(json!({"error": error})),
+    }
+}
+
+pub fn owner_name(case: &Case) -> anyhow::Result<Value> {
+    let (kind, name) = cache(case, case.objects()).owner_of(&case.input["pod"]);
+    Ok(json!({"name": name, "kind": kind}))
+}
+
+fn is_subject(case: &Case, object: &Value) -> bool {
+    let (subject, meta) = (&case.input["subject"], &object["metadata"]);
+    meta["namespace"] == subject["namespace"] && [&meta["name"], &meta["labels"][labels::SERVICE_NAME]].contains(&&subject["name"])
+}
+
+pub fn of_service(case: &Case) -> anyhow::Result<Value> {
+    let kind = if case.function == "meshservice" { Kind::MeshService } else { Kind::MeshZoneAddress };
+    let (world, cache) = (case.world(), cache(case, case.objects().iter().filter(|o| o["kind"] != "Service" || is_subject(case, o))));
+    let mut items: Vec<Value> = case.objects().iter().filter(|o| o["kind"] == kind.name() && !is_subject(case, o)).cloned().collect();
+    for key in cache.keys().filter(|key| key.kind == kind) {
+        if let Target::Present(present) = cache.get(key, &world) {
+            items.push(object(case, *present)?);
+        }
+    }
+    Ok(json!({"items": items}))
+}
+
+pub fn workload(case: &Case) -> anyhow::Result<Value> {
+    let subject = &case.input["subject"];
+    let names_it = |meta: &Value| ["labels", "annotations"].iter().any(|field| meta[field][labels::WORKLOAD] == subject["name"]);
+    let of_namespace = case.objects().iter().filter(|o| o["kind"] == "Dataplane" && o["metadata"]["namespace"] == subject["namespace"]);
+    let meshes = of_namespace.filter(|dataplane| names_it(&dataplane["metadata"])).map(|dataplane| text(&dataplane["mesh"]));
+    let is_derived = |o: &Value| is_subject(case, o) && o["metadata"]["labels"][labels::MANAGED_BY] == labels::KUBERNETES_CONTROLLER;
+    let mut items: Vec<Value> = case.objects().iter().filter(|o| o["kind"] == "Workload" && !is_derived(o)).cloned().collect();
+    let draft = Draft::workload(text(&subject["namespace"]), text(&subject["name"]), meshes);
+    if let Some(draft) = draft.filter(|_| !items.iter().any(|other| is_subject(case, other))) {
+        items.push(object(case, draft.over(&case.zone(), None))?);
+    }
+    Ok(json!({"items": items}))
+}
+
+pub fn bypass(case: &Case) -> anyhow::Result<Value> {
+    let (server, world) = (&case.input["apiServer"], case.world());
+    let api_server = SocketAddr::new(text(&server["address"]).parse()?, server["port"].as_u64().context("no port")?.try_into()?);
+    let redirects = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+    let spec = Json::from_value(&json!({"networking": {"address": "10.0.0.1", "transparentProxying": redirects}}));
+    let of_pod = Labels::from([(labels::KUBERNETES_UID.to_owned(), "1".to_owned())]);
+    let dataplane = Resource::new(Key::new(Kind::Dataplane, "default", "pod"), spec).with_labels(of_pod);
+    let (metadata, secrets) = (ProxyMetadata::from_json(&json!({"features": case.input["features"]})), ProxySecrets::dummy());
+    let generated = |api_server| {
+        let settings = ikada_envoy::Settings { api_server, ..Default::default() };
+        generate_base(&ProxyContext {
+            world: &world,
+            dataplane: &dataplane,
+            metadata: &metadata,
+            settings: &settings,
+            secrets: &secrets,
+            include_shadow: false,
+        })
+    };
+    let (without, mut resources) = (generated(None)?, Vec::new());
+    for added in generated(Some(api_server))?.into_iter().filter(|resource| !without.contains(resource)) {
+        let mut resource = to_value(added.type_url, &added.bytes)?;
+        resource["@type"] = added.type_url.into();
+        resources.push(json!({"name": &*added.name, "resource": resource}));
+    }
+    Ok(json!({"resources": resources}))
+}
