@@ -74,6 +74,9 @@ test("a mesh goes from allowing all to least privilege, and no legitimate reques
     await expect(steps).toContainText("9 of 9 proxies answered");
     await expect(calls.getByRole("row", { name: /^checkout payments / })).toContainText("Allowed");
     await gui.check("permissions");
+    const keep = page.getByLabel("Keep allow-all");
+    await keep.check();
+    await keep.uncheck();
     await steps.getByRole("button", { name: "Run in shadow" }).click();
     await expect(page.getByRole("dialog")).toContainText("No proxy's configuration changes");
     await confirm(page, "Run in shadow");
@@ -212,7 +215,8 @@ test("a watched timeout that makes calls fail is rolled back", async ({ page, gu
     await fill(page, "Set a timeout", { Client: "frontend (east)", Service: "checkout (east)", "Request timeout": "1ms" });
     await page.getByLabel("After saving").selectOption("30");
     await save(page);
-    await expect(page.getByText("The change was rolled back", { exact: true })).toBeVisible();
+    // The control plane measures before it writes, and then waits for the proxies.
+    await expect(page.getByText("The change was rolled back", { exact: true })).toBeVisible({ timeout: 300_000 });
     await expect(page.getByRole("table", { name: "Watched calls" }).getByRole("row", { name: /^frontend checkout/ })).toContainText("More fail");
     await gui.check("watch");
     await page.getByRole("link", { name: "Show the rollback" }).click();

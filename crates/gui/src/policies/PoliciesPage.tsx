@@ -17,7 +17,7 @@ import { HistoryTable } from "./HistoryTable";
 import { historyLink } from "./links";
 import { displayName, useAccess } from "./ownership";
 import { CreateButton } from "./ResourceActions";
-import { useRecentWrites } from "./recent";
+import { NO_WRITES, useRecentWrites } from "./recent";
 import { appliesTo, type Policy, PURPOSES, sentence, traffic } from "./summary";
 
 function useEffects(mesh: string, type?: string) {
@@ -174,7 +174,7 @@ function Summary({ mesh }: { mesh: string }) {
       <WithoutEffect mesh={mesh} />
       <Card flush title="Recent changes" actions={<Link to={historyLink({ mesh })}>All changes</Link>}>
         <Loaded query={changes}>
-          {(writes) => <HistoryTable entries={writes.map(({ entry, others }) => ({ ...entry, others }))} mesh={mesh} />}
+          {(writes) => (writes.length ? <HistoryTable entries={writes.map(({ entry, others }) => ({ ...entry, others }))} mesh={mesh} /> : NO_WRITES)}
         </Loaded>
       </Card>
     </div>

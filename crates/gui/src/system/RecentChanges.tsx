@@ -2,8 +2,8 @@ import { Minus, Pencil, Plus } from "lucide-react";
 import { Link } from "react-router";
 import { plural } from "../format";
 import { revisionLink } from "../policies/links";
-import { useRecentWrites, type Write } from "../policies/recent";
-import { Card, Empty, Loaded, ResourceLink, Time } from "../ui";
+import { NO_WRITES, useRecentWrites, type Write } from "../policies/recent";
+import { Card, Loaded, ResourceLink, Time } from "../ui";
 
 const SHOWN = 8;
 const LOOKS = { created: [Plus, "ok"], updated: [Pencil, "info"], deleted: [Minus, "bad"], earlier: [Pencil, "neutral"] } as const;
@@ -43,7 +43,7 @@ export function RecentChanges() {
               ))}
             </ul>
           ) : (
-            <Empty title="Nobody has changed anything lately">Each write of a mesh or a policy appears here, with its author.</Empty>
+            NO_WRITES
           )
         }
       </Loaded>

@@ -85,6 +85,9 @@ export function PermittedCallers(props: Props) {
             sample?.inbounds.map(({ port, sections }, _, all) => (
               <div key={port.name}>
                 {all.length > 1 && <h3 className="card-body">{portTitle(port)}</h3>}
+                {!sections.some(({ kind }) => PERMISSIONS.includes(kind)) && (
+                  <Empty title="Every client may call it">Permissions need mTLS, which this inbound does not have.</Empty>
+                )}
                 {PERMISSIONS.map((kind) => {
                   const own = sections.filter((section) => section.kind === kind);
                   return own.length > 0 && <SettingsTable key={kind} kind={kind} sections={own} />;
@@ -155,6 +158,7 @@ function OnItsClients({ service }: Props) {
   const error = lists.find((list) => list.error)?.error;
   const rows = lists
     .flatMap(({ data = [] }) => data)
+    .filter(({ labels }) => labels?.["kuma.io/effect"] !== "shadow")
     .flatMap((policy) => {
       const references = policy.spec?.to?.map(({ targetRef }) => targetRef ?? {}) ?? [];
       const isNamed = references.some((reference) => names(reference, service, policy));
@@ -164,7 +168,7 @@ function OnItsClients({ service }: Props) {
     <Card
       flush
       title="Policies of its clients"
-      description="They configure the calls to this service, or to every service. Legacy policies are not listed."
+      description="They configure the calls to this service, or to every service. Shadow and legacy policies are not listed."
     >
       {error ? (
         <ErrorState error={error} />

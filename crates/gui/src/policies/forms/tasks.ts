@@ -73,7 +73,9 @@ export function policyFor(
   if (task === "retry") return { type, spec: outgoing({ default: retries(protocol, values) }) };
   if (task === "split") {
     const [share, own] = [Number(values.share), port ?? service.ports[0]];
-    const backendRefs = [backend(service, own, 100 - share, values.tag), backend(other ?? service, own, share, values.otherTag)];
+    // The form hides the tags once the share goes to another service, but it keeps their values.
+    const tags: Input["values"] = other && other !== service ? {} : values;
+    const backendRefs = [backend(service, own, 100 - share, tags.tag), backend(other ?? service, own, share, tags.otherTag)];
     const matches = isHttp(protocol) ? [{ path: { type: "PathPrefix", value: "/" } }] : undefined;
     return { type: matches ? type : "MeshTCPRoute", spec: outgoing({ rules: [{ matches, default: { backendRefs } }] }) };
   }

@@ -59,7 +59,9 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
         {label}
       </Button>
     );
-  const outcome = `${denied ? plural(denied, "call") : "No call that was seen"} would have been denied.${unknown ? ` That is unknown for ${plural(unknown, "call")}.` : ""}`;
+  const outcome = calls.length
+    ? `${denied ? plural(denied, "call") : "No call that was seen"} would have been denied.${unknown ? ` That is unknown for ${plural(unknown, "call")}.` : ""}`
+    : "No call was seen, so its effect is unknown.";
   const shadow = {
     notStarted: batch ? "Store the proposal as shadow policies, which deny nothing. Then leave it for a while." : plan.refusal,
     shadow: `The proposal has been in shadow for ${duration((shadowSeconds ?? 0) * 1000)}. ${outcome}`,
@@ -99,7 +101,13 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
 
 /** The permissions that allow every client. Those in `keep` are no longer among the plan's. */
 function Replaced({ mesh, plan, keep, onKeep }: { mesh: string; plan: Plan; keep: string[]; onKeep: (names: string[]) => void }) {
-  const all = [...plan.replaced, ...plan.kept.filter(({ name }) => keep.includes(name))].sort((a, b) => a.name.localeCompare(b.name));
+  // The plan stays that of the previous choice until the proxies have been read again.
+  const [offered, setOffered] = useState<string[]>([]);
+  const all = [...plan.replaced, ...plan.kept.filter(({ name }) => offered.includes(name))].sort((a, b) => a.name.localeCompare(b.name));
+  const choose = (name: string, isKept: boolean) => {
+    setOffered([...offered, name]);
+    onKeep(isKept ? [...keep, name] : keep.filter((one) => one !== name));
+  };
   if (!all.length) return null;
   return (
     <Card title="Permissions that allow every client" description="Enforcing removes them, or that part of them. All other permissions stay.">
@@ -109,11 +117,7 @@ function Replaced({ mesh, plan, keep, onKeep }: { mesh: string; plan: Plan; keep
             <ResourceLink to={{ type, mesh, name }} /> <span className="muted">{type}</span>
           </p>
           <label className="row">
-            <input
-              type="checkbox"
-              checked={keep.includes(name)}
-              onChange={({ target }) => onKeep(target.checked ? [...keep, name] : keep.filter((one) => one !== name))}
-            />
+            <input type="checkbox" checked={keep.includes(name)} onChange={({ target }) => choose(name, target.checked)} />
             Keep<span className="sr-only"> {name}</span>
           </label>
         </div>
@@ -145,9 +149,7 @@ function Content({ mesh }: { mesh: string }) {
         <RefreshCw />
         {query.isFetching ? "Reading…" : "Read again"}
       </Button>
-      <span className="muted">
-        <Time value={query.dataUpdatedAt} />
-      </span>
+      <span className="muted">{query.dataUpdatedAt > 0 && <Time value={query.dataUpdatedAt} />}</span>
     </>
   );
   if (query.error instanceof ApiError && query.error.status === 409) {

@@ -50,7 +50,13 @@ function Calls({ plan, onAllow }: Props) {
         { header: "When enforced", cell: ({ status }) => <Status tone={STATUSES[status][1]}>{STATUSES[status][0]}</Status> },
         { header: "", cell: remedy },
       ]}
-      empty={<Empty title="No call was seen">A proxy counts its calls from the start of its Envoy. Send traffic, and read the proxies again.</Empty>}
+      empty={
+        plan.proxies.length > 0 && plan.proxies.every(({ error }) => error) ? (
+          <Empty title="No proxy could be read">Their calls are unknown. The list of proxies gives the reason for each.</Empty>
+        ) : (
+          <Empty title="No call was seen">A proxy counts its calls from the start of its Envoy. Send traffic, and read the proxies again.</Empty>
+        )
+      }
     />
   );
 }

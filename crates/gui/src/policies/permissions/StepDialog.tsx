@@ -1,4 +1,4 @@
-import { useQuery } from "@tanstack/react-query";
+import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, ok, type Schemas } from "../../api/client";
 import { Loading, Notice } from "../../ui";
@@ -15,6 +15,7 @@ export function usePlan(mesh: string, step: Step, keep: string[]) {
   return useQuery({
     queryKey: ["permissions", mesh, query],
     queryFn: ({ signal }) => ok(api.GET("/meshes/{mesh}/_permissions", { params: { path: { mesh }, query }, signal })),
+    placeholderData: keepPreviousData,
     ...ONCE,
   });
 }

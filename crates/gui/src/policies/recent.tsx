@@ -2,6 +2,7 @@
 
 import { api, ok, type Schemas } from "../api/client";
 import { useLive } from "../live/hooks";
+import { Empty } from "../ui";
 
 export interface Write {
   /** The first change of the revision. */
@@ -10,22 +11,24 @@ export interface Write {
   others: number;
 }
 
-/** A page ends with a whole revision, so one large batch can fill it. */
-const MAX_PAGES = 4;
+/** One large batch can fill the first page, and so can the services that the control plane generates. */
+const PAGE_SIZES = [50, 1000];
+
+export const NO_WRITES = <Empty title="No recent change of a user was found">What the control plane writes itself is only among all changes.</Empty>;
 
 /** What the control plane writes itself is left out, because it would displace the changes of people. */
 export function useRecentWrites(limit: number, mesh?: string) {
   const read = async (signal: AbortSignal) => {
     const writes = new Map<number, Write>();
     let before: number | undefined;
-    for (let page = 0; page < MAX_PAGES && writes.size < limit; page++) {
-      const { items, nextBefore } = await ok(api.GET("/_history", { params: { query: { mesh, before, size: 50 } }, signal }));
+    for (const size of PAGE_SIZES) {
+      const { items, nextBefore } = await ok(api.GET("/_history", { params: { query: { mesh, before, size } }, signal }));
       for (const entry of items.filter(({ source }) => source !== "controlPlane")) {
         const first = writes.get(entry.revision);
         if (first) first.others++;
         else writes.set(entry.revision, { entry, others: 0 });
       }
-      if (!nextBefore) break;
+      if (!nextBefore || writes.size >= limit) break;
       before = nextBefore;
     }
     return [...writes.values()].slice(0, limit);
