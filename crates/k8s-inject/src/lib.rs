@@ -96,6 +96,16 @@ fn find_sidecar(pod: &Value) -> Option<&Value> {
     list(&pod["spec"]["initContainers"]).iter().chain(list(&pod["spec"]["containers"])).find(|container| container["name"] == SIDECAR)
 }
 
+/// The Pod Security level `restricted` wants two fields on the Pod or on each container. If the Pod has them on its containers, so must ours.
+fn restrict_like(spec: &Value, container: &mut Value) {
+    for (key, value) in [("runAsNonRoot", json!(true)), ("seccompProfile", json!({"type": "RuntimeDefault"}))] {
+        let has = |owner: &Value| !owner["securityContext"][key].is_null();
+        if !has(spec) && !has(container) && list(&spec["containers"]).iter().any(has) {
+            *json::field(json::field(container, "securityContext"), key) = value;
+        }
+    }
+}
+
 impl Injector {
     /// The ContainerPatches of a Pod, in their order. A Pod that names too many is rejected without them.
     pub fn patch_names(&self, pod: &Value) -> Vec<String> {
@@ -177,7 +187,11 @@ impl Injector {
         }
         let sidecar = sidecar::finish(&plan, spec, Annotations(&given))?;
         let init = plan.init.map(|init| patches::apply(init, &plan.patches, "initPatch")).transpose()?;
-        items(spec, "initContainers").splice(..0, init.into_iter().chain([sidecar]));
+        let mut added = Vec::from_iter(init.into_iter().chain([sidecar]));
+        if self.settings.cni_enabled {
+            added.iter_mut().for_each(|container| restrict_like(spec, container));
+        }
+        items(spec, "initContainers").splice(..0, added);
         items(spec, "volumes").extend(plan.volumes);
 
         let metadata = json::field(&mut pod, "metadata");

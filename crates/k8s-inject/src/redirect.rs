@@ -133,6 +133,12 @@ impl Injector {
             })
         };
         if settings.cni_enabled {
+            // The plugin cannot read a Pod's ConfigMap, and would prefer a file that the Pod has brought to the annotations that are set here.
+            let unsupported = if self.config_map().is_some() { OWN_CONFIG_MAP } else { CONFIG };
+            if given.text(unsupported).is_some_and(|value| unsupported == CONFIG || !value.is_empty()) {
+                return Err(format!("annotation {unsupported:?} is not supported with the CNI plugin"));
+            }
+            plan.own_variables.extend((!has_inbound).then(|| ("IKADA_DP_REQUIRE_RULES", "true".to_owned())));
             plan.annotations.insert("k8s.v1.cni.cncf.io/networks".to_owned(), "kuma-cni".to_owned());
             let args = ["--config-file=/tmp/.kumactl".to_owned()].into_iter().chain(of_validation).collect();
             let mut validation = container("kuma-validation", "transparent-proxy-validator", sidecar::VOLUME, args);

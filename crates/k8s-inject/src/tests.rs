@@ -131,6 +131,22 @@ fn a_config_map_lies_between_the_settings_and_the_annotations() {
 }
 
 #[test]
+fn with_the_cni_plugin_a_pod_stays_restricted_and_checks_its_rules() {
+    let injector = injector(&[("RUNTIME_KUBERNETES_INJECTOR_CNI_ENABLED", "true")]);
+    let inject = |pod: &Value| injector.inject(pod, &context(json!({}))).map(|pod| list(&pod.unwrap()["spec"]["initContainers"]).to_vec());
+    let mut restricted = pod(json!({}));
+    restricted["spec"]["containers"][0]["securityContext"] = json!({"runAsNonRoot": true, "seccompProfile": {"type": "Localhost"}});
+    let added = inject(&restricted).unwrap();
+    assert_eq!(Vec::from_iter(added.iter().map(|container| container["name"].as_str().unwrap())), ["kuma-validation", SIDECAR]);
+    for security in added.iter().map(|container| &container["securityContext"]) {
+        assert_eq!((&security["runAsNonRoot"], &security["seccompProfile"]["type"]), (&json!(true), &json!("RuntimeDefault")));
+    }
+    let gateway = inject(&pod(json!({"kuma.io/gateway": "enabled"}))).unwrap();
+    assert!(list(&gateway[0]["env"]).contains(&json!({"name": "IKADA_DP_REQUIRE_RULES", "value": "true"})));
+    assert!(inject(&pod(json!({"traffic.kuma.io/transparent-proxy-config": "{}"}))).unwrap_err().contains("not supported"));
+}
+
+#[test]
 fn a_sidecar_is_outdated_only_by_what_would_change_it() {
     let (before, plain) = (injector(&[]), context(json!({})));
     let running = |annotations| RunningPod::of(&before.inject(&pod(annotations), &plain).unwrap().unwrap()).unwrap();
