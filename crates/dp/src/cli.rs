@@ -1,6 +1,7 @@
 //! Flags and environment variables. Every `KUMA_…` variable can also be written `IKADA_…`, which takes precedence. Flags override both.
 
 use crate::{
+    cni::installer::Installer,
     first_use::LoadServices,
     flags::Switch,
     join::args::{Join, Leave},
@@ -81,6 +82,9 @@ pub enum Installed {
     /// Fail unless a CNI plugin has installed the rules of this Pod
     #[command(hide = true)]
     TransparentProxyValidator(Validate),
+    /// Keep the CNI plugin installed on this node, as a Pod of the DaemonSet ikada-cni
+    #[command(hide = true)]
+    Cni(Installer),
 }
 
 /// What `uninstall` takes.

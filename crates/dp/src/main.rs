@@ -1,6 +1,6 @@
 //! `ikada-dp` replaces `kuma-dp`. It fetches a proxy's bootstrap configuration from the control plane, runs Envoy with it, and drains Envoy
 //! on a stop (`run`). Beside Envoy it serves readiness, DNS and metrics, and forwards access logs and traces (`services`). It also installs
-//! the firewall rules for transparent proxying (`redirect`), and sets up a machine from a token (`join`).
+//! the firewall rules for transparent proxying (`redirect`), also as a CNI plugin (`cni`), and sets up a machine from a token (`join`).
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
@@ -10,6 +10,7 @@ mod admin;
 mod bootstrap;
 mod cli;
 mod clone;
+mod cni;
 mod control_plane;
 mod dns;
 mod dynamic;
@@ -58,6 +59,9 @@ const USER_AGENT: &str = "ikada-dp";
 static ALLOCATOR: ikada_rego::Metered = ikada_rego::Metered;
 
 fn main() -> ExitCode {
+    if cni::plugin::is_called() {
+        return cni::plugin::run();
+    }
     let cli = match cli::parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(e) => e.exit(),
@@ -87,6 +91,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             Command::Completion { shell } => completion(shell),
             Command::Drain => pod::drain().await,
             Command::Install(Installed::TransparentProxyValidator(args)) => redirect::validator::validate(&args),
+            Command::Install(Installed::Cni(installer)) => installer.run().await,
             Command::Wait(args) => wait::run(&args).await,
             Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),
             Command::Uninstall(Uninstalled::TransparentProxy(args)) => redirect::uninstall(&args),

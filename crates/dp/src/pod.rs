@@ -5,6 +5,7 @@
 
 use crate::{
     admin::{self, AdminAddress},
+    flags::Switch,
     net::accept_all,
     prepare::listen_privately,
 };
@@ -37,6 +38,9 @@ pub struct Pod {
     /// The only paths that the probe proxy serves.
     #[arg(long, hide = true, env = "IKADA_DP_PROBES", value_delimiter = ',')]
     pub probes: Vec<String>,
+    /// The proxy does not start unless the CNI plugin has installed the Pod's rules.
+    #[arg(long, hide = true, env = "IKADA_DP_REQUIRE_RULES", switch = false)]
+    pub require_rules: bool,
 }
 
 impl crate::cli::Run {

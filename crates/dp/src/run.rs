@@ -69,6 +69,9 @@ enum Came {
 /// Anything before Envoy runs, and Envoy's own end.
 pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
     let signals = Signals::listen(args.hot_restart)?;
+    if args.pod.require_rules {
+        crate::redirect::validator::require_rules().await?;
+    }
     let binary = envoy::find(&args.binary_path)?;
     let handover = match (args.hot_restart, &args.work_dir) {
         (true, Some(dir)) => Some(Handover::begin(dir, args.reload_step)?),

@@ -105,6 +105,12 @@ pub fn install(args: &Install) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Installs the rules in the network namespace of a new Pod, which this process has entered. It uses the node's programs, and none of its users.
+pub fn install_in_pod(config: &Config, proxy_user: u32) -> anyhow::Result<()> {
+    let steps = installation(config, &Machine { proxy_user, ..Machine::default() }, working_firewall().context(NO_FIREWALL)?)?;
+    steps.iter().try_for_each(|step| step.run().map(drop))
+}
+
 /// A failure leaves the rest of the machine working, and nothing exposed.
 fn open_bridges(machine: &Machine) {
     if let Err(e) = containers::open_only(&machine.bridges) {

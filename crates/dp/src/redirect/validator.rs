@@ -1,7 +1,13 @@
 //! `install transparent-proxy-validator`: fails unless a CNI plugin has installed the rules of this Pod. It runs as the proxy's user.
 
-use super::config::{self, Config, FamilyMode};
-use crate::host::{self, Family};
+use super::{
+    config::{self, Config, FamilyMode},
+    watch,
+};
+use crate::{
+    host::{self, Family},
+    net::within,
+};
 use anyhow::{Context, bail};
 use clap::Args;
 use serde_json::json;
@@ -13,6 +19,7 @@ use std::{
 
 const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(1);
+const ADVICE: &str = "the Pod started without the CNI plugin. Delete the Pod when ikada-cni in kube-system is ready on its node";
 
 /// The flags of `kuma-validation`.
 #[derive(Debug, Args)]
@@ -35,15 +42,23 @@ pub struct Validate {
 fn check(address: IpAddr, config: &Config) -> anyhow::Result<()> {
     let inbound = &config.redirect.inbound;
     let any = if address.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-    let _listener = TcpListener::bind((any, inbound.port)).with_context(|| format!("cannot listen on port {}", inbound.port))?;
+    let listener = TcpListener::bind((any, inbound.port)).with_context(|| format!("cannot listen on port {}", inbound.port))?;
+    listener.set_nonblocking(true)?;
     for _ in 0..ATTEMPTS {
         let unused = TcpListener::bind((address, 0))?.local_addr()?.port();
-        if TcpStream::connect_timeout(&SocketAddr::new(address, unused), PAUSE).is_ok() {
+        // A socket that happens to get this port connects to itself, so only the listener can tell.
+        if TcpStream::connect_timeout(&SocketAddr::new(address, unused), PAUSE).is_ok() && listener.accept().is_ok() {
             return Ok(());
         }
         std::thread::sleep(PAUSE);
     }
-    bail!("connections to {address} are not redirected to port {}: check the CNI plugin on this node, then delete the Pod", inbound.port)
+    bail!("connections to {address} are not redirected to port {}: {ADVICE}", inbound.port)
+}
+
+/// The check of a gateway's sidecar. Nothing inbound is redirected there, so its Pod has no `kuma-validation`.
+pub async fn require_rules() -> anyhow::Result<()> {
+    anyhow::ensure!(within(PAUSE * ATTEMPTS, watch::are_in_force()).await?, "the Pod's connections are not redirected: {ADVICE}");
+    Ok(())
 }
 
 pub fn validate(args: &Validate) -> anyhow::Result<()> {
