@@ -2,7 +2,7 @@
 
 Usage: tests/kubernetes [SCENARIO...]
 
-`install` comes first, and the last two remove the zone. To run scenarios one at a time, start a cluster with `cluster.py up FOLDER --kubelet`,
+`install` comes first, and `uninstall` removes its zone. The last two install their own. To run scenarios one at a time, start a cluster with `cluster.py up FOLDER --kubelet`,
 and set IKADA_CLUSTER=FOLDER.
 """
 
@@ -21,6 +21,7 @@ from pathlib import Path
 import demo
 import zone
 from cluster import NODE, ROOT, Cluster, Failure, Json, enter, run, until
+from cni import cni
 from zone import BIN, CHART, SYSTEM, ctl
 
 NODES = "statefulset/ikada-control-plane"
@@ -301,7 +302,7 @@ def zones(cluster: Cluster) -> None:
 
 SCENARIOS: dict[str, Callable[[Cluster], None]] = {
     scenario.__name__.replace("_", "-"): scenario
-    for scenario in (install, closed, rollout, job, demo.vm_and_pod, api_server_down, lost_volume, upgrade, no_quorum, restore, uninstall, zones)
+    for scenario in (install, closed, rollout, job, demo.vm_and_pod, api_server_down, lost_volume, upgrade, no_quorum, restore, uninstall, cni, zones)
 }
 
 

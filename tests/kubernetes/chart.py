@@ -26,6 +26,7 @@ EVERYTHING = {
         "tolerations": [{"operator": "Exists"}],
         "priorityClassName": "high",
     },
+    "cni": {"enabled": True, "binDir": "/var/lib/cni, bin", "confDir": "/etc/net.d"},
     "ingress": PROXY,
     "egress": PROXY,
 }

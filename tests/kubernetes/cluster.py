@@ -80,6 +80,7 @@ class Cluster:
         self.kubeconfig = self.folder / "admin.conf"
         # The API server's certificate, which is its own CA.
         self.ca = self.folder / "tls.crt"
+        self.cni_bin, self.cni_conf = self.folder / "cni-bin", self.folder / "cni"
 
     def up(self, kubelet: bool) -> None:
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -236,7 +237,8 @@ class Cluster:
     def start_node(self) -> None:
         addresses = {"type": "host-local", "ranges": [[{"subnet": PODS, "gateway": NODE}]]}
         bridge = {"type": "bridge", "bridge": "pods", "isDefaultGateway": True, "hairpinMode": True, "ipam": addresses}
-        Path("cni/pods.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}))
+        (self.cni_conf / "pods.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}))
+        shutil.copytree(tools.CONTAINERS_DIR / "usr/lib/cni", self.cni_bin, copy_function=os.symlink)
         # The cgroup has no controllers, so limits of CPU and memory have no effect.
         Path("containerd.toml").write_text(f"""version = 2
             plugins."io.containerd.internal.v1.opt".path = "{self.folder}/opt"
@@ -245,7 +247,7 @@ class Cluster:
             disable_cgroup = true
             disable_apparmor = true
             restrict_oom_score_adj = true
-            cni = {{ bin_dir = "{tools.CONTAINERS_DIR}/usr/lib/cni", conf_dir = "{self.folder}/cni" }}
+            cni = {{ bin_dir = "{self.cni_bin}", conf_dir = "{self.cni_conf}" }}
         """)
         kubelet = {
             "apiVersion": "kubelet.config.k8s.io/v1beta1",

@@ -76,6 +76,18 @@ controlPlane:
   tolerations: []
   priorityClassName: ""
 
+# The CNI plugin redirects the traffic of Pods, so that they need no privileged init container.
+cni:
+  # Runs the DaemonSet ikada-cni in kube-system, which then needs the imagePullSecrets too.
+  enabled: false
+  # The nodes' directories of CNI plugins and of network configurations.
+  binDir: /opt/cni/bin
+  confDir: /etc/cni/net.d
+  resources:
+    requests:
+      cpu: 10m
+      memory: 32Mi
+
 gateways:
   # Deploys MeshGatewayInstances and serves Gateway API. The control plane may then write Deployments and Services, and read Secrets, in all namespaces.
   enabled: false

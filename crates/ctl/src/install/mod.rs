@@ -21,6 +21,7 @@ macro_rules! chart {
 const TEMPLATES: &[&str] = &[
     chart!("templates/_helpers.tpl"),
     chart!("templates/rbac.yaml"),
+    chart!("templates/cni.yaml"),
     chart!("templates/control-plane.yaml"),
     chart!("templates/zone-proxies.yaml"),
     chart!("templates/gateways.yaml"),

@@ -115,6 +115,9 @@ spec:
         {{- if $isZone }}
         - {name: IKADA_ENVIRONMENT, value: kubernetes}
         - {name: IKADA_RUNTIME_KUBERNETES_DEPLOY_GATEWAYS, value: {{ quote .Values.gateways.enabled }} }
+        {{- if .Values.cni.enabled }}
+        - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_CNI_ENABLED, value: "true"}
+        {{- end }}
         - {name: IKADA_MULTIZONE_ZONE_NAME, value: {{ quote $cp.zone }} }
         - {name: IKADA_STORE_KUBERNETES_SYSTEM_NAMESPACE, value: {{ quote .Release.Namespace }} }
         - {name: IKADA_RUNTIME_KUBERNETES_CONTROL_PLANE_SERVICE_NAME, value: {{ quote $cp.service.name }} }
