@@ -158,6 +158,25 @@ def the_gateway_decides_about_origins(edge: Edge) -> None:
     contains(edge.why(plain, "--path=/put", "--method=OPTIONS", *asked), "preflight")
 
 
+def each_rule_answers_its_own_preflights(edge: Edge) -> None:
+    plain, redirect = listener("HTTP"), {"type": "RequestRedirect", "requestRedirect": {"hostname": "new.test"}}
+    admin, app = ({"type": "CORS", "cors": {"allowOrigins": [f"https://{name}.test"], "allowCredentials": True}} for name in ("admin", "app"))
+    token = [{"type": "Present", "name": "x-token"}]
+    edge.serve([plain], route(rule("/", admin, headers=token), rule("/", app), rule("/moved", redirect, app)))
+
+    def answers(target: str, headers: dict[str, str]) -> list[tuple[int, str | None]]:
+        found = [edge.ask(plain, target, headers | {"origin": f"https://{name}.test"}) for name in ("admin", "app")]
+        return [(one.status, one.headers.get("access-control-allow-origin")) for one in found]
+
+    preflight, for_app = {"access-control-request-method": "GET"}, [(200, None), (200, "https://app.test")]
+    expect(answers("OPTIONS /", preflight | {"access-control-request-headers": "accept,x-token"}), [(200, "https://admin.test"), (200, None)])
+    expect(answers("OPTIONS /", preflight | {"access-control-request-headers": "x-token-id"}), for_app)
+    expect([answers(f"OPTIONS {path}", preflight) for path in ("/", "/moved")], [for_app, for_app])
+    expect(answers("/moved", {}), [(302, None), (302, "https://app.test")])
+    expect(edge.ask(plain, "/moved", {"origin": "https://app.test"}).headers.get("access-control-allow-credentials"), "true")
+    contains(edge.why(plain, "--path=/other"), "ALLOWED", "route-0")
+
+
 def grpc_web_is_translated(edge: Edge) -> None:
     service, backend = outside("grpc", GRPC_PORT, "grpc")
     off, on = listener("HTTP"), listener("HTTP", grpcWeb=True)
@@ -224,6 +243,7 @@ SHORT: list[Case] = [
     clients_need_a_certificate_of_the_ca,
     listeners_choose_slashes_underscores_and_hsts,
     the_gateway_decides_about_origins,
+    each_rule_answers_its_own_preflights,
     grpc_web_is_translated,
     routes_allow_or_reject_web_sockets,
     connections_reach_a_service_under_an_identity,

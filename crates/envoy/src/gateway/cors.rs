@@ -1,33 +1,105 @@
 //! The CORS filter of a gateway's routes.
 
 use crate::{
-    policies::http_route::matching,
+    policies::http_route::{header, matching},
     wire::{
         encode::pack,
+        headers,
         proto::{boolv, exact},
         resources::{Hcm, http_filter},
     },
 };
 use envoy_types::pb::envoy::{
-    config::route::v3::Route,
+    config::{
+        core::v3::header_value_option::HeaderAppendAction::{AppendIfExistsOrAdd, OverwriteIfExistsOrAdd},
+        route::v3::{HeaderMatcher, Route, RouteAction, RouteMatch, route::Action, route_action::ClusterSpecifier},
+    },
     extensions::filters::http::cors::v3::{self as envoy_cors, CorsPolicy},
 };
 use ikada_model::{
     kinds::mesh_http_route::{Cors, Match, Origin},
-    policy::common::{HeaderMatch, HeaderMatchType},
+    policy::{
+        common::{HeaderMatch, HeaderMatchType},
+        target_ref::UNRESOLVED_BACKEND,
+    },
 };
 use ikada_policy::budget;
 
 const FILTER: &str = "envoy.filters.http.cors";
 /// Gateway API's default, in seconds.
 const MAX_AGE: u32 = 5;
+/// The headers that a preflight has like its request, because a browser or a proxy sets them.
+const SHARED_HEADERS: [&str; 6] = ["host", "origin", "referer", "user-agent", "accept-language", "accept-encoding"];
+
+/// Returns the routes of a rule with the filter. `route` is the one without it, and `of` is its match.
+pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
+    let with_headers = |route: &Route, headers| route.r#match.clone().map(|rest| RouteMatch { headers, ..rest });
+    let (mut all, is_forwarded) = (Vec::new(), matches!(route.action, Some(Action::Route(_))));
+    if !is_forwarded || of.method.is_some() || of.headers.as_ref().is_some_and(|headers| !headers.is_empty()) {
+        // Envoy's filter acts only on a route that has a cluster. It answers all that this one matches, so the cluster need not exist.
+        let nowhere = RouteAction { cluster_specifier: Some(ClusterSpecifier::Cluster(UNRESOLVED_BACKEND.to_owned())), ..Default::default() };
+        let action = if is_forwarded { route.action.clone() } else { Some(Action::Route(nowhere)) };
+        all.push(with_filter(Route { r#match: with_headers(&route, preflight(of)), action, ..route.clone() }, conf));
+    }
+    if is_forwarded {
+        route = with_filter(route, conf);
+    } else {
+        // A browser caches a permanent redirect.
+        route.response_headers_to_add.extend(headers::option("Vary", "Origin", AppendIfExistsOrAdd));
+        let any_of = Vec::from_iter(origins(conf).map(|origin| expression(&origin))).join("|");
+        let conditions = route.r#match.iter().flat_map(|found| found.headers.clone()).chain([has("origin", &any_of)]);
+        let mut allowed = Route { r#match: with_headers(&route, conditions.collect()), ..route.clone() };
+        let credentials = conf.allow_credentials.filter(|allows| *allows).map(|_| ("Access-Control-Allow-Credentials", "true"));
+        let granted = [("Access-Control-Allow-Origin", "%REQ(origin)%")].into_iter().chain(credentials);
+        allowed.response_headers_to_add.extend(granted.filter_map(|(name, value)| headers::option(name, value, OverwriteIfExistsOrAdd)));
+        all.extend((!any_of.is_empty()).then_some(allowed));
+    }
+    all.iter().for_each(crate::budget::copy);
+    all.push(route);
+    all
+}
+
+fn origins(conf: &Cors) -> impl Iterator<Item = Origin> {
+    conf.allow_origins.iter().filter_map(|origin| Origin::parse(origin))
+}
+
+/// The regular expression that matches only this text.
+fn literal(text: &str) -> String {
+    text.chars().flat_map(|c| r"\.+*?()|[]{}^$".contains(c).then_some('\\').into_iter().chain([c])).collect()
+}
+
+fn expression(origin: &Origin) -> String {
+    match origin {
+        Origin::Any => ".+".to_owned(),
+        Origin::Exact(origin) => literal(origin),
+        Origin::Wildcard(start, end) => format!("{start}[a-z0-9._-]+{}", literal(end)),
+    }
+}
+
+fn has(name: &str, expression: &str) -> HeaderMatcher {
+    header(&HeaderMatch { match_type: Some(HeaderMatchType::RegularExpression), name: name.to_owned(), value: expression.to_owned() })
+}
+
+/// The conditions on the preflight of a request. It only announces the request's method, and the names of the headers that the page sets.
+fn preflight(of: &Match) -> Vec<HeaderMatcher> {
+    let announced = |condition: &HeaderMatch| {
+        let name = condition.name.as_str();
+        if condition.match_type() == HeaderMatchType::Absent || SHARED_HEADERS.contains(&name) || name.starts_with("x-forwarded-") {
+            header(condition)
+        } else {
+            has("access-control-request-headers", &format!("(?i)(.*, *)?{}( *,.*)?", literal(name)))
+        }
+    };
+    let always = [has(":method", "OPTIONS"), has("origin", ".+"), has("access-control-request-method", of.method.as_deref().unwrap_or(".+"))];
+    always.into_iter().chain(of.headers.iter().flatten().map(announced)).collect()
+}
 
 /// Makes the gateway answer the preflight requests of a route, and decide alone which origins may read its responses.
-pub(super) fn edit_route(route: &mut Route, conf: &Cors) {
-    let origins = conf.allow_origins.iter().filter_map(|origin| Origin::parse(origin)).map(|origin| match origin {
+fn with_filter(mut route: Route, conf: &Cors) -> Route {
+    let origins = origins(conf).map(|origin| match &origin {
         Origin::Any => exact("*"),
-        Origin::Exact(origin) => exact(&origin),
-        Origin::Wildcard(start, end) => matching(&format!("{start}[a-z0-9._-]+{}", end.replace('.', r"\."))),
+        Origin::Exact(origin) => exact(origin),
+        Origin::Wildcard(..) => matching(&expression(&origin)),
     });
     let list = |items: &Option<Vec<String>>| items.as_deref().unwrap_or_default().join(", ");
     let policy = pack(&CorsPolicy {
@@ -43,6 +115,7 @@ pub(super) fn edit_route(route: &mut Route, conf: &Cors) {
     budget::bytes(policy.value.len());
     route.typed_per_filter_config.insert(FILTER.to_owned(), policy);
     route.response_headers_to_remove.extend(["allow-origin", "allow-credentials", "expose-headers"].map(|name| format!("access-control-{name}")));
+    route
 }
 
 /// Adds the HTTP filter if a route needs it. It comes first, because a preflight request has no credentials, and a page must be able to read a denial.
@@ -50,18 +123,4 @@ pub(super) fn add_filter(hcm: &mut Hcm) {
     if hcm.routes.virtual_hosts.iter().flat_map(|host| &host.routes).any(|route| route.typed_per_filter_config.contains_key(FILTER)) {
         hcm.manager.http_filters.insert(0, http_filter(FILTER, &envoy_cors::Cors {}));
     }
-}
-
-/// The match for the preflight of a request, which has neither the request's method nor its headers. The filter answers all that it matches.
-pub(super) fn preflight(of: &Match) -> Option<Match> {
-    let has = |name: &str, value: &str| HeaderMatch {
-        match_type: Some(HeaderMatchType::RegularExpression),
-        name: name.to_owned(),
-        value: value.to_owned(),
-    };
-    (of.method.is_some() || of.headers.as_ref().is_some_and(|headers| !headers.is_empty())).then(|| Match {
-        method: Some("OPTIONS".to_owned()),
-        headers: Some(vec![has("origin", ".+"), has("access-control-request-method", of.method.as_deref().unwrap_or(".+"))]),
-        ..of.clone()
-    })
 }

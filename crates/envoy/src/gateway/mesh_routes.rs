@@ -1,6 +1,5 @@
 //! The virtual hosts that MeshHTTPRoutes and MeshTCPRoutes give a listener.
 
-use super::cors;
 use crate::policies::conf;
 use ikada_model::kinds::{
     mesh_http_route::{Conf, Match},
@@ -13,7 +12,7 @@ use ikada_policy::{
 };
 use serde_json::Value;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Arc,
 };
 
@@ -59,16 +58,11 @@ fn http_rules(merged: &SubsetRule) -> impl Iterator<Item = Arc<Rule>> {
     let written = merged.conf.get("rules").and_then(Value::as_array).into_iter().flatten();
     conf::read::<Conf>(&merged.conf).rules.into_iter().zip(written).filter_map(|(rule, written)| {
         let name = matches_hash(written.get("matches").unwrap_or(&Value::Null));
-        let (mut matches, filters) = (rule.matches, rule.default.filters.unwrap_or_default());
-        if filters.iter().any(|filter| filter.cors.is_some()) {
-            let preflights: BTreeSet<Match> = matches.iter().filter_map(cors::preflight).collect();
-            matches.extend(preflights);
-        }
         Some(Arc::new(Rule {
             route: merged.origin_by_matches.get(&name).or(merged.origins.last())?.clone(),
             name,
-            matches,
-            filters,
+            matches: rule.matches,
+            filters: rule.default.filters.unwrap_or_default(),
             backends: rule.default.backend_refs.unwrap_or_default(),
             weight: written.get("default").map_or(0, budget::weight),
         }))

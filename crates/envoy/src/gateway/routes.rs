@@ -61,7 +61,15 @@ pub(super) fn virtual_hosts<'a>(
     let mut builder = Routes { proxy, backends, sender: headers::option(SENDER, &sender(proxy.dataplane), HeaderAppendAction::default()) };
     let mut all = Vec::with_capacity(hosts.len());
     for host in hosts {
-        let routes = ordered(&host.rules).iter().map(|entry| builder.route(host.listener, entry)).collect::<Result<_, _>>()?;
+        let entries = ordered(&host.rules);
+        let mut routes = Vec::with_capacity(entries.len());
+        for entry in &entries {
+            let route = builder.route(host.listener, entry)?;
+            match entry.rule.filters.iter().find_map(|filter| filter.cors.as_ref()) {
+                Some(conf) => routes.extend(cors::routes(route, entry.matcher, conf)),
+                None => routes.push(route),
+            }
+        }
         all.push(virtual_host(&host.name, port, host.listener, routes));
     }
     Ok(all)
@@ -137,12 +145,11 @@ impl Routes<'_, '_> {
                     let runtime_fraction = Some(RuntimeFractionalPercent { default_value, ..Default::default() });
                     action.request_mirror_policies.push(RequestMirrorPolicy { cluster: mirror.cluster, runtime_fraction, ..Default::default() });
                 }
-                (FilterType::Cors, Some(_)) => filter.cors.iter().for_each(|conf| cors::edit_route(&mut route, conf)),
                 (FilterType::WebSocket, Some(action)) => {
                     let enabled = boolv(filter.web_socket.is_some_and(|conf| conf.enabled));
                     action.upgrade_configs = vec![UpgradeConfig { upgrade_type: "websocket".to_owned(), enabled, ..Default::default() }];
                 }
-                (FilterType::RequestRedirect, _) | (_, None) => {}
+                (FilterType::RequestRedirect | FilterType::Cors, _) | (_, None) => {}
             }
         }
         Ok(route)

@@ -170,6 +170,10 @@ fn of_gateway(site: &Site, client: &Resource, matched: &Matched, listener: &Valu
     let listeners = port.chains().find(|listeners| !port.has_server_names() || listeners.iter().any(|one| one.key.hostname == server_name))?;
     let hosts = virtual_hosts(route_kind(&port, matched), &port, listeners, matched, &older);
     let route = match hosts.iter().find(|host| !passage.is_http || host.name == *host_name) {
+        // A rule with CORS has further routes, which shift the positions. Of the rules with one name, the first wins.
+        Some(host) if passage.is_http && !name.is_empty() => {
+            ordered(&host.rules).iter().find(|entry| entry.rule.name == *name).map(|entry| entry.rule.route.clone())
+        }
         Some(host) if passage.is_http => ordered(&host.rules).get(*position).filter(|entry| entry.rule.name == *name).map(|e| e.rule.route.clone()),
         host => host.and_then(|host| host.rules.first()).map(|rule| rule.route.clone()),
     };
