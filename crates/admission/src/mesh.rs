@@ -4,9 +4,10 @@ use crate::{AdmissionError, Context, Settings, create};
 use ikada_ca::{
     generate,
     mesh_ca::{builtin_pair, source_text},
+    rotation::Rotation,
 };
 use ikada_model::{
-    Json, Key, Kind, Labels, Mesh, Timestamp, Violation,
+    Json, Key, Kind, Labels, Mesh, Resource, Timestamp, Violation,
     mesh::{CaBackend, builtin_ca_cert_secret, builtin_ca_key_secret, ca_rotation_secret},
 };
 use ikada_pki::token::{KeyScope, generate_signing_key};
@@ -55,16 +56,16 @@ pub(crate) async fn companions(cx: Context<'_>, owner: &Key, spec: &Json) -> Res
     Ok(ops)
 }
 
-/// Rejects another CA while mTLS is on.
-pub(crate) fn check_enabled_backend(old: &Value, new: &Value) -> Result<(), Violation> {
-    let (old, new) = (view(old), view(new));
-    if old.enabled_backend().zip(new.enabled_backend()).is_some_and(|(a, b)| a.name != b.name) {
-        return Err(Violation::new(
-            "mtls.enabledBackend",
-            "Changing CA when mTLS is enabled is forbidden. Disable mTLS first and then change the CA",
-        ));
-    }
-    Ok(())
+/// Rejects another CA while mTLS is on. A rotation cannot edit a Mesh that Kubernetes owns, so there the user makes the switch.
+pub(crate) fn check_enabled_backend(world: &World, stored: &Resource, new: &Value) -> Result<(), Violation> {
+    let (old, new) = (view(stored.spec.value()), view(new));
+    let Some((from, to)) = old.enabled_backend().zip(new.enabled_backend()).filter(|(a, b)| a.name != b.name) else { return Ok(()) };
+    let reason = match Rotation::of(world, stored.name(), &from.name).filter(|_| stored.kubernetes_uid().is_some()) {
+        Some(rotation) if rotation.allows(&from.name, to) => return Ok(()),
+        Some(_) => "a rotation of the CA is under way: run `ikadactl ca switch`, and make the change that it names",
+        None => "Changing CA when mTLS is enabled is forbidden. Disable mTLS first and then change the CA",
+    };
+    Err(Violation::new("mtls.enabledBackend", reason))
 }
 
 fn view(spec: &Value) -> Mesh {
@@ -195,8 +196,7 @@ pub fn default_policies(mesh: &str, routing: bool) -> Vec<(Kind, String, Value)>
 mod tests {
     use super::*;
     use crate::{Origin, WriteRequest, admit, admit_deletion};
-    use ikada_ca::rotation::{Rotation, SecuredMesh};
-    use ikada_model::Resource;
+    use ikada_ca::rotation::SecuredMesh;
     use ikada_world::{Command, EntryMeta, Expect};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000_000);

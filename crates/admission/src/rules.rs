@@ -224,7 +224,7 @@ pub(crate) fn size(draft: &Draft<'_>, out: &mut Violations) {
 
 pub(crate) fn same_ca_under_mtls(draft: &Draft<'_>) -> Outcome {
     let Some(stored) = draft.current.filter(|_| draft.key.kind == Kind::Mesh) else { return Ok(()) };
-    mesh::check_enabled_backend(stored.spec.value(), draft.spec()).map_err(invalid)
+    mesh::check_enabled_backend(draft.cx.world, stored, draft.spec()).map_err(invalid)
 }
 
 pub(crate) fn provided_cas(draft: &Draft<'_>, out: &mut Violations) {

@@ -130,6 +130,30 @@ impl<'w> SecuredMesh<'w> {
         }
     }
 
+    /// What the user must do to complete a step, if Kubernetes owns the Mesh.
+    pub fn left_to_kubectl(&self, step: Step) -> Option<String> {
+        let rotation = Rotation::of(self.world, self.name(), &self.issuer.name).filter(|_| self.resource.kubernetes_uid().is_some())?;
+        let (next, command) = match step {
+            Step::Switch => (&rotation.new, "finish"),
+            Step::SwitchBack => (&rotation.old, "abort"),
+            _ => return None,
+        };
+        let (mesh, Authority { name, kind, .. }) = (self.name(), next);
+        // Any other conf may hold a key or a credential.
+        let conf = match &next.conf {
+            None => "no conf".to_owned(),
+            Some(conf) if kind == "builtin" || *conf == self.provided_conf(name) => format!("the conf {conf}"),
+            Some(_) => "its conf".to_owned(),
+        };
+        (*name != self.issuer.name).then(|| {
+            format!(
+                "all is ready, but Kubernetes owns this Mesh. With kubectl, set mtls.enabledBackend to {name}, and give that name, the type {kind} \
+                 and {conf} to the backend {}. Then run `ikadactl ca {command} --mesh {mesh}`",
+                self.issuer.name
+            )
+        })
+    }
+
     fn name(&self) -> &str {
         self.resource.name()
     }
@@ -153,12 +177,17 @@ impl<'w> SecuredMesh<'w> {
         Op::Put(Put { owner, expect, ..Put::new(key, Labels::new(), secrets::spec(data.as_bytes())) })
     }
 
+    /// The conf of a `provided` backend whose Secrets a rotation writes.
+    fn provided_conf(&self, name: &str) -> Value {
+        let source = |part: &str| json!({"secret": format!("{}.ca-provided-{part}-{name}", self.name())});
+        json!({"cert": source("cert"), "key": source("key")})
+    }
+
     /// The backend that a request asks for, under this name. A builtin one is made as the one before it was.
     fn backend_for(&self, request: &RotationRequest, name: String) -> CaBackend {
-        let source = |part: &str| json!({"secret": format!("{}.ca-provided-{part}-{name}", self.name())});
         let (kind, conf) = match (&request.external, &request.provided) {
             (Some(external), _) => (external.kind.as_str(), Some(external.conf.clone())),
-            (None, Some(_)) => ("provided", Some(json!({"cert": source("cert"), "key": source("key")}))),
+            (None, Some(_)) => ("provided", Some(self.provided_conf(&name))),
             (None, None) => ("builtin", self.issuer.conf.clone().filter(|_| self.issuer.kind == "builtin")),
         };
         CaBackend { name, kind: kind.to_owned(), conf, ..CaBackend::default() }
@@ -274,7 +303,11 @@ impl<'w> SecuredMesh<'w> {
         }
         let mesh = Put::new(self.resource.key.clone(), self.resource.labels.clone(), self.spec_with(next, check)?);
         let mut ops: Vec<Op> = self.secret_keys(&next.backend()).into_iter().map(|key| self.unchanged(key)).collect();
-        ops.push(Op::Put(Put { expect: Expect::Version(self.resource.version), ..mesh }));
+        ops.push(match self.resource.kubernetes_uid() {
+            // The record allows the user to change the object, see `Rotation::allows`.
+            Some(_) => self.unchanged(mesh.key),
+            None => Op::Put(Put { expect: Expect::Version(self.resource.version), ..mesh }),
+        });
         ops.push(self.record(Rotation { has_issued: true, ..rotation.clone() }));
         Ok(ops)
     }
@@ -285,8 +318,9 @@ impl<'w> SecuredMesh<'w> {
         let identities = self.world.list_in(Kind::MeshIdentity, mesh).filter_map(|r| Some(r.view::<MeshIdentity>()?.ca_secrets(r.name())));
         let used: Vec<String> = identities.chain(self.backends.iter().map(|b| b.secrets(mesh))).flatten().collect();
         let is_made = |key: &Key| ["builtin", "provided"].iter().any(|kind| key.name.starts_with(&format!("{mesh}.ca-{kind}-")));
+        let is_ours = |key: &Key| self.world.get(key).is_some_and(|secret| secret.kubernetes_uid().is_none());
         let mut gone = self.secret_keys(&rotation.idle(&self.issuer.name).backend());
-        gone.retain(|key| is_made(key) && self.world.get(key).is_some() && used.iter().all(|name| **name != *key.name));
+        gone.retain(|key| is_made(key) && is_ours(key) && used.iter().all(|name| **name != *key.name));
         gone.dedup();
         gone.push(Rotation::key(mesh));
         let deletions = gone.into_iter().map(|key| Op::Delete { expect: self.as_stored(&key), key });

@@ -61,6 +61,11 @@ impl Rotation {
     pub fn idle(&self, issuer: &str) -> &Authority {
         if self.old.name == issuer { &self.new } else { &self.old }
     }
+    /// Whether a Mesh that Kubernetes owns may change from `issuer` to this backend: it is the other CA, and the switch has been approved.
+    pub fn allows(&self, issuer: &str, next: &CaBackend) -> bool {
+        let idle = self.idle(issuer);
+        self.has_issued && idle.name == next.name && idle.kind == next.kind
+    }
     /// The new CA has yet to issue. After a switch back it does not count, so that its outage cannot hold up the abort.
     pub fn awaits_switch(&self, issuer: &str) -> bool {
         self.old.name == issuer && !self.has_issued

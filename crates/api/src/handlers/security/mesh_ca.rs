@@ -68,14 +68,6 @@ pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<J
     check_writable(state, Kind::Mesh)?;
     let request: RotationRequest = body.parse().map_err(|e| ApiError::bad_request(format!("bad request: {e}")))?;
     let world = state.replicator.linearizable().await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
-    // A rotation edits the Mesh, which Kubernetes would change back.
-    if world.mesh(call.target.mesh()).is_some_and(|mesh| mesh.kubernetes_uid().is_some()) {
-        return Err(ApiError::new(
-            StatusCode::CONFLICT,
-            ROTATE,
-            "Kubernetes owns this Mesh, and only a Mesh that the API has written can be rotated",
-        ));
-    }
     if let Some((external, stored)) = request.external.as_ref().zip(world.mesh(call.target.mesh())) {
         // The trial sends credentials to the CA, so the caller needs the rights to write a Mesh with it.
         let mut spec = stored.spec.parsed();
@@ -83,10 +75,15 @@ pub async fn step(call: Call, body: Unparsed<Json<RotationRequest>>) -> Result<J
         let new = Resource::new(stored.key.clone(), spec.into()).with_labels(stored.labels.clone());
         call.caller.require(Action::Write { key: &stored.key, stored: Some(stored), new: Some(&new) })?;
     }
-    let ops = secured(state, &world, call.target.mesh(), ROTATE)?.step(&request, now(), check_mesh).await.map_err(|e| error(ROTATE, e))?;
+    let mesh = secured(state, &world, call.target.mesh(), ROTATE)?;
+    let ops = mesh.step(&request, now(), check_mesh).await.map_err(|e| error(ROTATE, e))?;
     if !ops.is_empty() {
         call.caller.require_writes(&world, &ops)?;
         call.caller.commit(state.replicator.new_id(), ops).await.map_err(|e| ApiError::from_store(ROTATE, &e))?;
+    }
+    if let Some(advice) = mesh.left_to_kubectl(request.step) {
+        // A client would repeat the step after a 409.
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, "The switch of the CA needs kubectl", advice));
     }
     status(call).await
 }
