@@ -4,6 +4,7 @@
 //! the number of objects, and changes in quick succession cost one write.
 
 mod objects;
+mod queue;
 
 pub use objects::{DIGEST, digest};
 
@@ -23,7 +24,7 @@ use std::{
 };
 use tokio::{
     sync::{Notify, broadcast::error::RecvError},
-    time::{MissedTickBehavior, interval, sleep},
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
 };
 
 /// How long changes are collected.
@@ -61,7 +62,7 @@ struct State {
     /// The digest of the last call for an object that was answered. It is not repeated if the API server refuses it or drops a field.
     answered: BTreeMap<ObjectId, String>,
     changed: BTreeSet<Key>,
-    dirty: BTreeSet<ObjectId>,
+    dirty: queue::Queue,
 }
 
 #[derive(Default)]
@@ -244,10 +245,16 @@ async fn write(leader: &Leader) {
     let (runtime, mirror) = (&leader.runtime, &leader.mirror);
     let mut rate = interval((Duration::from_secs(1) / runtime.settings.mirror_rate).max(Duration::from_micros(1)));
     rate.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut pause = LINGER;
+    // The objects whose call has failed wait apart, so that the quota of one namespace does not delay the others.
+    let (mut failed, mut retry_at, mut backoff, mut has_backlog) = (BTreeSet::new(), Instant::now(), Duration::ZERO, false);
     loop {
-        mirror.wake.notified().await;
-        sleep(pause).await;
+        if !has_backlog {
+            tokio::select! {
+                () = mirror.wake.notified() => {}
+                () = sleep_until(retry_at), if !failed.is_empty() => {}
+            }
+            sleep(LINGER).await;
+        }
         leader.until(|guard| guard.is_open() && guard.has_policies).await;
         let changed = std::mem::take(&mut mirror.state.lock().changed);
         for (i, key) in changed.into_iter().enumerate() {
@@ -256,12 +263,19 @@ async fn write(leader: &Leader) {
             mirror.state.lock().mark(key, place);
             take_turns(i).await;
         }
-        let (dirty, mut failure) = (std::mem::take(&mut mirror.state.lock().dirty), None);
-        for (i, id) in dirty.into_iter().enumerate() {
+        let turn = {
+            let dirty = &mut mirror.state.lock().dirty;
+            if retry_at <= Instant::now() {
+                dirty.extend(std::mem::take(&mut failed));
+            }
+            let turn = dirty.take_turn();
+            has_backlog = !dirty.is_empty();
+            turn
+        };
+        for (i, id) in turn.into_iter().enumerate() {
             take_turns(i).await;
-            // While the API server is away, one call finds that out.
-            if matches!(failure, Some(ApiError::Unreachable(_))) || !leader.guard.borrow().is_open() {
-                mirror.edit(|state| _ = state.dirty.insert(id));
+            if !leader.guard.borrow().is_open() {
+                mirror.edit(|state| state.dirty.insert(id));
                 continue;
             }
             let planned = {
@@ -273,22 +287,29 @@ async fn write(leader: &Leader) {
                 planned.filter(|(_, purpose)| state.answered.get(&id) != Some(purpose))
             };
             let Some((call, purpose)) = planned else { continue };
-            if let Err(error) = mirror.send(&runtime.api, &id, call, purpose).await {
-                mirror.edit(|state| _ = state.dirty.insert(id));
-                // After a conflict, the watch brings the newer version.
-                failure = Some(error).filter(|error| !error.is(409)).or(failure);
+            match mirror.send(&runtime.api, &id, call, purpose).await {
+                Ok(()) => {}
+                // The watch brings the newer version.
+                Err(error) if error.is(409) => mirror.edit(|state| state.dirty.insert(id)),
+                Err(error) => {
+                    let is_away = matches!(error, ApiError::Unreachable(_));
+                    if failed.is_empty() || is_away {
+                        if backoff.is_zero() || retry_at.elapsed() > MAX_BACKOFF {
+                            tracing::warn!(%error, "the custom resources that mirror the store are behind, trying again");
+                            backoff = LINGER;
+                        }
+                        backoff = MAX_BACKOFF.min(backoff * 2);
+                        retry_at = Instant::now() + backoff;
+                    }
+                    failed.insert(id);
+                    // While the API server is away, one call finds that out.
+                    if is_away {
+                        sleep_until(retry_at).await;
+                    }
+                }
             }
             rate.tick().await;
         }
-        pause = match failure {
-            Some(error) => {
-                if pause == LINGER {
-                    tracing::warn!(%error, "the custom resources that mirror the store are behind, trying again");
-                }
-                MAX_BACKOFF.min(pause * 2)
-            }
-            None => LINGER,
-        };
     }
 }
 
