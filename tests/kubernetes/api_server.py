@@ -189,6 +189,43 @@ class Zone:
         until("the machine is mirrored", lambda: self.kube("GET", f"{KUMA}/namespaces/{SYSTEM}/dataplanes/db.shop"))
         assert self.node("GET", f"{MESH}/dataplanes/db.shop")["networking"]["address"] == "10.91.0.1"
 
+    def a_refused_pod_loses_its_dataplane_when_it_terminates(self) -> None:
+        kube, path, held = self.kube, f"{SHOP}/pods/odd", pod("odd", "odd")
+        held["metadata"]["finalizers"] = ["ikada.io/test"]
+        kube("POST", f"{SHOP}/pods", held)
+        kube.set_status("shop", "odd", "10.90.1.6", is_ready=True)
+        until("the Pod has its Dataplane", lambda: "odd.shop" in self.node.names(f"{MESH}/dataplanes"))
+        tags = json.dumps({"kuma.io/service": "odd_shop_svc", "not valid": "!"})
+        kube("PATCH", path, {"metadata": {"annotations": {"kuma.io/gateway": "builtin", "kuma.io/tags": tags}}})
+        until("check reports it", lambda: "odd" in self.findings())
+        assert "gateway" not in self.node("GET", f"{MESH}/dataplanes/odd.shop")["networking"]
+        kube("DELETE", path)
+        until("the Dataplane is deleted", lambda: "odd.shop" not in self.node.names(f"{MESH}/dataplanes"))
+        kube("PATCH", path, {"metadata": {"finalizers": None}})
+
+    def a_gateway_instance_says_that_gateways_are_off(self) -> None:
+        instance = custom("MeshGatewayInstance", "edge", {"replicas": 1})
+        response = self.kube.open("POST", f"{KUMA}/namespaces/shop/meshgatewayinstances", instance)
+        assert response.read() and "gateways.enabled" in response.headers["Warning"]
+        until("it has an Event", lambda: self.events("shop", "GatewaysDisabled"))
+
+    def kubectl_makes_the_switch_of_a_rotation(self) -> None:
+        kube, node, path = self.kube, self.node, f"{KUMA}/meshes/kuma"
+        switched = {"spec": {"mtls": {"enabledBackend": "ca-2", "backends": [{"name": "ca-2", "type": "builtin"}]}}}
+        kube.expect_refusal("Changing CA", "PATCH", path, switched)
+        node.ctl("ca", "start", "--mesh=kuma")
+        kube.expect_refusal("ikadactl ca switch", "PATCH", path, switched)
+        try:
+            node.ctl("ca", "switch", "--mesh=kuma", "--skip-offline")
+            raise AssertionError("the API changes what Kubernetes owns")
+        except Failure as error:
+            assert "set mtls.enabledBackend to ca-2" in str(error), error
+        new = node("GET", "/meshes/kuma/secrets/kuma.ca-builtin-cert-ca-2")["data"]
+        kube("PATCH", path, switched)
+        until("the rotation ends", lambda: "ca-2 is the only CA" in node.ctl("ca", "finish", "--mesh=kuma", "--skip-offline"))
+        assert node("GET", "/meshes/kuma/secrets/kuma.ca-builtin-cert-ca-2")["data"] == new
+        kube("DELETE", f"{SECRETS}/kuma.ca-builtin-key-ca")
+
     def there_are_only_watches_at_rest(self) -> None:
         def is_quiet() -> bool:
             before = self.kube.calls()
@@ -347,6 +384,9 @@ def main(cluster: Cluster, is_short: bool) -> None:
         (zone.a_refusal_is_an_event_and_a_status_and_the_last_good_version_stays, True),
         (zone.pods_are_injected_and_become_dataplanes, True),
         (zone.a_pod_does_not_replace_a_machine, True),
+        (zone.a_refused_pod_loses_its_dataplane_when_it_terminates, True),
+        (zone.a_gateway_instance_says_that_gateways_are_off, True),
+        (zone.kubectl_makes_the_switch_of_a_rotation, True),
         (zone.there_are_only_watches_at_rest, True),
         (zone.a_new_leader_deletes_what_is_gone_and_rewrites_nothing, False),
         (zone.webhooks_answer_without_a_quorum_and_another_leader_goes_on, False),

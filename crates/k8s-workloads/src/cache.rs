@@ -8,7 +8,7 @@ use crate::{
     services,
 };
 use ikada_k8s_resources::join;
-use ikada_model::{Key, Kind, Labels, Mesh, ProxyKind, labels, mesh::MeshServicesMode};
+use ikada_model::{Key, Kind, Labels, Mesh, ProxyKind, Resource, labels, mesh::MeshServicesMode};
 use ikada_world::World;
 use serde_json::Value;
 use std::{
@@ -23,7 +23,7 @@ pub const KINDS: [&str; 7] = ["Namespace", "Node", "Pod", "Service", "EndpointSl
 #[derive(Debug)]
 pub enum Target {
     Absent,
-    /// The conversion fails, so the last good version stays.
+    /// The conversion fails, and the last good version still stands for the Pod.
     Keep,
     Present(Box<Present>),
 }
@@ -219,7 +219,7 @@ impl Cache {
                 }
                 if let Some(before) = update(&mut namespace.pods, name, pod) {
                     dirty.insert(Source::Pod(named(name)));
-                    let [before, after] = [before.as_ref(), namespace.pods.get(name)].map(|pod| pod.map(Pod::as_endpoint).unwrap_or_default());
+                    let [before, after] = [before.as_ref(), namespace.pods.get(name)].map(|pod| pod.map(Pod::as_endpoint));
                     if before != after {
                         let slices = namespace.slices.values().filter(|slice| slice.pods().any(|(pod, _)| pod == name));
                         dirty.extend(slices.map(|slice| Source::Service(named(&slice.service))));
@@ -299,6 +299,8 @@ impl Cache {
             for key in before.keys.into_iter().chain(outcome.keys.iter().cloned()).collect::<BTreeSet<_>>() {
                 let (draft, place) = (drafts.remove(&key), (key, source.clone()));
                 let workload = draft.as_ref().and_then(|draft| workload_of(draft.as_deref()?));
+                // The target after a failure depends on the Pod.
+                keys.extend(matches!(draft, Some(None)).then(|| place.0.clone()));
                 if let Some(earlier) = update(&mut self.drafts, &place, draft) {
                     self.move_dataplane(&place.0.mesh, earlier.flatten().and_then(|earlier| workload_of(&earlier)), workload);
                     keys.insert(place.0);
@@ -335,8 +337,8 @@ impl Cache {
         let drafts = match source {
             Source::Pod((_, name)) => {
                 let Some((pod, kind)) = namespace.pods.get(name).and_then(|pod| Some((pod, pod.proxy_kind()?))) else { return BTreeMap::new() };
-                let services = namespace.services.values().filter(|service| namespace.selects(service, pod, &self.settings)).collect();
-                let subject = self.pod_subject(namespace, pod, services);
+                let services = namespace.services.values().filter(|service| namespace.selects(service, pod, &self.settings));
+                let subject = self.pod_subject(namespace, pod, services.filter(|service| !self.is_misplaced(service)).collect());
                 match subject.convert(kind, events) {
                     Ok(draft) => vec![draft],
                     Err(message) => {
@@ -345,15 +347,27 @@ impl Cache {
                     }
                 }
             }
-            Source::Service((_, name)) => {
-                namespace.services.get(name).map(|service| self.service_subject(namespace, service).convert(events)).unwrap_or_default()
-            }
+            Source::Service((_, name)) => match namespace.services.get(name) {
+                Some(service) if self.is_misplaced(service) => {
+                    let system = &self.settings.zone.system_namespace;
+                    let message = format!("the mesh ignores this Service: only one in the namespace {system} can have the label {ZONE_PROXY_TYPE}");
+                    events.push(Event { object: service.meta.reference("Service"), reason: "ZoneProxyOutsideSystemNamespace", message });
+                    Vec::new()
+                }
+                Some(service) => self.service_subject(namespace, service).convert(events),
+                None => Vec::new(),
+            },
             Source::Workload(workload) => {
                 let meshes = self.workloads.get(workload).into_iter().flat_map(|meshes| meshes.keys()).map(|mesh| &**mesh);
                 Vec::from_iter(Draft::workload(&workload.0, &workload.1, meshes))
             }
         };
         drafts.into_iter().map(|draft| (draft.key.clone(), Some(Box::new(draft)))).collect()
+    }
+
+    /// Whether it asks for a zone proxy outside the system namespace. Such a proxy would get the traffic of all namespaces.
+    fn is_misplaced(&self, service: &Service) -> bool {
+        service.meta.label(ZONE_PROXY_TYPE).is_some() && service.meta.namespace != self.settings.zone.system_namespace
     }
 
     fn pod_subject<'a>(&'a self, namespace: &'a Namespace, pod: &'a Pod, services: Vec<&'a Service>) -> dataplane::Subject<'a> {
@@ -387,14 +401,26 @@ impl Cache {
 
     /// What should be stored under a key, as of the last [`Cache::take_changes`].
     pub fn get(&self, key: &Key, world: &World) -> Target {
-        match self.drafts.range((key.clone(), Source::Pod(Name::default()))..).next().filter(|((first, _), _)| first == key) {
-            Some((_, Some(draft))) => Target::Present(Box::new(draft.over(&self.settings.zone, world.get(key).map(|stored| &**stored)))),
-            Some((_, None)) => Target::Keep,
-            None => Target::Absent,
+        let first = self.drafts.range((key.clone(), Source::Pod(Name::default()))..).next();
+        let Some(((_, source), draft)) = first.filter(|((first, _), _)| first == key) else { return Target::Absent };
+        let stored = world.get(key).map(|stored| &**stored);
+        let is_stale = stored.is_some_and(|stored| self.is_stale(source, stored));
+        match draft {
+            Some(draft) => Target::Present(Box::new(Present { is_stale, ..draft.over(&self.settings.zone, stored) })),
+            None if is_stale => Target::Absent,
+            None => Target::Keep,
         }
     }
 
-    /// The keys whose target is not [`Target::Absent`].
+    /// Whether a stored proxy would draw traffic to a Pod that is going away, or to an address that its Pod does not have.
+    fn is_stale(&self, source: &Source, stored: &Resource) -> bool {
+        let Source::Pod((namespace, name)) = source else { return false };
+        self.namespaces.get(namespace).and_then(|namespace| namespace.pods.get(name)).zip(stored.kubernetes_uid()).is_some_and(|(pod, uid)| {
+            pod.is_terminating || uid != pod.meta.uid || stored.spec.parsed()["networking"]["address"] != pod.address.as_str()
+        })
+    }
+
+    /// The keys that follow from an object.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.drafts.keys().map(|(key, _)| key)
     }

@@ -63,6 +63,8 @@ pub struct Present {
     pub status: Option<Json>,
     /// A Workload has none.
     pub owner: Option<ObjectRef>,
+    /// The stored version must go if this one is refused.
+    pub is_stale: bool,
 }
 
 /// Removes the fields that are `null` or an empty list.
@@ -132,7 +134,7 @@ impl Draft {
     /// What should replace the `stored` resource.
     pub fn over(&self, zone: &Zone, stored: Option<&Resource>) -> Present {
         let wanted = derive(zone, self.derived(stored)).map(|wanted| Wanted { labels: with_earlier(wanted.labels, stored), ..wanted });
-        Present { wanted, status: self.status(stored), owner: self.owner.clone() }
+        Present { wanted, status: self.status(stored), owner: self.owner.clone(), is_stale: false }
     }
 
     /// The resource of [`Draft::over`] before its validation and its defaults.

@@ -114,6 +114,8 @@ pub(crate) struct Pod {
     pub service_account: String,
     pub node: String,
     pub address: String,
+    /// Its address of the other IP family.
+    pub second_address: String,
     pub containers: Vec<Container>,
     pub sidecar_is_unready: bool,
     /// Its condition `Ready` is false.
@@ -146,6 +148,7 @@ impl Pod {
             service_account: text(&spec["serviceAccountName"]),
             node: text(&spec["nodeName"]),
             address: text(&status["podIP"]),
+            second_address: text(&status["podIPs"][1]["ip"]),
             containers: items(&spec["containers"]).iter().map(|c| container(c, false)).chain(init).collect(),
             sidecar_is_unready: is_unready(&SIDECAR.into()),
             is_unready: items(&status["conditions"]).iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "False"),

@@ -27,10 +27,24 @@ pub(crate) struct Subject<'a> {
     pub mode: Option<MeshServicesMode>,
 }
 
+/// What the conversion of a Service reads of a Pod among its endpoints.
+#[derive(PartialEq)]
+pub(crate) struct AsEndpoint<'a> {
+    is_gateway: bool,
+    labels: [Option<&'a str>; 2],
+    uid: &'a str,
+    /// A Pod that has ended has none.
+    addresses: Option<[&'a String; 2]>,
+}
+
 impl Pod {
-    /// What the conversion of a Service reads of the Pods among its endpoints.
-    pub(crate) fn as_endpoint(&self) -> (bool, [Option<&str>; 2]) {
-        (self.meta.annotation(GATEWAY).is_some_and(|kind| !["disabled", "false", "no"].contains(&kind)), POD_LABELS.map(|key| self.meta.label(key)))
+    pub(crate) fn as_endpoint(&self) -> AsEndpoint<'_> {
+        AsEndpoint {
+            is_gateway: self.meta.annotation(GATEWAY).is_some_and(|kind| !["disabled", "false", "no"].contains(&kind)),
+            labels: POD_LABELS.map(|key| self.meta.label(key)),
+            uid: &self.meta.uid,
+            addresses: (!self.has_ended).then_some([&self.address, &self.second_address]),
+        }
     }
 }
 
@@ -56,7 +70,8 @@ impl Subject<'_> {
     fn is_in_mesh(&self) -> bool {
         let (service, meta) = (self.service, &self.service.meta);
         let first_pod = self.slices.iter().flat_map(|slice| slice.pods()).next();
-        let is_gateway = meta.annotation(GATEWAY).is_some() || first_pod.and_then(|(name, _)| self.pods.get(name)).is_some_and(|p| p.as_endpoint().0);
+        let is_gateway =
+            meta.annotation(GATEWAY).is_some() || first_pod.and_then(|(name, _)| self.pods.get(name)).is_some_and(|p| p.as_endpoint().is_gateway);
         // A MeshService would take the traffic to these endpoints, such as the API server, and have no Dataplane to send it to.
         let leads_outside = service.selector.is_empty() && first_pod.is_none() && self.slices.iter().any(|slice| !slice.endpoints.is_empty());
         let is_ignored = matches!(meta.annotation("kuma.io/ignore"), Some("true" | "yes"));
@@ -91,19 +106,20 @@ impl Subject<'_> {
         let meta = &self.service.meta;
         let mut by_pod = BTreeMap::new();
         for endpoint in self.slices.iter().flat_map(|slice| &slice.endpoints) {
-            if let Some((name, uid)) = &endpoint.pod {
-                by_pod.entry(name).or_insert((uid, &endpoint.addresses));
+            let Some((name, pod)) = endpoint.pod.as_ref().and_then(|(name, _)| Some((name, self.pods.get(name)?.as_endpoint()))) else { continue };
+            // Whoever may write an EndpointSlice could otherwise take the traffic to any address, such as another Service's ClusterIP.
+            if let Some(address) = pod.addresses.into_iter().flatten().find(|own| endpoint.addresses.contains(own)) {
+                by_pod.entry(name).or_insert((pod, address));
             }
         }
         let mut all = Vec::new();
-        for (name, (uid, addresses)) in by_pod {
-            let values = self.pods.get(name).map(|pod| pod.as_endpoint().1).unwrap_or_default();
-            let of_pod = POD_LABELS.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?)));
+        for (name, (pod, address)) in by_pod {
+            let of_pod = POD_LABELS.into_iter().zip(pod.labels).filter_map(|(key, value)| Some((key, value?)));
             let own: Vec<_> = of_pod.chain([(HEADLESS, "true")]).collect();
             let selector = json!({"dataplaneRef": {"name": format!("{name}.{}", meta.namespace)}});
-            let owner = ObjectRef { kind: "Pod", namespace: meta.namespace.clone(), name: name.clone(), uid: uid.clone() };
+            let owner = ObjectRef { kind: "Pod", namespace: meta.namespace.clone(), name: name.clone(), uid: pod.uid.to_owned() };
             all.push(
-                self.mesh_service(&headless_name(&meta.name, &meta.namespace, name), &own, selector).with_vips(addresses.clone()).owned_by(owner),
+                self.mesh_service(&headless_name(&meta.name, &meta.namespace, name), &own, selector).with_vips(vec![address.clone()]).owned_by(owner),
             );
         }
         all

@@ -130,6 +130,56 @@ fn a_failure_keeps_the_stored_version_and_is_reported_once() {
 }
 
 #[test]
+fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
+    let (good, key) = (pod("web", json!({})), Key::new(Kind::Dataplane, "default", "web.kuma-system"));
+    let world = world(&[("default", "Exclusive")]).with_resource(wanted(std::slice::from_ref(&good), Kind::Dataplane, "web").unwrap().resource());
+    for (part, field, value) in
+        [("metadata", "deletionTimestamp", "2026-01-01T00:00:00Z"), ("metadata", "uid", "new"), ("status", "podIP", "10.1.0.2")]
+    {
+        let mut web = good.clone();
+        web["metadata"]["annotations"]["kuma.io/envoy-admin-port"] = "many".into();
+        let (mut cache, _) = loaded([&web], &world);
+        assert!(matches!(cache.get(&key, &world), Target::Keep));
+        web[part][field] = value.into();
+        cache.apply("Pod", &web);
+        assert!(cache.take_changes(&world).keys.contains(&key) && matches!(cache.get(&key, &world), Target::Absent), "{field}");
+    }
+}
+
+#[test]
+fn only_the_system_namespace_has_zone_proxies() {
+    let world = world(&[("default", "Exclusive")]);
+    for (namespace, is_allowed) in [("kuma-system", true), ("shop", false)] {
+        let mut all = [service("in", json!({"app": "web"}), 8080), pod("web", json!({"app": "web"})), slice("in-1", "in", Some("web"))];
+        all[0]["metadata"]["labels"][objects::ZONE_PROXY_TYPE] = "ingress".into();
+        all[0]["spec"]["externalIPs"] = json!(["192.0.2.1"]);
+        all.iter_mut().for_each(|object| object["metadata"]["namespace"] = namespace.into());
+        let (cache, changes) = loaded(&all, &world);
+        let Target::Present(web) = cache.get(&Key::new(Kind::Dataplane, "default", &format!("web.{namespace}")), &world) else { panic!() };
+        assert_eq!(web.wanted.unwrap().spec.parsed()["networking"]["listeners"].is_array(), is_allowed);
+        assert_eq!(cache.keys().any(|key| key.kind == Kind::MeshZoneAddress), is_allowed);
+        assert_eq!(changes.events.iter().all(|event| event.reason != "ZoneProxyOutsideSystemNamespace"), is_allowed);
+    }
+}
+
+#[test]
+fn an_endpoint_slice_can_name_only_the_addresses_of_its_pods() {
+    let (world, mut db, mut headless) = (world(&[("default", "Exclusive")]), pod("db", json!({})), service("db", json!({}), 8080));
+    db["status"]["podIPs"] = json!([{"ip": "10.1.0.1"}, {"ip": "fd00::1"}]);
+    headless["spec"]["clusterIP"] = "None".into();
+    let vips = |pod: &str, addresses: Value| {
+        let mut slice = slice("db-1", "db", Some(pod));
+        slice["endpoints"][0]["addresses"] = addresses;
+        let (cache, _) = loaded([&db, &headless, &slice], &world);
+        let Target::Present(present) = cache.get(cache.keys().find(|key| key.kind == Kind::MeshService)?, &world) else { return None };
+        Some(present.status?.parsed()["vips"].clone())
+    };
+    assert_eq!(vips("db", json!(["10.96.0.7", "10.1.0.1"])), Some(json!([{"ip": "10.1.0.1"}])));
+    assert_eq!(vips("db", json!(["fd00::1"])), Some(json!([{"ip": "fd00::1"}])));
+    assert_eq!([vips("db", json!(["10.96.0.7"])), vips("absent", json!(["10.96.0.7"]))], [None, None]);
+}
+
+#[test]
 fn a_change_of_one_pod_names_only_its_dataplane() {
     let (world, mut web) = (world(&[("default", "Exclusive")]), pod("web", json!({"app": "web"})));
     let (mut cache, _) = loaded([&web, &pod("other", json!({"app": "web"})), &service("web", json!({"app": "web"}), 8080)], &world);
@@ -201,6 +251,7 @@ fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
             annotations.get(e).into_iter().for_each(|(key, value)| pod["metadata"]["annotations"][*key] = (*value).into());
             pod["metadata"]["ownerReferences"] = json!([{"kind": (["ReplicaSet", "Job"][d % 2]), "name": other}]);
             pod["spec"]["nodeName"] = ["a", "b"][f % 2].into();
+            pod["status"]["podIP"] = ["10.1.0.2", "10.1.0.1", "10.1.0.1"][c % 3].into();
             pod["status"]["phase"] = if f == 0 { "Succeeded" } else { "Running" }.into();
             pod
         }

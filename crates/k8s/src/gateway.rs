@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep_until};
 const BATCH: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
+pub const DISABLED: &str =
+    "this MeshGatewayInstance has no effect until you set the chart's gateways.enabled, or runtime.kubernetes.deployGateways on VMs";
 
 /// Two watches follow Secrets, so one has a kind of its own. Only the plural is sent to the API server.
 fn collection(of: Type) -> Collection {
@@ -158,10 +160,31 @@ impl Controller {
     }
 }
 
+/// Gives each MeshGatewayInstance one Event. No webhook has warned of those that Kuma has left.
+async fn warn_instances(leader: &Leader) {
+    let of = collection(Type::Instance);
+    let (mut updates, mut warned) = (watch::start(&leader.runtime.api, [Watch::all(of)]), BTreeSet::new());
+    while let Some((_, update)) = updates.recv().await {
+        leader.until(Guard::is_open).await;
+        let objects = match update {
+            Update::Listed { objects, .. } => objects.iter().map(Json::parsed).collect(),
+            Update::Applied(object) => vec![object],
+            Update::Deleted(object) => {
+                warned.remove(meta(&object, "uid"));
+                continue;
+            }
+            Update::Missing | Update::Failed(_) => continue,
+        };
+        for object in objects.iter().filter(|object| warned.insert(meta(object, "uid").to_owned())) {
+            leader.events.warn(&Reference::of(of, object), "GatewaysDisabled", DISABLED);
+        }
+    }
+}
+
 pub async fn run(leader: &Leader) {
     let runtime = &leader.runtime;
-    if runtime.effective["runtime"]["kubernetes"]["deployGateways"] != true {
-        return std::future::pending().await;
+    if !runtime.deploys_gateways() {
+        return warn_instances(leader).await;
     }
     let mut updates = watch::start(&runtime.api, Type::ALL.map(|of| watch_of(of, &leader.zone.system_namespace)));
     let (mut changes, mut controller) = (runtime.store.subscribe(), Controller::default());

@@ -86,6 +86,10 @@ impl Runtime {
         }
     }
 
+    pub(crate) fn deploys_gateways(&self) -> bool {
+        self.effective["runtime"]["kubernetes"]["deployGateways"] == true
+    }
+
     /// Returns `None` until the DP server has a certificate.
     pub(crate) fn injector(&self) -> Option<Injector> {
         let (system_namespace, control_plane_url) = (self.settings.system_namespace.clone(), self.settings.control_plane_url.clone());

@@ -65,9 +65,17 @@ fn is_subject(case: &Case, object: &Value) -> bool {
     meta["namespace"] == subject["namespace"] && [&meta["name"], &meta["labels"][labels::SERVICE_NAME]].contains(&&subject["name"])
 }
 
+/// The Pods that a case names only in an EndpointSlice. Unlike Kuma, Ikada believes no address that a Pod does not have.
+fn omitted_pods(case: &Case) -> Vec<Value> {
+    let endpoints = case.objects().iter().filter_map(|object| object["endpoints"].as_array()).flatten();
+    let omitted = endpoints.filter(|it| it["targetRef"]["kind"] == "Pod" && case.find("Pod", text(&it["targetRef"]["name"])).is_none());
+    omitted.map(|it| json!({"kind": "Pod", "metadata": it["targetRef"], "status": {"podIP": it["addresses"][0]}})).collect()
+}
+
 pub fn of_service(case: &Case) -> anyhow::Result<Value> {
     let kind = if case.function == "meshservice" { Kind::MeshService } else { Kind::MeshZoneAddress };
-    let (world, cache) = (case.world(), cache(case, case.objects().iter().filter(|o| o["kind"] != "Service" || is_subject(case, o))));
+    let (given, pods) = (case.objects().iter().filter(|o| o["kind"] != "Service" || is_subject(case, o)), omitted_pods(case));
+    let (world, cache) = (case.world(), cache(case, given.chain(&pods)));
     let mut items: Vec<Value> = case.objects().iter().filter(|o| o["kind"] == kind.name() && !is_subject(case, o)).cloned().collect();
     for key in cache.keys().filter(|key| key.kind == kind) {
         if let Target::Present(present) = cache.get(key, &world) {

@@ -108,6 +108,7 @@ impl Source for CustomResources {
                 status: None,
                 object: Some(Reference::of(id.collection, &object)),
                 reason: "Refused",
+                is_stale: false,
             }));
         }
         let uid = world.get(key).and_then(|stored| stored.kubernetes_uid());

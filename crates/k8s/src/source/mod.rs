@@ -48,6 +48,8 @@ pub struct Present {
     /// The object that gets the Events, and the reason of the one for a refusal.
     pub object: Option<Reference>,
     pub reason: &'static str,
+    /// The stored version must go if this one is refused.
+    pub is_stale: bool,
 }
 
 /// A cache of objects, and the resources that follow from them.

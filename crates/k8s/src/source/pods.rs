@@ -129,8 +129,9 @@ impl Source for Pods {
             workloads::Target::Absent => Target::Absent,
             workloads::Target::Keep => Target::Keep,
             workloads::Target::Present(present) => {
-                let workloads::Present { wanted, status, owner } = *present;
-                Target::Present(Box::new(Present { wanted, status, object: owner.map(reference), reason: workloads::failure_reason(key.kind) }))
+                let workloads::Present { wanted, status, owner, is_stale } = *present;
+                let reason = workloads::failure_reason(key.kind);
+                Target::Present(Box::new(Present { wanted, status, object: owner.map(reference), reason, is_stale }))
             }
         }
     }

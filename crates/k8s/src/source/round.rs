@@ -87,7 +87,7 @@ impl Follower {
         is_done
     }
 
-    async fn admit(&mut self, key: &Key, Present { wanted, status, object, reason }: Present, world: &World) -> Option<Write> {
+    async fn admit(&mut self, key: &Key, Present { wanted, status, object, reason, is_stale }: Present, world: &World) -> Option<Write> {
         let members = self.leader.runtime.store.member_capabilities();
         let cx = Context { settings: &self.leader.zone.admission, world, members: &members, now: ikada_model::now() };
         let admitted = match wanted {
@@ -98,6 +98,10 @@ impl Follower {
             Ok(wanted) => wanted.admit(cx).await,
             Err(refusal) => Err(refusal),
         };
+        if is_stale && admitted.as_ref().is_err_and(|refusal| !matches!(refusal, Refusal::Unavailable(_))) {
+            // The deletion makes the key dirty, and the next round reports the refusal.
+            return self.admit_deletion(key, world);
+        }
         let mut admitted = admitted.inspect_err(|refusal| self.refuse(key, object.clone(), reason, refusal)).ok()?;
         let is_same = world.get(key).is_some_and(|stored| stored.labels == admitted.put.labels && stored.spec == admitted.put.spec);
         if is_same && status.is_none() && admitted.companions.is_empty() {

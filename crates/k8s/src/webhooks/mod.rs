@@ -76,6 +76,9 @@ impl Runtime {
             (Webhook::Validate | Webhook::ValidateSecret, _) => self.validate(webhook, &zone, request).await,
         };
         let mut response = answered.unwrap_or_else(|error| denied(500, &error.to_string()));
+        if webhook == Webhook::Validate && request["object"]["kind"] == "MeshGatewayInstance" && !self.deploys_gateways() {
+            response["warnings"] = json!([crate::gateway::DISABLED]);
+        }
         response["uid"] = uid.into();
         Some(json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
     }
