@@ -30,6 +30,7 @@ const MESH: &[&str] = &[
     "operate/troubleshoot",
     "reference/rest",
     "security/api-access",
+    "security/tokens",
     "mesh/mtls",
     "mesh/identities",
     "mesh/gateways",
