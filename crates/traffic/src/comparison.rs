@@ -39,9 +39,18 @@ pub struct Affected {
 }
 
 impl Affected {
+    /// Whether a server or a zone proxy changes, so that the calls of any client may be affected.
+    pub fn reaches_any_client(&self) -> bool {
+        !self.servers.is_empty() || self.zone_proxies
+    }
+
+    fn changes_outbound(&self, client: usize, destination: &Destination) -> bool {
+        self.clients.get(&client).is_some_and(|wanted| wanted.as_ref().is_none_or(|wanted| wanted.contains(destination)))
+    }
+
     fn covers(&self, directory: &Directory, client: usize, destination: &Destination, target: &Target) -> bool {
         let (from, to) = (&directory.nodes[directory.proxies[client].node], &directory.nodes[target.node]);
-        self.clients.get(&client).is_some_and(|wanted| wanted.as_ref().is_none_or(|wanted| wanted.contains(destination)))
+        self.changes_outbound(client, destination)
             || target.inbounds.iter().any(|(server, _)| self.servers.contains(server))
             || (self.zone_proxies && (to.kind == NodeKind::External || to.zone != from.zone))
     }
@@ -63,6 +72,7 @@ struct Reading {
     epoch: u64,
     uptime_seconds: u64,
     totals: BTreeMap<Edge, CallCounts>,
+    is_first: bool,
 }
 
 #[derive(Default)]
@@ -72,6 +82,8 @@ struct Periods {
     /// The last seconds of that.
     before: CallCounts,
     after: CallCounts,
+    /// Whether the change may have sent these calls here from another service.
+    may_be_rerouted: bool,
 }
 
 /// The affected calls of one mesh.
@@ -82,6 +94,7 @@ pub struct Comparison {
     /// The proxies whose Envoy was replaced. Their counters jump when the old Envoy's are added, so they are left out.
     restarted: BTreeSet<usize>,
     edges: BTreeMap<Edge, Periods>,
+    has_changed: bool,
 }
 
 fn counts(cluster: &ClusterStats) -> CallCounts {
@@ -132,8 +145,9 @@ impl Periods {
             [self.lifetime, self.before, self.after].map(|counts| Share { failures: failures(&counts), calls: counts.calls });
         // The lifetime has far more calls than the last seconds, but it would blame the change for an outage that began just before it.
         let is_above_lifetime = before.value() <= lifetime.value() && after.is_clearly_above(lifetime);
-        // Calls that the change has sent to another service have no past.
-        let is_new_and_broken = lifetime.calls < MIN_FAILURES && lifetime.failures == 0 && after.calls >= MIN_CALLS && after.value() >= 0.5;
+        // Calls that the change has sent to another service have no past. Any other new calls might have failed without the change too.
+        let is_new = self.may_be_rerouted && lifetime.calls < MIN_FAILURES && lifetime.failures == 0;
+        let is_new_and_broken = is_new && after.calls >= MIN_CALLS && after.value() >= 0.5;
         if after.is_clearly_above(before) || is_above_lifetime || is_new_and_broken {
             return CallVerdict::Worse;
         }
@@ -160,7 +174,7 @@ impl Periods {
 impl Comparison {
     /// Starts without readings.
     pub fn new(directory: Directory, affected: Affected) -> Comparison {
-        Comparison { directory, affected, readings: HashMap::new(), restarted: BTreeSet::new(), edges: BTreeMap::new() }
+        Comparison { directory, affected, readings: HashMap::new(), restarted: BTreeSet::new(), edges: BTreeMap::new(), has_changed: false }
     }
 
     /// The services and proxies of the mesh.
@@ -168,19 +182,29 @@ impl Comparison {
         &self.directory
     }
 
-    /// The number of proxies that are left out because their Envoy was replaced.
-    pub fn restarted(&self) -> usize {
-        self.restarted.len()
+    /// What the change does.
+    pub fn affected(&self) -> &Affected {
+        &self.affected
+    }
+
+    /// Whether a proxy's calls count. They do if it was read twice before the change, and its Envoy was not replaced.
+    pub fn compares(&self, client: usize) -> bool {
+        self.readings.get(&client).is_some_and(|reading| !reading.is_first) && !self.restarted.contains(&client)
     }
 
     /// Adds a reading of a proxy. Its first one only says where its counters stand.
     pub fn add(&mut self, client: usize, stats: &ProxyStats) {
+        // Without its earlier calls, a client that has always failed would look like a rise.
+        if self.has_changed && !self.compares(client) {
+            return;
+        }
         let (directory, mut totals) = (&self.directory, BTreeMap::<Edge, CallCounts>::new());
         for (name, cluster) in &stats.clusters {
             let Some((destination, target)) = directory.destinations(name).first().and_then(|to| Some((to, directory.target(to)?))) else { continue };
             if self.affected.covers(directory, client, destination, target) {
                 let edge = (directory.proxies[client].node, target.node, self.affected.denial(directory, client, destination, target));
                 add(totals.entry(edge).or_default(), counts(cluster));
+                self.edges.entry(edge).or_default().may_be_rerouted |= self.affected.changes_outbound(client, destination);
             }
         }
         if let Some(last) = self.readings.get(&client) {
@@ -192,11 +216,13 @@ impl Comparison {
                 add(&mut self.edges.entry(*edge).or_default().after, new.unwrap_or_default());
             }
         }
-        self.readings.insert(client, Reading { epoch: stats.epoch, uptime_seconds: stats.uptime_seconds, totals });
+        let is_first = !self.readings.contains_key(&client);
+        self.readings.insert(client, Reading { epoch: stats.epoch, uptime_seconds: stats.uptime_seconds, totals, is_first });
     }
 
     /// Takes all readings so far as the time before the change.
     pub fn mark_change(&mut self) {
+        self.has_changed = true;
         for (edge, total) in self.readings.values().flat_map(|reading| &reading.totals) {
             add(&mut self.edges.entry(*edge).or_default().lifetime, *total);
         }

@@ -18,3 +18,4 @@ mod service_map;
 mod socket;
 mod walk;
 mod watch;
+mod watched;

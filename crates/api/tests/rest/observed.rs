@@ -2,14 +2,14 @@
 
 use crate::common::App;
 use async_trait::async_trait;
-use ikada_api::{ApiOptions, EnvoyError, EnvoyQuestion, Envoys};
+use ikada_api::{ApiOptions, ApiState, EnvoyError, EnvoyQuestion, Envoys};
 use ikada_api_types::observed_permissions::{CallPermission, PermissionPlan, PermissionStage};
 use ikada_model::{Json, Key, Kind, Labels, Mode, Resource};
 use ikada_world::{Op, Put, Replicator};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const ZONE: Mode = Mode::Zone { federated: false };
+pub const ZONE: Mode = Mode::Zone { federated: false };
 
 /// `web` and `bad` have called `api`, and somebody unknown has called `db`.
 struct Proxies;
@@ -22,9 +22,13 @@ impl Envoys for Proxies {
     }
 }
 
-/// On a global, `web` runs in another zone than the others.
 async fn start(mode: Mode, permissions: Vec<Value>) -> App {
-    let app = App::of(ApiOptions { mode, ..ApiOptions::default() }, |state| state.with_envoys(Arc::new(Proxies)));
+    start_with(mode, permissions, |state| state.with_envoys(Arc::new(Proxies))).await
+}
+
+/// On a global, `web` runs in another zone than the others.
+pub async fn start_with(mode: Mode, permissions: Vec<Value>, connect: impl FnOnce(ApiState) -> ApiState) -> App {
+    let app = App::of(ApiOptions { mode, ..ApiOptions::default() }, connect);
     let put = |kind: Kind, name: &str, labels: Labels, spec: Value| {
         Op::Put(Put::new(Key::new(kind, if kind.is_mesh_scoped() { "default" } else { "" }, name), labels, Json::from_value(&spec)))
     };
@@ -69,11 +73,11 @@ async fn is_allowed(app: &App, client: &str, service: &str) -> bool {
     allow(app, client, service).await.refusal.is_some_and(|refusal| refusal.contains("allowed already"))
 }
 
-fn permission(name: &str, spec: Value) -> Value {
+pub fn permission(name: &str, spec: Value) -> Value {
     json!({"type": "MeshTrafficPermission", "mesh": "default", "name": name, "spec": spec})
 }
 
-fn rules(list: &str, kind: &str, id: &str) -> Value {
+pub fn rules(list: &str, kind: &str, id: &str) -> Value {
     json!({"rules": [{"default": {list: [{"spiffeID": {"type": kind, "value": id}}]}}]})
 }
 
@@ -128,6 +132,52 @@ async fn a_proposal_never_widens_a_narrower_permission() {
     let app = start(ZONE, vec![permission("all", json!({"from": [from(None, "Allow")]})), permission("health", health)]).await;
     let proposal = plan(&app, "").await;
     assert!(proposal.batch.is_none() && proposal.calls.iter().all(|call| !call.proposed), "{proposal:#?}");
+}
+
+/// Adds the proxy `SERVICE-2`, which has the tag `version: v2`.
+fn add_second_version(app: &App, service: &str) {
+    let inbound = json!({"port": 8080, "tags": {"kuma.io/service": service, "kuma.io/protocol": "http", "version": "v2"}});
+    let spec = Json::from_value(&json!({"networking": {"address": "10.0.0.2", "inbound": [inbound]}}));
+    app.store.apply(vec![Op::Put(Put::new(Key::new(Kind::Dataplane, "default", &format!("{service}-2")), Labels::new(), spec))]);
+}
+
+#[tokio::test]
+async fn a_denied_subset_of_the_clients_stays_denied() {
+    let v2 = json!({"targetRef": {"kind": "MeshSubset", "tags": {"version": "v2"}}, "default": {"action": "Deny"}});
+    let app = start(ZONE, vec![permission("all", json!({"from": [from(None, "Allow"), v2]}))]).await;
+    add_second_version(&app, "web");
+    step(&app, "step=shadow").await;
+    step(&app, "step=enforce&acceptRisks=true").await;
+    assert_eq!([is_allowed(&app, "web", "api").await, is_allowed(&app, "web-2", "api").await], [true, false]);
+}
+
+#[tokio::test]
+async fn a_closed_subset_of_the_servers_is_not_opened() {
+    let mut first_only = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    first_only["spec"]["targetRef"] = json!({"kind": "Dataplane", "name": "api"});
+    let app = start(ZONE, vec![first_only]).await;
+    step(&app, "step=shadow").await;
+    // The stored proposal selects this instance too.
+    add_second_version(&app, "api");
+    let proposal = plan(&app, "").await;
+    assert!(proposal.calls.iter().all(|call| !call.proposed), "{proposal:#?}");
+    assert!(proposal.risks.iter().any(|risk| risk.contains("would allow them") && risk.contains("web to api")), "{proposal:#?}");
+}
+
+#[tokio::test]
+async fn a_permission_of_kubernetes_is_kept_and_the_user_is_told_how() {
+    let app = start(ZONE, vec![permission("no", rules("deny", "Exact", "spiffe://default/bad"))]).await;
+    let labels: Labels = [(ikada_model::labels::KUBERNETES_UID.to_owned(), "1".to_owned())].into();
+    let spec = Json::from_value(&rules("allow", "Prefix", "spiffe://default"));
+    app.store.apply(vec![Op::Put(Put::new(Key::new(Kind::MeshTrafficPermission, "default", "all"), labels, spec))]);
+    assert!(plan(&app, "").await.notes.iter().any(|note| note.contains("--keep all")));
+    step(&app, "step=shadow").await;
+    assert!(plan(&app, "step=enforce&acceptRisks=true").await.refusal.unwrap().contains("--keep all"));
+    step(&app, "step=enforce&acceptRisks=true&keep=all").await;
+    let key = Key::new(Kind::MeshTrafficPermission, "default", "all");
+    app.store.apply(vec![Op::Delete { key, expect: ikada_world::Expect::Any }]);
+    assert_eq!([is_allowed(&app, "web", "api").await, is_allowed(&app, "db", "api").await], [true, false]);
+    assert!(plan(&app, "step=rollback").await.batch.is_none());
 }
 
 #[tokio::test]

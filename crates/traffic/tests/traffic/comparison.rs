@@ -12,8 +12,8 @@ fn page([requests, errors, denials]: Counts, epoch: u64) -> ProxyStats {
     ProxyStats::parse(&format!("server.hot_restart_epoch: {epoch}\ncluster.db.upstream_rq_completed: {requests}\n{}", lines.concat()))
 }
 
-/// A change to the inbound of `api`. The proxy `web` has the index 2.
-fn comparison(predicted: Option<Verdict>) -> Comparison {
+/// A change to the inbound of `api`, and optionally to the outbound that leads there from `web`, which has the index 2.
+fn comparison(predicted: Option<Verdict>, changes_web: bool) -> Comparison {
     let names = ["api", "db", "web"].map(str::to_owned);
     let sidecar = |name: &String| {
         let inbound = json!({"port": 80, "tags": {"kuma.io/service": name}});
@@ -21,12 +21,17 @@ fn comparison(predicted: Option<Verdict>) -> Comparison {
     };
     let denials = predicted.map(|verdict| (("web".to_owned(), "api".to_owned()), verdict)).into_iter().collect();
     let directory = Directory::of(&world(names.iter().map(sidecar)), "default", Some("east"));
-    Comparison::new(directory, Affected { servers: [0].into(), denials, names: names.into(), ..Affected::default() })
+    let clients = changes_web.then(|| (2, Some(directory.destinations("api").iter().cloned().collect()))).into_iter().collect();
+    Comparison::new(directory, Affected { clients, servers: [0].into(), denials, names: names.into(), zone_proxies: false })
 }
 
 /// The periods are the time since Envoy started, the seconds before the change, and the time after it.
 fn verdict(predicted: Option<Verdict>, periods: [Counts; 3]) -> CallVerdict {
-    let (mut comparison, mut total) = (comparison(predicted), [0; 3]);
+    verdict_of(comparison(predicted, true), periods)
+}
+
+fn verdict_of(mut comparison: Comparison, periods: [Counts; 3]) -> CallVerdict {
+    let mut total = [0; 3];
     for (period, counts) in periods.into_iter().enumerate() {
         total = std::array::from_fn(|at| total[at] + counts[at]);
         comparison.add(2, &page(total, 0));
@@ -67,11 +72,23 @@ fn predicted_denials_are_no_errors() {
 
 #[test]
 fn the_counters_of_a_replaced_envoy_are_not_taken_for_new_calls() {
-    let mut comparison = comparison(None);
+    let mut comparison = comparison(None, false);
     comparison.add(2, &page([1000, 500, 0], 0));
     comparison.add(2, &page([1100, 500, 0], 0));
     comparison.mark_change();
     comparison.add(2, &page([1, 0, 0], 1));
     comparison.add(2, &page([1150, 500, 0], 1));
-    assert_eq!((comparison.restarted(), comparison.calls("default").next().unwrap().verdict), (1, CallVerdict::TooLittleTraffic));
+    assert_eq!((comparison.compares(2), comparison.calls("default").next().unwrap().verdict), (false, CallVerdict::TooLittleTraffic));
+}
+
+#[test]
+fn failures_without_a_past_are_not_blamed_on_the_change() {
+    // The client begins to call during the watch, and only the server has changed.
+    assert_eq!(verdict_of(comparison(None, false), [[0; 3], [0; 3], [30, 0, 30]]), CallVerdict::TooLittleTraffic);
+    // The client has always failed, and is first read after the change.
+    let mut comparison = comparison(None, true);
+    comparison.mark_change();
+    comparison.add(2, &page([1000, 1000, 0], 0));
+    comparison.add(2, &page([1100, 1100, 0], 0));
+    assert_eq!((comparison.compares(2), comparison.calls("default").count()), (false, 0));
 }

@@ -30,10 +30,10 @@ struct Mesh {
     comparison: Comparison,
     /// The proxies that are read.
     sample: Vec<usize>,
-    /// The proxies that are connected.
+    /// The connected proxies whose calls the write may affect.
     connected: usize,
-    /// The proxies of the sample that the last round could not read.
-    unread: usize,
+    /// The proxies of the sample that the last round has read, and whose calls count.
+    compared: usize,
 }
 
 /// The affected calls of all meshes.
@@ -63,13 +63,16 @@ impl Calls {
             let of_mesh = |name: &&str| {
                 let directory = permissions::directory(&state, &after, name);
                 let affected = explainer.affected([&before, &after], &impact, name, &directory);
-                let is_online: Vec<bool> =
-                    directory.proxies.iter().map(|proxy| survey.vantage.last_report(&after, &proxy.resource).is_connected()).collect();
+                let is_candidate = |(index, proxy): (usize, &Proxy)| {
+                    (affected.reaches_any_client() || affected.clients.contains_key(&index))
+                        && survey.vantage.last_report(&after, &proxy.resource).is_connected()
+                };
+                let is_online: Vec<bool> = directory.proxies.iter().enumerate().map(is_candidate).collect();
                 let changed: HashSet<_> = affected.clients.keys().map(|index| &directory.proxies[*index].resource.key).collect();
                 let rank = |proxy: &Proxy| u8::from(!changed.contains(&proxy.resource.key));
                 let sample = sample(&directory, &is_online, rank, SAMPLE / names.len(), MAX_SAMPLE);
                 let connected = is_online.iter().filter(|is_online| **is_online).count();
-                ((*name).to_owned(), Mesh { comparison: Comparison::new(directory, affected), sample, connected, unread: 0 })
+                ((*name).to_owned(), Mesh { comparison: Comparison::new(directory, affected), sample, connected, compared: 0 })
             };
             let meshes = names.iter().map(of_mesh).collect();
             Calls { envoys, meshes, written, is_preview_complete: impact.incomplete.is_empty() }
@@ -86,10 +89,6 @@ impl Calls {
         self.meshes.is_empty()
     }
 
-    pub(super) fn is_preview_complete(&self) -> bool {
-        self.is_preview_complete
-    }
-
     /// The meshes to ask about the rollout. None stand for all.
     pub(super) fn rollout_meshes(&self) -> Vec<String> {
         let all: BTreeSet<&String> = self.written.iter().chain(self.meshes.keys()).collect();
@@ -100,11 +99,11 @@ impl Calls {
     pub(super) async fn read(&mut self) {
         for mesh in self.meshes.values_mut() {
             let mut readings = proxy_stats::read(&self.envoys, mesh.comparison.directory(), &mesh.sample, ROUND_TIME);
-            mesh.unread = mesh.sample.len();
+            mesh.compared = 0;
             while let Some((proxy, stats)) = readings.next().await {
                 let Ok(stats) = stats else { continue };
                 mesh.comparison.add(proxy, &stats);
-                mesh.unread -= 1;
+                mesh.compared += usize::from(mesh.comparison.compares(proxy));
             }
         }
     }
@@ -124,22 +123,32 @@ impl Calls {
         all
     }
 
-    /// What the comparison does not cover.
+    fn sum(&self, count: fn(&Mesh) -> usize) -> usize {
+        self.meshes.values().map(count).sum()
+    }
+
+    /// Why affected calls may be missing from the comparison.
+    pub(super) fn gap(&self, state: &ApiState) -> Option<String> {
+        let (sampled, compared) = (self.sum(|mesh| mesh.sample.len()), self.sum(|mesh| mesh.compared));
+        let has_remote_clients =
+            state.options.mode == Mode::Zone { federated: true } && self.meshes.values().any(|mesh| mesh.comparison.affected().reaches_any_client());
+        if !self.is_preview_complete {
+            Some("Its preview is incomplete, so calls may be missing. `ikadactl diff` says why.".to_owned())
+        } else if compared < sampled {
+            Some(format!("{} of {sampled} proxies were restarted or could not be read, so their calls are unknown.", sampled - compared))
+        } else {
+            has_remote_clients.then(|| "It may affect clients in other zones, which only the global can watch.".to_owned())
+        }
+    }
+
+    /// What else to know about the comparison.
     pub(super) fn notes(&self, state: &ApiState, revision: u64) -> Vec<String> {
-        let sum = |count: fn(&Mesh) -> usize| self.meshes.values().map(count).sum::<usize>();
-        let (sampled, connected) = (sum(|mesh| mesh.sample.len()), sum(|mesh| mesh.connected));
-        let (unread, restarted) = (sum(|mesh| mesh.unread), sum(|mesh| mesh.comparison.restarted()));
+        let (sampled, connected) = (self.sum(|mesh| mesh.sample.len()), self.sum(|mesh| mesh.connected));
         let world = state.replicator.world();
         let later = world.versions().edits_after(revision).filter(|edit| self.meshes.contains_key(mesh_of(&edit.key))).last();
         let notes = [
             (sampled < connected).then(|| format!("The calls were read from {sampled} of {connected} connected proxies.")),
-            (unread > 0).then(|| format!("{unread} of {sampled} proxies could not be read at the end.")),
-            (restarted > 0).then(|| format!("{restarted} of {sampled} proxies were restarted, and their later calls were left out.")),
-            (state.options.mode == Mode::Zone { federated: true } && !self.is_empty())
-                .then(|| "The clients in other zones were not watched.".to_owned()),
             later.map(|edit| format!("Revision {} changed the mesh during the watch, and may have affected the calls too.", edit.revision)),
-            (!self.is_preview_complete())
-                .then(|| "The preview of the write is incomplete, so calls may be missing. `ikadactl diff` says why.".to_owned()),
         ];
         notes.into_iter().flatten().collect()
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use calls::Calls;
 use http::{HeaderValue, StatusCode, header};
 use ikada_api_types::{
-    batch::{BatchRequest, PendingProxy, ProxyState, Rollout, ZoneRolloutState},
+    batch::{BatchRequest, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
 use ikada_traffic::MIN_CALLS;
@@ -103,16 +103,26 @@ fn id_of(proxy: &PendingProxy) -> (String, String, String) {
     (proxy.zone.clone(), proxy.mesh.clone(), proxy.name.clone())
 }
 
+fn has_rejected(proxy: &PendingProxy) -> bool {
+    proxy.state == ProxyState::Rejected
+}
+
 fn is_broken(proxy: &PendingProxy) -> bool {
     matches!(proxy.state, ProxyState::Rejected | ProxyState::Failed)
 }
 
-/// Whether calls that cannot be judged look so bad that the write must not pass because of healthy ones. A route that answers in place of
-/// the service, for example, makes busy calls vanish from the statistics.
-fn is_doubtful(WatchedCall { before, after, verdict, .. }: &WatchedCall) -> bool {
-    let failed = |counts: &CallCounts| counts.errors.saturating_add(counts.denials);
-    let has_begun_to_fail = before.calls > 0 && failed(before) == 0 && failed(after) > after.calls / 2;
-    *verdict == CallVerdict::TooLittleTraffic && (before.calls.max(after.calls) >= MIN_CALLS || has_begun_to_fail)
+/// Why the calls do not show that a write is harmless. Healthy pairs of services say nothing about a quiet one.
+fn lack_of_traffic(calls: &[WatchedCall]) -> Option<String> {
+    let quiet = || calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic);
+    // A route that answers in place of the service, for example, makes busy calls vanish from the statistics.
+    if let Some(WatchedCall { client, service, .. }) = quiet().find(|call| call.before.calls.max(call.after.calls) >= MIN_CALLS) {
+        return Some(format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged."));
+    }
+    match (quiet().count(), calls.len()) {
+        (quiet, all) if quiet == all => Some("There was too little traffic to judge it.".to_owned()),
+        (0, _) => None,
+        (quiet, all) => Some(format!("No busy pair of services has more failures, but {quiet} of {all} had too little traffic to judge.")),
+    }
 }
 
 impl Watch {
@@ -171,18 +181,18 @@ impl Watch {
         self.broken = is_whole.then_some(broken);
     }
 
-    /// Follows the rollout for a while. Returns whether it is complete.
-    async fn follow(&self, revision: u64, end: Instant) -> Result<bool, Harm> {
+    /// Follows the rollout until it is acknowledged, or until `end`. `is_harm` selects the proxies that count against the write.
+    async fn follow(&self, revision: u64, end: Instant, is_harm: fn(&PendingProxy) -> bool) -> Result<Rollout, Harm> {
         loop {
-            let mut rollout = self.rollout(revision).await;
-            let is_new = |proxy: &PendingProxy| is_broken(proxy) && self.broken.as_ref().is_some_and(|broken| !broken.contains(&id_of(proxy)));
-            let (rejecting, is_complete) = (rollout.proxies.iter().position(is_new), self.is_acknowledged(&rollout));
-            rollout::hide_unreadable(&self.call.caller, &mut rollout);
-            let rejecting = rejecting.map(|at| rollout.proxies[at].clone());
-            self.state.send_if_modified(|all| all.rollout.replace(rollout).is_none());
+            let rollout = self.rollout(revision).await;
+            let is_new = |proxy: &PendingProxy| is_harm(proxy) && self.broken.as_ref().is_some_and(|broken| !broken.contains(&id_of(proxy)));
+            let mut shown = rollout.clone();
+            rollout::hide_unreadable(&self.call.caller, &mut shown);
+            let rejecting = rollout.proxies.iter().position(is_new).map(|at| shown.proxies[at].clone());
+            self.state.send_if_modified(|all| all.rollout.replace(shown).is_none());
             match rejecting {
                 Some(proxy) => return Err(Harm::Rejected(proxy.into())),
-                None if is_complete || Instant::now() >= end => return Ok(is_complete),
+                None if self.is_acknowledged(&rollout) || Instant::now() >= end => return Ok(rollout),
                 None => sleep(ROLLOUT_PAUSE).await,
             }
         }
@@ -193,42 +203,50 @@ impl Watch {
         self.calls.compared().into_iter().find(|call| call.verdict == CallVerdict::Worse).map_or(Ok(()), |call| Err(Harm::Worse(call.into())))
     }
 
-    /// Watches a stored write to the end. Returns whether the proxies have acknowledged it.
-    async fn watch(&mut self, revision: u64) -> Result<bool, Harm> {
+    /// Watches a stored write to the end, and returns how far it has reached the proxies by then.
+    async fn watch(&mut self, revision: u64) -> Result<Rollout, Harm> {
         let (deadline, mut is_complete) = (Instant::now() + self.timeout, false);
         // Calls are compared from the start, because one slow proxy must not prolong an outage.
         while !is_complete && Instant::now() < deadline {
             self.publish(WatchState::Waiting, format!("Waiting for the proxies to acknowledge revision {revision}."), None);
-            is_complete = self.follow(revision, deadline.min(Instant::now() + self.interval())).await?;
+            is_complete = self.is_acknowledged(&self.follow(revision, deadline.min(Instant::now() + self.interval()), is_broken).await?);
             self.compare().await?;
         }
         self.calls.mark_acknowledged();
         let end = Instant::now() + self.duration;
+        // A proxy that connects later can still reject the write. If its configuration cannot be generated, its own Dataplane may be at fault.
+        let is_harm: fn(&PendingProxy) -> bool = if is_complete { has_rejected } else { is_broken };
         while !self.calls.is_empty() && Instant::now() < end {
             self.publish(WatchState::Watching, format!("Watching the affected calls for {} s.", self.duration.as_secs()), Some(end));
             sleep_until(end.min(Instant::now() + self.interval())).await;
-            is_complete = is_complete || self.follow(revision, Instant::now()).await?;
+            self.follow(revision, Instant::now(), is_harm).await?;
             self.compare().await?;
         }
-        Ok(is_complete)
+        self.follow(revision, Instant::now() + self.interval(), is_harm).await
     }
 
-    fn conclusion(&self, revision: u64, is_complete: bool) -> (WatchState, String) {
-        let calls = self.calls.compared();
-        let quiet = calls.iter().filter(|call| call.verdict == CallVerdict::TooLittleTraffic).count();
-        if let Some(WatchedCall { client, service, .. }) = calls.iter().find(|call| is_doubtful(call)) {
-            let reason = format!("The calls from {client} to {service} have become rarer or may fail more often, which cannot be judged.");
-            return (WatchState::Inconclusive, format!("Revision {revision} stays. {reason}"));
+    /// Why a write that has done no visible harm is not known to be harmless.
+    fn doubt(&self, revision: u64, rollout: &Rollout, undo: &Undo) -> Option<String> {
+        if !rollout.is_complete() {
+            return Some("Some proxies or zones have not acknowledged it.".to_owned());
         }
-        let (state, reason) = match calls.len() - quiet {
-            _ if !is_complete => (WatchState::Inconclusive, "Some proxies have not acknowledged it.".to_owned()),
-            _ if self.calls.is_empty() && self.calls.is_preview_complete() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
-            0 => (WatchState::Inconclusive, "There was too little traffic to judge it.".to_owned()),
-            _ if quiet == 0 => (WatchState::Passed, "No affected call fails more often.".to_owned()),
-            judged => {
-                let rest = format!("{quiet} of {} had too little traffic to judge", judged + quiet);
-                (WatchState::Passed, format!("No busy pair of services has more failures, but {rest}."))
+        if let Some(key) = undo.changed_since(&self.call.state.replicator.world(), revision) {
+            return Some(format!("{} has changed since, so the calls may not show the effect of this write.", ResourceId::from(&key)));
+        }
+        self.calls.gap(&self.call.state).or_else(|| {
+            if self.calls.is_empty() {
+                (rollout.acknowledged > 0).then(|| "It changed proxies that its preview did not name, so no call was watched.".to_owned())
+            } else {
+                lack_of_traffic(&self.calls.compared())
             }
+        })
+    }
+
+    fn conclusion(&self, revision: u64, rollout: &Rollout, undo: &Undo) -> (WatchState, String) {
+        let (state, reason) = match self.doubt(revision, rollout, undo) {
+            Some(doubt) => (WatchState::Inconclusive, doubt),
+            None if self.calls.is_empty() => (WatchState::Passed, "It changes no proxy's configuration.".to_owned()),
+            None => (WatchState::Passed, "No affected call fails more often.".to_owned()),
         };
         (state, format!("Revision {revision} stays. {reason}"))
     }
@@ -277,7 +295,7 @@ impl Watch {
         let outcome = self.watch(revision).await;
         self.note(self.calls.notes(&self.call.state, revision));
         match outcome {
-            Ok(is_complete) => self.conclusion(revision, is_complete),
+            Ok(rollout) => self.conclusion(revision, &rollout, &undo),
             Err(harm) => self.react(revision, &harm, &undo).await,
         }
     }

@@ -49,7 +49,7 @@ impl Undo {
     }
 
     /// A resource that somebody has changed since the write. Controllers also raise the version of a resource, so that is not compared.
-    fn changed_since(&self, world: &World, revision: u64) -> Option<Key> {
+    pub(super) fn changed_since(&self, world: &World, revision: u64) -> Option<Key> {
         let differs = |(key, [_, written]): &(&Key, &[Option<Arc<Resource>>; 2])| match (written, world.get(key)) {
             (Some(written), Some(now)) => written.labels != now.labels || !is_same_spec(key.kind, &written.spec, &now.spec),
             (written, now) => written.is_some() != now.is_some(),
