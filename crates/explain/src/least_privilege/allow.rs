@@ -2,7 +2,7 @@
 
 use super::{
     Edits, Subject,
-    calls::{Server, distinct},
+    calls::{Server, all_inbounds, distinct},
     edited, spiffe_id, with_spec,
 };
 use crate::{Explainer, permission::Form};
@@ -85,10 +85,9 @@ impl Explainer {
             return Err(AllowError::NotFound(service.to_owned()));
         }
         let resource = |proxy: usize| &*directory.proxies[proxy].resource;
-        let inbounds = directory.proxies.iter().enumerate().flat_map(|(index, proxy)| (0..proxy.inbound_nodes.len()).map(move |at| (index, at)));
         let (selectors, mut groups) = (Selectors::new(directory), BTreeMap::<String, (Selector, Vec<Server>)>::new());
         // A selector also selects the service's instances in other zones, whose form matters too.
-        for server in distinct(directory, inbounds) {
+        for server in distinct(directory, all_inbounds(directory)) {
             let selector = selectors.of(server);
             groups.entry(selector.target.to_string()).or_insert((selector, Vec::new())).1.push(server);
         }

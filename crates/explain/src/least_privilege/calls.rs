@@ -8,7 +8,7 @@ use ikada_api_types::{
     observed_permissions::{CallStatus, ObservedCall},
     service_map::NodeKind,
 };
-use ikada_model::Kind;
+use ikada_model::{Kind, labels::DISPLAY_NAME};
 use ikada_traffic::{
     Directory, Observed,
     permissions::{Selector, Selectors, allows_some_by_from, trust_domain},
@@ -54,6 +54,8 @@ pub(super) struct Calls {
     pub(super) never_called: BTreeSet<usize>,
     /// The nodes that were called, and have no proxy now.
     pub(super) without_proxies: BTreeSet<usize>,
+    /// The calls that an instance denies now and would allow, because it has started or was closed since the proposal was stored.
+    pub(super) widened: BTreeSet<String>,
 }
 
 /// One of each group of inbounds that the same permissions select.
@@ -62,6 +64,25 @@ pub(super) fn distinct(directory: &Directory, servers: impl Iterator<Item = Serv
     servers
         .filter(|(proxy, position)| seen.insert((directory.proxies[*proxy].inbound_nodes[*position], directory.proxies[*proxy].variant, *position)))
         .collect()
+}
+
+pub(super) fn all_inbounds(directory: &Directory) -> impl Iterator<Item = Server> {
+    directory.proxies.iter().enumerate().flat_map(|(index, proxy)| (0..proxy.inbound_nodes.len()).map(move |at| (index, at)))
+}
+
+/// The inbounds that each selector selects, by its text. Equal instances count once, unless a replaced permission names a single proxy.
+fn selected(subject: &Subject<'_>, selectors: &Selectors<'_>, replaced: &Edits) -> BTreeMap<String, Vec<Server>> {
+    let names_proxy = replaced.keys().filter_map(|key| subject.world.get(key)).any(|permission| {
+        let target = &permission.spec.value()["targetRef"];
+        target["kind"] == "Dataplane" && (target["name"].is_string() || target["labels"][DISPLAY_NAME].is_string())
+    });
+    let inbounds = all_inbounds(subject.directory);
+    let servers: Vec<Server> = if names_proxy { inbounds.collect() } else { distinct(subject.directory, inbounds) };
+    let mut groups = BTreeMap::<String, Vec<Server>>::new();
+    for server in servers {
+        groups.entry(selectors.of(server).target.to_string()).or_default().push(server);
+    }
+    groups
 }
 
 impl Decider {
@@ -97,6 +118,7 @@ impl Calls {
         let (directory, selectors, mut calls) = (subject.directory, Selectors::new(subject.directory), Calls::default());
         let mut open = OpenInbounds { directory, replaced: replaced.keys().map(ResourceId::from).collect(), governing: HashMap::new() };
         let (mut called, mut covered) = (BTreeSet::<Server>::new(), BTreeSet::<Server>::new());
+        let selected = selected(subject, &selectors, replaced);
         for (destination, clients) in &observed.calls {
             let Some(target) = directory.target(destination) else { continue };
             let (node, servers) = (&directory.nodes[target.node], distinct(directory, target.inbounds.iter().copied()));
@@ -116,13 +138,22 @@ impl Calls {
                 let deciders = servers.iter().map(|server| Decider::Inbound(*server)).chain(external);
                 let verdicts: Option<Vec<(Verdict, Decider)>> =
                     (Instant::now() < deadline).then(|| deciders.map(|decider| (decider.verdict(directory, client, now), decider)).collect());
-                let mut is_proposed = false;
+                let (mut is_proposed, mut widens) = (false, BTreeMap::new());
                 for (verdict, decider) in verdicts.iter().flatten().filter(|_| !identity.is_empty()) {
                     if let (Decider::Inbound(server), Verdict::Allowed | Verdict::Depends) = (decider, verdict)
                         && open.contains(*server, &identity, now)
                     {
                         let selector = selectors.of(*server);
-                        calls.clients.entry(selector.target.to_string()).or_insert((selector, BTreeSet::new())).1.insert(identity.clone());
+                        let text = selector.target.to_string();
+                        // The selector also selects the service's other versions and zones, which may not allow this client.
+                        let is_closed = |other: &Server| {
+                            matches!(Decider::Inbound(*other).verdict(directory, client, now), Verdict::Denied | Verdict::Depends)
+                                && !open.contains(*other, &identity, now)
+                        };
+                        if *widens.entry(text.clone()).or_insert_with(|| selected.get(&text).into_iter().flatten().any(is_closed)) {
+                            continue;
+                        }
+                        calls.clients.entry(text).or_insert((selector, BTreeSet::new())).1.insert(identity.clone());
                         covered.insert(*server);
                         is_proposed = true;
                     }
@@ -137,9 +168,8 @@ impl Calls {
         calls.displaced = by_from.flat_map(|(_, policies)| policies).filter(allows_some).cloned().collect();
 
         let node_of = |(proxy, position): &Server| directory.proxies[*proxy].inbound_nodes[*position];
-        let inbounds = directory.proxies.iter().enumerate().flat_map(|(index, proxy)| (0..proxy.inbound_nodes.len()).map(move |at| (index, at)));
         let (served, idle): (Vec<Server>, Vec<Server>) =
-            inbounds.filter(|server| !called.contains(server)).partition(|s| observed.served.contains(s));
+            all_inbounds(directory).filter(|server| !called.contains(server)).partition(|s| observed.served.contains(s));
         let mut open_nodes = |servers: Vec<Server>| -> BTreeSet<usize> {
             let is_open = |server: &Server| {
                 let proxy = &directory.proxies[server.0].resource;
@@ -154,11 +184,15 @@ impl Calls {
     }
 
     /// What becomes of each call in the world that `after` evaluates. The calls of all zones, ports and versions of a service are one.
-    pub(super) fn judged(&self, directory: &Directory, after: &mut Permissions<'_>, deadline: Instant) -> Vec<ObservedCall> {
+    pub(super) fn judged(&mut self, directory: &Directory, after: &mut Permissions<'_>, deadline: Instant) -> Vec<ObservedCall> {
         let mut merged: BTreeMap<(CallStatus, &str, &str, &str), ObservedCall> = BTreeMap::new();
         for call in &self.all {
+            let mut is_widened = false;
             let status_of = |(now, decider): &(Verdict, Decider)| match (*now, decider.verdict(directory, call.client, after)) {
-                (Verdict::Denied, _) => CallStatus::Denied,
+                (Verdict::Denied, later) => {
+                    is_widened |= matches!(later, Verdict::Allowed | Verdict::Depends);
+                    CallStatus::Denied
+                }
                 (Verdict::Unknown | Verdict::Unreachable, _) | (_, Verdict::Unknown) => CallStatus::Unknown,
                 (_, Verdict::Allowed) | (Verdict::Depends, Verdict::Depends) => CallStatus::Allowed,
                 _ => CallStatus::WouldBeDenied,
@@ -166,6 +200,7 @@ impl Calls {
             let status = call.verdicts.as_ref().filter(|_| Instant::now() < deadline).and_then(|verdicts| verdicts.iter().map(status_of).min());
             let (proxy, status) = (&directory.proxies[call.client], status.unwrap_or(CallStatus::Unknown));
             let (client, service) = (&directory.nodes[proxy.node].name, &directory.nodes[call.service].name);
+            self.widened.extend(is_widened.then(|| format!("{client} to {service}")));
             let entry = merged.entry((status, service.as_str(), client.as_str(), call.identity.as_str())).or_insert_with(|| ObservedCall {
                 client: client.clone(),
                 identity: call.identity.clone(),

@@ -89,9 +89,16 @@ pub enum Refusal {
     /// The user has not consented.
     #[error("Enforcing may deny legitimate calls. Resolve the risks, or accept them.")]
     Risks,
-    /// A permission is a copy.
-    #[error("{0} belongs to Kubernetes or to another control plane. Keep it in this step, and then change it there.")]
+    /// A permission that allows every client cannot be written here.
+    #[error(
+        "{0} allows every client, but belongs to Kubernetes or to another control plane. Resolve the risks, and keep it when you enforce \
+         (`--keep {name}`). Then remove what allows every client where it was written, for example with kubectl.",
+        name = .0.name
+    )]
     NotLocal(ResourceId),
+    /// A rollback would write such a permission.
+    #[error("{0} belongs to Kubernetes or to another control plane. Restore it there.")]
+    RemovedElsewhere(ResourceId),
     /// There is nothing to roll back.
     #[error("The history has no write that removed a permission for every client. Apply such a permission again.")]
     NotEnforced,
@@ -172,11 +179,12 @@ impl Subject<'_> {
         stored
     }
 
-    fn require_local(&self, edits: Edits) -> Result<Edits, Refusal> {
-        match edits.keys().find(|key| self.world.get(key).is_some_and(|stored| !(self.is_local)(stored))) {
-            Some(key) => Err(Refusal::NotLocal(ResourceId::from(key))),
-            None => Ok(edits),
-        }
+    /// The first edited permission that this control plane may not write.
+    fn not_local(&self, edits: &Edits) -> Option<ResourceId> {
+        let is_foreign = |(key, new): &(&Key, &Option<Resource>)| {
+            self.world.get(key).map(|stored| &**stored).or(new.as_ref()).is_some_and(|permission| !(self.is_local)(permission))
+        };
+        edits.iter().find(is_foreign).map(|(key, _)| ResourceId::from(key))
     }
 }
 
@@ -228,21 +236,24 @@ impl Explainer {
             ..PermissionPlan::default()
         };
         if options.step == PermissionStep::Rollback {
-            let edits = rollback::edits(subject, &trust_domains, &mut plan.notes).and_then(|edits| subject.require_local(edits));
+            let edits = rollback::edits(subject, &trust_domains, &mut plan.notes)
+                .and_then(|edits| subject.not_local(&edits).map_or(Ok(edits), |id| Err(Refusal::RemovedElsewhere(id))));
             return Ok((plan, edits));
         }
 
-        let calls = Calls::new(subject, observed, &replaced, &mut now, deadline);
+        let mut calls = Calls::new(subject, observed, &replaced, &mut now, deadline);
         let proposal = subject.proposal(stored.clone(), &calls);
         let enforcement = enforced(if stored.is_empty() { &proposal } else { &stored }, &replaced);
         let after = edited(subject.world, &enforcement);
         plan.calls = calls.judged(subject.directory, &mut self.permissions(&after), Instant::now() + self.time_limit);
         risks::describe(&mut plan, subject.directory, observed, &calls, options.min_observed_seconds);
+        let not_local = subject.not_local(&replaced).map(Refusal::NotLocal);
+        plan.notes.extend(not_local.iter().filter(|_| options.step == PermissionStep::Shadow).map(ToString::to_string));
         let edits = match options.step {
             _ if replaced.is_empty() && stage != PermissionStage::Shadow => Err(Refusal::NothingOpen),
             PermissionStep::Enforce if stored.is_empty() => Err(Refusal::NotStarted),
             PermissionStep::Enforce if !plan.risks.is_empty() && !options.accepts_risks => Err(Refusal::Risks),
-            PermissionStep::Enforce => subject.require_local(enforcement),
+            PermissionStep::Enforce => not_local.map_or(Ok(enforcement), Err),
             _ if proposal.is_empty() => Err(Refusal::NoCalls),
             _ => Ok(proposal),
         };

@@ -42,6 +42,7 @@ pub(super) fn describe(plan: &mut PermissionPlan, directory: &Directory, observe
     let nodes = |nodes: &BTreeSet<usize>| nodes.iter().map(|node| directory.nodes[*node].name.clone()).collect::<Vec<_>>();
     let risks = [
         naming("These calls were seen, and would be denied", calls_with(CallStatus::WouldBeDenied)),
+        naming("Some instances deny these calls now, and the stored proposal would allow them", &calls.widened),
         naming("Ikada cannot tell whether these calls would be allowed", calls_with(CallStatus::Unknown)),
         naming("These proxies were not observed, so their calls are unknown", plan.proxies.iter().filter(|p| p.error.is_some()).map(|p| &p.name)),
         naming(&format!("These services were observed for less than {}", span(min_seconds)), younger_than(min_seconds)),
