@@ -123,9 +123,11 @@ class Mesh:
 
 def least_privilege(mesh: Mesh) -> None:
     lines = [line.strip() for line in (ROOT / "docs/mesh/policies.md").read_text().splitlines()]
-    report, shadow, enforce, rollback = (line.removeprefix("ikadactl ") for line in lines if line.startswith("ikadactl tune permissions"))
+    commands = (line.removeprefix("ikadactl ").partition(" |")[0] for line in lines if line.startswith("ikadactl tune permissions"))
+    report, shadow, enforce, rollback = commands
     with load(WEB_TO_API, WEB_TO_DB, EDGE) as answers:
-        ctl(report, 0, "edge api", "web api", "web db", "from: * MeshTrafficPermission default/all", "observed for less than 1h")
+        ctl(report, 3, "edge api", "web api", "web db", "from: * MeshTrafficPermission default/all", "observed for less than 1h")
+        ctl(f"{report} --min-observed 0s", 0, "Nothing is stored yet")
         ctl(enforce, 1, "Store them in shadow first")
         ctl(shadow, 0, '"observed-api" Created', '"observed-db" Created')
         assert call(JOB_TO_API) == "ok"
@@ -135,15 +137,17 @@ def least_privilege(mesh: Mesh) -> None:
         # A proxy that is away is a risk, and one that has forgotten its calls stays allowed.
         mesh.proxies["job"].stop()
         ctl("tune permissions --enforce --min-observed 0s", 1, "not observed, so their calls are unknown: job")
+        ctl(f"{report} --min-observed 0s", 3, "their calls are unknown: job")
         mesh.proxies["job"].start()
         until("job is observed again", lambda: "error" in mesh.cp.get("_permissions")["proxies"][0])
         folder = mesh.cp.home / "permissions"
         ctl(f"{enforce.removesuffix(' --wait')} --output-dir {folder}", 0, "Delete MeshTrafficPermission default/all")
+        assert (folder / "meshtrafficpermission_default_observed-api.yaml").exists()
         ctl(f"apply -f {folder} --atomic --dry-run", 0, "2 resources would change")
         ctl(enforce, 0, '"all" Deleted', "All affected proxies")
         becomes(JOB_TO_DB, "closed")
         assert call(JOB_TO_API) == "ok"
-        ctl(report, 0, "job db", "denied now", "is enforced")
+        ctl(report, 3, "job db", "denied now", "is enforced")
         ctl(rollback, 0, '"all" Created')
         becomes(JOB_TO_DB, "ok")
         ctl(enforce, 0, "would be denied: job to db")
@@ -198,8 +202,9 @@ def rejection(mesh: Mesh) -> None:
 def predicted_denial(mesh: Mesh) -> None:
     job = {"spiffeID": {"type": "Exact", "value": "spiffe://default/job"}}
     deny = resource("MeshTrafficPermission", "no-job", {"rules": [{"default": {"deny": [job]}}]})
-    with load(JOB_TO_API) as answers:
-        ctl(watched(3), 0, "denied as predicted", given=deny)
+    # The permission selects every server, so all pairs of services need traffic.
+    with load(WEB_TO_API, WEB_TO_DB, EDGE), load(JOB_TO_API) as answers:
+        ctl(watched(6), 0, "denied as predicted", given=deny)
     assert answers[-1].startswith("403"), answers[-1]
     mesh.cp.delete(deny)
 

@@ -190,7 +190,8 @@ pub async fn gather(root: Option<&Root>, files: &[String], vars: &[Pairs], mesh:
         all.extend(sources::read(source).await?);
     }
     if all.is_empty() {
-        bail!("no resource(s) passed to apply");
+        let names = Vec::from_iter(files.iter().map(|file| if file == "-" { "standard input" } else { file.as_str() }));
+        bail!("there are no resources in {}", names.join(", "));
     }
     vars.iter().filter_map(|v| v.split_note("--var")).for_each(|note| warn(&note));
     let vars = match vars {

@@ -6,7 +6,7 @@ use crate::{
         args::{Root, types},
         batch::{self, WriteFlags},
         client::{Client, item},
-        names::{absence, locate, subject},
+        names::{absence, locate, require_mesh, subject},
         output,
     },
 };
@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use ikada_api_types::batch::{BatchRequest, ResourceId};
 use ikada_cli::Pairs;
-use ikada_model::Key;
+use ikada_model::{Key, Kind};
 use reqwest::Method;
 use serde_json::Value;
 
@@ -46,7 +46,7 @@ pub struct Delete {
     /// Let the control plane check the deletion, and delete nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Succeed if a resource does not exist
+    /// Succeed if a resource does not exist. Its mesh must exist, unless the files have it too
     #[arg(long)]
     pub ignore_not_found: bool,
     #[command(flatten)]
@@ -54,20 +54,23 @@ pub struct Delete {
 }
 
 impl Delete {
-    async fn missing(&self, client: &Client, key: &Key) -> Result<()> {
+    /// `meshes` are deleted by the same command, so they may be gone too. Any other missing mesh may be misspelt.
+    async fn missing(&self, client: &Client, key: &Key, meshes: &[String]) -> Result<()> {
         if self.ignore_not_found {
-            return Ok(());
+            let needs_mesh = key.kind.is_mesh_scoped() && !meshes.iter().any(|mesh| **mesh == *key.mesh);
+            return if needs_mesh { require_mesh(client, &key.mesh).await } else { Ok(()) };
         }
         bail!("there is no {} with name {:?}{}", key.kind, &*key.name, absence(client, key.kind, &key.mesh, &key.name).await)
     }
 
     /// Deletes resources in one atomic write.
     async fn together(&self, client: &Client, all: Vec<(Key, String)>) -> Result<()> {
+        let meshes = Vec::from_iter(all.iter().filter(|(key, _)| key.kind == Kind::Mesh).map(|(key, _)| key.name.to_string()));
         let mut delete = Vec::new();
         for (key, path) in all {
             let answer = client.get(&path).await?;
             if answer.is_absent() {
-                self.missing(client, &key).await?;
+                self.missing(client, &key, &meshes).await?;
             } else {
                 // A synced resource is stored under another name. Whoever may not read it can still delete it by that name.
                 let stored = answer.ok().and_then(|answer| answer.decode::<ResourceId>());
@@ -101,7 +104,7 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     }
     let answer = client.call(Method::DELETE, &path, None).await?;
     if answer.is_absent() {
-        return args.missing(&client, &key).await;
+        return args.missing(&client, &key, &[]).await;
     }
     let said = answer.ok()?.json().unwrap_or_default();
     said["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);

@@ -171,7 +171,7 @@ async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
         let mut revoked = Revocations::default();
         revoked.add(&text);
         if revoked.contains(id) {
-            return output::line(&format!("{key} has the token {id} already"));
+            return output::line(&format!("{key} has the id {id} already"));
         }
         let mut secret = crate::base::fields::without_read_only_fields(secret);
         secret["data"] = STANDARD.encode(if text.is_empty() { id.to_owned() } else { format!("{},{id}", text.trim_end()) }).into();
@@ -180,7 +180,7 @@ async fn revoke(client: &Client, key: &Key, id: &str) -> Result<()> {
         if answer.status != StatusCode::PRECONDITION_FAILED {
             let result: ikada_api_types::batch::BatchResult = answer.ok()?.decode()?;
             result.items.iter().flat_map(|item| &item.warnings).for_each(|warning| output::warn(warning));
-            return output::line(&format!("added the token {id} to {key}"));
+            return output::line(&format!("added the id {id} to {key}"));
         }
     }
     bail!("the token was not revoked, because {key} keeps changing: try again")
@@ -230,5 +230,14 @@ pub async fn run(root: &Root, args: &Token) -> Result<()> {
         client.call(Method::DELETE, &format!("/cluster/join-tokens/{}", encode(&id)), None).await?.ok()?;
         return output::line(&format!("revoked join token {id}"));
     };
-    revoke(&client, &list_key(&scope), &id).await
+    if file.is_some() {
+        return revoke(&client, &list_key(&scope), &id).await;
+    }
+    ensure!(
+        matches!(Vec::from_iter(Revocations::entries(&id))[..], [RevocationEntry::Id | RevocationEntry::Reformatted { .. }]),
+        "{id:?} is not the id of a token, which is a UUID. For a token with another kind of id, use --file"
+    );
+    revoke(&client, &list_key(&scope), &id).await?;
+    output::warn("such tokens are not stored, so it is unknown whether one has this id and kind. Compare them with the audit log, or use --file");
+    Ok(())
 }

@@ -436,6 +436,7 @@ async fn the_habits_of_kubectl_work_and_mistakes_get_suggestions() {
                    default: {http: {requestTimeout: 1s}}}]}}";
     write("mesh.yaml", "{type: Mesh, name: shop}");
     write("t.yaml", timeout);
+    write("empty.yaml", "");
     write("bad.yaml", &timeout.replace("requestTimeout", "requestTimout"));
     write("two.yaml", &format!("{timeout}\n---\n{}", timeout.replace("payments", "other")));
     for (line, succeeds, wanted) in [
@@ -453,6 +454,9 @@ async fn the_habits_of_kubectl_work_and_mistakes_get_suggestions() {
         ("delete mt/payments -m shop --dry-run", true, "Nothing was written"),
         ("delete -f two.yaml --ignore-not-found", true, "Deleted"),
         ("get mt/payments -m shop", false, "No resources found"),
+        ("delete mt/payments -m shop --ignore-not-found", true, ""),
+        ("delete mt/payments -m shpo --ignore-not-found", false, "did you mean shop?"),
+        ("delete -f empty.yaml", false, "there are no resources in empty.yaml"),
     ] {
         check(line, succeeds, wanted).await;
     }
@@ -461,10 +465,15 @@ async fn the_habits_of_kubectl_work_and_mistakes_get_suggestions() {
     for name in ["jane", "joe"] {
         write(name, &check(&format!("generate user-token --name {name} --group a --valid-for 1h"), true, "eyJ").await);
         check(&format!("get meshes --token-file {name}"), true, "shop").await;
-        check(&format!("token revoke -f {name}"), true, "added the token").await;
+        check(&format!("token revoke -f {name}"), true, "added the id").await;
     }
     check("get meshes --token-file jane", false, "Invalid authentication data").await;
     check("token revoke -f jane", true, "already").await;
     check("token revoke -f t.yaml", false, "one complete token").await;
     assert_eq!(check("token list", true, "user").await.matches("revoked").count(), 2);
+    check("token revoke 0e120ec9-6b42-495d-9758-07b59fe86fbz --kind user", false, "is not the id of a token").await;
+    check("token revoke 0e120ec9-6b42-495d-9758-07b59fe86fb9 --kind user", true, "unknown whether one has this id").await;
+    // A repeated teardown finds neither the policy nor its mesh.
+    check("delete mesh shop", true, "deleted").await;
+    check("delete -f mesh.yaml -f t.yaml --ignore-not-found", true, "Nothing had to change").await;
 }

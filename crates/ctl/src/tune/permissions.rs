@@ -30,7 +30,8 @@ const MAX_CALLS: usize = 200;
 #[derive(Debug, Args)]
 #[command(
     group(ArgGroup::new("step")),
-    after_help = "Without a step it only reports, and exits with 2 if a call would be denied. Each step is one atomic write.
+    after_help = "Each step is one atomic write. Without a step it only reports.
+The report exits with 2 if a call would be denied, and with 3 if it has other risks, such as a proxy that was not observed.
 An Envoy knows only the calls since it started. Denials and permissions for single clients stay.
 
 Examples:
@@ -111,8 +112,8 @@ fn report(plan: &PermissionPlan) -> String {
 }
 
 /// The control plane chooses the names, so they must not lead out of the folder.
-fn file_of(folder: &Path, kind: &str, name: &str) -> Result<PathBuf> {
-    let file = format!("{}-{name}.yaml", kind.to_lowercase());
+fn file_of(folder: &Path, id: &ResourceId) -> Result<PathBuf> {
+    let file = format!("{}_{}_{}.yaml", id.kind.to_lowercase(), id.mesh, id.name);
     ensure!(file.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)), "{file:?} is not a safe name for a file");
     Ok(folder.join(file))
 }
@@ -126,12 +127,12 @@ fn save(folder: &Path, request: &BatchRequest) -> Result<()> {
         if let Some(labels) = resource["labels"].as_object_mut() {
             labels.retain(|label, _| !label.starts_with("kuma.io/") || ["kuma.io/effect", "kuma.io/origin"].contains(&label.as_str()));
         }
-        let file = file_of(folder, resource["type"].as_str().unwrap_or_default(), resource["name"].as_str().unwrap_or_default())?;
+        let file = file_of(folder, &typed::decode::<ResourceId>(&resource)?)?;
         std::fs::write(&file, output::resource_yaml(&resource)?).with_context(|| format!("cannot write {}", file.display()))?;
         output::line(&format!("Wrote {}.", file.display()))?;
     }
-    for id @ ResourceId { kind, name, .. } in &request.delete {
-        let file = file_of(folder, kind, name)?;
+    for id in &request.delete {
+        let file = file_of(folder, id)?;
         if file.exists() {
             std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
             output::line(&format!("Removed {}.", file.display()))?;
@@ -162,13 +163,17 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
     if !has_step {
         typed::print(tune.output, &answer, report)?;
         let would_deny = plan.calls.iter().any(|call| call.status == CallStatus::WouldBeDenied);
-        return Ok(if would_deny { ExitCode::from(exit::NO) } else { ExitCode::SUCCESS });
+        return Ok(match (would_deny, plan.risks.is_empty()) {
+            (true, _) => ExitCode::from(exit::NO),
+            (false, false) => ExitCode::from(exit::UNKNOWN),
+            (false, true) => ExitCode::SUCCESS,
+        });
     }
     plan.notes.iter().filter(|_| !args.shadow).for_each(|text| output::note(format_args!("{}\n", output::shown(text))));
     plan.risks.iter().filter(|_| args.enforce).for_each(|text| warn(text));
     let Some(mut request) = plan.batch else {
         let can_accept = args.enforce && !args.accept_risks && !plan.risks.is_empty() && plan.stage == PermissionStage::Shadow;
-        let hint = if can_accept { " --accept-risks writes anyway." } else { "" };
+        let hint = if can_accept { " --accept-risks accepts them." } else { "" };
         bail!("nothing was written. {}{hint}", output::shown(&plan.refusal.unwrap_or_default()));
     };
     match &args.output_dir {
