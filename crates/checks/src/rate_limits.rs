@@ -46,6 +46,7 @@ pub struct RateLimitCalls {
     failed: u64,
     /// Calls failed between two readings, and no later interval has had only answers.
     is_failing: bool,
+    readings: u8,
 }
 
 impl RateLimitCalls {
@@ -54,7 +55,17 @@ impl RateLimitCalls {
         let sum = |name: &str| page.lines().filter_map(|line| line.rsplit_once(name)?.1.parse::<u64>().ok()).fold(0, u64::saturating_add);
         let (answered, failed) = (sum(".ratelimit.ok: ").saturating_add(sum(".ratelimit.over_limit: ")), sum(".ratelimit.error: "));
         let before = if answered < self.answered || failed < self.failed { Self::default() } else { *self };
-        *self = Self { answered, failed, is_failing: failed > before.failed || (before.is_failing && answered == before.answered) };
+        *self = Self {
+            answered,
+            failed,
+            is_failing: failed > before.failed || (before.is_failing && answered == before.answered),
+            readings: self.readings.saturating_add(1),
+        };
+    }
+
+    /// Whether the first reading has found failures, which may be old. Later ones are new, so a second without any must not excuse them.
+    pub fn may_be_old(&self) -> bool {
+        self.is_failing && self.readings == 1
     }
 
     /// The finding, if the calls fail although the service passes its health checks.

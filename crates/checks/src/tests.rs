@@ -180,3 +180,13 @@ fn each_instance_is_judged_by_what_it_calls_and_each_service_by_what_it_selects(
     subjects.sort();
     assert_eq!(subjects, faulty.map(|(kind, name)| Key::new(kind, "m", name).to_string()));
 }
+
+#[test]
+fn a_rate_limit_service_that_fails_now_and_then_is_reported() {
+    let (mut calls, key) = (RateLimitCalls::default(), Key::new(Kind::Dataplane, "m", "web"));
+    let states = [(10, 3), (20, 3), (900, 4), (950, 4)].map(|(ok, error)| {
+        calls.read(&format!("cluster.a.ratelimit.ok: {ok}\ncluster.a.ratelimit.error: {error}"));
+        (calls.finding(&key).is_some(), calls.may_be_old())
+    });
+    assert_eq!(states, [(true, true), (false, false), (true, false), (false, false)]);
+}

@@ -14,7 +14,7 @@ use tokio::{
 const AT_ONCE: usize = 4;
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 
-/// A proxy whose calls have failed is read again after this time, because the failures may be old.
+/// A proxy whose first reading has failures is read again after this time, because the failures may be old.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) type Readings = BTreeMap<Key, RateLimitCalls>;
@@ -49,7 +49,8 @@ pub(super) async fn findings(envoys: &Arc<dyn Envoys>, readings: &mut Readings, 
         calls.read(&page);
         match ikada_checks::of_rate_limit_stats(&proxy.key, &page) {
             Some(unreachable) => all.push(unreachable),
-            None => failing.extend(calls.finding(&proxy.key).map(|_| proxy)),
+            None if calls.may_be_old() => failing.push(proxy),
+            None => all.extend(calls.finding(&proxy.key)),
         }
     }
     if !failing.is_empty() {
