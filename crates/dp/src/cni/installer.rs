@@ -47,6 +47,7 @@ impl Installer {
         if !fs::read(self.credentials()).is_ok_and(|written| written == credentials) {
             replace(&self.credentials(), credentials.as_slice(), 0o600)?;
         }
+        network::check_programs(&self.conf_dir, &self.entry(), &self.bin_dir)?;
         if let Some(file) = network::chain(&self.conf_dir, &self.entry())? {
             tracing::info!("the CNI plugin was added to {}", file.display());
         }

@@ -67,11 +67,14 @@ impl Chained {
     fn of(source: &Path, entry: &Value) -> anyhow::Result<Chained> {
         let original = fs::read_to_string(source)?;
         let (file, text) = if is_list(source) {
-            (source.to_owned(), spliced(&original, Some(entry))?)
+            // Another installer may reformat the file or put its plugin last. Moving ours would make both rewrite the file without end.
+            let is_present = serde_json::from_str::<Value>(&original)?["plugins"].as_array().is_some_and(|plugins| plugins.contains(entry));
+            (source.to_owned(), if is_present { original.clone() } else { spliced(&original, Some(entry))? })
         } else {
             let single: Value = serde_json::from_str(&original)?;
             ensure!(single["type"].is_string(), "it names no plugin");
-            let list = json!({"cniVersion": single["cniVersion"], "name": single["name"], "plugins": [single, entry]});
+            // A single plugin may omit its version, but a runtime rejects a list in which it is null.
+            let list = json!({"cniVersion": single["cniVersion"].as_str().unwrap_or_default(), "name": single["name"], "plugins": [single, entry]});
             (source.with_file_name(format!("{}{OWN_LIST}", source.file_stem().unwrap_or_default().to_string_lossy())), list.to_string())
         };
         Ok(Chained { file, text, source: source.to_owned(), original })
@@ -98,6 +101,17 @@ fn write(file: &Path, text: &str, source: &Path, original: &str) -> anyhow::Resu
 /// Whether the runtime finds the plugin.
 pub fn is_chained(directory: &Path, entry: &Value) -> anyhow::Result<bool> {
     Ok(Chained::find(directory, entry)?.is_some_and(|chained| chained.is_written()))
+}
+
+/// Fails unless the network's own plugin is among the `programs`. The runtime would not find ours there either, and would start no Pod.
+pub fn check_programs(directory: &Path, entry: &Value, programs: &Path) -> anyhow::Result<()> {
+    let Some(chained) = Chained::find(directory, entry)? else { return Ok(()) };
+    let list: Value = serde_json::from_str(&chained.text)?;
+    let first = list["plugins"][0]["type"].as_str().with_context(|| format!("{} names no plugin", chained.source.display()))?;
+    // A symbolic link may lead to a directory that this container lacks.
+    let is_there = programs.join(first).symlink_metadata().is_ok();
+    ensure!(is_there, "{} lacks the network's plugin {first}: set cni.binDir to the directory that has it", programs.display());
+    Ok(())
 }
 
 /// Adds the plugin to the configuration in use, and takes it out of the others. Returns the file if it had to be written.
@@ -153,6 +167,17 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_directory_of_programs_is_noticed_and_a_later_plugin_stays_last() {
+        let (temporary, entry) = (tempfile::tempdir().unwrap(), json!({"type": PLUGIN}));
+        let directory = temporary.path();
+        fs::write(directory.join("pods.conflist"), json!({"plugins": [{"type": "bridge"}, entry, {"type": "later"}]}).to_string()).unwrap();
+        assert!(check_programs(directory, &entry, directory).unwrap_err().to_string().contains("cni.binDir"));
+        std::os::unix::fs::symlink("absent", directory.join("bridge")).unwrap();
+        check_programs(directory, &entry, directory).unwrap();
+        assert_eq!(chain(directory, &entry).unwrap(), None);
+    }
+
+    #[test]
     fn the_plugin_follows_the_file_that_the_runtime_uses() {
         let (temporary, entry) = (tempfile::tempdir().unwrap(), json!({"type": PLUGIN}));
         let directory = temporary.path();
@@ -168,6 +193,7 @@ mod tests {
         fs::write(&single, "{\"name\": \"pods\", \"type\": \"ptp\"}").unwrap();
         chain(directory, &entry).unwrap();
         assert_eq!(types(&files(directory).unwrap()[0]), ["ptp", PLUGIN]);
+        assert!(!fs::read_to_string(&files(directory).unwrap()[0]).unwrap().contains("null"));
         assert_eq!(fs::read_to_string(&list).unwrap(), LIST);
 
         unchain(directory, None).unwrap();

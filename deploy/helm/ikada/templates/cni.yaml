@@ -46,13 +46,13 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
-      # The node's directories belong to root.
+      # The node's directories belong to root, or on some nodes to another user, for which root needs DAC_OVERRIDE.
       securityContext: {runAsUser: 0, runAsGroup: 0, seccompProfile: {type: RuntimeDefault} }
       containers:
       - name: installer
         image: {{ include "ikada.image" (list $ "ikada-dp") | quote }}
         args: [install, cni, {{ $flags }}]
-        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]} }
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL], add: [DAC_OVERRIDE]} }
         resources: {{ toJson $cni.resources }}
         readinessProbe:
           exec: {command: [/usr/bin/ikada-dp, install, cni, --check, {{ $flags }}]}
