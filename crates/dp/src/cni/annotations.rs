@@ -1,8 +1,9 @@
 //! Reads the redirection of a Pod from the annotations that injection has set. A Pod's owner can write them too, and the plugin runs as the
 //! node's root, so nothing in them may name a file or a user of the node, or cost it much memory.
 
-use crate::redirect::config::{self, Config};
+use crate::redirect::config::Config;
 use anyhow::{Context, ensure};
+use ikada_model::yaml::parse_snippet;
 use serde_json::{Value, json};
 
 const MAX_EXCLUSIONS: usize = 2000;
@@ -14,7 +15,8 @@ pub fn redirection(annotations: &Value) -> anyhow::Result<Option<(Config, u32)>>
     if !is_ours || text("kuma.io/sidecar-injected") != Some("true") {
         return Ok(None);
     }
-    let layer = text("traffic.kuma.io/transparent-proxy-config").map_or_else(|| Ok(of_single_annotations(annotations)), config::layer)?;
+    // A snippet has no aliases, with which a short text could become gigabytes of exclusions before they are counted.
+    let layer = text("traffic.kuma.io/transparent-proxy-config").map_or_else(|| Ok(of_single_annotations(annotations)), parse_snippet)?;
     // The Pod's resolv.conf does not exist yet, so its queries to all name servers are redirected.
     let mut config = Config::of(vec![json!({"kumaDPUser": "5678"}), layer])?;
     config.redirect.dns.capture_all = config.redirect.dns.enabled;
@@ -101,6 +103,7 @@ mod tests {
         for (key, value, expected) in [
             ("kuma.io/sidecar-uid", "root", "not a number"),
             (CONFIG, "redirect: {vnet: {networks: 'docker0:172.17.0.0/16'}}", "redirect.vnet"),
+            (CONFIG, "redirect: {outbound: {excludePortsForUIDs: [&many '1;2', *many]}}", "aliases"),
             ("traffic.kuma.io/exclude-outbound-ports-for-uids", format!("{many}:{many}").as_str(), "at most 2000"),
         ] {
             let error = read(json!({key: value})).unwrap_err().to_string();

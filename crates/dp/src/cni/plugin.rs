@@ -23,19 +23,25 @@ pub fn is_called() -> bool {
 
 /// Answers one request. The runtime reads both results and errors from standard output.
 pub fn run() -> ExitCode {
-    let (answer, code) = match answer() {
+    let mut version = "1.0.0".to_owned();
+    let (answer, code) = match answer(&mut version) {
         Ok(answer) => (answer, ExitCode::SUCCESS),
-        Err(e) => (Some(json!({"cniVersion": "1.0.0", "code": ERROR_CODE, "msg": format!("{e:#}")})), ExitCode::FAILURE),
+        Err(e) => (Some(json!({"cniVersion": version, "code": ERROR_CODE, "msg": format!("{e:#}")})), ExitCode::FAILURE),
     };
     if answer.is_none_or(|answer| writeln!(std::io::stdout(), "{answer}").is_ok()) { code } else { ExitCode::FAILURE }
 }
 
-fn answer() -> anyhow::Result<Option<Value>> {
+/// Sets `version` to that of the request, which an answer must repeat.
+fn answer(version: &mut String) -> anyhow::Result<Option<Value>> {
     let command = std::env::var("CNI_COMMAND").context("CNI_COMMAND is not set: only a container runtime runs this plugin")?;
     let request = ikada_cli::read_bounded(std::io::stdin(), "the request", MAX_REQUEST).map_err(anyhow::Error::msg)?;
+    let request = serde_json::from_str::<Value>(&request);
+    if let Some(given) = request.as_ref().ok().and_then(|request| request["cniVersion"].as_str()) {
+        given.clone_into(version);
+    }
     Ok(match command.as_str() {
-        "ADD" => Some(add(&serde_json::from_str::<Value>(&request).context("the request is not JSON")?)?),
-        "VERSION" => Some(json!({"cniVersion": "1.0.0", "supportedVersions": VERSIONS})),
+        "ADD" => Some(add(&request.context("the request is not JSON")?)?),
+        "VERSION" => Some(json!({"cniVersion": version.as_str(), "supportedVersions": VERSIONS})),
         // The rules end with the Pod's network namespace.
         _ => None,
     })
