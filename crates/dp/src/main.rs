@@ -90,7 +90,7 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             Command::CopyInputs(args) => input::copy_all(&args),
             Command::Completion { shell } => completion(shell),
             Command::Drain => pod::drain().await,
-            Command::Install(Installed::TransparentProxyValidator(args)) => redirect::validator::validate(&args),
+            Command::Install(Installed::TransparentProxyValidator(args)) => redirect::validator::validate(&args).await,
             Command::Install(Installed::Cni(installer)) => installer.run().await,
             Command::Wait(args) => wait::run(&args).await,
             Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),

@@ -61,14 +61,20 @@ pub async fn require_rules() -> anyhow::Result<()> {
     Ok(())
 }
 
-pub fn validate(args: &Validate) -> anyhow::Result<()> {
+pub async fn validate(args: &Validate) -> anyhow::Result<()> {
     let mut layers = config::layers(&args.transparent_proxy_config)?;
     layers.push(json!({"ipFamilyMode": args.ip_family_mode, "redirect": {"inbound": {"port": args.validation_server_port}}}));
     let config = Config::of(layers)?;
     let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     let mut addresses = host::addresses();
+    // Our rules for IPv6 come with this address.
+    let has_ipv6_rules = addresses.contains(&Family::V6.passing_source());
     addresses.retain(|ip| !ip.is_loopback() && !is_link_local(ip) && *ip != Family::V6.passing_source());
     addresses.retain(|ip| ip.is_ipv4() || config.ip_family_mode == FamilyMode::Dualstack);
     anyhow::ensure!(!addresses.is_empty(), "the Pod has no address whose connections could be redirected");
+    // A Pod may exclude the address or the port that `check` would try, so that is left for the rules of another plugin, such as Kuma's.
+    if within(PAUSE * ATTEMPTS, watch::are_in_force()).await.unwrap_or(false) {
+        addresses.retain(|ip| ip.is_ipv6() && !has_ipv6_rules);
+    }
     addresses.into_iter().try_for_each(|address| check(address, &config))
 }
