@@ -176,6 +176,13 @@ def each_rule_answers_its_own_preflights(edge: Edge) -> None:
     expect(edge.ask(plain, "/moved", {"origin": "https://app.test"}).headers.get("access-control-allow-credentials"), "true")
     contains(edge.why(plain, "--path=/other"), "ALLOWED", "route-0")
 
+    cookie, no_token = [{"type": "Present", "name": "cookie"}], [{"type": "Absent", "name": "x-token"}]
+    plain = listener("HTTP")
+    edge.serve([plain], route(rule("/cookie", admin, headers=cookie), rule("/open", admin, headers=no_token), rule("/", app)))
+    expect(answers("OPTIONS /cookie", preflight), [(200, "https://admin.test"), (200, "https://app.test")])
+    expect(answers("OPTIONS /open", preflight), [(200, "https://admin.test"), (200, None)])
+    expect(answers("OPTIONS /open", preflight | {"access-control-request-headers": "x-token"}), for_app)
+
 
 def grpc_web_is_translated(edge: Edge) -> None:
     service, backend = outside("grpc", GRPC_PORT, "grpc")

@@ -30,23 +30,25 @@ const FILTER: &str = "envoy.filters.http.cors";
 const MAX_AGE: u32 = 5;
 /// The headers that a preflight has like its request, because a browser or a proxy sets them.
 const SHARED_HEADERS: [&str; 6] = ["host", "origin", "referer", "user-agent", "accept-language", "accept-encoding"];
+/// The headers that a preflight neither has like its request nor usually announces.
+const UNANNOUNCED_HEADERS: [&str; 3] = ["cookie", "accept", "content-language"];
 
 /// Returns the routes of a rule with the filter. `route` is the one without it, and `of` is its match.
 pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
     let with_headers = |route: &Route, headers| route.r#match.clone().map(|rest| RouteMatch { headers, ..rest });
+    let any_of = Vec::from_iter(origins(conf).map(|origin| expression(&origin))).join("|");
     let (mut all, is_forwarded) = (Vec::new(), matches!(route.action, Some(Action::Route(_))));
     if !is_forwarded || of.method.is_some() || of.headers.as_ref().is_some_and(|headers| !headers.is_empty()) {
         // Envoy's filter acts only on a route that has a cluster. It answers all that this one matches, so the cluster need not exist.
         let nowhere = RouteAction { cluster_specifier: Some(ClusterSpecifier::Cluster(UNRESOLVED_BACKEND.to_owned())), ..Default::default() };
         let action = if is_forwarded { route.action.clone() } else { Some(Action::Route(nowhere)) };
-        all.push(with_filter(Route { r#match: with_headers(&route, preflight(of)), action, ..route.clone() }, conf));
+        all.push(with_filter(Route { r#match: with_headers(&route, preflight(of, &any_of)), action, ..route.clone() }, conf));
     }
     if is_forwarded {
         route = with_filter(route, conf);
     } else {
         // A browser caches a permanent redirect.
         route.response_headers_to_add.extend(headers::option("Vary", "Origin", AppendIfExistsOrAdd));
-        let any_of = Vec::from_iter(origins(conf).map(|origin| expression(&origin))).join("|");
         let conditions = route.r#match.iter().flat_map(|found| found.headers.clone()).chain([has("origin", &any_of)]);
         let mut allowed = Route { r#match: with_headers(&route, conditions.collect()), ..route.clone() };
         let credentials = conf.allow_credentials.filter(|allows| *allows).map(|_| ("Access-Control-Allow-Credentials", "true"));
@@ -81,13 +83,18 @@ fn has(name: &str, expression: &str) -> HeaderMatcher {
 }
 
 /// The conditions on the preflight of a request. It only announces the request's method, and the names of the headers that the page sets.
-fn preflight(of: &Match) -> Vec<HeaderMatcher> {
+/// `origins` is the expression of those that the rule allows.
+fn preflight(of: &Match, origins: &str) -> Vec<HeaderMatcher> {
     let announced = |condition: &HeaderMatch| {
-        let name = condition.name.as_str();
-        if condition.match_type() == HeaderMatchType::Absent || SHARED_HEADERS.contains(&name) || name.starts_with("x-forwarded-") {
+        let (name, is_absent) = (condition.name.as_str(), condition.match_type() == HeaderMatchType::Absent);
+        if SHARED_HEADERS.contains(&name) || name.starts_with("x-forwarded-") {
             header(condition)
+        } else if UNANNOUNCED_HEADERS.contains(&name) && !is_absent && !origins.is_empty() {
+            // Any request may have the header, so the rule leaves only the other origins to later rules.
+            has("origin", origins)
         } else {
-            has("access-control-request-headers", &format!("(?i)(.*, *)?{}( *,.*)?", literal(name)))
+            let named = has("access-control-request-headers", &format!("(?i)(.*, *)?{}( *,.*)?", literal(name)));
+            HeaderMatcher { invert_match: is_absent, treat_missing_header_as_empty: is_absent, ..named }
         }
     };
     let always = [has(":method", "OPTIONS"), has("origin", ".+"), has("access-control-request-method", of.method.as_deref().unwrap_or(".+"))];
