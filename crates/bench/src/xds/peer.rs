@@ -22,7 +22,7 @@ pub const RECORDINGS: [Recording; 2] = [
     Recording {
         size: Size { sidecars: 300, services: 60 },
         store: "its memory store",
-        figures: &[(EndpointP50, 1550.0), (ServicePolicyP50, 2110.0), (MeshPolicyP50, 2140.0), (ConfiguredCpu, 43.0), (Idle, 19.5), (Memory, 0.35e9)],
+        figures: &[(EndpointP50, 2130.0), (ServicePolicyP50, 2670.0), (MeshPolicyP50, 3940.0), (ConfiguredCpu, 80.0), (Idle, 60.0), (Memory, 396e6)],
     },
     Recording {
         size: Size { sidecars: 1000, services: 200 },
