@@ -36,7 +36,8 @@ pub use delete::{Deletion, admit_deletion};
 pub use mesh::{create_mesh, default_policies};
 pub use origin::Origin;
 pub use pipeline::{Admitted, Candidate, Context, WriteRequest, admit, admit_blocking, warnings};
-pub use warnings::{Warning, WarningKind, stored_warnings};
+pub use rules::with_defaults;
+pub use warnings::{Warning, WarningKind, deprecations, stored_warnings};
 pub use writer::owned_by_kubernetes;
 
 use ikada_ca::CaError;

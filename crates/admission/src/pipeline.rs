@@ -7,7 +7,7 @@ use crate::{
     table::{self, Rule},
     warnings::{Subject, Warning},
 };
-use ikada_model::{Decoded, Json, Key, Kind, Labels, Resource, Timestamp, Violations, decode, labels};
+use ikada_model::{Decoded, Json, Key, Kind, Labels, Resource, Timestamp, Violations, labels};
 use ikada_world::{Expect, MemberCapabilities, Op, Put, World};
 use serde_json::Value;
 use std::{
@@ -71,7 +71,7 @@ impl<'a> WriteRequest<'a> {
         if !self.origin.is_in(table::COPY | table::OFFLINE) {
             labels::compute(settings.mode, &settings.zone, self.key.kind, &self.key.mesh, self.spec, &mut all);
         }
-        Resource::new(self.key.clone(), self.encode(&decode::default_spec(self.key.kind, self.spec))).with_labels(all)
+        Resource::new(self.key.clone(), self.encode(&crate::with_defaults(self.key.kind, self.spec))).with_labels(all)
     }
 
     fn encode(&self, spec: &Value) -> Json {

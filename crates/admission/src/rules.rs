@@ -132,8 +132,13 @@ pub(crate) fn restore_hidden_keys(draft: &mut Draft<'_>) -> Outcome {
     hidden::restore(draft.spec_mut(), stored).map_err(AdmissionError::Invalid)
 }
 
+/// A spec as admission would store it. The mutating webhook of Kubernetes needs that before anything is validated.
+pub fn with_defaults(kind: Kind, spec: &Value) -> Cow<'_, Value> {
+    decode::default_spec(kind, spec)
+}
+
 pub(crate) fn fill_defaults(draft: &mut Draft<'_>) -> Outcome {
-    if let Cow::Owned(spec) = decode::default_spec(draft.key.kind, draft.spec()) {
+    if let Cow::Owned(spec) = with_defaults(draft.key.kind, draft.spec()) {
         draft.set_spec(spec);
     }
     Ok(())

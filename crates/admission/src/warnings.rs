@@ -1,7 +1,7 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
 use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa, own_fields, revocations, table};
-use ikada_model::{Decoded, Json, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
+use ikada_model::{Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
 use ikada_policy::{
     effect::{Idle, idle},
     legacy,
@@ -9,6 +9,7 @@ use ikada_policy::{
     permission,
 };
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use serde_json::Value;
 use std::borrow::Cow;
 
 /// What a warning is about.
@@ -157,7 +158,7 @@ impl<'a> Subject<'a> {
     }
 
     /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
-    fn spec(&self) -> &'a serde_json::Value {
+    fn spec(&self) -> &'a Value {
         if self.resource.spec == *self.given { self.given.value() } else { self.resource.spec.value() }
     }
 }
@@ -167,8 +168,13 @@ pub(crate) fn applied(world: &World, op: Op, time: Timestamp) -> World {
     world.apply(EntryMeta { index: world.index() + 1, time }, &Command { id: uuid::Uuid::new_v4().into_bytes(), ops: vec![op] }).0
 }
 
+/// Kuma's warnings about deprecated fields and names. They need no other resource, so a webhook can show them to any tenant.
+pub fn deprecations(key: &Key, labels: &Labels, spec: &Value) -> Vec<String> {
+    decode::warnings(key.kind, &key.mesh, &key.name, labels, spec)
+}
+
 pub(crate) fn deprecated(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::Deprecated.of(decode::warnings(s.resource.kind(), s.resource.mesh(), s.resource.name(), &s.resource.labels, s.spec()))
+    WarningKind::Deprecated.of(deprecations(&s.resource.key, &s.resource.labels, s.spec()))
 }
 
 pub(crate) fn ignored_fields(s: &Subject<'_>) -> Vec<Warning> {

@@ -149,7 +149,7 @@ impl Wanted {
 
     /// The resource with its defaults. It has not been admitted.
     pub fn resource(&self) -> Resource {
-        let spec = Json::from_value(&decode::default_spec(self.key.kind, &self.spec.parsed()));
+        let spec = Json::from_value(&ikada_admission::with_defaults(self.key.kind, &self.spec.parsed()));
         Resource::new(self.key.clone(), spec).with_labels(self.labels.clone())
     }
 

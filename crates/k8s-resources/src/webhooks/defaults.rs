@@ -7,7 +7,7 @@ use crate::{
     objects::{set_labels, spec_of},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{checks::text, decode, kinds};
+use ikada_model::{checks::text, kinds};
 use serde_json::{Value, json};
 
 /// Adds to `target` the fields that `after` has and `before` lacks. Everything else stays as the user wrote it, so that validation sees it.
@@ -44,7 +44,7 @@ pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
     // A spec that cannot be read is refused by the validating webhook.
     let canonical = kinds::spec_of(kind).canonical(&spec_of(kind, given)).unwrap_or_default();
     if let Some(spec) = object.get_mut("spec").filter(|_| canonical.is_object()) {
-        add_defaults(spec, &canonical, &decode::default_spec(kind, &canonical));
+        add_defaults(spec, &canonical, &ikada_admission::with_defaults(kind, &canonical));
     }
     let place = Place { namespace: text(&given["metadata"], "namespace"), ..Place::of(kind, given) };
     let mut all = labels::given(given);

@@ -8,7 +8,7 @@ use crate::{
     read,
     wanted::{decoded, owned},
 };
-use ikada_admission::{Candidate, Context, Origin, WriteRequest, admit_deletion};
+use ikada_admission::{Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations, with_defaults};
 use ikada_model::{
     Json, Kind, Resource, Violation, Violations,
     checks::text,
@@ -66,7 +66,7 @@ async fn check_write(zone: &Zone, cx: Context<'_>, kind: Kind, request: Request<
         shown = wanted.labels;
         wanted.spec
     };
-    Ok(decode::warnings(kind, &key.mesh, &key.name, &shown, spec.value()))
+    Ok(deprecations(&key, &shown, spec.value()))
 }
 
 async fn resource(zone: &Zone, cx: Context<'_>, request: Request<'_>) -> Result<Vec<String>, Refusal> {
@@ -126,7 +126,7 @@ pub fn with_objects(zone: &Zone, world: &World, objects: &[Value]) -> World {
         let kind = kind_of(object)?;
         let (place, spec) = (Place::of(kind, object), kinds::spec_of(kind).canonical(&spec_of(kind, object)).ok()?);
         let all = owned(labels::computed(zone, place, &spec, labels::given(object)).ok()?, text(&object["metadata"], "uid"));
-        Some(Resource::new(place.key(), Json::from_value(&decode::default_spec(kind, &spec))).with_labels(all))
+        Some(Resource::new(place.key(), Json::from_value(&with_defaults(kind, &spec))).with_labels(all))
     };
     objects.iter().filter_map(resource).fold(world.clone(), World::with_resource)
 }
