@@ -110,8 +110,9 @@ async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()>
     tells(&global.cp, "north", "formerName", "west").await?;
     shows(&global.cp, "/zone-insights/west", |insight| insight["sync"]["error"].is_string()).await?;
     ikadactl(&global.cp, &["delete", "zone", "west"]).await?;
-    has(&east.cp, SERVICES, 0).await?;
-    has(&global.cp, "/dataplanes", 0).await?;
+    for (cp, path) in [(&east.cp, SERVICES), (&global.cp, "/dataplanes")] {
+        shows(cp, path, |list| list["total"] == 1 && list["items"][0]["labels"]["kuma.io/zone"] == "north").await?;
+    }
     tells(&global.cp, "north", "formerName", "null").await.map(drop)
 }
 
