@@ -153,9 +153,11 @@ async fn a_denied_subset_of_the_clients_stays_denied() {
 
 #[tokio::test]
 async fn a_closed_subset_of_the_servers_is_not_opened() {
-    let mut first_only = permission("all", rules("allow", "Prefix", "spiffe://default"));
-    first_only["spec"]["targetRef"] = json!({"kind": "Dataplane", "name": "api"});
-    let app = start(ZONE, vec![first_only]).await;
+    let app = start(ZONE, vec![permission("no", rules("deny", "Exact", "spiffe://default/bad"))]).await;
+    let mut first_only = rules("allow", "Prefix", "spiffe://default");
+    first_only["targetRef"] = json!({"kind": "Dataplane", "name": "api"});
+    // A name selects only proxies with the policy's zone label, and these proxies have none.
+    app.store.apply(vec![Op::Put(Put::new(Key::new(Kind::MeshTrafficPermission, "default", "all"), Labels::new(), Json::from_value(&first_only)))]);
     step(&app, "step=shadow").await;
     // The stored proposal selects this instance too.
     add_second_version(&app, "api");
