@@ -83,7 +83,7 @@ pub(crate) static METADATA: &[Rule] = &[
 
 /// The rules that follow.
 pub(crate) static CONTENT: &[Rule] = &[
-    Require(NEVER_OF_KUBERNETES | LEFT_TO_SERVER, writer::one_writer),
+    Require(NEVER_OF_KUBERNETES | LEFT_TO_SERVER | ALREADY_STORED, writer::one_writer),
     Require(MAY_STAND_IN, rules::no_stand_in),
     Complete(NOT_A_COPY, rules::decode_copy),
     Complete(COPY | OFFLINE, rules::compute_labels),

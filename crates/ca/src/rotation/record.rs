@@ -64,7 +64,8 @@ impl Rotation {
     /// Whether a Mesh that Kubernetes owns may change from `issuer` to this backend: it is the other CA, and the switch has been approved.
     pub fn allows(&self, issuer: &str, next: &CaBackend) -> bool {
         let idle = self.idle(issuer);
-        self.has_issued && idle.name == next.name && idle.kind == next.kind
+        // Proxies trust a provided CA from this conf alone. An external CA's root is fetched and trusted before it is used.
+        self.has_issued && idle.name == next.name && idle.kind == next.kind && (idle.kind != "provided" || idle.conf == next.conf)
     }
     /// The new CA has yet to issue. After a switch back it does not count, so that its outage cannot hold up the abort.
     pub fn awaits_switch(&self, issuer: &str) -> bool {

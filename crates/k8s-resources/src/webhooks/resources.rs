@@ -54,7 +54,6 @@ async fn check_write(zone: &Zone, cx: Context<'_>, kind: Kind, request: Request<
         // A copy may be older than the rules for new writes, and the stored resources may be ahead of it.
         let spec = decoded(&key, spec_of(kind, &object), decode::stored)?.spec;
         shown.entry(ikada_model::labels::DISPLAY_NAME.to_owned()).or_insert_with(|| place.name.to_owned());
-        shown.remove(ikada_model::labels::KUBERNETES_UID);
         check(Context::offline(), kind, WriteRequest::new(Origin::Stored, &key, &shown, &spec)).await?;
         spec
     } else {
