@@ -99,7 +99,7 @@
 
 - name: gateway-has-no-internal-clients
   reason: A gateway obeys the `x-envoy-` headers of no client, unless its listener has `internalCidrs`. Kuma obeys those of all private addresses.
-  cases: [gateway/*, gateway-*]
+  cases: [gateway/*, gateway-*, monitoring/01-*]
   paths: [internalAddressConfig/cidrRanges]
   ikada: [{addressPrefix: 0.0.0.0, prefixLen: 32}]
 

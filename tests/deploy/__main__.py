@@ -71,9 +71,10 @@ DEFAULT = [name for name in SCENARIOS if name != "upgrade-0.2"]
 
 
 def must_run() -> set[str]:
-    """Returns what some scenario must run. A README without commands has nothing to run, and tests/cloud_identity runs the example for ECS."""
+    """Returns what some scenario must run. A README without commands has nothing to run. tests/cloud_identity and tests/kubernetes run their own files."""
     files = [file for folder in ("deploy", "cluster-configs") for file in (ROOT / folder).rglob("*") if file.is_file()]
-    runnable = [file for file in files if file.parent.name != "ecs" and (file.suffix != ".md" or "```sh" in file.read_text())]
+    elsewhere = {ROOT / "deploy" / folder for folder in ("ecs", "helm", "kubernetes")}
+    runnable = [file for file in files if elsewhere.isdisjoint(file.parents) and (file.suffix != ".md" or "```sh" in file.read_text())]
     return {str(file.relative_to(ROOT)) for file in runnable} | manual.marked_sections()
 
 
