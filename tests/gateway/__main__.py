@@ -154,7 +154,7 @@ def the_gateway_decides_about_origins(edge: Edge) -> None:
     )
     expect(edge.ask(plain, "OPTIONS /put", preflight | {"origin": ""}).status, 404)
     contains(edge.why(plain, "--path=/items", "--header=origin: https://app.test"), "ALLOWED")
-    asked = ["--header=origin: https://app.test", "--header=access-control-request-method: PUT"]
+    asked = [f"--header={name}: {value}" for name, value in (preflight | {"origin": "https://app.test"}).items()]
     contains(edge.why(plain, "--path=/put", "--method=OPTIONS", *asked), "preflight")
 
 

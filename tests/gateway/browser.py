@@ -48,10 +48,9 @@ def a_browser_reaches_each_listener_of_a_certificate(edge: Edge) -> None:
     api = listener("HTTPS", www["port"], hostname="api.shop.test")
     cors = {"type": "CORS", "cors": {"allowOrigins": [f"https://www.shop.test:{www['port']}"], "allowCredentials": True}}
     edge.serve([www, api], route(host="www.shop.test"), route(rule("/", cors, set_header("x-listener", "api")), host="api.shop.test"))
-    before = edge.stat("http.edge.downstream_rq_4xx")
     expect(visit(edge, f"https://www.shop.test:{www['port']}", [f"https://api.shop.test:{www['port']}/", "GET", []]), ["200/null/api"])
     # It has tried the first connection.
-    expect(edge.stat("http.edge.downstream_rq_4xx") > before, True)
+    expect(edge.stat(f"_{www['port']}.http.edge.downstream_rq_4xx") > 0, True)
 
 
 def a_browser_obeys_cors(edge: Edge) -> None:

@@ -44,6 +44,11 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
         let action = if is_forwarded { route.action.clone() } else { Some(Action::Route(nowhere)) };
         all.push(with_filter(Route { r#match: with_headers(&route, preflight(of, &any_of)), action, ..route.clone() }, conf));
     }
+    // A preflight lacks the header that it announces, so it would match a rule for requests without that header.
+    if let Some(found) = &mut route.r#match {
+        let absent = of.headers.iter().flatten().filter(|condition| condition.match_type() == HeaderMatchType::Absent);
+        found.headers.extend(absent.map(|condition| announces(&condition.name, false)));
+    }
     if is_forwarded {
         route = with_filter(route, conf);
     } else {
@@ -82,6 +87,12 @@ fn has(name: &str, expression: &str) -> HeaderMatcher {
     header(&HeaderMatch { match_type: Some(HeaderMatchType::RegularExpression), name: name.to_owned(), value: expression.to_owned() })
 }
 
+/// The condition that a preflight announces this header, or that it does not.
+fn announces(name: &str, is_announced: bool) -> HeaderMatcher {
+    let named = has("access-control-request-headers", &format!("(?i)(.*, *)?{}( *,.*)?", literal(name)));
+    HeaderMatcher { invert_match: !is_announced, treat_missing_header_as_empty: !is_announced, ..named }
+}
+
 /// The conditions on the preflight of a request. It only announces the request's method, and the names of the headers that the page sets.
 /// `origins` is the expression of those that the rule allows.
 fn preflight(of: &Match, origins: &str) -> Vec<HeaderMatcher> {
@@ -93,8 +104,7 @@ fn preflight(of: &Match, origins: &str) -> Vec<HeaderMatcher> {
             // Any request may have the header, so the rule leaves only the other origins to later rules.
             has("origin", origins)
         } else {
-            let named = has("access-control-request-headers", &format!("(?i)(.*, *)?{}( *,.*)?", literal(name)));
-            HeaderMatcher { invert_match: is_absent, treat_missing_header_as_empty: is_absent, ..named }
+            announces(name, !is_absent)
         }
     };
     let always = [has(":method", "OPTIONS"), has("origin", ".+"), has("access-control-request-method", of.method.as_deref().unwrap_or(".+"))];
