@@ -20,8 +20,8 @@ RESTRICTED = {
 
 def apply_example(cluster: Cluster) -> None:
     """Applies the manual's example under the level `restricted`. Only the containers have its fields, so the injected ones inherit none."""
-    text = cluster.kubectl("apply", "--dry-run=client", "-ojson", "-f", ROOT / "deploy/kubernetes/example.yaml")
-    objects: list[Json] = json.loads(text)["items"]
+    text = cluster.kubectl("create", "--dry-run=client", '-ojsonpath={@}{"\\n"}', "-f", ROOT / "deploy/kubernetes/example.yaml")
+    objects: list[Json] = [json.loads(line) for line in text.splitlines()]
     for one in objects:
         if one["kind"] == "Namespace":
             one["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] = "restricted"
