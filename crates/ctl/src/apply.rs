@@ -150,6 +150,9 @@ fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> 
 fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
     let one = |line: String| vec![line];
     let Some(fields) = body.as_object_mut() else { return Err(one(invalid("a resource must be an object"))) };
+    if fields.contains_key("kind") && fields.contains_key("metadata") && !fields.contains_key("name") {
+        return Err(one("apiVersion: must be defined, because the document has the form of a Kubernetes object".to_owned()));
+    }
     let type_name = text_field(fields, "type").map_err(one)?.to_owned();
     let Some(kind) = Kind::by_name(&type_name).filter(|k| !k.descriptor().path.is_empty()) else {
         return Err(one(unknown_type(&type_name)));

@@ -1,14 +1,15 @@
 //! Objects in the files that `ikadactl` reads.
 
 use crate::{
-    GROUP, Refusal, Scope, Zone, crds, kind_of,
+    GROUP, Refusal, Scope, Zone, crds, custom_kinds, kind_of,
+    kinds::{has_mesh_label, secret_type},
     labels::{self, Place},
-    objects::{body, named_mesh, spec_of},
+    objects::{body, label, named_mesh, spec_of},
     scope,
     wanted::required_kind,
 };
 use ikada_model::{
-    Mode,
+    Kind, Mode,
     checks::text,
     labels::{DISPLAY_NAME, ENV, MESH, ORIGIN, PROXY_TYPE, ZONE},
 };
@@ -16,6 +17,11 @@ use serde_json::{Value, json};
 
 /// The system namespaces of Kuma and Kong Mesh. A control plane outside Kubernetes cannot tell which one a file was written for.
 const USUAL_SYSTEM_NAMESPACES: [&str; 2] = [crate::SYSTEM_NAMESPACE, "kong-mesh-system"];
+/// The fields of a custom resource, of a Secret, and of their metadata.
+const CUSTOM_FIELDS: &str = "apiVersion kind metadata mesh spec status";
+const SECRET_FIELDS: &str = "apiVersion kind metadata mesh type data stringData immutable";
+const METADATA_FIELDS: &str = "name generateName namespace labels annotations ownerReferences finalizers uid resourceVersion generation \
+                               creationTimestamp deletionTimestamp deletionGracePeriodSeconds managedFields selfLink clusterName";
 
 /// What an object in a file is to a control plane.
 #[derive(Debug, PartialEq)]
@@ -44,21 +50,60 @@ fn check_strings(object: &Value) -> Result<(), Refusal> {
     }
 }
 
+/// kubectl rejects unknown fields too. If they were dropped, a Mesh with a misspelt `spec` would be empty, and would switch mTLS off.
+fn check_fields(kind: Kind, object: &Value) -> Result<(), Refusal> {
+    let fields = if secret_type(kind).is_some() { SECRET_FIELDS } else { CUSTOM_FIELDS };
+    for (prefix, part, known) in [("", object, fields), ("metadata.", &object["metadata"], METADATA_FIELDS)] {
+        let mut names = part.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
+        if let Some(unknown) = names.find(|name| !known.split(' ').any(|field| field == *name)) {
+            return Err(Refusal::invalid(&format!("{prefix}{unknown:.64}"), "unknown field: check its spelling and its indentation"));
+        }
+    }
+    Ok(())
+}
+
+/// Some kinds name their mesh in a label and others in a field. A name in the wrong place would send the resource to another mesh.
+fn check_mesh(kind: Kind, object: &Value) -> Result<(), Refusal> {
+    let (unread, place) = if has_mesh_label(kind) {
+        (text(object, "mesh"), "the label kuma.io/mesh, not in this field")
+    } else {
+        (label(object, MESH).unwrap_or_default(), "this field, not in the label kuma.io/mesh")
+    };
+    if !kind.is_mesh_scoped() || unread.is_empty() || unread == named_mesh(kind, object) {
+        return Ok(());
+    }
+    Err(Refusal::invalid("mesh", format!("this kind names its mesh in {place}")))
+}
+
+/// Whether an object belongs to Kubernetes or to another product. A kind of the mesh whose `apiVersion` lacks the group is a mistake.
+fn is_foreign(object: &Value) -> bool {
+    let name = text(object, "kind");
+    match text(object, "apiVersion").split_once('/') {
+        Some((GROUP, _)) => crds::KUBERNETES_ONLY.contains(&name),
+        Some(_) => true,
+        None => text(object, "apiVersion") != GROUP && kind_of(object).is_none() && custom_kinds().all(|kind| kind.name() != name),
+    }
+}
+
 /// The resource that an object in a file stands for. An object without a namespace is taken to be in the system namespace.
 ///
 /// For a zone on Kubernetes, it has the name and the labels that it would get there. For any other control plane, an object of the system
 /// namespace becomes a plain resource. An object of another namespace keeps its namespace and role, so that it reaches no further proxies.
 ///
 /// # Errors
-/// Its kind is unknown, or it may not be written in its namespace.
+/// Its kind is unknown, a field outside its spec is wrong, or it may not be written in its namespace.
 pub fn to_rest(zone: &Zone, is_on_kubernetes: bool, object: &Value) -> Result<FileObject, Refusal> {
-    let is_of_group = text(object, "apiVersion").split('/').next() == Some(GROUP);
-    if kind_of(object).is_none() && (!is_of_group || crds::KUBERNETES_ONLY.contains(&text(object, "kind"))) {
+    if is_foreign(object) {
         return Ok(FileObject::Other);
     }
     let kind = required_kind(object)?;
     check_strings(object)?;
+    check_fields(kind, object)?;
+    check_mesh(kind, object)?;
     let (mut place, spec) = (Place { mesh: named_mesh(kind, object), ..Place::of(kind, object) }, spec_of(kind, object));
+    if secret_type(kind).is_some() && text(&spec, "data").is_empty() {
+        return Err(Refusal::invalid("data.value", "cannot be empty"));
+    }
     if is_on_kubernetes {
         if scope(kind) != Scope::Cluster {
             zone.check_namespace(kind, text(&object["metadata"], "namespace"))?;

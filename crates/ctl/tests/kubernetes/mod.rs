@@ -42,6 +42,17 @@ async fn objects_are_read_outside_kubernetes() {
     check("validate -f f.yaml", &all, true, &["3 resources are valid", "Deployment \"web\", Secret \"db\""]).await;
     check("validate -f f.yaml", &POLICY.replace("7s", "-7s"), false, &["spec.to[0].default.idleTimeout", "line 7"]).await;
     check("validate -f f.yaml", &POLICY.replace("MeshTimeout", "MeshTimout"), false, &["there is no kind \"MeshTimout\""]).await;
+    for (file, mistake) in [
+        (POLICY.replace("apiVersion", "version"), "apiVersion: must be defined"),
+        (POLICY.replace("kuma.io/", ""), "there is no kind \"MeshTimeout\" in \"v1alpha1\""),
+        (POLICY.replace("labels", "lables"), "metadata.lables: unknown field"),
+        (format!("{POLICY}mesh: other\n"), "names its mesh in the label"),
+        (POLICY.replace("MeshTimeout", "Timeout").replace("team", "kuma.io/mesh"), "names its mesh in this field"),
+        ("{apiVersion: kuma.io/v1alpha1, kind: Mesh, metadata: {name: default}, mtls: {}}".to_owned(), "mtls: unknown field"),
+        (OTHERS.replace("value: hi", "key: hi"), "data.value: cannot be empty"),
+    ] {
+        check("validate -f f.yaml", &file, false, &[mistake]).await;
+    }
     check("apply -f f.yaml", &all, true, &["name=\"key\" Created", "name=\"web.shop\" Created", "name=\"web\" Created"]).await;
     check("get meshtimeout web.shop -o yaml", "", true, &["policy-role: consumer", "namespace: shop", "env: universal"]).await;
     check("diff -f f.yaml", &all, true, &["Nothing would change"]).await;
