@@ -124,6 +124,7 @@ test("a denied line of the map is allowed with two clicks", async ({ page, gui, 
     /Client/,
     /recommendations.*catalog.*Denied.*Allowed/,
   ]);
+  await expect(page.getByRole("table", { name: "Calls whose permission changes" })).toBeInViewport({ ratio: 0.9 });
   await gui.check("map-allow");
   await confirm(page, "Allow");
   await expect(rolloutOf(page)).toContainText("Rolled out");

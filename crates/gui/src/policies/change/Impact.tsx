@@ -189,15 +189,15 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
           They would keep the one that they have. {failing[0]?.error}
         </Notice>
       )}
-      {denied > 0 && <Notice tone="bad" title={`${plural(denied, "call")} would no longer get through`} />}
-      {warnings.length > 0 && (
-        <Notice tone="warn" title={plural(warnings.length, "warning")}>
-          {lines(warnings)}
-        </Notice>
-      )}
+      {denied > 0 && <Notice tone="bad" title={`${soFar && "At least "}${plural(denied, "call")} would no longer get through`} />}
       {impact.incomplete.length > 0 && (
         <Notice tone="warn" title={`It is unknown whether ${impact.permissions.length ? "other " : ""}permissions change`}>
           {lines(impact.incomplete)}
+        </Notice>
+      )}
+      {warnings.length > 0 && (
+        <Notice tone="warn" title={plural(warnings.length, "warning")}>
+          {lines(warnings)}
         </Notice>
       )}
       {impact.permissions.length > 0 && (

@@ -161,7 +161,7 @@ function Content({ mesh }: { mesh: string }) {
   }
   return (
     <>
-      {query.isPending && <p className="muted">Reading the statistics of every proxy. In a large mesh this takes some seconds.</p>}
+      {query.isPending && <p className="muted">Reading the statistics of every proxy. With thousands of proxies this can take minutes.</p>}
       <Loaded query={query}>
         {(plan) => (
           <>

@@ -8,10 +8,13 @@ import { ONCE } from "../change/write";
 
 export type Step = "shadow" | "enforce" | "rollback";
 
+/** As with ikadactl. The API's default is too short for thousands of proxies, and would always leave out the same ones. */
+const READ_SECONDS = 600;
+
 /** The plan reads every proxy, so it follows no change. The page repeats it on request. */
 export function usePlan(mesh: string, step: Step, keep: string[]) {
   // The dialog does not save a plan with risks until the user has accepted them.
-  const query = { step, keep, acceptRisks: step === "enforce" || undefined };
+  const query = { step, keep, timeLimit: READ_SECONDS, acceptRisks: step === "enforce" || undefined };
   return useQuery({
     queryKey: ["permissions", mesh, query],
     queryFn: ({ signal }) => ok(api.GET("/meshes/{mesh}/_permissions", { params: { path: { mesh }, query }, signal })),
