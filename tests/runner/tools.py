@@ -145,5 +145,5 @@ RUST_FOR_WINDOWS = Need(
 )
 
 if __name__ == "__main__":
-    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD, VAULT):
+    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD, VAULT, KUBERNETES):
         obstacle([need])
