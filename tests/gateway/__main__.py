@@ -182,6 +182,7 @@ def each_rule_answers_its_own_preflights(edge: Edge) -> None:
     expect(answers("OPTIONS /cookie", preflight), [(200, "https://admin.test"), (200, "https://app.test")])
     expect(answers("OPTIONS /open", preflight), [(200, "https://admin.test"), (200, None)])
     expect(answers("OPTIONS /open", preflight | {"access-control-request-headers": "x-token"}), for_app)
+    expect(answers("/open", {"access-control-request-headers": "x-token"}), [(200, "https://admin.test"), (200, None)])
 
 
 def grpc_web_is_translated(edge: Edge) -> None:

@@ -44,11 +44,7 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
         let action = if is_forwarded { route.action.clone() } else { Some(Action::Route(nowhere)) };
         all.push(with_filter(Route { r#match: with_headers(&route, preflight(of, &any_of)), action, ..route.clone() }, conf));
     }
-    // A preflight lacks the header that it announces, so it would match a rule for requests without that header.
-    if let Some(found) = &mut route.r#match {
-        let absent = of.headers.iter().flatten().filter(|condition| condition.match_type() == HeaderMatchType::Absent);
-        found.headers.extend(absent.map(|condition| announces(&condition.name, false)));
-    }
+    let preflights = all.len();
     if is_forwarded {
         route = with_filter(route, conf);
     } else {
@@ -61,8 +57,18 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
         allowed.response_headers_to_add.extend(granted.filter_map(|(name, value)| headers::option(name, value, OverwriteIfExistsOrAdd)));
         all.extend((!any_of.is_empty()).then_some(allowed));
     }
-    all.iter().for_each(crate::budget::copy);
     all.push(route);
+    // A preflight lacks the header that it announces, so it would match a rule for requests without that header. No other method may skip the rule.
+    let absent = of.headers.iter().flatten().filter(|condition| condition.match_type() == HeaderMatchType::Absent);
+    let unannounced = Vec::from_iter(absent.map(|condition| announces(&condition.name, false)));
+    if !unannounced.is_empty() {
+        let alternatives = [vec![HeaderMatcher { invert_match: true, ..has(":method", "OPTIONS") }], unannounced];
+        for route in all.split_off(preflights) {
+            let with = |more: &Vec<HeaderMatcher>| route.r#match.iter().flat_map(|found| &found.headers).chain(more).cloned().collect();
+            all.extend(alternatives.iter().map(|more| Route { r#match: with_headers(&route, with(more)), ..route.clone() }));
+        }
+    }
+    all.iter().skip(1).for_each(crate::budget::copy);
     all
 }
 
