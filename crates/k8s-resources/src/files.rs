@@ -75,13 +75,16 @@ fn check_mesh(kind: Kind, object: &Value) -> Result<(), Refusal> {
     Err(Refusal::invalid("mesh", format!("this kind names its mesh in {place}")))
 }
 
-/// Whether an object belongs to Kubernetes or to another product. A kind of the mesh whose `apiVersion` lacks the group is a mistake.
+/// Whether an object belongs to Kubernetes or to another product. A kind of the mesh with a missing or misspelt group is a mistake,
+/// after which `--prune` would delete the stored resource. Other products have a Mesh, a MeshService and kinds with the names of legacy policies.
 fn is_foreign(object: &Value) -> bool {
     let name = text(object, "kind");
+    let (is_known, is_distinctive) =
+        (custom_kinds().any(|kind| kind.name() == name), !matches!(name.strip_prefix("Mesh"), None | Some("" | "Service")));
     match text(object, "apiVersion").split_once('/') {
         Some((GROUP, _)) => crds::KUBERNETES_ONLY.contains(&name),
-        Some(_) => true,
-        None => text(object, "apiVersion") != GROUP && kind_of(object).is_none() && custom_kinds().all(|kind| kind.name() != name),
+        Some((group, _)) => !(is_known && (is_distinctive || group.to_ascii_lowercase().contains("kuma"))),
+        None => text(object, "apiVersion") != GROUP && kind_of(object).is_none() && !is_known,
     }
 }
 

@@ -45,6 +45,7 @@ async fn objects_are_read_outside_kubernetes() {
     for (file, mistake) in [
         (POLICY.replace("apiVersion", "version"), "apiVersion: must be defined"),
         (POLICY.replace("kuma.io/", ""), "there is no kind \"MeshTimeout\" in \"v1alpha1\""),
+        (POLICY.replace("kuma.io/v1", "kuam.io/v1"), "there is no kind \"MeshTimeout\" in \"kuam.io/v1alpha1\""),
         (POLICY.replace("labels", "lables"), "metadata.lables: unknown field"),
         (format!("{POLICY}mesh: other\n"), "names its mesh in the label"),
         (POLICY.replace("MeshTimeout", "Timeout").replace("team", "kuma.io/mesh"), "names its mesh in this field"),
