@@ -57,6 +57,7 @@ impl Installer {
     /// Runs until a signal comes.
     pub async fn run(&self) -> anyhow::Result<()> {
         if self.check {
+            network::check_programs(&self.conf_dir, &self.entry(), &self.bin_dir)?;
             ensure!(self.bin_dir.join(PLUGIN).exists() && network::is_chained(&self.conf_dir, &self.entry())?, "the CNI plugin is not installed");
             return Ok(());
         }
