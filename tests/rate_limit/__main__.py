@@ -264,7 +264,7 @@ def envoys_own_service(mesh: Mesh) -> None:
     (service.home / "ratelimit/config/default.yaml").write_text("domain: default\n")
     service.env = {"RUNTIME_ROOT": str(service.home), "RUNTIME_SUBDIRECTORY": "ratelimit", "RUNTIME_WATCH_ROOT": "false", "USE_STATSD": "false"}
     service.env |= {"REDIS_SOCKET_TYPE": "tcp", "REDIS_URL": "127.0.0.1:7000", "REDIS_AUTH": PASSWORD, "PORT": "7001", "GRPC_PORT": "7002"}
-    until("Redis is ready", lambda: "Ready to accept" not in redis.home.with_suffix(".log").read_text().splitlines()[-1])
+    until("Redis is ready", lambda: "Ready to accept" not in redis.home.with_suffix(".log").read_text().rstrip().rpartition("\n")[2])
     service.launch()
     until("the service is ready", lambda: http("http://127.0.0.1:7001/healthcheck") and None)
     by_header = [{"kind": "OnHeader", "name": "x-plan", "limits": [{"value": "free"} | rate(2, "24h")]}]
