@@ -2,6 +2,8 @@
 //!
 //! Pages that build on each other form a scenario. Machines become folders, and every number of four or five digits is taken for a port and
 //! replaced by a free one, so that scenarios can run beside other tests.
+//!
+//! An `output` block shows lines that the `sh` block before it prints.
 
 use super::{Block, Page, workspace};
 use ikada_tests::process::{Process, envoy, free_port, program};
@@ -128,6 +130,33 @@ impl Machines<'_> {
     }
 }
 
+/// Returns the lines of a sample that are not in the output. Numbers and runs of spaces may differ, and `…` stands for any text.
+fn not_printed<'a>(sample: &'a str, output: &str) -> Vec<&'a str> {
+    let variable = Regex::new(r"(?<number>[0-9]+(?:\\\.[0-9]+)?)|(?<spaces> +)|…").unwrap();
+    let is_printed = |line: &str| {
+        let literal = regex::escape(line.trim());
+        let pattern = variable.replace_all(&literal, |found: &Captures<'_>| match (found.name("number"), found.name("spaces")) {
+            (Some(_), _) => r"[0-9]+(?:\.[0-9]+)?",
+            (_, Some(_)) => " +",
+            _ => ".*",
+        });
+        Regex::new(&format!("(?m)^ *{pattern} *$")).unwrap().is_match(output)
+    };
+    sample.lines().filter(|line| !line.trim().is_empty() && !is_printed(line)).collect()
+}
+
+/// Returns the lines of the page's samples that their commands did not print.
+fn wrong_samples(page: &Page, output: &str) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for (at, sample) in page.blocks.iter().enumerate().filter(|(_, block)| block.language == "output") {
+        let commands = page.blocks[..at].iter().rfind(|block| block.language == "sh").map_or(0, |block| block.line);
+        let heading = format!("{}:{commands} on ", page.path);
+        let printed: String = output.split("=== ").filter(|part| part.starts_with(&heading)).collect();
+        wrong.extend(not_printed(&sample.text, &printed).iter().map(|line| format!("{}:{}: {line}", page.path, sample.line)));
+    }
+    wrong
+}
+
 /// Runs the pages in order. The first page sets up what the others use, so its "Undo" section runs last.
 async fn run(scenario: &[&str]) {
     let root = tempfile::tempdir().unwrap();
@@ -158,7 +187,16 @@ async fn run(scenario: &[&str]) {
     let mut shell = Process::start("the manual's commands", &mut bash, &root.path().join("output")).unwrap();
     let succeeded = shell.wait(Duration::from_secs(300)).await.is_ok_and(|status| status.success());
     assert!(succeeded, "the last block in the output below failed or timed out\n{}", machines.logs());
-    println!("{}", shell.output());
+    let output = shell.output();
+    println!("{output}");
+    let wrong: Vec<String> = pages.iter().flat_map(|page| wrong_samples(page, &output)).collect();
+    assert!(wrong.is_empty(), "the commands did not print these lines of the samples:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_sample_may_differ_only_in_numbers_spaces_and_omissions() {
+    let output = "NAME    AGE\nweb (a)   12s\ntook 0.25 ms in all\n";
+    assert_eq!(not_printed("NAME AGE\n\nweb (a) 3s\ntook 1 ms…\nweb (b) 3s\nNAME\n", output), ["web (b) 3s", "NAME"]);
 }
 
 #[tokio::test]
@@ -183,7 +221,8 @@ async fn the_zone_pages_run() {
 
 #[test]
 fn the_scenarios_cover_exactly_the_pages_that_have_commands() {
-    let with_commands: BTreeSet<String> = Page::all("docs").into_iter().filter(|page| page.blocks.iter().any(runs)).map(|page| page.path).collect();
+    let has_commands = |page: &Page| page.blocks.iter().any(|block| runs(block) || block.language == "output");
+    let with_commands: BTreeSet<String> = Page::all("docs").into_iter().filter(has_commands).map(|page| page.path).collect();
     let covered: BTreeSet<String> = [MESH, CLUSTER, ACCESS, ZONES].concat().iter().map(|name| format!("docs/{name}.md")).collect();
     assert_eq!(with_commands, covered, "add the page to a scenario, or put <!-- not run: REASON --> before its blocks");
 }
