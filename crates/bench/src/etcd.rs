@@ -10,7 +10,7 @@ use std::{
 };
 
 /// How to get it, for the report.
-pub const INSTALL: &str = "etcd is not installed: apt-get install etcd-server";
+pub const INSTALL: &str = "etcd is not in PATH; `make bench-store` fetches it";
 
 /// A running cluster; dropping it ends it.
 pub struct Etcd {

@@ -1,14 +1,16 @@
 //! The table of a benchmark, printed and as JSON.
 
-use anyhow::{Context, Result};
-use serde::{Deserialize, Serialize};
+use anyhow::{Context, Result, ensure};
+use serde::Serialize;
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
+const NOT_MEASURED: &str = "not measured";
+
 /// One row. Units are in the strings; `met` is computed from the numbers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Row {
     /// What was measured.
     pub what: String,
@@ -29,7 +31,7 @@ impl Row {
     pub fn missing(what: &str, target: &str, why: &str) -> Row {
         Row {
             what: what.to_owned(),
-            ours: format!("not measured: {why}"),
+            ours: format!("{NOT_MEASURED}: {why}"),
             peer: String::new(),
             ratio: String::new(),
             target: target.to_owned(),
@@ -77,7 +79,7 @@ pub fn spread(values: &[f64], digits: usize) -> String {
 }
 
 /// The rows as a table in Markdown.
-pub fn table(rows: &[Row]) -> String {
+fn table(rows: &[Row]) -> String {
     let verdict = |r: &Row| match r.met {
         true if r.target.starts_with("none") => "",
         true => "yes",
@@ -87,33 +89,16 @@ pub fn table(rows: &[Row]) -> String {
     format!("| what | ours | peer | ratio | target | met |\n|---|---|---|---|---|---|\n{}", rows.iter().map(line).collect::<String>())
 }
 
-/// Prints the rows and writes them to `path`.
+/// Prints the rows and writes them to `path`. It then fails if one could not be measured.
 pub fn publish(rows: &[Row], path: &Path) -> Result<()> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
     fs::write(path, serde_json::to_string_pretty(rows)?).with_context(|| format!("cannot write {}", path.display()))?;
     println!("\n{}\nwritten to {}", table(rows), path.display());
+    let missing: Vec<&str> = rows.iter().filter(|row| row.ours.starts_with(NOT_MEASURED)).map(|row| row.what.as_str()).collect();
+    ensure!(missing.is_empty(), "these were not measured: {}", missing.join("; "));
     Ok(())
-}
-
-/// Rows that were written before.
-pub fn read(path: &Path) -> Result<Vec<Row>> {
-    let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| path.display().to_string())
-}
-
-/// Replaces what stands between the lines `<!-- name -->` and `<!-- /name -->` of a document.
-pub fn insert(document: &Path, name: &str, text: &str) -> Result<()> {
-    let old = fs::read_to_string(document).with_context(|| format!("cannot read {}", document.display()))?;
-    let new = replaced(&old, name, text).with_context(|| format!("{} has no place for {name}", document.display()))?;
-    fs::write(document, new).with_context(|| format!("cannot write {}", document.display()))
-}
-
-fn replaced(old: &str, name: &str, text: &str) -> Option<String> {
-    let (before, rest) = old.split_once(&format!("<!-- {name} -->\n"))?;
-    let (_, after) = rest.split_once(&format!("<!-- /{name} -->"))?;
-    Some(format!("{before}<!-- {name} -->\n{}\n<!-- /{name} -->{after}", text.trim_end()))
 }
 
 #[cfg(test)]
@@ -130,11 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn a_table_goes_into_its_place() {
-        let row = Row { met: true, ..Row::missing("a", "t", "b") };
-        assert!(table(&[row]).ends_with("| a | not measured: b |  |  | t | yes |\n"));
-        let document = "x\n<!-- t -->\nold\n<!-- /t -->\ny\n";
-        assert_eq!(replaced(document, "t", "new\n").unwrap(), "x\n<!-- t -->\nnew\n<!-- /t -->\ny\n");
-        assert!(replaced(document, "u", "new").is_none());
+    fn a_row_that_was_not_measured_fails_the_run_and_a_missed_target_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows.json");
+        let missing = Row::missing("a", "t", "the node died");
+        publish(&[Row { ours: "9 ms".into(), ..missing.clone() }], &path).unwrap();
+        assert_eq!(publish(&[missing], &path).unwrap_err().to_string(), "these were not measured: a");
+        assert!(fs::read_to_string(path).unwrap().contains("the node died"));
     }
 }

@@ -14,7 +14,6 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use ikada_bench::report;
-use std::path::PathBuf;
 
 /// Measures matching and generation; prints a table and writes target/bench/policies.json.
 #[derive(Debug, Parser)]
@@ -23,9 +22,6 @@ struct Args {
     /// Only these groups of rows.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Group>,
-    /// Write the table into the section of this document that has a place for it (docs/reference/benchmarks.md).
-    #[arg(long)]
-    docs: Option<PathBuf>,
 }
 
 /// A group of rows.
@@ -61,6 +57,5 @@ fn main() -> Result<()> {
             Group::Gateway => gateway::rows()?,
         });
     }
-    report::publish(&rows, &ikada_tests::process::workspace().join("target/bench/policies.json"))?;
-    args.docs.map_or(Ok(()), |docs| report::insert(&docs, "bench-policies", &report::table(&rows)))
+    report::publish(&rows, &ikada_tests::process::workspace().join("target/bench/policies.json"))
 }

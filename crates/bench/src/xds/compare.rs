@@ -3,7 +3,7 @@
 use crate::{
     Args, Group,
     figures::{self, Size},
-    instructions, writers,
+    instructions, peer, writers,
 };
 use anyhow::Result;
 use ikada_bench::{
@@ -11,9 +11,6 @@ use ikada_bench::{
     report::{Row, group, median},
 };
 use std::path::Path;
-
-/// The mesh in which Kuma was measured.
-const SMALL: Size = Size { sidecars: 300, services: 60 };
 
 fn row(what: String, base: f64, new: f64, show: impl Fn(f64) -> String) -> Row {
     let ratio = if base > 0.0 { format!("{:.2}", new / base) } else { String::new() };
@@ -74,7 +71,7 @@ pub async fn run(base: &Path, args: &Args, dir: &Path) -> Result<Vec<Row>> {
     let pair = &Pair { base: Program::at(base)?, new, runs: usize::from(args.runs) };
     let large = Size { sidecars: args.sizes.iter().copied().max().unwrap_or(10_000), services: 1000 };
     let mut rows = Vec::new();
-    for (wanted, size) in [(Group::Peer, SMALL), (Group::Full, large)] {
+    for (wanted, size) in [(Group::Peer, peer::SIZE), (Group::Full, large)] {
         if args.wants(wanted) {
             group(&mut rows, &format!("sidecars {}", size.sidecars), "none", dir, |d| async move { pair.sidecars(size, args, &d).await }).await;
         }

@@ -16,11 +16,11 @@ mod writers;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use clap::Parser;
 use ikada_bench::{
     control_plane::Program,
-    report::{self, Row, group},
+    report::{self, group},
 };
 use std::path::PathBuf;
 
@@ -32,13 +32,13 @@ pub struct Args {
     #[arg(long, value_delimiter = ',')]
     only: Vec<Group>,
     /// Numbers of sidecars at which the scenario with 1000 services is measured.
-    #[arg(long, value_delimiter = ',', default_values_t = [1000, 3000, 10_000])]
+    #[arg(long, value_delimiter = ',', default_values_t = [1000, 10_000])]
     sizes: Vec<usize>,
     /// Seconds of the idle rows.
     #[arg(long, default_value_t = 30)]
     idle: u64,
     /// Seconds of churn.
-    #[arg(long, default_value_t = 120)]
+    #[arg(long, default_value_t = 30)]
     churn: u64,
     /// Times that an endpoint is added and removed, and that a policy on one service changes.
     #[arg(long, default_value_t = 30)]
@@ -47,7 +47,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", conflicts_with = "base")]
     kuma_cp: Option<PathBuf>,
     /// Compare with this ikada-cp instead, in the groups peer, full, writers and instructions. Writes target/bench/compare.json.
-    #[arg(long, value_name = "FILE", conflicts_with = "docs")]
+    #[arg(long, value_name = "FILE")]
     base: Option<PathBuf>,
     /// The ikada-cp that is compared with --base. Default: the one beside this program.
     #[arg(long, value_name = "FILE", requires = "base")]
@@ -56,17 +56,8 @@ pub struct Args {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     runs: u8,
     /// Number of sidecars in the group spread.
-    #[arg(long, default_value_t = 5000)]
+    #[arg(long, default_value_t = 2000)]
     spread: usize,
-    /// Write the table into the section of this document that has a place for it (docs/reference/benchmarks.md).
-    #[arg(long)]
-    docs: Option<PathBuf>,
-    /// What is to be known about the run; stands over the table in the document.
-    #[arg(long, requires = "docs")]
-    note: Option<String>,
-    /// Measure nothing: take the rows of this report.
-    #[arg(long, requires = "docs")]
-    from: Option<PathBuf>,
     /// A directory on the disk that is to be measured. The data goes into its folder xds-data, which is emptied first. Default: target/bench.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -75,7 +66,7 @@ pub struct Args {
 /// A group of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Group {
-    /// The two scenarios in which stock Kuma was measured.
+    /// The scenario in which stock Kuma was measured.
     Peer,
     /// 1000 services, each sidecar reaching 20, at every size below the largest.
     Scale,
@@ -98,9 +89,6 @@ impl Args {
 }
 
 async fn run(args: &Args) -> Result<()> {
-    if let Some(from) = &args.from {
-        return document(args, &report::read(from)?);
-    }
     for &wanted in &args.only {
         match (wanted, args.base.is_some()) {
             (Group::Writers | Group::Instructions, false) => bail!("the groups writers and instructions need --base"),
@@ -112,20 +100,14 @@ async fn run(args: &Args) -> Result<()> {
     let dir = args.dir.as_ref().unwrap_or(&target).join("xds-data");
     std::fs::remove_dir_all(&dir).ok();
     if let Some(base) = &args.base {
-        let rows = compare::run(base, args, &dir).await?;
-        report::publish(&rows, &target.join("compare.json"))?;
-        ensure!(rows.iter().all(|row| row.met), "a group could not be measured");
-        return Ok(());
+        return report::publish(&compare::run(base, args, &dir).await?, &target.join("compare.json"));
     }
     if let Some(path) = &args.kuma_cp {
         Program::at(path)?.version()?;
     }
     let mut rows = Vec::new();
     if args.wants(Group::Peer) {
-        for recording in &peer::RECORDINGS {
-            let name = format!("peer {}", recording.size.sidecars);
-            group(&mut rows, &name, peer::TARGET, &dir, |d| async move { peer::run(recording, args, &d).await }).await;
-        }
+        group(&mut rows, "peer", peer::TARGET, &dir, |d| async move { peer::run(args, &d).await }).await;
     }
     let mut sizes = args.sizes.clone();
     sizes.sort_unstable();
@@ -142,14 +124,7 @@ async fn run(args: &Args) -> Result<()> {
     if args.wants(Group::Spread) {
         group(&mut rows, "spread", spread::TARGET, &dir, |d| async move { spread::run(args.spread, &d).await }).await;
     }
-    report::publish(&rows, &target.join("xds.json"))?;
-    document(args, &rows)
-}
-
-fn document(args: &Args, rows: &[Row]) -> Result<()> {
-    let Some(docs) = &args.docs else { return Ok(()) };
-    let note = args.note.as_ref().map_or(String::new(), |n| format!("{n}\n\n"));
-    report::insert(docs, "bench-xds", &format!("{note}{}", report::table(rows)))
+    report::publish(&rows, &target.join("xds.json"))
 }
 
 fn main() -> Result<()> {

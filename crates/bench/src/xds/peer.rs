@@ -11,37 +11,12 @@ use std::path::Path;
 /// What is to be reached.
 pub const TARGET: &str = "propagation ≥ 100 × faster, CPU ≥ 50 × less, memory ≥ 10 × less";
 
-/// A mesh, and what stock Kuma 2.14.3 took for it in another run on the same kind of machine.
-pub struct Recording {
-    pub size: Size,
-    store: &'static str,
-    figures: &'static [(Figure, f64)],
-}
+/// The mesh of the recorded run.
+pub const SIZE: Size = Size { sidecars: 300, services: 60 };
 
-pub const RECORDINGS: [Recording; 2] = [
-    Recording {
-        size: Size { sidecars: 300, services: 60 },
-        store: "its memory store",
-        figures: &[(EndpointP50, 2130.0), (ServicePolicyP50, 2670.0), (MeshPolicyP50, 3940.0), (ConfiguredCpu, 80.0), (Idle, 60.0), (Memory, 396e6)],
-    },
-    Recording {
-        size: Size { sidecars: 1000, services: 200 },
-        store: "Postgres",
-        figures: &[
-            (EndpointP50, 5500.0),
-            (EndpointP99, 9800.0),
-            (ServicePolicyP50, 8000.0),
-            (ServicePolicyP99, 10_500.0),
-            (MeshPolicyP50, 10_600.0),
-            (MeshPolicyP99, 15_600.0),
-            (Configured, 146.0),
-            (ConfiguredCpu, 270.0),
-            (MeshPolicyCpu, 34.0),
-            (Idle, 163.0),
-            (Memory, 1.4e9),
-        ],
-    },
-];
+/// What stock Kuma 2.14.3 took in that run, on two cores and with its memory store.
+const RECORDED: [(Figure, f64); 6] =
+    [(EndpointP50, 2130.0), (ServicePolicyP50, 2670.0), (MeshPolicyP50, 3940.0), (ConfiguredCpu, 80.0), (Idle, 60.0), (Memory, 396e6)];
 
 /// How many times better than Kuma a figure should be.
 fn factor(figure: Figure) -> f64 {
@@ -69,8 +44,8 @@ fn rows(size: Size, ours: &Figures, peer: &Figures, source: &str) -> Vec<Row> {
     ours.iter().filter_map(row).collect()
 }
 
-pub async fn run(recording: &Recording, args: &Args, dir: &Path) -> Result<Vec<Row>> {
-    let size = recording.size;
+pub async fn run(args: &Args, dir: &Path) -> Result<Vec<Row>> {
+    let size = SIZE;
     let (peer, source) = match &args.kuma_cp {
         Some(path) => {
             let kuma = Program::at(path)?;
@@ -78,7 +53,7 @@ pub async fn run(recording: &Recording, args: &Args, dir: &Path) -> Result<Vec<R
             let source = format!("{}, in this run", kuma.version()?);
             (measure(&kuma, size, false, args, &dir.join("peer")).await?, source)
         }
-        None => (recording.figures.iter().copied().collect(), format!("Kuma 2.14.3 with {}, recorded", recording.store)),
+        None => (Figures::from(RECORDED), "Kuma 2.14.3 with its memory store, recorded".to_owned()),
     };
     let ours = measure(&Program::built()?, size, false, args, &dir.join("ours")).await?;
     Ok(rows(size, &ours, &peer, &source))
