@@ -103,7 +103,7 @@ build: gui-if-possible ## Build all programs. FIPS=1 builds them, the demos and 
 
 PROGRAMS := -p ikada-cp -p ikada-dp -p ikadactl -p ikada-tests
 # The demo does without the large dependencies behind cargo features, such as jemalloc. tests/runner/workspace_hack.py checks this selection.
-DEMO := $(PROGRAMS) --no-default-features
+DEMO := $(PROGRAMS) --no-default-features --features ikada-tests/as-in-tests
 
 .PHONY: programs
 programs: gui-if-possible
@@ -119,6 +119,7 @@ demo-zones: setup programs ## Run a global and two zones, with traffic between t
 
 .PHONY: demo-kubernetes
 demo-kubernetes: setup gui-if-possible ## Install the Helm chart on a local cluster with Pods and a VM. Needs root. CLUSTER=current REGISTRY=NAME uses your kubeconfig and images.
+	@$(PYTHON) tests/runner/targets.py --fetch $@
 	$(if $(filter current,$(CLUSTER)),,cargo build $(DEMO) --locked $(FEATURES) --features ikada-cp/kubernetes)
 	@IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(PYTHON) tests/kubernetes/demo.py $(if $(CLUSTER),--cluster '$(CLUSTER)') $(if $(REGISTRY),--registry '$(REGISTRY)')
 
@@ -133,10 +134,16 @@ screenshots: test-tools programs ## Run the browser tests, and write a light and
 # Packages
 
 TRIPLE = $(subst amd64,x86_64,$(subst arm64,aarch64,$(ARCH)))-unknown-linux-gnu
+COMPILE = PYTHON='$(PYTHON)' packaging/compile.sh $(TRIPLE)
+DIST = $(abspath $(TARGET))/$(TRIPLE)/dist
+# A target that needs packages builds them, unless PACKAGES names their directory.
+NEEDED_PACKAGES := $(if $(PACKAGES),,packages)
+PACKAGES_DIR := $(or $(PACKAGES),$(TARGET)/packages)
+
 .PHONY: packages
 packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for an image of ikada-dp, FROM=directory of built programs.
-	$(if $(FROM),,PYTHON='$(PYTHON)' packaging/compile.sh $(TRIPLE) $(if $(FIPS),fips))
-	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(TARGET)/$(TRIPLE)/dist) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
+	$(if $(FROM),,$(COMPILE) $(if $(FIPS),fips))
+	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(DIST)) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
 		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)') $(if $(ENVOY),--envoy '$(ENVOY)')
 
 # The tiers of tests. ONLY=text runs the tests whose names contain that text. RECORD=1 updates the times that order the queue.
@@ -152,16 +159,16 @@ test: test-tools ## Run the Rust and GUI tests, with real Envoys, a simulation a
 	@$(TIER)
 
 .PHONY: test-system
-test-system: test-tools ## Run the suites that need root or heavy components. SUITES="browser systemd" selects some, SHORT=1 their short forms.
-	@$(TIER) $(if $(SHORT),--short)
+test-system: test-tools ## Run the suites that need root or heavy components. SUITES="browser systemd" selects some, SHORT=1 their short forms. PACKAGES=directory tests those packages and their programs.
+	@$(TIER) $(if $(SHORT),--short) $(if $(PACKAGES),--packages '$(PACKAGES)')
 
 .PHONY: conformance
 conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in ../shared. ARGS="--suite 'api-*' -v" runs part of the corpus.
 	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python tests/conformance.py $(ARGS),$(TIER))
 
 .PHONY: soak
-soak: test-tools ## Run the slow tests, the system suites, thousands of simulation seeds and the benchmarks. This takes hours.
-	@$(TIER)
+soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the slow tests, the system suites, the simulation and the benchmarks on them. This takes hours.
+	@$(TIER) --packages '$(PACKAGES_DIR)'
 
 .PHONY: lint
 lint: test-tools ## Check formatting, lints, types, licenses and features.
@@ -194,8 +201,8 @@ test-deploy: test-tools build ## Install the packages on systemd machines, and r
 	@$(VENV)/bin/python tests/deploy $(ARGS)
 
 .PHONY: reproducible
-reproducible: ## Build the packages of the last commit in two clones, compare them, and run lintian and rpmlint.
-	packaging/reproduce.sh $(TARGET)/reproducible
+reproducible: $(NEEDED_PACKAGES) ## Run lintian and rpmlint on the packages, and compare them with those that another clone of the last commit builds.
+	packaging/reproduce.sh '$(PACKAGES_DIR)' $(TARGET)/reproducible/ikada
 
 TIME ?= 300
 NODES ?= 3
@@ -217,20 +224,24 @@ endif
 sim-mutants: ## Break the replicated store in one way at a time, and show which seed of the simulation notices.
 	@$(PYTHON) tests/sim_mutants.py $(ARGS)
 
+# The benchmarks measure the programs of the packages, and are compiled like them.
+$(addprefix bench-,store zones xds policies envoy rate-limit opa scale kubernetes ca parts): setup gui-if-possible
+PREPARE = $(PYTHON) tests/runner/targets.py --fetch $@ && $(COMPILE)
+
 .PHONY: bench-store
 bench-store: ## Measure the replicated store beside etcd; prints a table, writes target/bench/store.json. Options in ARGS, e.g. ARGS="--only rest".
-	cargo build --release --locked -p ikada-cp -p ikada-bench
-	@$(TARGET)/release/bench-store run $(ARGS)
+	$(PREPARE) bench-store
+	@PATH="$$PATH:$(CURDIR)/$(VENV)/etcd/bin" $(DIST)/bench-store run $(ARGS)
 
 .PHONY: bench-zones
-bench-zones: setup ## Measure a global and its zones; writes target/bench/zones.json. Options in ARGS, e.g. ARGS="--only policies".
-	cargo build --release --locked $(PROGRAMS) -p ikada-bench
-	@$(TARGET)/release/bench-zones $(ARGS)
+bench-zones: ## Measure a global and its zones; writes target/bench/zones.json. Options in ARGS, e.g. ARGS="--only policies".
+	$(PREPARE) bench-zones
+	@$(DIST)/bench-zones $(ARGS)
 
 .PHONY: bench-xds
 bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; writes target/bench/xds.json. KUMA_CP=FILE also runs that kuma-cp. Options in ARGS, e.g. ARGS="--only peer".
-	cargo build --release --locked -p ikada-cp -p ikada-bench
-	@$(TARGET)/release/bench-xds $(if $(KUMA_CP),--kuma-cp '$(KUMA_CP)') $(ARGS)
+	$(PREPARE) bench-xds
+	@$(DIST)/bench-xds $(if $(KUMA_CP),--kuma-cp '$(KUMA_CP)') $(ARGS)
 
 NEW ?= HEAD
 .PHONY: bench-compare
@@ -239,43 +250,43 @@ bench-compare: ## Build the commits BASE= and NEW=HEAD alike, and print the rati
 
 .PHONY: bench-policies
 bench-policies: ## Measure matching of policies and generation; writes target/bench/policies.json. Options in ARGS, e.g. ARGS="--only matching".
-	cargo build --release --locked -p ikada-cp -p ikada-bench
-	@$(TARGET)/release/bench-policies $(ARGS)
+	$(PREPARE) bench-policies
+	@$(DIST)/bench-policies $(ARGS)
 
 .PHONY: bench-envoy
-bench-envoy: setup ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
-	cargo build --release --locked -p ikada-cp -p ikada-dp
-	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/bench.py $(ARGS)
+bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/first_use/bench.py $(ARGS)
 
 .PHONY: bench-rate-limit
-bench-rate-limit: setup ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.
-	cargo build --release --locked $(PROGRAMS)
-	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/rate_limit/bench.py $(ARGS)
+bench-rate-limit: ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/rate_limit/bench.py $(ARGS)
 
 .PHONY: bench-opa
-bench-opa: setup ## Measure the latency, CPU and memory that an OPA policy adds. Needs root and h2load. Options in ARGS, e.g. ARGS="--rounds 5".
-	cargo build --release --locked -p ikada-cp -p ikada-dp
-	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/first_use/opa_bench.py $(ARGS)
+bench-opa: ## Measure the latency, CPU and memory that an OPA policy adds. Needs root and h2load. Options in ARGS, e.g. ARGS="--rounds 5".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/first_use/opa_bench.py $(ARGS)
 
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
-	cargo build --release --locked -p ikada-cp -p ikadactl -p ikada-loadgen
-	@$(PYTHON) tests/bench_scale.py --programs $(TARGET)/release --json $(TARGET)/bench/scale.json $(ARGS)
+	$(PREPARE) ikada-loadgen
+	@$(PYTHON) tests/bench_scale.py --programs $(DIST) --json $(TARGET)/bench/scale.json $(ARGS)
 
 .PHONY: bench-kubernetes
 bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods on a local API server. Needs root. Options in ARGS, e.g. ARGS="--pods 500".
-	cargo build --release --locked -p ikada-cp -p ikadactl
-	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/kubernetes/bench.py $(ARGS)
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/kubernetes/bench.py $(ARGS)
 
 .PHONY: bench-ca
 bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an intermediate from Vault. Options in ARGS, e.g. ARGS="--proxies 1000".
-	cargo build --release --locked -p ikada-cp -p ikada-loadgen
-	@IKADA_BIN_DIR=$(abspath $(TARGET))/release $(PYTHON) tests/external_ca bench $(ARGS)
+	$(PREPARE) ikada-loadgen
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/external_ca bench $(ARGS)
 
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.
-	cargo build --release --locked -p ikada-cp -p ikada-bench
-	@$(TARGET)/release/bench-parts $(ARGS)
+	$(PREPARE) bench-parts
+	@$(DIST)/bench-parts $(ARGS)
 
 .PHONY: clean
 clean: ## Remove what was built and installed in this clone.

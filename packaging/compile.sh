@@ -1,8 +1,10 @@
 #!/bin/bash
 # Compiles the programs for the packages into target/TRIPLE/dist. The result does not depend on where the clone or cargo's home is.
+# Any PROGRAM of ikada-bench or ikada-loadgen is compiled beside them in the same way, so that the benchmarks measure what users install.
 set -euo pipefail
 
-triple=${1:?Usage: packaging/compile.sh x86_64-unknown-linux-gnu [fips]}
+triple=${1:?Usage: packaging/compile.sh x86_64-unknown-linux-gnu [fips | PROGRAM...]}
+shift
 cd "$(dirname "$0")/.."
 mkdir -p "${CARGO_TARGET_DIR:-target}"
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
@@ -30,7 +32,7 @@ if [[ $triple == aarch64-* ]]; then
 fi
 
 programs=(--locked --profile dist -p ikada-cp -p ikada-dp -p ikadactl)
-if [[ ${2:-} == fips ]]; then
+if [[ ${1:-} == fips ]]; then
   # The module's build rewrites the compiler's assembly, so it gets this machine's own C compiler. The programs then need this machine's glibc.
   cargo build "${programs[@]}" --target "$triple" --features ikada-cp/fips
 else
@@ -39,7 +41,9 @@ else
   [[ -x $zig/bin/pip ]] || "${PYTHON:-python3}" -m venv "$zig"
   "$zig/bin/pip" install --quiet --disable-pip-version-check -r packaging/requirements.txt
   export PATH=$zig/bin:$PATH CARGO_ZIGBUILD_CACHE_DIR=$zig/wrappers ZIG_GLOBAL_CACHE_DIR=$zig/cache ZIG_LOCAL_CACHE_DIR=$zig/cache
-  cargo-zigbuild build "${programs[@]}" --target "$triple.$(<packaging/glibc-version)"
+  build=(cargo-zigbuild build "${programs[@]}" --target "$triple.$(<packaging/glibc-version)")
+  "${build[@]}"
+  (($# == 0)) || "${build[@]}" -p ikada-bench -p ikada-loadgen "${@/#/--bin=}"
 fi
 
 objcopy=objcopy

@@ -174,7 +174,7 @@ def main() -> int:
     parser.add_argument("scenarios", nargs="*", default=DEFAULT, metavar="SCENARIO", help=f"any of {', '.join(SCENARIOS)}")
     programs = os.environ.get("IKADA_BIN_DIR") or TARGET / "debug"
     parser.add_argument("--programs", type=Path, default=programs, metavar="DIR", help="the programs to package, and ikada-chaos [%(default)s]")
-    parser.add_argument("--packages", type=Path, metavar="DIR", help="test these packages instead")
+    parser.add_argument("--packages", type=Path, default=os.environ.get("IKADA_PACKAGES_DIR"), metavar="DIR", help="test these packages instead")
     released = os.environ.get("IKADA_RELEASED_DIR")
     parser.add_argument("--released", type=Path, default=released, metavar="DIR", help="the programs of the last release [built from git]")
     jobs = min(max(len(os.sched_getaffinity(0)) // 2, 1), 4)

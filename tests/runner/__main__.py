@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 import jobs
+import packaged
 import prerequisites
 import rust
 import suites
@@ -52,7 +53,7 @@ TYPED_PYTHON = (
 )
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
-BENCHMARKS = ["bench-store", "bench-xds", "bench-policies", "bench-zones"]
+BENCHMARKS = [f"bench-{name}" for name in ("xds", "scale", "policies", "store", "zones", "envoy", "opa", "rate-limit", "ca", "kubernetes")]
 
 
 def git(*arguments: str) -> str | None:
@@ -95,6 +96,8 @@ class Run:
     short: bool
     # Tests that this machine cannot run fail the run, as CI wants it.
     no_skips: bool
+    # The tests install these packages and start their programs, instead of those of the debug build.
+    packages: Path | None
 
     def skip(self, todo: list[Job], reason: str) -> None:
         for job in todo:
@@ -122,18 +125,21 @@ class Run:
     def queue(self, todo: list[Job], phase: str = "tests") -> None:
         self.skip([job for job in todo if self.only not in job.name], f"Their names lack {self.only!r}.")
         first, target = str(seed()), rust.target_directory()
+        programs = packaged.programs(self.packages, target) if self.packages else target / "debug"
 
         def filled(job: Job) -> Job:
-            return replace(job, command=[part.replace("{seed}", first).replace("{target}", str(target)) for part in job.command])
+            values = {"seed": first, "target": str(target), "programs": str(programs)}
+            return replace(job, command=[re.sub(r"\{(\w+)\}", lambda found: values.get(found[1], found[0]), part) for part in job.command])
 
         chosen = [filled(job) for job in todo if self.only in job.name]
         with self.report.phase(phase), tempfile.TemporaryDirectory(prefix="ikada-tests-") as logs:
             print(f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.", flush=True)
             for name in [name for name in os.environ if FOREIGN_VARIABLE.fullmatch(name)]:
                 del os.environ[name]
-            os.environ.update(
-                IKADA_BIN_DIR=str(target / "debug"), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1"
-            )
+            os.environ.update(IKADA_BIN_DIR=str(programs), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1")
+            if self.packages:
+                print(f"The programs are those of {self.packages}.", flush=True)
+                os.environ["IKADA_PACKAGES_DIR"] = str(self.packages)
             jobs.run(chosen, self.cores, Path(logs), self.report.add, self.report.add_retry)
 
     def clippy(self, packages: list[str]) -> None:
@@ -224,13 +230,17 @@ class Run:
         replay = Job("recorded requests", [sys.executable, "tests/recorded_requests.py"], ROOT, estimate=(200, 200), timeout=1800)
         slow = [replace(test.job(), timeout=7200) for test in tests if test.reason == rust.SOAK]
         self.queue(slow + self.system_jobs(tests) + self.given((prerequisites.shared_folder("recorded"),), [replay]))
+        # A benchmark starts the programs that were compiled with it.
+        os.environ.pop("IKADA_BIN_DIR")
         for target in ("reproducible", "sim", *BENCHMARKS):
-            job = Job(target, ["make", "--no-print-directory", target], ROOT)
-            if self.only not in target:
+            job = Job(f"make {target}", ["make", "--no-print-directory", target, f"PACKAGES={self.packages or ''}"], ROOT)
+            if self.only not in job.name:
                 self.skip([job], f"Their names lack {self.only!r}.")
             elif self.given(targets.table()[target].needs, [job]):
                 with self.report.phase(target):
-                    subprocess.run(job.command, cwd=ROOT, check=True)
+                    code = subprocess.run(job.command, cwd=ROOT, check=False).returncode
+                _, wall, cpu = self.report.phases[-1]
+                self.report.add(replace(job, wall=wall, cpu=cpu, failure=f"exit code {code}" if code else None))
 
 
 TIERS = {
@@ -250,6 +260,7 @@ def main() -> int:
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the tests whose names contain this text")
     parser.add_argument("--short", action="store_true", help="run the short form of each suite of `test-system`")
     parser.add_argument("--base", metavar="COMMIT", help="what `check` compares the working tree with")
+    parser.add_argument("--packages", type=Path, metavar="DIR", help="test these packages and their programs instead of the debug build")
     parser.add_argument("--cores", type=float, default=len(os.sched_getaffinity(0)), help="how many cores to keep busy [%(default)s]")
     parser.add_argument("--record", action="store_true", help="write the measured times to tests/runner/durations.json")
     options = parser.parse_args()
@@ -259,13 +270,14 @@ def main() -> int:
     report = Report(options.tier + ("-short" if options.short else ""))
     is_whole_tier = False
     try:
-        TIERS[options.tier](Run(report, options.only, options.cores, options.base, options.short, bool(os.environ.get("IKADA_NO_SKIPS"))))
+        no_skips, packages = bool(os.environ.get("IKADA_NO_SKIPS")), options.packages and options.packages.resolve()
+        TIERS[options.tier](Run(report, options.only, options.cores, options.base, options.short, no_skips, packages))
         is_whole_tier = not (options.only or suites.named())
     except subprocess.CalledProcessError as error:
         report.errors.append(f"{shlex.join(map(str, error.cmd))}: exit code {error.returncode}")
     except KeyboardInterrupt:
         report.errors.append("the run was interrupted")
-    if options.only and not report.jobs and not report.errors and options.tier != "soak":
+    if options.only and not report.jobs and not report.errors:
         report.errors.append(f"no test has {options.only!r} in its name")
     print("\n".join(report.summary()))
     if options.record:

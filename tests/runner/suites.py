@@ -42,7 +42,7 @@ class Suite:
 
 
 def chaos(seconds: int, zones: bool) -> Job:
-    command = ["{target}/debug/ikada-chaos", "run", f"--time={seconds}", "--seed={seed}", "--out={target}/chaos", *(["--zones"] if zones else [])]
+    command = ["{programs}/ikada-chaos", "run", f"--time={seconds}", "--seed={seed}", "--out={target}/chaos", *(["--zones"] if zones else [])]
     name = f"chaos {seconds} s, {'zones' if zones else 'one cluster'}"
     return Job(name, command, ROOT, estimate=(seconds + 15, seconds), timeout=seconds + 600, show_output=True, alone=zones)
 

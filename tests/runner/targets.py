@@ -1,6 +1,7 @@
 """Checks the prerequisites of make targets. The Makefile runs it for its goals before any rule, and rejects a goal that has no row here.
 
 Usage: targets.py [--dry-run] TARGET...
+       targets.py --fetch TARGET    fetches the programs that the target needs into the virtual environment
 
 It runs before the virtual environment exists, so it may use only the standard library.
 """
@@ -30,6 +31,7 @@ from prerequisites import (
     VENV,
     Need,
     cross_compiler,
+    obstacle,
     program,
     shared_folder,
 )
@@ -58,10 +60,21 @@ def table() -> dict[str, Target]:
     every_suite = tuple(need for suite in suites.SUITES.values() if suite.has_form(bool(os.environ.get("SHORT"))) for need in suite.needs)
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
     reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
-    rust_only = ("build", "programs", "docs", "proto", "sim", "bench-store", "bench-xds", "bench-policies", "bench-scale", "bench-parts")
+    h2load = program("h2load", "nghttp2-client")
+    # What each benchmark needs besides the compilers of the packages.
+    benchmarks: dict[str, tuple[Need, ...]] = {
+        **dict.fromkeys(("bench-xds", "bench-policies", "bench-scale", "bench-parts", "bench-zones"), ()),
+        "bench-store": (tools.ETCD,),
+        "bench-kubernetes": suites.API_SERVER,
+        "bench-ca": (tools.VAULT, *NAMESPACES),
+        "bench-rate-limit": (*NAMESPACES, h2load),
+        "bench-opa": (*NAMESPACES, h2load),
+        "bench-envoy": (*FIREWALL, program("openssl")),
+    }
     return {
-        **dict.fromkeys(rust_only, Target(RUST)),
-        **dict.fromkeys(("demo", "demo-zones", "golden", "bench-zones"), Target(demo)),
+        **dict.fromkeys(("build", "programs", "docs", "proto", "sim"), Target(RUST)),
+        **dict.fromkeys(("demo", "demo-zones", "golden"), Target(demo)),
+        **{name: Target((*demo, READELF, *needs), installs=True) for name, needs in benchmarks.items()},
         **dict.fromkeys(("sim-mutants", "bench-compare"), Target((*RUST, GIT))),
         **dict.fromkeys(("gui", "gui-preview"), Target((NODE,))),
         **dict.fromkeys(("lint", "check"), linters),
@@ -72,16 +85,11 @@ def table() -> dict[str, Target]:
         "test-tools": Target((*VENV, NODE)),
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
-        "bench-kubernetes": Target((*RUST, *suites.API_SERVER)),
-        "bench-ca": Target((*RUST, tools.VAULT, *NAMESPACES)),
         "packages": Target(packages()),
-        "bench-rate-limit": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
-        "bench-envoy": Target((*demo, *FIREWALL, program("openssl"))),
-        "bench-opa": Target((*demo, *NAMESPACES, program("h2load", "nghttp2-client"))),
         "test": Target(tests, NAMESPACES),
         "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
         "conformance": Target((*tests, *map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded"))), FIREWALL, installs=True),
-        "soak": Target(tests, (*reproducible, *every_suite, shared_folder("recorded")), installs=True),
+        "soak": Target(tests, (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")), installs=True),
         "test-deploy": Target((*tests, *SYSTEMD_MACHINES), installs=True),
         "reproducible": Target(reproducible, installs=True),
         "chaos": Target((*RUST, *NAMESPACES)),
@@ -129,4 +137,6 @@ def check(goals: list[str], may_install: bool) -> None:
 
 
 if __name__ == "__main__":
+    if sys.argv[1:2] == ["--fetch"]:
+        sys.exit(obstacle(table()[sys.argv[2]].needs))
     check([argument for argument in sys.argv[1:] if argument != "--dry-run"], may_install="--dry-run" not in sys.argv)

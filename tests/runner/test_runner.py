@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 import unittest
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Any
 from unittest import mock
 
 import jobs
+import packaged
 import rust
 import targets
 import workspace_hack
@@ -96,6 +98,22 @@ class Queue(unittest.TestCase):
             jobs.DURATIONS.write_text('{"a": {"gone": [2, 2], "failed": [3, 3]}, "b": {"other": [4, 4]}}')
             jobs.record_durations("a", [Job("new", [], ROOT, wall=5, cpu=1), Job("failed", [], ROOT, wall=9, failure="x")], is_whole_tier=True)
             self.assertEqual(jobs.read_durations(), {"new": (5, 1), "failed": (3, 3), "other": (4, 4)})
+
+
+class Packaged(unittest.TestCase):
+    def test_the_programs_of_the_tarball_replace_those_of_the_debug_build(self) -> None:
+        with tempfile.TemporaryDirectory() as name:
+            work = Path(name)
+            (work / "debug").mkdir()
+            for program in ("ikada-cp", "ikada-chaos"):
+                (work / "debug" / program).touch(0o755)
+            self.assertRaisesRegex(SystemExit, "one tarball", packaged.programs, work, work)
+            for content in ("first", "second"):
+                (work / "program").write_text(content)
+                with tarfile.open(work / "ikada-1-linux-amd64.tar.gz", "w:gz") as archive:
+                    archive.add(work / "program", "ikada-1/bin/ikada-cp")
+                found = {file.name: file.read_text() for file in packaged.programs(work, work).iterdir()}
+                self.assertEqual(found, {"ikada-cp": content, "ikada-chaos": ""})
 
 
 def member(name: str, *dependencies: str) -> Any:

@@ -15,7 +15,7 @@ from prerequisites import ROOT, Need, obstacle, output
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
 DENY = ROOT / ".venv/cargo-deny"
-VAULT_DIR, MOTO_DIR = ROOT / ".venv/vault", ROOT / ".venv/moto"
+VAULT_DIR, MOTO_DIR, ETCD_DIR = ROOT / ".venv/vault", ROOT / ".venv/moto", ROOT / ".venv/etcd"
 # The conda environments with Kubernetes' control plane and with a node's programs, and the unpacked packages of its container runtime.
 KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")
 NODE_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes-node")
@@ -115,6 +115,12 @@ def unpack_prometheus() -> None:
 CARGO_DENY = Need(cargo_deny, "cargo-deny is missing. Install it, or micromamba.", "", lambda: install_conda("cargo-deny", DENY), "micromamba")
 VAULT = Need(vault, "vault is missing. Set IKADA_VAULT, or install micromamba.", "", lambda: install_conda("vault", VAULT_DIR), "micromamba")
 MOTO = Need(moto, "moto_server is missing. Set IKADA_MOTO, or install python3-venv.", "", install_moto, sys.executable)
+ETCD = Need(
+    lambda: shutil.which("etcd") or shutil.which(ETCD_DIR / "bin/etcd"),
+    "etcd is missing. Put it into PATH, or install micromamba.",
+    fetch=lambda: install_conda("etcd", ETCD_DIR),
+    fetcher="micromamba",
+)
 KUBERNETES = conda_programs(
     "kube-apiserver, etcd, kubectl, helm", "kubernetes-server=1.34 kubernetes-client=1.34 etcd kubernetes-helm", KUBERNETES_DIR
 )
