@@ -31,6 +31,22 @@ tests:
               summary: The node cp-3 has no leader, and accepts no writes.
               runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanoleader
 
+  - name: A member that has never answered the leader is unreachable, and not said to be behind.
+    interval: 1m
+    input_series:
+      - series: raft_peer_lag_entries{instance="cp-1", job="kuma-control-plane", peer="2"}
+        values: 5000x15
+      - series: raft_peer_lag_entries{instance="cp-1", job="kuma-control-plane", peer="3"}
+        values: 5000x15
+      - series: raft_peer_contact_age_seconds{instance="cp-1", job="kuma-control-plane", peer="3"}
+        values: 0.1x15
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing", alertname=~"IkadaMember.*"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="IkadaMemberUnreachable", peer="2"}', value: 1}
+          - {labels: '{alertname="IkadaMemberLagging", peer="3"}', value: 1}
+
   - name: A service that is down for a deployment raises nothing.
     interval: 1m
     input_series:

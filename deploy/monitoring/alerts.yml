@@ -60,8 +60,9 @@ groups:
           summary: The leader of {{ $labels.zone }} cannot reach the member {{ $labels.peer }}.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadamemberunreachable
 
+      # A leader counts its whole log for a member that has never answered it. IkadaMemberUnreachable reports that member.
       - alert: IkadaMemberLagging
-        expr: raft_peer_lag_entries{job="kuma-control-plane"} > 1000
+        expr: raft_peer_lag_entries{job="kuma-control-plane"} > 1000 and raft_peer_contact_age_seconds{job="kuma-control-plane"}
         for: 10m
         labels: {severity: warning}
         annotations:
