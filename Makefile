@@ -14,10 +14,14 @@ PIP := $(VENV)/bin/pip install --quiet --disable-pip-version-check
 RUNNER := $(VENV)/bin/python tests/runner
 export IKADA_ENVOY ?= $(CURDIR)/$(VENV)/envoy
 export PYTHONDONTWRITEBYTECODE := 1
-ARCH ?= $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
+HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
+ARCH ?= $(HOST_ARCH)
 
 ifneq ($(filter-out 1,$(FIPS)),)
 $(error FIPS must be 1 or empty)
+endif
+ifneq ($(and $(filter soak bench-%,$(MAKECMDGOALS)),$(FIPS)$(filter-out $(HOST_ARCH),$(ARCH))),)
+$(error The benchmarks and `make soak` run the ordinary programs of this machine's architecture. Leave out FIPS and ARCH)
 endif
 
 # The prerequisites of all goals are checked here, before any rule runs. tests/runner/targets.py has a row for each target.
@@ -26,7 +30,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
+ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B tests/runner/targets.py $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
@@ -167,7 +171,7 @@ conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in 
 	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python tests/conformance.py $(ARGS),$(TIER))
 
 .PHONY: soak
-soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the slow tests, the system suites, the simulation and the benchmarks on them. This takes hours.
+soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the slow tests, the system suites, the simulation and the benchmarks. This takes hours.
 	@$(TIER) --packages '$(PACKAGES_DIR)'
 
 .PHONY: lint
@@ -194,15 +198,15 @@ docs: build ## Regenerate the Settings and CLI pages of the manual.
 proto: ## Regenerate proto/generated from the .proto files.
 	IKADA_WRITE_PROTO=1 cargo test --locked -p ikada-protogen
 
-# Parts of `make soak`
+# Long runs. `make soak` includes most of them.
 
 .PHONY: test-deploy
 test-deploy: test-tools build ## Install the packages on systemd machines, and reboot, restore and upgrade them. ARGS="upgrade --keep" runs a part. Needs root.
-	@$(VENV)/bin/python tests/deploy $(ARGS)
+	@$(VENV)/bin/python tests/deploy $(if $(PACKAGES),--packages '$(PACKAGES)') $(ARGS)
 
 .PHONY: reproducible
 reproducible: $(NEEDED_PACKAGES) ## Run lintian and rpmlint on the packages, and compare them with those that another clone of the last commit builds.
-	packaging/reproduce.sh '$(PACKAGES_DIR)' $(TARGET)/reproducible/ikada
+	packaging/reproduce.sh '$(PACKAGES_DIR)' $(TARGET)/reproducible ENVOY='$(abspath $(ENVOY))' BASE_IMAGE='$(abspath $(BASE_IMAGE))'
 
 TIME ?= 300
 NODES ?= 3

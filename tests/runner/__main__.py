@@ -11,6 +11,7 @@ soak         Slow tests, the system suites, many simulation seeds, reproducible 
 
 import argparse
 import os
+import platform
 import re
 import shlex
 import signal
@@ -226,21 +227,25 @@ class Run:
         self.queue(tests + self.given(prerequisites.FIREWALL, [scraped]))
 
     def soak(self) -> None:
-        tests = self.build([])
+        tests, callers = self.build([]), dict(os.environ)
         replay = Job("recorded requests", [sys.executable, "tests/recorded_requests.py"], ROOT, estimate=(200, 200), timeout=1800)
         slow = [replace(test.job(), timeout=7200) for test in tests if test.reason == rust.SOAK]
         self.queue(slow + self.system_jobs(tests) + self.given((prerequisites.shared_folder("recorded"),), [replay]))
-        # A benchmark starts the programs that were compiled with it.
-        os.environ.pop("IKADA_BIN_DIR")
+        # These targets download tools, so they get the caller's proxy settings. A benchmark starts the programs that were compiled with it.
+        callers.pop("IKADA_BIN_DIR", None)
         for target in ("reproducible", "sim", *BENCHMARKS):
             job = Job(f"make {target}", ["make", "--no-print-directory", target, f"PACKAGES={self.packages or ''}"], ROOT)
             if self.only not in job.name:
                 self.skip([job], f"Their names lack {self.only!r}.")
             elif self.given(targets.table()[target].needs, [job]):
                 with self.report.phase(target):
-                    code = subprocess.run(job.command, cwd=ROOT, check=False).returncode
+                    code = subprocess.run(job.command, cwd=ROOT, env=callers, check=False).returncode
                 _, wall, cpu = self.report.phases[-1]
                 self.report.add(replace(job, wall=wall, cpu=cpu, failure=f"exit code {code}" if code else None))
+        compiled = rust.target_directory() / f"{platform.machine()}-unknown-linux-gnu/dist"
+        has_measured = any(job.name.startswith("make bench-") for job in self.report.jobs)
+        if self.packages and has_measured and (other := packaged.differing(self.packages, compiled)):
+            self.report.errors.append(f"the benchmarks measured this tree's {', '.join(other)}, which differ from those in {self.packages}")
 
 
 TIERS = {
@@ -266,6 +271,8 @@ def main() -> int:
     options = parser.parse_args()
     if options.cores <= 0:
         parser.error("--cores must be positive")
+    if options.packages:
+        packaged.tarball(options.packages)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     report = Report(options.tier + ("-short" if options.short else ""))
     is_whole_tier = False

@@ -60,6 +60,7 @@ def table() -> dict[str, Target]:
     every_suite = tuple(need for suite in suites.SUITES.values() if suite.has_form(bool(os.environ.get("SHORT"))) for need in suite.needs)
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
     reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
+    unless_built = () if os.environ.get("PACKAGES") else packages()
     h2load = program("h2load", "nghttp2-client")
     # What each benchmark needs besides the compilers of the packages.
     benchmarks: dict[str, tuple[Need, ...]] = {
@@ -89,7 +90,7 @@ def table() -> dict[str, Target]:
         "test": Target(tests, NAMESPACES),
         "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
         "conformance": Target((*tests, *map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded"))), FIREWALL, installs=True),
-        "soak": Target(tests, (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")), installs=True),
+        "soak": Target((*tests, *unless_built), (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")), installs=True),
         "test-deploy": Target((*tests, *SYSTEMD_MACHINES), installs=True),
         "reproducible": Target(reproducible, installs=True),
         "chaos": Target((*RUST, *NAMESPACES)),

@@ -111,9 +111,12 @@ class Packaged(unittest.TestCase):
             for content in ("first", "second"):
                 (work / "program").write_text(content)
                 with tarfile.open(work / "ikada-1-linux-amd64.tar.gz", "w:gz") as archive:
-                    archive.add(work / "program", "ikada-1/bin/ikada-cp")
+                    for program in packaged.NAMES:
+                        archive.add(work / "program", f"ikada-1/bin/{program}")
                 found = {file.name: file.read_text() for file in packaged.programs(work, work).iterdir()}
-                self.assertEqual(found, {"ikada-cp": content, "ikada-chaos": ""})
+                self.assertEqual(found, dict.fromkeys(packaged.NAMES, content) | {"ikada-chaos": ""})
+            self.assertEqual(packaged.differing(work, packaged.programs(work, work)), [])
+            self.assertEqual(packaged.differing(work, work / "debug"), list(packaged.NAMES))
 
 
 def member(name: str, *dependencies: str) -> Any:
@@ -136,7 +139,7 @@ class Workspace(unittest.TestCase):
 
     def test_the_makefile_builds_the_demo_that_is_checked(self) -> None:
         self.assertIn(f"\nPROGRAMS := -p {' -p '.join(workspace_hack.PROGRAMS)}\n", MAKEFILE)
-        self.assertIn("\nDEMO := $(PROGRAMS) --no-default-features\n", MAKEFILE)
+        self.assertIn("\nDEMO := $(PROGRAMS) --no-default-features --features ikada-tests/as-in-tests\n", MAKEFILE)
 
     def test_no_crate_with_unit_tests_has_them_turned_off(self) -> None:
         for package in rust.metadata()["packages"]:

@@ -77,6 +77,8 @@ def manifest(packages: dict[str, Any]) -> str:
             if dependency["source"] and not left_out & {package["name"], dependency["name"]}:
                 table = tables["build-dependencies" if dependency["kind"] == "build" else "dependencies"]
                 table.setdefault(dependency["name"], set()).update(dependency["features"])
+        for name, _, feature in (entry.partition("/") for entry in package.get("features", {}).get("as-in-tests", [])):
+            tables["dependencies"][name].add(feature)
     text = HEAD
     for title, table in tables.items():
         text += f"\n[{title}]\n" if table else ""
