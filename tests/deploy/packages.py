@@ -87,6 +87,9 @@ def tarball(bed: Bed) -> None:
         bed.follow("docs/operate/packages.md", "Tarball")
         # The machine has no rpm, so the one outside installs into it. Debian's packages are not in its database.
         rpm = ["nsenter", "--target", other.first_process(), "--pid", "--net", "rpm", "--root", f"/proc/{other.first_process()}/root", "--nodeps"]
+        # SQLite resolves the link to the machine's root as /, so the database is a folder of the outer system.
+        (database := bed.network.home / "rpmdb").mkdir()
+        rpm += ["--dbpath", str(database)]
         host(*rpm, "--install", *(bed.network.files / "packages").glob("*.rpm"))
         for machine in (unpacked, other):
             machine.run("install /mnt/envoy /usr/local/bin/")
