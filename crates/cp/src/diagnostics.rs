@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::{Agreement, Monitor, Readiness, Reporter},
-    listen::{LocalClient, Peer, Reply, reply},
+    listen::{LocalClient, Opener, Peer, Reply, reply},
 };
 use http::{HeaderMap, Request, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Full};
@@ -71,7 +71,7 @@ fn json(value: &impl serde::Serialize) -> Reply {
 async fn source(request: &Parts) -> Option<IpAddr> {
     let peer = request.extensions.get::<Peer>()?.address.ip();
     let is_proxy = match request.extensions.get::<Arc<LocalClient>>() {
-        Some(client) => client.may_be_proxy().await,
+        Some(client) => client.opener().await != Opener::User,
         None => false,
     };
     Some(if forwarding::is_local_peer(peer) && (is_proxy || ikada_api::is_forwarded(&request.headers)) { forwarding::SOURCE_V4.into() } else { peer })

@@ -6,7 +6,7 @@ use ikada_tests::{
 };
 use nix::sys::signal::Signal;
 use serde_json::json;
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration};
+use std::{fs, io::Write, net::TcpStream, os::unix::fs::PermissionsExt, path::Path, process::Command, time::Duration};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -279,4 +279,25 @@ async fn kumas_flags_work_and_lost_log_lines_are_only_counted() {
     eventually("lost lines are counted", LIMIT, has_lost_lines).await.unwrap();
     node.signal(Signal::SIGTERM).unwrap();
     assert!(node.wait(LIMIT).await.unwrap().success(), "{}", node.output());
+}
+
+#[tokio::test]
+async fn a_local_write_whose_client_gave_up_takes_effect_once_when_it_is_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
+    let mesh = json!({"type": "Mesh", "name": "late"});
+    let body = mesh.to_string();
+    let head = "PUT /meshes/late HTTP/1.1\r\nhost: localhost\r\nidempotency-key: k\r\nif-none-match: *\r\ncontent-type: application/json";
+
+    // The client closes the connection before the node reads it. The byte after the body keeps the HTTP library from noticing that first.
+    cp.process.signal(Signal::SIGSTOP).unwrap();
+    let mut stream = TcpStream::connect(("127.0.0.1", cp.api.port)).unwrap();
+    stream.write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{body}G", body.len()).as_bytes()).unwrap();
+    drop(stream);
+    cp.process.signal(Signal::SIGCONT).unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let headers = [("idempotency-key", "k"), ("if-none-match", "*")];
+    let repeated = cp.api.request_with("PUT", "/meshes/late", Some(&mesh), &headers).await.unwrap();
+    assert_eq!(repeated.status, 201, "{}", repeated.text);
 }

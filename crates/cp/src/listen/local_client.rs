@@ -19,28 +19,38 @@ use tokio::sync::OnceCell;
 /// The names of the programs that start Envoy, and of the users that their units run as.
 const SUPERVISORS: [&str; 2] = ["ikada-dp", "kuma-dp"];
 
+/// Who has opened a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Opener {
+    User,
+    /// A proxy has opened it, or may have.
+    Proxy,
+    /// Nobody can tell any more, because the client has closed it.
+    Gone,
+}
+
 /// The other end of a TCP connection from a loopback address.
 pub struct LocalClient {
     client: SocketAddr,
     server: SocketAddr,
-    may_be_proxy: OnceCell<bool>,
+    opener: OnceCell<Opener>,
 }
 
 impl LocalClient {
     pub fn new(client: SocketAddr, server: SocketAddr) -> Arc<LocalClient> {
         let server = SocketAddr::new(server.ip().to_canonical(), server.port());
-        Arc::new(LocalClient { client, server, may_be_proxy: OnceCell::new() })
+        Arc::new(LocalClient { client, server, opener: OnceCell::new() })
     }
 
-    /// Whether a proxy has opened the connection, or may have. It is found out once for each connection.
-    pub async fn may_be_proxy(&self) -> bool {
+    /// It is found out once for each connection.
+    pub async fn opener(&self) -> Opener {
         let (client, server) = (self.client, self.server);
-        let find = async || tokio::task::spawn_blocking(move || may_be_proxy(client, server)).await.unwrap_or(true);
-        *self.may_be_proxy.get_or_init(find).await
+        let find = async || tokio::task::spawn_blocking(move || opener(client, server)).await.unwrap_or(Opener::Proxy);
+        *self.opener.get_or_init(find).await
     }
 }
 
-fn may_be_proxy(client: SocketAddr, server: SocketAddr) -> bool {
+fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
     // The proxies' sockets are listed first. A socket that is still open afterwards was therefore open while they were listed.
     let (mut sockets, mut users, pids) = (HashSet::new(), HashSet::new(), proxy_processes());
     for pid in &pids {
@@ -51,22 +61,25 @@ fn may_be_proxy(client: SocketAddr, server: SocketAddr) -> bool {
         }
     }
     let is_proxy = match owner(client, server) {
-        Ok(Owner { uid, inode }) => {
+        Ok(Owner { inode: 0, .. }) => return Opener::Gone,
+        Ok(Owner { uid, inode, .. }) => {
             // The unit hides the processes of other users.
             let is_proxy_user = || User::from_uid(Uid::from_raw(uid)).ok().flatten().is_some_and(|user| SUPERVISORS.contains(&user.name.as_str()));
-            inode == 0 || sockets.contains(&inode) || users.contains(&uid) || is_proxy_user()
+            sockets.contains(&inode) || users.contains(&uid) || is_proxy_user()
         }
-        // The client has reset the connection.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+        // If this end is still open, a NAT rule has hidden the client's socket.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return if owner(server, client).is_ok_and(|own| own.is_established) { Opener::Proxy } else { Opener::Gone };
+        }
         Err(error) => {
             tracing::warn!(%error, "the owner of a local connection cannot be found");
             !pids.is_empty()
         }
     };
     if is_proxy {
-        tracing::debug!(%client, "a local connection is anonymous, because it is closed or belongs to a proxy or to a proxy's user");
+        tracing::debug!(%client, "a local connection is anonymous, because it belongs to a proxy or to a proxy's user");
     }
-    is_proxy
+    if is_proxy { Opener::Proxy } else { Opener::User }
 }
 
 /// Whether this process is a proxy.
@@ -111,12 +124,14 @@ struct Owner {
     uid: u32,
     /// It is 0 after the process has closed the socket.
     inode: u32,
+    is_established: bool,
 }
 
 /// Asks the kernel for the client's socket, as sock_diag(7) describes. `/proc/net/tcp` would list every connection of the node.
 fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const NLM_F_REQUEST: u16 = 1;
+    const TCP_ESTABLISHED: u8 = 1;
     const REQUEST_BYTES: u32 = 72;
     let address = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => [&ip.octets()[..], &[0; 12]].concat(),
@@ -139,5 +154,5 @@ fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
     if answer[22..24] != server.port().to_be_bytes() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    Ok(Owner { uid: number(80), inode: number(84) })
+    Ok(Owner { uid: number(80), inode: number(84), is_established: answer[17] == TCP_ESTABLISHED })
 }

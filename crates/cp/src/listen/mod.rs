@@ -9,7 +9,7 @@ mod small_frames;
 mod timeouts;
 
 pub use ikada_connection_limiter::ConnectionLimiter;
-pub use local_client::{LocalClient, is_proxy_process};
+pub use local_client::{LocalClient, Opener, is_proxy_process};
 pub use rejections::Rejections;
 pub use timeouts::Timeouts;
 

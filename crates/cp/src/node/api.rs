@@ -7,7 +7,7 @@ use super::{
 use crate::{
     cluster::{Admin, Enrollments},
     inspector::Inspector,
-    listen::{self, ConnectionLimiter, LocalClient, Peer, Reply},
+    listen::{self, ConnectionLimiter, LocalClient, Opener, Peer, Reply},
     socket,
     telemetry::{ApiRequest, Telemetry},
     tls::Identity,
@@ -15,7 +15,7 @@ use crate::{
 use anyhow::Result;
 use arc_swap::ArcSwap;
 use axum::extract::ConnectInfo;
-use http::Request;
+use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use ikada_api::{ApiOptions, ApiState, Index, OverTls, ThroughProxy};
@@ -145,10 +145,19 @@ async fn api_request(state: Arc<ApiState>, telemetry: Arc<Telemetry>, mut reques
         }
     }
     let could_be_admin = state.options.localhost_is_admin && !request.headers().contains_key(http::header::AUTHORIZATION);
-    if let Some(client) = request.extensions().get::<Arc<LocalClient>>().filter(|_| could_be_admin).cloned()
-        && client.may_be_proxy().await
-    {
-        request.extensions_mut().insert(ThroughProxy);
+    if let Some(client) = request.extensions().get::<Arc<LocalClient>>().filter(|_| could_be_admin).cloned() {
+        match client.opener().await {
+            Opener::User => {}
+            Opener::Proxy => {
+                request.extensions_mut().insert(ThroughProxy);
+            }
+            // An administrator's write must not run as an anonymous one. A retry with its idempotency key would count as another write.
+            Opener::Gone => {
+                let reply = listen::reply(StatusCode::BAD_REQUEST, "text/plain; charset=utf-8", "the client has closed the connection");
+                observed.finish(&reply);
+                return reply;
+            }
+        }
     }
     let response: Reply = ikada_api::handle(state, request).await.map(|b| b.map_err(Into::into).boxed_unsync());
     observed.finish(&response);
