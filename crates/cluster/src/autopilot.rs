@@ -26,7 +26,7 @@ const LOOK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_s
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(10);
 
 /// Who votes next: as many of the learners that are ready as leave an odd number of voters, the longest members first.
-fn next_voters(voters: &BTreeSet<u64>, ready: &[u64]) -> Option<BTreeSet<u64>> {
+pub(crate) fn next_voters(voters: &BTreeSet<u64>, ready: &[u64]) -> Option<BTreeSet<u64>> {
     let room = MAX_VOTERS.saturating_sub(voters.len());
     let mut take = ready.len().min(room);
     if (voters.len() + take).is_multiple_of(2) {

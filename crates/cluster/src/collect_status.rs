@@ -2,6 +2,7 @@
 
 use crate::{
     ClusterStatus, MemberInfo, NodeRole,
+    autopilot::next_voters,
     context::{MAX_VOTERS, NodeContext, no_majority},
     proto::{Digest, NodeStatus, Percentiles, Progress, RoundTrip},
 };
@@ -252,7 +253,9 @@ fn summarize(
     } else if leader.is_none() {
         warnings.push(no_majority(status));
     }
-    let ready = members.iter().filter(|m| m.voter).count();
+    let voters = members.iter().filter(|m| m.voter).map(|m| m.id).collect();
+    let waiting: Vec<u64> = members.iter().filter(|m| !m.voter && m.wants_vote && m.reachable).map(|m| m.id).collect();
+    let (next, ready) = (next_voters(&voters, &waiting), voters.len());
     let label = |m: &MemberInfo| match m.name.as_str() {
         "" => format!("node {} ({})", m.id, m.address),
         name => format!("node {} ({name}, {})", m.id, m.address),
@@ -276,11 +279,11 @@ fn summarize(
         if m.reachable && m.lag.is_some_and(|lag| lag > MAX_PROMOTION_LAG) {
             warnings.push(format!("{} is {} entries behind", label(m), m.lag.unwrap_or_default()));
         }
-        if !m.voter && m.wants_vote && m.reachable {
-            warnings.push(match ready {
-                n if n >= MAX_VOTERS => format!("{} stays a learner: {n} voters are enough", label(m)),
-                n if n % 2 == 1 => format!("{} will be promoted when one more node joins, to keep the number of voters odd", label(m)),
-                _ => format!("{} will be promoted to voter", label(m)),
+        if waiting.contains(&m.id) {
+            warnings.push(match next.as_ref().unwrap_or(&voters) {
+                next if next.contains(&m.id) => format!("{} will be promoted to voter", label(m)),
+                next if next.len() >= MAX_VOTERS => format!("{} stays a learner: {} voters are enough", label(m), next.len()),
+                _ => format!("{} will be promoted when one more node joins, to keep the number of voters odd", label(m)),
             });
         }
     }
@@ -368,6 +371,20 @@ mod tests {
         let answers = BTreeMap::from([(1, answer(1, false)), (2, Err(String::new())), (3, Err(String::new()))]);
         let s = summarize(&status(&[1, 2, 3], &[]), (None, ANSWER), &answers, Timestamp(0), Vec::new());
         assert!(!s.health.writable && s.warnings[0].contains("recover") && s.health.summary.contains("1 of 3"), "{s:?}");
+    }
+
+    #[test]
+    fn only_a_learner_that_would_make_the_voters_even_waits_for_another_node() {
+        let waits = |voters: &[u64], learners: &[u64]| {
+            let answers = voters.iter().chain(learners).map(|id| (*id, answer(*id, *id == 1))).collect();
+            let warnings = summarize(&status(voters, learners), (Some(1), ANSWER), &answers, Timestamp(0), Vec::new()).warnings;
+            warnings.iter().filter(|text| text.contains("will be promoted")).map(|text| text.contains("one more node")).collect::<Vec<_>>()
+        };
+        assert_eq!(waits(&[1], &[2]), [true]);
+        assert_eq!(waits(&[1], &[2, 3]), [false, false]);
+        assert_eq!(waits(&[1], &[2, 3, 4]), [false, false, true]);
+        assert_eq!(waits(&[1, 2], &[3, 4]), [false, true]);
+        assert!(waits(&[1, 2, 3, 4, 5, 6, 7], &[8]).is_empty());
     }
 
     #[test]
