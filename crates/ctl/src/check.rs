@@ -106,10 +106,14 @@ fn word(severity: Severity) -> &'static str {
 
 /// The report for people. The first line is the summary, because monitoring systems show only that one.
 pub fn text(report: &CheckReport) -> String {
-    let failed: Vec<String> = report.checks.iter().filter(|check| check.status != Severity::Ok).map(|check| check.topic.to_string()).collect();
+    let topics = |severity| {
+        let topics: Vec<String> = report.checks.iter().filter(|check| check.status == severity).map(|check| check.topic.to_string()).collect();
+        (!topics.is_empty()).then(|| format!("{}: {}", word(severity), topics.join(", ")))
+    };
+    let failed: Vec<String> = [Severity::Critical, Severity::Warning].into_iter().filter_map(topics).collect();
     let mut out = match report.status {
         Severity::Ok => format!("OK: all {} checks passed\n\n", report.checks.len()),
-        status => format!("{}: {}\n\n", word(status), failed.join(", ")),
+        _ => format!("{}\n\n", failed.join("; ")),
     };
     for check in &report.checks {
         writeln!(out, "{:<14}{}", check.topic, word(check.status)).ok();
@@ -152,4 +156,17 @@ pub async fn run(root: &Root, args: &Check) -> anyhow::Result<ExitCode> {
         Format::Yaml => output::write(output::yaml(&serde_json::to_value(&report)?)?.as_bytes())?,
     }
     Ok(ExitCode::from(code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_line_gives_each_topic_its_own_severity() {
+        let mut report = unavailable("cp-1", "it does not answer".to_owned(), "Start it.");
+        assert_eq!(text(&report).lines().next(), Some("CRITICAL: api"));
+        report.add(Topic::Clocks, &[Cause::ClockOffset.finding(Severity::Warning, "cp-2", "it is late".to_owned(), "Use NTP.")]);
+        assert_eq!(text(&report).lines().next(), Some("CRITICAL: api; WARNING: clocks"));
+    }
 }

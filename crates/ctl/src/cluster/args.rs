@@ -91,7 +91,7 @@ Old nodes that return stop by themselves when they find the new cluster at the a
      last entry has the highest term, and among those the one with the highest index: it has every acknowledged write that any of them has.
      Do not choose by the applied or committed index, which can be behind an acknowledged write.
   3. On that one: ikadactl cluster recover --data-dir DIR --yes, then start ikada-cp as before.
-  4. On every other node: move its data directory away and start it with --join and a new token.
+  4. On every other node: move its data directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`.
 
 Examples:
   ikadactl cluster recover --data-dir /var/lib/ikada-cp                 # shows what the node has
@@ -242,7 +242,7 @@ Examples:
 
   1. Stop ikada-cp on every node and move the data directories away.
   2. On one: ikadactl cluster snapshot restore FILE --data-dir DIR, then start ikada-cp as before. Proxies reconnect by themselves.
-  3. On every other node: start ikada-cp with --join and a new token (`ikadactl cluster join-token create`).
+  3. On every other node: run `ikada-cp join` with a token from `ikadactl enroll --node`.
 
 The directory must belong to the user that ikada-cp runs as.
 

@@ -119,7 +119,7 @@ pub fn tune(report: &TuneReport) -> String {
 pub fn restored(r: &Value, dir: &Path) -> String {
     format!(
         "restored {} resources into {}: cluster {}, this node alone; revisions go on after {}\nNext: start ikada-cp on it; on the other nodes move the data \
-         directory away and start with --join and a new token\n",
+         directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
         r["resources"],
         dir.display(),
         optional(r["cluster"].as_str()),
@@ -147,7 +147,7 @@ pub fn remains(r: &Value, dir: &Path) -> String {
 pub fn recovered(r: &Value, dir: &Path) -> String {
     format!(
         "{} is now cluster {} of this node alone, with {} resources; revisions go on after {}; the old data is in {}\nNext: start ikada-cp on it; on the \
-         other nodes move the data directory away and start with --join and a new token\n",
+         other nodes move the data directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
         dir.display(),
         optional(r["cluster"].as_str()),
         r["resources"],

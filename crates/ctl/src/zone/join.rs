@@ -130,7 +130,7 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
             .iter()
             .filter(|proxy| proxy.labels.get(ORIGIN).is_none_or(|origin| origin != "global"))
         {
-            risks.push(format!("{kind} {:?} needs a token made by the global when it connects next", proxy.name));
+            risks.push(format!("{kind} {:?} needs a token from the global when it connects next, unless this zone enrolled it", proxy.name));
         }
     }
     Ok(risks)
