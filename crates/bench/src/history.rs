@@ -69,7 +69,7 @@ pub async fn cost(dir: &Path) -> Result<Vec<Row>> {
     for store in &stores {
         churn(store, 40_000).await?;
     }
-    ensure!(stores[0].world().versions().oldest_revision() > Some(1), "the history is not full");
+    ensure!(stores[0].world().versions().oldest_complete(None) > Some(1), "the history is not full");
     let apis = stores.clone().map(|store| Arc::new(ApiState::new(store, Arc::new(NoProxies), ApiOptions::default())));
     // Requests come from a task, as those of a connection do.
     let measure = async move {

@@ -96,6 +96,7 @@ pub fn publish(rows: &[Row], path: &Path) -> Result<()> {
     }
     fs::write(path, serde_json::to_string_pretty(rows)?).with_context(|| format!("cannot write {}", path.display()))?;
     println!("\n{}\nwritten to {}", table(rows), path.display());
+    ensure!(!rows.is_empty(), "nothing was measured");
     let missing: Vec<&str> = rows.iter().filter(|row| row.ours.starts_with(NOT_MEASURED)).map(|row| row.what.as_str()).collect();
     ensure!(missing.is_empty(), "these were not measured: {}", missing.join("; "));
     Ok(())
@@ -121,6 +122,7 @@ mod tests {
         let missing = Row::missing("a", "t", "the node died");
         publish(&[Row { ours: "9 ms".into(), ..missing.clone() }], &path).unwrap();
         assert_eq!(publish(&[missing], &path).unwrap_err().to_string(), "these were not measured: a");
-        assert!(fs::read_to_string(path).unwrap().contains("the node died"));
+        assert!(fs::read_to_string(&path).unwrap().contains("the node died"));
+        assert!(publish(&[], &path).is_err());
     }
 }
