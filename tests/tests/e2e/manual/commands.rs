@@ -130,15 +130,16 @@ impl Machines<'_> {
     }
 }
 
-/// Returns the lines of a sample that are not in the output. Numbers and runs of spaces may differ, and `…` stands for any text.
+/// Returns the lines of a sample that are not in the output. Runs of spaces may differ, and so may numbers that are no part of a name or
+/// a version. `…` stands for any text.
 fn not_printed<'a>(sample: &'a str, output: &str) -> Vec<&'a str> {
-    let variable = Regex::new(r"(?<number>[0-9]+(?:\\\.[0-9]+)?)|(?<spaces> +)|…").unwrap();
+    let (address, version, number) = (r"[0-9]+(?:\\\.[0-9]+){3}", r"[0-9]+(?:\\\.[0-9]+){2}", r"[0-9]+(?:\\\.[0-9]+)?");
+    let variable = Regex::new(&format!(r"[a-z](?:\\-)?[0-9]+|(?<address>{address})|{version}|(?<number>{number})|(?<spaces> +)|(?<any>…)")).unwrap();
     let is_printed = |line: &str| {
         let literal = regex::escape(line.trim());
-        let pattern = variable.replace_all(&literal, |found: &Captures<'_>| match (found.name("number"), found.name("spaces")) {
-            (Some(_), _) => r"[0-9]+(?:\.[0-9]+)?",
-            (_, Some(_)) => " +",
-            _ => ".*",
+        let pattern = variable.replace_all(&literal, |found: &Captures<'_>| {
+            let patterns = [("address", "[0-9.]+"), ("number", r"[0-9]+(?:\.[0-9]+)?"), ("spaces", " +"), ("any", ".*")];
+            patterns.iter().find(|(name, _)| found.name(name).is_some()).map_or(&found[0], |(_, pattern)| pattern).to_owned()
         });
         Regex::new(&format!("(?m)^ *{pattern} *$")).unwrap().is_match(output)
     };
@@ -197,6 +198,7 @@ async fn run(scenario: &[&str]) {
 fn a_sample_may_differ_only_in_numbers_spaces_and_omissions() {
     let output = "NAME    AGE\nweb (a)   12s\ntook 0.25 ms in all\n";
     assert_eq!(not_printed("NAME AGE\n\nweb (a) 3s\ntook 1 ms…\nweb (b) 3s\nNAME\n", output), ["web (b) 3s", "NAME"]);
+    assert_eq!(not_printed("ca-1 0.3.0\nca-2 0.3.0\nca-1 0.2.0", "ca-1 0.3.0"), ["ca-2 0.3.0", "ca-1 0.2.0"]);
 }
 
 #[tokio::test]
