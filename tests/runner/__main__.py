@@ -272,7 +272,7 @@ def main() -> int:
     if options.cores <= 0:
         parser.error("--cores must be positive")
     if options.packages:
-        packaged.tarball(options.packages)
+        packaged.contents(options.packages)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     report = Report(options.tier + ("-short" if options.short else ""))
     is_whole_tier = False

@@ -7,6 +7,7 @@ import sys
 import tarfile
 import tempfile
 import time
+import zlib
 from pathlib import Path, PurePosixPath
 
 NAMES = ("ikada-cp", "ikada-dp", "ikadactl")
@@ -23,9 +24,13 @@ def tarball(packages: Path) -> Path:
 
 def contents(packages: Path) -> dict[str, bytes]:
     """Returns the programs of the packages' tarball by their names."""
-    with tarfile.open(file := tarball(packages)) as archive:
-        entries = (entry for entry in archive if PurePosixPath(entry.name).parent.name == "bin")
-        found = {PurePosixPath(entry.name).name: content.read() for entry in entries if (content := archive.extractfile(entry))}
+    file = tarball(packages)
+    try:
+        with tarfile.open(file) as archive:
+            entries = (entry for entry in archive if PurePosixPath(entry.name).parent.name == "bin")
+            found = {PurePosixPath(entry.name).name: content.read() for entry in entries if (content := archive.extractfile(entry))}
+    except (tarfile.TarError, EOFError, OSError, zlib.error) as error:
+        sys.exit(f"{file} cannot be read: {error}. Copy it again, or run `make packages`.")
     if missing := [name for name in NAMES if name not in found]:
         sys.exit(f"{file} lacks {', '.join(missing)}.")
     return found
@@ -49,10 +54,10 @@ def programs(packages: Path, target: Path) -> Path:
     for old in folder.parent.iterdir():
         if old.stat().st_mtime < time.time() - KEPT:
             shutil.rmtree(old)
-    work = Path(tempfile.mkdtemp(dir=folder.parent))
+    unpacked, work = contents(packages), Path(tempfile.mkdtemp(dir=folder.parent))
     # Some tests start the programs as another user.
     work.chmod(0o755)
-    for name, content in contents(packages).items():
+    for name, content in unpacked.items():
         (work / name).write_bytes(content)
         (work / name).chmod(0o755)
     # These are hard links, because a test program looks for ikada-cp beside its own real path.

@@ -108,6 +108,8 @@ class Packaged(unittest.TestCase):
             for program in ("ikada-cp", "ikada-chaos"):
                 (work / "debug" / program).touch(0o755)
             self.assertRaisesRegex(SystemExit, "one tarball", packaged.programs, work, work)
+            (work / "ikada-1-linux-amd64.tar.gz").write_text("cut short")
+            self.assertRaisesRegex(SystemExit, "cannot be read", packaged.programs, work, work)
             for content in ("first", "second"):
                 (work / "program").write_text(content)
                 with tarfile.open(work / "ikada-1-linux-amd64.tar.gz", "w:gz") as archive:
