@@ -86,8 +86,9 @@ impl ControlPlane {
         assert_eq!(stream.is_empty(), !request.node.is_empty(), "only the first request has the node");
         let is_first = !stream.contains_key(&request.type_url);
         let own = stream.entry(request.type_url).or_default();
+        // As in ikada-xds, a name that is requested again is answered with the resource or with its removal.
         for name in request.subscribe {
-            own.known.remove(&name);
+            own.known.insert(name.clone(), "requested".to_owned());
             own.names.insert(name);
         }
         for name in request.unsubscribe {
@@ -453,4 +454,12 @@ fn two_invalid_listeners_of_a_new_envoy_are_each_reported_and_the_messages_end()
     let mut bed = mesh(&[invalid]);
     bed.play([Event::Put(1, invalid), Event::Settle]);
     assert_eq!(bed.server.rejected.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["l0", "l1"]);
+}
+
+#[test]
+fn an_invalid_listener_that_is_deleted_while_it_is_requested_again_does_not_block_a_new_envoy() {
+    let unmarked = Service { is_marked: false, ..PLAIN };
+    let mut bed = mesh(&[Service { is_invalid: true, ..unmarked }]);
+    bed.play([Event::Put(1, unmarked), Event::Respond(LISTENER), Event::Delete(0), Event::Settle]);
+    assert_eq!((bed.names(LISTENER), bed.envoy.has_accepted_listeners), ("l1".to_owned(), true));
 }
