@@ -183,9 +183,13 @@ def rate_holds_while_a_limiter_is_killed_and_returns(mesh: Mesh, algorithm: str 
     mean = sum(status == 200 and began < seconds for status, began, _ in answers) / seconds
     print(f"{algorithm}: {mean:.1f} per second:", *by_second)
     expect(({status for status, *_ in answers}, abs(mean - 100) <= 5), ({200, 429}, True))
-    # The counts of a window are lost at the kill and at the return. Redis keeps them.
-    excess = [count for count in by_second if count > 105]
-    expect(len(excess) <= (0 if "--redis" in str(victim.flags) else 2) and max(by_second) <= 200, True)
+    # Redis keeps the counts. Without it they are lost at the kill and at the return. Each sidecar's own health check notices the return, so
+    # the sidecars can switch back on both sides of a window's edge.
+    excess = [second for second, count in enumerate(by_second) if count > 105]
+    at_kill, at_return = [second for second in excess if second < 9], [second for second in excess if second >= 9]
+    expect(len(at_kill) <= 1 and all(second - at_return[0] <= 1 for second in at_return) and max(by_second) <= 200, True)
+    if "--redis" in str(victim.flags):
+        expect(excess, [])
     mesh.wait_for_limiters(len(mesh.limiters))
     expect(counting_limiter(mesh).name, victim.name)
 
