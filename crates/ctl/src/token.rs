@@ -41,7 +41,7 @@ pub struct Token {
 #[derive(Debug, Subcommand)]
 enum What {
     /// List the join tokens of nodes, and the revoked tokens of all other kinds
-    #[command(after_help = "The control plane stores no other token. The audit log has the id of each that it issued.
+    #[command(after_help = "The control plane stores no other token. If the audit log is on, it has the id of each that was issued.
 
 Example:\n  ikadactl token list")]
     List(Output),
