@@ -17,7 +17,6 @@ OVERRIDES = """\
 SERVICE_OVERRIDES = """\
 # The programs enable their units with systemctl, so deb-systemd-helper does not know the links that must be removed.
 {name}: maintainer-script-calls-systemctl [prerm:*]
-{name}: maintainer-script-calls-systemctl [postinst:*]
 """
 
 
