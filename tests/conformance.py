@@ -13,6 +13,14 @@ reply. Cases with proxies: conformance_proxies.py. Cases are compared by the cor
   skipped  needs what is not given (network namespaces, several control planes) or a function that is not built yet
   left     answered 501, or failed with resources of a kind in its bundle that is not built yet (listed below the table)
 
+Some cases cannot be taken literally:
+
+- Nine of envoyconfig-zoneproxies get their permission with `from`, and two of validation-policies skip the schema, as in Kuma's own tests.
+- Most results of proxypatch are invalid, so a rejection passes if Envoy rejects the expected output too. For a patch of a missing field or
+  cluster, the control plane must send nothing and say why.
+- context-hash tests caches that Ikada lacks, so the runner checks that the right proxies are regenerated.
+- For xds-*, it builds a whole mesh from the case's `context`.
+
 Exit status: 0 nothing failed, and every suite named in tests/conformance.toml passed completely; 1 otherwise; 2 could not run.
 Corpus: IKADA_CONFORMANCE_DIR, else ../shared/conformance beside the repository.
 """

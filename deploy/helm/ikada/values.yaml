@@ -11,7 +11,7 @@ global:
 controlPlane:
   # Either zone or global. A global has no custom resources and no webhooks, and you manage it with ikadactl.
   mode: zone
-  # The name of this zone. It cannot change after the zone has joined a global.
+  # The name of this zone. Renaming it is tested only on VMs, so choose it before the zone joins a global.
   zone: default
   # The global's address, as grpcs://HOST:5685, and a Secret with the zone's token in `token` and the global's CA in `ca.crt`.
   kdsGlobalAddress: ""

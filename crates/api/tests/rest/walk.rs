@@ -1,4 +1,7 @@
 //! Calls every row of the table of endpoints, so that a new endpoint is covered without a test of its own.
+//!
+//! A closed API must refuse anonymous callers and users without roles, and no response may show a key to a caller who may not read secrets.
+//! A new endpoint that takes its subjects from its body needs an example here.
 
 use crate::common::{App, HOST, REMOTE, yaml};
 use async_trait::async_trait;

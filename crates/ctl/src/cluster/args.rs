@@ -244,7 +244,7 @@ Examples:
   2. On one: ikadactl cluster snapshot restore FILE --data-dir DIR, then start ikada-cp as before. Proxies reconnect by themselves.
   3. On every other node: run `ikada-cp join` with a token from `ikadactl enroll --node`.
 
-The directory must belong to the user that ikada-cp runs as.
+The directory must belong to the user that ikada-cp runs as. Files that root creates in it go to that user.
 
 Examples:
   ikadactl cluster snapshot restore backup.ikada --data-dir /var/lib/ikada-cp
