@@ -3,6 +3,9 @@
 //! A seed makes a mesh, some requests and a change (`meshes`, `policies`). `control` admits the resources and generates the configurations, and
 //! `envoys` loads them, in the mode `on-first-use` through the real `ikada-dp` of `sidecar`. `traffic` sends the requests and knows nothing of policies. `judge` compares what it has seen with the predictions.
 //! `shrink` reduces a case that fails.
+//!
+//! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on -- --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1`
+//! lists every one that fails.
 
 mod control;
 mod envoys;
