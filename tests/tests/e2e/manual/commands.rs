@@ -32,10 +32,11 @@ const MESH: &[&str] = &[
     "operate/troubleshoot",
     "reference/rest",
     "security/api-access",
-    "security/tokens",
     "mesh/mtls",
     "mesh/identities",
     "mesh/gateways",
+    // This page ends by disconnecting all sidecars.
+    "security/tokens",
 ];
 const CLUSTER: &[&str] = &["operate/cluster", "operate/upgrade", "operate/tuning", "security/encryption", "operate/backup"];
 const ACCESS: &[&str] = &["security/rbac", "security/audit", "security/login"];
