@@ -63,7 +63,7 @@ async fn a_zone_joins_loses_its_global_and_seeds_another_without_a_failed_reques
     assert!(ikadactl(&zone.cp, &["zone", "status"]).await.unwrap().contains("has left"));
 
     let successor = Global::start(&dir.path().join("second"), &[]).await.unwrap();
-    join(&zone, &successor, &[]).await.unwrap();
+    let printed = join(&zone, &successor, &[]).await.unwrap();
     assert!(keys(&successor.cp).await == before);
     get(&successor.cp, "/meshes/default/meshtimeouts/slow").await;
     assert_eq!(get(&zone.cp, "/meshes").await["total"], 2);
@@ -73,6 +73,11 @@ async fn a_zone_joins_loses_its_global_and_seeds_another_without_a_failed_reques
     answers(out, 20, |answer| answer.status == 200).await.unwrap();
     let (sent, failed) = traffic.end().await.unwrap();
     assert!(failed.is_empty(), "of {sent}: {failed:?}");
+
+    let (_, rest) = printed.split_once("has the id ").unwrap();
+    ikadactl(&successor.cp, &["token", "revoke", rest.split_once('.').unwrap().0, "--kind", "zone"]).await.unwrap();
+    let is_offline = || async { ikadactl(&successor.cp, &["inspect", "zones"]).await.unwrap().contains("Offline") };
+    ikada_tests::process::eventually("the printed id revokes the zone's token", zones::WAIT_LIMIT, is_offline).await.unwrap();
 }
 
 #[tokio::test]

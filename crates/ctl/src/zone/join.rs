@@ -27,6 +27,7 @@ use ikada_api_types::{
     zone::{GlobalAccess, JoinRequest, ZoneExport, ZoneLink},
 };
 use ikada_model::{Kind, escape::escape, kind::kds, labels::ORIGIN, mesh::ca_rotation_secret};
+use ikada_pki::token::unverified_claims;
 use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -263,6 +264,9 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let request =
         JoinRequest { digest: export.digest, global_cluster_id: global_id.clone(), global: access, replace_secrets: plan.replaced_secrets.clone() };
     zone.post("/zone/join", &request).await?.ok()?;
+    if let Some(id) = unverified_claims(&request.global.token).as_ref().and_then(|claims| claims["jti"].as_str()) {
+        output::line(&format!("The zone's token has the id {}. Keep it to be able to revoke the token.", escape(id)))?;
+    }
     first_sync(zone, &global_id, args.wait).await?;
     if moves_policies {
         policies.move_to(global, zone, args.wait).await?;
