@@ -42,6 +42,9 @@ VARYING = re.compile(r"(Hash=|x-b3-\w+id: |x-datadog-[\w-]+: |traceparent: )[^;\
 ATTEMPTS = 30
 # The answers that differ on purpose, by scenario and request. tests/exceptions.yaml has the reasons.
 ON_PURPOSE = {
+    ("gateway/03-gatewayroute-filters", "GET http://127.0.0.10:8080/home"): "302 [location: https://127.0.0.10:443/index;",
+    ("gateway/04-https-two-hostnames", "GET https://127.0.0.10:8444/ SNI a.example.test [host: b.example.test]"): "421 (certificate of a.example",
+    ("gateway/07-meshhttproute", "GET http://127.0.0.10:8080/away/x?q=1"): "301 [location: https://new.example.test/index;",
     ("legacy/18-externalservice", "GET http://127.0.0.1:22024/b"): "external:9001 saw",
     ("legacy/30-with-meshservices", "6 times GET http://127.0.0.1:22010/"): "x 200 from web-1",
 }
@@ -184,6 +187,11 @@ def inside(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
     check = load_checker(folder.parent.parent)
     pki = check.Pki(str(work))
     resources = documents(pki, folder)
+    # Kuma's gateways trust the `x-envoy-` headers of this machine, and Ikada's only if they are told to.
+    for gateway in (resource for resource in resources if resource["type"] == "MeshGateway"):
+        for listener in gateway["conf"]["listeners"]:
+            if listener["protocol"] in ("HTTP", "HTTPS"):
+                listener["internalCidrs"] = ["127.0.0.1/32"]
     machine = Machine(pki, work, resources)
     cp = check.ControlPlane(str(BIN), False, str(work), IKADA_RAFT_NEW_CLUSTER="true")
     yield from cp.apply(resources)
