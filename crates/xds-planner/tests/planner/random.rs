@@ -246,6 +246,10 @@ impl Random<'_> {
             }
             Kind::MeshFaultInjection => json!({"http": [{"abort": {"httpStatus": 500 + n, "percentage": 50}}]}),
             Kind::MeshRateLimit => json!({"local": {"http": {"requestRate": {"num": n, "interval": "1s"}}}}),
+            Kind::MeshGlobalRateLimit => {
+                let service = json!({"url": format!("mesh://{}", self.service())});
+                json!({"http": {"requestRate": {"num": n, "interval": "1s"}}, "backend": {"rateLimitService": service}})
+            }
             Kind::MeshAccessLog => {
                 let labels = json!({"app": self.one(&["a", "b"])});
                 let collector = json!({"backendRef": {"kind": "MeshOpenTelemetryBackend", "labels": labels}});
