@@ -32,7 +32,7 @@ async fn has_metric(cp: &ControlPlane, name: &str, end: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_zone_that_loses_its_exemption_is_shown_as_down_with_a_command_that_works() -> Result<()> {
+async fn a_zone_that_loses_its_exemption_or_signing_key_is_shown_as_down_with_a_command_that_works() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut global = Global::start(dir.path(), &[(EXEMPT, "west=127.0.0.0/8"), ("KUMA_DIAGNOSTICS_DEBUG_ENDPOINTS", "true")]).await?;
     let (address, ca, token) = (format!("grpcs://127.0.0.1:{}", global.kds_port), global.ca_file().await?, dir.path().join("token"));
@@ -58,10 +58,19 @@ async fn a_zone_that_loses_its_exemption_is_shown_as_down_with_a_command_that_wo
     shows(&global.cp, "/zone-insights/west", |insight| is_refused(insight) && insight["sync"]["errorSince"].is_string()).await?;
     assert_eq!(checks(&global, "0").await?, [Some(3); 2]);
 
-    let shown = ikadactl(&global.cp, &["inspect", "zones"]).await?;
-    let command = shown.split('`').find_map(|quoted| quoted.strip_prefix("ikadactl ")).context("a command")?;
-    fs::write(&token, ikadactl(&global.cp, &command.split(' ').collect::<Vec<_>>()).await?)?;
-    assert_eq!(checks(&global, "1").await?, [Some(0); 2]);
+    let follow_advice = async || {
+        let shown = ikadactl(&global.cp, &["inspect", "zones"]).await?;
+        let command = shown.split('`').find_map(|quoted| quoted.strip_prefix("ikadactl ")).context("a command")?;
+        fs::write(&token, ikadactl(&global.cp, &command.split(' ').collect::<Vec<_>>()).await?)?;
+        checks(&global, "1").await
+    };
+    assert_eq!(follow_advice().await?, [Some(0); 2]);
+
+    let key = ikadactl(&global.cp, &["generate", "signing-key"]).await?;
+    global.cp.api.apply(&json!({"type": "GlobalSecret", "name": "zone-token-signing-key-1", "data": key.trim()})).await?;
+    shows(&global.cp, "/zone-insights/west", |insight| insight["sync"]["error"].to_string().contains("its signing key was replaced")).await?;
+    assert_eq!(checks(&global, "0").await?, [Some(3); 2]);
+    assert_eq!(follow_advice().await?, [Some(0); 2]);
     Ok(())
 }
 

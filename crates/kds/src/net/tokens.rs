@@ -51,7 +51,9 @@ pub(super) fn with_advice(reason: &str, zone: &str) -> String {
     let reason = reason.split(": `ikadactl").next().unwrap_or_default();
     // These are Kuma's texts, which every kind of global sends.
     let cause = match reason {
-        _ if reason.contains("signature is invalid") => ": the token is from another global, or the zone dials the wrong global",
+        _ if reason.contains("signature is invalid") => {
+            ": the token is from another global, its signing key was replaced, or the zone dials the wrong global"
+        }
         _ if reason.contains("no signing key with KID") => "; otherwise the token is from another global",
         _ => "",
     };
