@@ -244,6 +244,12 @@ async fn a_zone_enrolls_its_own_zone_proxies_and_a_name_needs_the_certificate() 
     west.run(&init_zone).await?;
     assert!(west.run(&init_zone).await?.stderr.ends_with(UNCHANGED));
 
+    let key = global.run("ikadactl generate signing-key").await?.stdout;
+    global.apply(json!({"type": "GlobalSecret", "name": "zone-token-signing-key-1", "data": key.trim()})).await?;
+    let is_refused = || async { west.run("ikadactl zone status").await.is_ok_and(|printed| printed.stdout.contains("repeat that instead")) };
+    eventually("the zone is told to enroll again", TIMEOUT, is_refused).await?;
+    west.run(&format!("ikada-cp init {}", global.run("ikadactl enroll --zone west").await?.stdout)).await?;
+
     // The server listens on this loopback address too, but no interface has it, so the certificate lacks it.
     let shared_name = format!("https://127.0.0.9:{}", west.variables["KUMA_DP_SERVER_PORT"]);
     let token = west.run(&format!("ikadactl enroll --egress --port {} --cp-address {shared_name}", free_port()?)).await?.stdout;

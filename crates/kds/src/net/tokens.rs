@@ -57,7 +57,10 @@ pub(super) fn with_advice(reason: &str, zone: &str) -> String {
         _ if reason.contains("no signing key with KID") => "; otherwise the token is from another global",
         _ => "",
     };
-    format!("{reason}{cause}. Run `{command}` against the global, and put the token into the zone's multizone.zone.kds.auth.tokenPath")
+    format!(
+        "{reason}{cause}. Run `{command}` against the global, and put the token into the zone's multizone.zone.kds.auth.tokenPath. \
+         If the zone was enrolled or joined, repeat that instead"
+    )
 }
 
 impl ZoneTokens {
