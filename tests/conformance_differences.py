@@ -16,14 +16,16 @@ import os
 import pathlib
 import re
 import signal
+import socket
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import conformance_exceptions
+import ports
 import yaml
 from runner.prerequisites import shared
 
@@ -54,6 +56,19 @@ class Case:
         return found[1] if found else None
 
 
+class ClaimedPort:
+    """Stands in for a server socket that is opened only to learn a free port."""
+
+    def __init__(self, address: tuple[str, int]) -> None:
+        self.address = address[0], ports.free_port()
+
+    def getsockname(self) -> tuple[str, int]:
+        return self.address
+
+    def close(self) -> None:
+        """Keeps the claim, because the control plane has yet to bind the port."""
+
+
 def load_checker(recorded: pathlib.Path) -> ModuleType:
     """The recordings' check.py has a control plane and a client of ADS."""
     spec = importlib.util.spec_from_file_location("recorded_check", recorded / "check.py")
@@ -63,6 +78,8 @@ def load_checker(recorded: pathlib.Path) -> ModuleType:
     sys.dont_write_bytecode = True
     spec.loader.exec_module(check)
     check.PATHS.update(ZoneEgress="zoneegresses", MeshTLS="meshtlses")
+    # check.py lets the kernel choose the control plane's ports and frees them again, so another job could get one first.
+    vars(check)["socket"] = SimpleNamespace(**{**vars(socket), "create_server": ClaimedPort})
     return check
 
 

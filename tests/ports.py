@@ -4,7 +4,7 @@ import itertools
 import os
 import socket
 
-FIRST, COUNT = 21_000, 11_000
+FIRST, COUNT = 24_000, 8_000
 _offsets = itertools.count(os.getpid() * 7919)
 _claims: dict[int, socket.socket] = {}
 

@@ -98,7 +98,7 @@ fn free() -> TcpListener {
 }
 
 fn free_port() -> u16 {
-    free().local_addr().unwrap().port()
+    ikada_testkit::free_port().unwrap()
 }
 
 /// Writes its arguments and process id, and stays, or exits with 7 when told so.
@@ -436,8 +436,8 @@ fn a_silent_envoy_is_killed_only_when_it_stops_working() {
 #[test]
 fn a_taken_port_of_dns_is_waited_for() {
     let scratch = tempfile::tempdir().unwrap();
-    let (envoy, taken) = (fake_envoy(scratch.path(), true).display().to_string(), free());
-    let (cp, port) = (control_plane(free(), vec![Box::new(ok)]), taken.local_addr().unwrap().port());
+    let (envoy, port) = (fake_envoy(scratch.path(), true).display().to_string(), free_port());
+    let (cp, taken) = (control_plane(free(), vec![Box::new(ok)]), TcpListener::bind(("127.0.0.1", port)).unwrap());
     let flags = format!("--readiness-port {} --transparent-proxy --dns-coredns-port {port} --dns-coredns-path coredns --binary-path", free_port());
     let dp = Launcher::start(scratch.path(), &cp, &flags.split(' ').chain([envoy.as_str()]).collect::<Vec<_>>());
     dp.wait_for_line("--dns-coredns-path has no effect");

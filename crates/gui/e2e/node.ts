@@ -4,7 +4,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, request, type Server } from "node:http";
-import type { AddressInfo } from "node:net";
+import { type AddressInfo, Server as Listener, type ListenOptions } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { expect } from "@playwright/test";
@@ -12,21 +12,27 @@ import { expect } from "@playwright/test";
 const ROOT = resolve(import.meta.dirname, "../../..");
 const PROGRAMS = process.env.IKADA_BIN_DIR ?? join(ROOT, "target/debug");
 
-async function listen(server: Server): Promise<number> {
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  return (server.address() as AddressInfo).port;
+/** These ports lie between those of `crates/testkit/src/ports.rs` and the kernel's ephemeral ports, which any connection may take. */
+const [FIRST_PORT, PORTS] = [32_000, 768];
+let nextPort = process.pid;
+
+async function listener(address: ListenOptions): Promise<Listener | undefined> {
+  const server = new Listener().unref();
+  return once(server.listen(address), "listening").then(
+    () => server,
+    () => undefined,
+  );
 }
 
-/** The kernel may offer a port again before its node has bound it. */
-const given = new Set<number>();
-
+/** Returns a port that is free on all addresses. On Linux, an abstract socket claims it until this process exits. */
 export async function freePort(): Promise<number> {
-  const server = createServer();
-  const port = await listen(server);
-  await once(server.close(), "close");
-  if (given.has(port)) return freePort();
-  given.add(port);
-  return port;
+  for (let tried = 0; tried < PORTS; tried++) {
+    const port = FIRST_PORT + (nextPort++ % PORTS);
+    const claimed = process.platform !== "linux" || (await listener({ path: `\0ikada-test-port-${port}` }));
+    const probe = claimed && (await listener({ port }));
+    if (probe) return once(probe.close(), "close").then(() => port);
+  }
+  throw new Error(`no port between ${FIRST_PORT} and ${FIRST_PORT + PORTS} is free`);
 }
 
 /** The processes and servers of a test file. */
@@ -89,7 +95,8 @@ export class Bed {
       incoming.pipe(upstream);
     });
     this.servers.push(server);
-    return `http://127.0.0.1:${await listen(server)}${prefix}`;
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    return `http://127.0.0.1:${(server.address() as AddressInfo).port}${prefix}`;
   }
 
   async close() {

@@ -8,9 +8,9 @@ use std::{
 
 /// The range lies below the kernel's ephemeral ports, so that no outgoing connection takes a port before the test binds it.
 /// `tests/ports.py` uses the same range and the same claims.
-/// It starts above the outbound ports of the load generator's topology, which tests bind on loopback addresses of their own.
-const FIRST: u32 = 21_000;
-const COUNT: u32 = 11_000;
+/// It starts above the fixed ports of the load generator's topology and of Kuma's recordings, which proxies bind beside a control plane.
+const FIRST: u32 = 24_000;
+const COUNT: u32 = 8_000;
 
 /// Claims a port until this process exits, by binding an abstract socket with its number in the name.
 #[cfg(target_os = "linux")]

@@ -134,7 +134,7 @@ proptest! {
 
 #[tokio::test]
 async fn an_address_that_appears_later_is_served() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = SocketAddr::from(([127, 0, 0, 1], ikada_testkit::free_port().unwrap()));
     let looks = AtomicU64::new(0);
     let wanted = move || Vec::from_iter((looks.fetch_add(1, Ordering::Relaxed) > 0).then_some(free));
     tokio::spawn(server(json!([]), &[]).run(true, wanted));
