@@ -23,6 +23,7 @@ mod pipeline;
 pub mod restore;
 pub mod revocations;
 mod rules;
+mod signing_keys;
 pub mod synced;
 mod table;
 #[cfg(test)]

@@ -33,7 +33,8 @@ fn scope_of(key: &Key) -> Result<Option<KeyScope>, String> {
     }
 }
 
-fn data(spec: &Value) -> Vec<u8> {
+/// The bytes of a Secret.
+pub(crate) fn data(spec: &Value) -> Vec<u8> {
     spec["data"].as_str().and_then(|data| STANDARD.decode(data).ok()).unwrap_or_default()
 }
 

@@ -146,6 +146,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NOT_WRITING, warnings::deprecated),
     (NO_READER | REPORT, warnings::ignored_fields),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::revocation_list),
+    (NOT_WRITING | LEFT_TO_SERVER, warnings::signing_key),
     (NOT_WRITING | OFFLINE, warnings::frozen_zones),
     (NOT_WRITING | OFFLINE, warnings::ignored_by_zones),
     (NOT_WRITING | OFFLINE, warnings::mixed_permissions),

@@ -1,6 +1,8 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
-use crate::{Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa, own_fields, revocations, table};
+use crate::{
+    Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa, own_fields, revocations, signing_keys, table,
+};
 use ikada_model::{Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules, kind::kds, kinds};
 use ikada_policy::{
     effect::{Idle, idle},
@@ -21,6 +23,8 @@ pub enum WarningKind {
     IgnoredField,
     /// A list of revoked tokens does not revoke what it seems to.
     RevocationList,
+    /// A signing key of tokens has a wrong name or value, or is in the wrong place.
+    SigningKey,
     /// A policy reads the Secret that is deleted.
     SecretInUse,
     /// Frozen zones will not get the change.
@@ -184,6 +188,10 @@ pub(crate) fn ignored_fields(s: &Subject<'_>) -> Vec<Warning> {
 pub(crate) fn revocation_list(s: &Subject<'_>) -> Vec<Warning> {
     let meshes = (s.origin != Origin::File).then(|| s.world());
     WarningKind::RevocationList.of(revocations::warnings(meshes, &s.resource.key, s.spec()))
+}
+
+pub(crate) fn signing_key(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::SigningKey.of(signing_keys::warning(s.cx.settings.mode, &s.resource.key, s.spec()))
 }
 
 pub(crate) fn frozen_zones(s: &Subject<'_>) -> Vec<Warning> {

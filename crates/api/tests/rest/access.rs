@@ -5,7 +5,7 @@ use axum::{body::Body, extract::ConnectInfo};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http_body_util::BodyExt;
 use ikada_api::{ApiOptions, auth::AnonymousAccess};
-use ikada_model::{Json, Key, Kind, Labels};
+use ikada_model::{Json, Key, Kind, Labels, Mode};
 use ikada_world::{Op, Put};
 use serde_json::{Value, json};
 use std::{net::SocketAddr, time::Duration};
@@ -109,6 +109,49 @@ async fn a_revocation_takes_effect_or_the_answer_says_why_not() {
     }
     let no_mesh = app.put("/global-secrets/dataplane-token-revocations-typo", &list("dataplane-token-revocations-typo", "")).await;
     assert!(no_mesh.json()["warnings"][0].as_str().unwrap().contains("there is no mesh"), "{}", no_mesh.text);
+}
+
+#[tokio::test]
+async fn a_signing_key_that_does_not_work_gets_a_warning() {
+    let pem = ikada_pki::token::generate_signing_key().unwrap();
+    let (named, valued) = ("replaces no key", "no RSA private key");
+    for (name, data, expected) in [
+        ("user-token-signing-key-1", pem.as_str(), ""),
+        ("user-token-signing-key-1", "no key", valued),
+        ("user-token-signing-key-1", "", valued),
+        ("user-token-signing-key-01", &pem, named),
+        ("user-token-signing-key-new", &pem, named),
+        ("user-token-signing-key1", &pem, named),
+        ("user-signing-key-1", &pem, named),
+    ] {
+        let app = App::new(ApiOptions::default());
+        let answer = app.put(&format!("/global-secrets/{name}"), &list(name, data)).await;
+        let warning = answer.header("ikada-warning");
+        assert!(answer.status == 201 && warning.contains(expected) && warning.is_empty() == expected.is_empty(), "{name}: {warning}");
+        let bearer = format!("Bearer {}", user_token(&app, "ops").await.replace('\n', ""));
+        let status = app.request("GET", "/who-am-i", &[("authorization", &bearer)], Vec::new(), REMOTE).await.status;
+        assert_eq!(status == 200, expected.is_empty(), "{name}");
+    }
+    let app = App::started(ApiOptions::default()).await;
+    for (name, is_wrong) in [
+        ("dataplane-token-signing-key-default-2", false),
+        ("jwt-token-signing-key", false),
+        ("user-service-signing-key", false),
+        ("dataplane-token-signing-key-default", true),
+        ("dataplane-token-signing-key-defualt-1", true),
+        ("dataplane-token-signing-key-1", true),
+        ("zone-token-signing-key-1", true),
+    ] {
+        let secret = json!({"type": "Secret", "mesh": "default", "name": name, "data": STANDARD.encode(&pem)});
+        let answer = app.put(&format!("/meshes/default/secrets/{name}"), &secret).await;
+        assert_eq!(answer.header("ikada-warning").starts_with(&format!("{name} {named}")), is_wrong, "{name}");
+    }
+    for mode in [Mode::Global, Mode::Zone { federated: true }] {
+        let (app, mut key) = (App::new(ApiOptions { mode, ..ApiOptions::default() }), list("zone-token-signing-key-1", &pem));
+        key["labels"] = json!({"kuma.io/origin": mode.as_str()});
+        let answer = app.put("/global-secrets/zone-token-signing-key-1", &key).await;
+        assert_eq!(answer.header("ikada-warning").contains("write the key on the global"), mode.is_federated(), "{}", answer.text);
+    }
 }
 
 #[tokio::test]
